@@ -1,20 +1,20 @@
-//! Backups: the records of a shard as one stream that proves that it is whole.
+//! The backup format: a shard's records as one stream whose integrity and completeness can be verified.
 //!
-//! A backup goes through pipes and lies in files of people, so it stands for itself: no directory, no
-//! file of ours beside it. It is a header of 64 bytes and then frames, as in a snapshot (`frame`):
+//! A backup passes through pipes and is kept in users' files, so it needs no directory or other file. It is a header of
+//! 64 bytes followed by frames, as in a snapshot (`frame`):
 //!
-//! | what | kind | payload |
+//! | part | frame kind | payload |
 //! |---|---|---|
-//! | whose it is | about | JSON, for the eye as well: cluster, node, version, time |
-//! | pieces | data | records, one behind the other |
-//! | the end | footer | the numbers of pieces, of cells and of bytes before it |
+//! | metadata | about | human-readable JSON: cluster, node, version, time |
+//! | pieces | data | concatenated records |
+//! | end | footer | the numbers of pieces, cells and bytes before it |
 //!
-//! The header has a random id in place of the directory's. The checksums of all frames begin with it
-//! and with their place, so that a frame of another backup, or in another place, is none. A stream
-//! that ends before its footer is cut off, and says so.
+//! The header has a random id in place of the directory's. Every frame's checksum covers that id and the frame's
+//! offset, so a frame from another backup or offset is invalid. A stream that ends before its footer is reported as
+//! truncated.
 //!
-//! [`BackupWriter`] makes the bytes and [`BackupReader`] takes them apart, in whatever portions they
-//! come; neither touches a file, and neither holds more than one frame.
+//! [`BackupWriter`] encodes the stream, and [`BackupReader`] parses it from chunks of any size. Neither does I/O or
+//! buffers more than one frame.
 
 use crc32c::crc32c;
 
@@ -23,16 +23,16 @@ use super::frame::{
     FrameHeader, Kind, PAYLOAD_BYTES_MAX, Salt,
 };
 
-/// The longest description of a backup.
+/// The maximum size of a backup's metadata.
 const ABOUT_BYTES_MAX: usize = 64 * 1024;
 
 /// The length of the footer's payload.
 const FOOTER_BYTES: usize = 24;
 
-/// Why a stream is not a whole backup.
+/// Why a stream is not a valid backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// It does not begin like one.
+    /// The stream does not start with a backup's magic bytes.
     #[error("this is not a backup of quorumor")]
     Foreign,
     /// A newer version of this program has made it.
@@ -46,10 +46,10 @@ pub enum BackupError {
         /// The newest format that this program knows.
         known: u32,
     },
-    /// Bytes are not what was written.
+    /// The backup is corrupt.
     #[error("the backup is damaged at byte {offset}: {what}; use another copy")]
     Damaged {
-        /// Where the header or frame begins that cannot be read.
+        /// The offset of the unreadable header or frame.
         offset: u64,
         /// What is wrong there.
         what: &'static str,
@@ -60,7 +60,7 @@ pub enum BackupError {
         /// How many bytes there are.
         bytes: u64,
     },
-    /// Something follows its footer.
+    /// Extra bytes follow its footer.
     #[error("the backup ends at byte {offset}, but more bytes follow; use another copy")]
     Surplus {
         /// Where it ends.
@@ -68,7 +68,7 @@ pub enum BackupError {
     },
 }
 
-/// What a whole backup has.
+/// The totals of a complete backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BackupSummary {
     /// How many pieces.
@@ -82,7 +82,7 @@ pub struct BackupSummary {
 /// A part of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupPart {
-    /// What it says about itself, in JSON; comes first.
+    /// The backup's metadata, as JSON. It comes first.
     About(Vec<u8>),
     /// Records.
     Records(Vec<u8>),
@@ -90,7 +90,7 @@ pub enum BackupPart {
     End(BackupSummary),
 }
 
-/// Makes the bytes of a backup.
+/// Encodes a backup.
 #[derive(Debug)]
 pub struct BackupWriter {
     salt: Salt,
@@ -98,7 +98,7 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Begins a backup; the bytes are its first. `id` is random.
+    /// Starts a backup, and returns the writer and the first bytes. `id` must be random, and `about` is the metadata.
     ///
     /// # Panics
     /// If `about` is longer than 64 KiB.
@@ -119,7 +119,7 @@ impl BackupWriter {
         (writer, bytes)
     }
 
-    /// The bytes of the next piece, which has so many cells.
+    /// Encodes the next piece, whose `records` contain `cells` cells.
     ///
     /// # Panics
     /// If the piece is longer than [`PAYLOAD_BYTES_MAX`].
@@ -129,7 +129,7 @@ impl BackupWriter {
         self.frame(Kind::Data, records)
     }
 
-    /// The last bytes, and what it all comes to.
+    /// Returns the footer and the backup's totals.
     pub fn end(mut self) -> (Vec<u8>, BackupSummary) {
         let BackupSummary { pieces, cells, bytes } = self.summary;
         let numbers = [pieces, cells, bytes].map(u64::to_le_bytes).concat();
@@ -144,10 +144,10 @@ impl BackupWriter {
     }
 }
 
-/// Takes a backup apart, in whatever portions its bytes come.
+/// Parses a backup incrementally, from chunks of any size.
 #[derive(Debug, Default)]
 pub struct BackupReader {
-    /// What came and was not read yet.
+    /// The bytes that are not parsed yet.
     buffer: Vec<u8>,
     /// Where the buffer begins in the backup.
     offset: u64,
@@ -158,26 +158,26 @@ pub struct BackupReader {
 }
 
 impl BackupReader {
-    /// At the beginning of a backup.
+    /// Creates a reader at the start of a backup.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many bytes have been read and found to be right.
+    /// Returns how many bytes have been parsed and verified.
     pub fn bytes(&self) -> u64 {
         self.offset
     }
 
-    /// Adds the next bytes. Take what they complete out with [`Self::next_part`] before adding more,
-    /// or they pile up.
+    /// Adds the next bytes. Drain the complete parts with [`Self::next_part`] before adding more, or the buffer keeps
+    /// growing.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next part that is there as a whole.
+    /// Returns the next complete part, or `None` if there is none yet.
     ///
     /// # Errors
-    /// When the bytes are not those of a backup; there is nothing more to be had from it then.
+    /// When the bytes are not a valid backup. The reader yields no further parts then.
     pub fn next_part(&mut self) -> Result<Option<BackupPart>, BackupError> {
         let Some(salt) = self.salt else {
             if !self.read_header()? {
@@ -220,10 +220,10 @@ impl BackupReader {
         Ok(Some(part))
     }
 
-    /// Says that no more bytes come.
+    /// Checks at the end of the input that the backup is complete.
     ///
     /// # Errors
-    /// When the backup has not come to its end.
+    /// When the footer has not been read.
     pub fn finish(&self) -> Result<(), BackupError> {
         match self.ended {
             true => Ok(()),
@@ -233,7 +233,7 @@ impl BackupReader {
         }
     }
 
-    /// Whether what is there could become the beginning of a backup.
+    /// Whether the bytes so far match a backup's magic bytes.
     fn begins_well(&self) -> bool {
         let magic = FileKind::Backup.magic();
         let length = magic.len().min(self.buffer.len());
@@ -293,7 +293,7 @@ mod tests {
     use super::*;
     use crate::storage::tests::{flipped, set_version};
 
-    /// A small backup, with where its frames begin.
+    /// Returns a small backup and the offsets of its frames.
     fn backup(id: u8) -> (Vec<u8>, Vec<usize>) {
         let (mut writer, mut bytes) = BackupWriter::begin([id; 16], b"{\"cluster\":\"c\"}");
         let mut begins = vec![FILE_HEADER_BYTES];
@@ -308,7 +308,7 @@ mod tests {
         (bytes, begins)
     }
 
-    /// Reads it in portions of this length.
+    /// Parses a backup in chunks of `portion` bytes.
     fn read(bytes: &[u8], portion: usize) -> Result<Vec<BackupPart>, BackupError> {
         let mut reader = BackupReader::new();
         let mut parts = Vec::new();
@@ -322,7 +322,6 @@ mod tests {
         Ok(parts)
     }
 
-    /// In whatever portions it comes, it is what was written.
     #[test]
     fn a_backup_is_read_in_any_portions() {
         let (bytes, _) = backup(1);
@@ -341,7 +340,7 @@ mod tests {
         }
     }
 
-    /// Cut at any byte, it is cut off; of nothing but a beginning of ours.
+    /// Every non-empty proper prefix is reported as truncated. Empty input and trailing bytes have their own errors.
     #[test]
     fn every_cut_is_noticed() {
         let (bytes, _) = backup(1);
@@ -354,7 +353,7 @@ mod tests {
         assert_eq!(read(&longer, 9), Err(BackupError::Surplus { offset: bytes.len() as u64 }));
     }
 
-    /// Whatever bit is flipped, it is noticed, and the place is that of the frame that has it.
+    /// The error's offset is that of the frame with the flipped bit.
     #[test]
     fn every_flipped_bit_is_noticed() {
         let (bytes, begins) = backup(1);
@@ -370,7 +369,7 @@ mod tests {
         }
     }
 
-    /// Frames that were left out, doubled, moved, or come from another backup are noticed.
+    /// Missing, duplicated and reordered frames are detected, as are frames of another backup.
     #[test]
     fn frames_stay_where_they_are() {
         let (bytes, begins) = backup(1);
@@ -391,7 +390,7 @@ mod tests {
         }
     }
 
-    /// What a newer program made is told from damage.
+    /// A newer format is not reported as damage.
     #[test]
     fn a_newer_format_is_told() {
         let (mut bytes, _) = backup(1);

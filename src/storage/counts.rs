@@ -1,11 +1,11 @@
-//! What the journal counts, for metrics and for people.
+//! The journal's statistics, for metrics and status output.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::lock::Mutex;
 
-/// What has happened since the journal was opened.
+/// The journal's statistics since it was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JournalCounts {
     /// Syncs of segments.
@@ -20,7 +20,7 @@ pub struct JournalCounts {
     pub sync_last: Duration,
     /// How long the longest sync took.
     pub sync_longest: Duration,
-    /// Segments on disk, the one made ahead not counted.
+    /// Segments on disk, excluding the preallocated next one.
     pub segments: u64,
 }
 
@@ -28,7 +28,7 @@ pub struct JournalCounts {
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     counts: Mutex<JournalCounts>,
-    /// The time of all syncs. It changes under the lock of `counts`.
+    /// The total time of all syncs. It changes under the lock of `counts`.
     sync_time: Mutex<Duration>,
     files: Mutex<Files>,
 }
@@ -67,17 +67,17 @@ impl Counters {
         self.counts.lock().records_discarded += records;
     }
 
-    /// A segment has this length now.
+    /// Records a segment's current length.
     pub(super) fn segment(&self, number: u64, bytes: usize) {
         self.files.lock().segments.insert(number, bytes as u64);
     }
 
-    /// A segment is gone.
+    /// Records that a segment was removed.
     pub(super) fn removed(&self, number: u64) {
         self.files.lock().segments.remove(&number);
     }
 
-    /// A snapshot has taken the place of all others.
+    /// Records a snapshot that has replaced all earlier ones.
     pub(super) fn snapshot(&self, number: u64, bytes: u64) {
         self.files.lock().snapshots = BTreeMap::from([(number, bytes)]);
     }

@@ -1,20 +1,18 @@
-//! The data directory: whose it is, what version wrote it, and small named blobs.
+//! The data directory: its lock, its format version, and *blobs*, which are small named files with a checksum.
 //!
-//! One process has a directory at a time: it holds a lock on the file `lock`, which the system lets
-//! go when the process ends, however it ends. The file `format` says which version wrote the
-//! directory and the directory's random id, which is in every segment and snapshot, so that a file of
-//! another directory is noticed.
+//! One process owns a directory at a time. It holds a lock on the file `lock`, which the operating system releases
+//! however the process ends. The file `format` has the format version and the directory's random id. Every segment and
+//! snapshot repeats the id, so that a file from another directory is detected. The *mark*, `journal.blob`, has the
+//! number of a segment that must exist, or 0 before the first one.
 //!
-//! A directory is begun in this order: the mark `journal.blob`, which says that no segment has been
-//! begun; `format`; the caller's blobs; the first segment; the mark that says so. A crash between any
-//! two leaves a directory that is begun once more, and a directory that somebody has copied in part is
-//! told from that: it has files without those that came before them.
+//! A directory is initialized in this order: the mark with 0, `format`, the caller's blobs, the first segment, and the
+//! mark with that segment's number. After a crash between any two steps, initialization resumes. A partial copy is
+//! distinguished from that because it has files without those that precede them.
 //!
-//! What must stay true: a directory that is not ours, or not whole, or newer, is refused before
-//! anything in it is changed, unless it is to be salvaged; see `salvage`. A blob is old or new after a
-//! crash, never half.
+//! What must stay true: a foreign, incomplete or newer directory is refused before anything in it is changed, unless it
+//! is to be salvaged; see `salvage`. A blob is replaced atomically, even across a crash.
 //!
-//! Left out: network file systems, whose locks are promises of the server.
+//! Left out: network file systems, whose locks depend on the server.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -30,10 +28,10 @@ use crate::system;
 
 /// The newest layout of a directory that this program knows.
 pub const FORMAT_VERSION: u32 = 1;
-/// The longest blob: identities and rosters are kilobytes; data belongs in the journal.
+/// The maximum size of a blob. Identities and rosters take kilobytes; data belongs in the journal.
 pub const BLOB_BYTES_MAX: usize = 1 << 20;
 
-/// Begins the names of the files in which the command line keeps a secret and its settings.
+/// The prefix of the files in which the CLI keeps a secret and its settings.
 const JOINED_PREFIX: &str = "joined.";
 
 pub(super) const FORMAT_FILE: &str = "format";
@@ -42,17 +40,17 @@ const FORMAT_MAGIC: &[u8; 8] = b"QRMRdir\n";
 const BLOB_MAGIC: &[u8; 8] = b"QRMRblob";
 const BLOB_SUFFIX: &str = ".blob";
 const BLOB_NAME_MAX: usize = 32;
-/// The blob that names a segment that has to be there; 0 while none was begun.
+/// The name of the mark: the blob with the number of a segment that must exist, or 0 before the first one.
 const MARK_BLOB: &str = "journal";
-/// The name of the folder for what was damaged, but for its number.
+/// The prefix of the numbered folders into which damaged files are moved.
 const DAMAGED_PREFIX: &str = "damaged-";
-/// What is not finished yet, and of no use after a crash.
+/// The suffix of a file that is still being written, and is useless after a crash.
 pub(super) const NEW_SUFFIX: &str = ".new";
-/// Longer than any number of a process.
+/// Longer than any process id.
 const HOLDER_BYTES_MAX: u64 = 32;
 
-/// A data directory that this process has locked. Clones are handles to the same; the lock goes with
-/// the last of them.
+/// A data directory that this process has locked. Clones share the lock, which is released when the last one is
+/// dropped.
 #[derive(Debug, Clone)]
 pub struct Directory {
     inner: Arc<Inner>,
@@ -69,14 +67,14 @@ struct Inner {
 }
 
 impl Directory {
-    /// Opens a data directory, making it, for this user alone, if it is not there.
+    /// Opens a data directory. If it does not exist, creates it with access only for this user.
     ///
     /// # Errors
-    /// When it is in use, foreign, newer, incomplete, damaged or not writable; it is unchanged then.
+    /// When it is in use, foreign, newer, incomplete, damaged or not writable. It is unchanged then.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
         let path = path.as_ref();
         make(path)?;
-        // Before a lock file would be left in a directory of somebody else.
+        // Check before locking too, so that no lock file is left in a foreign directory.
         check_contents(path)?;
         let lock = lock(path)?;
         let is_new = check_contents(path)?;
@@ -85,39 +83,39 @@ impl Directory {
         Ok(Self::locked(path, id, lock))
     }
 
-    /// A directory of which all is as it must be.
+    /// Wraps a directory that is already validated and locked.
     pub(super) fn locked(path: &Path, id: [u8; 16], lock: File) -> Self {
         let (path, journal_open) = (path.to_owned(), AtomicBool::new(false));
         let reserve = Reserve::default();
         Self { inner: Arc::new(Inner { path, id, lock, journal_open, reserve }) }
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.inner.path
     }
 
-    /// Its random id, drawn when it was made. A copy of a directory has the same.
+    /// Returns the random id that the directory got at its creation. A copy has the same id.
     pub fn id(&self) -> [u8; 16] {
         self.inner.id
     }
 
-    /// Has the journal leave room to the next snapshot from now on, which will take about so many bytes.
+    /// Sets the estimated size of the next snapshot, for which the journal keeps disk space free.
     pub fn reserve(&self, bytes: u64) {
         self.inner.reserve.set(bytes);
     }
 
-    /// The room that is left to the next snapshot.
+    /// Returns the space reservation for the next snapshot.
     pub(super) fn reserved(&self) -> &Reserve {
         &self.inner.reserve
     }
 
-    /// Whether the journal could grow by so many bytes and leave room to the next snapshot.
+    /// Whether the journal could grow by `bytes` and still leave space for the next snapshot.
     pub fn has_room(&self, bytes: u64) -> bool {
         Space::of(self.path()).is_none_or(|it| self.reserved().admits(it, Purpose::Records, bytes))
     }
 
-    /// Reads a small named piece of data; `None` if it was never written.
+    /// Reads a blob. Returns `None` if it was never written.
     ///
     /// # Errors
     /// When it is damaged or cannot be read; the error names the file.
@@ -125,12 +123,11 @@ impl Directory {
         read_blob(&self.inner.path, name)
     }
 
-    /// Writes a small named piece of data, for this user alone. It is durable when this returns; a
-    /// crash leaves the old or the new one.
+    /// Writes a blob that only this user can read. It is durable when this returns, and a crash leaves either the old
+    /// or the new content.
     ///
     /// # Errors
-    /// When the name or the length is not acceptable, or when it cannot be written. The old one is
-    /// still there then.
+    /// When the name or the length is invalid, or the write fails. The old content then remains.
     pub fn write_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
         self.write_blob_up_to(name, bytes, BLOB_BYTES_MAX)
     }
@@ -144,7 +141,7 @@ impl Directory {
         read_blob_up_to(&self.inner.path, name, bytes_max)
     }
 
-    /// As [`Self::write_blob`], for such a blob.
+    /// As [`Self::write_blob`], with the size limit `bytes_max`.
     pub(crate) fn write_blob_up_to(
         &self,
         name: &str,
@@ -154,13 +151,12 @@ impl Directory {
         write_blob(&self.inner.path, name, bytes, bytes_max)
     }
 
-    /// Writes a file for people to read, as durably and privately as a blob.
+    /// Writes a plain text file, with the durability and permissions of a blob.
     pub(crate) fn write_text(&self, name: &str, text: &str) -> Result<(), StorageError> {
         write_whole(&self.inner.path.join(name), text.as_bytes())
     }
 
-    /// Moves a small named piece of data out of the way, into a folder `damaged-<n>`; nothing happens
-    /// if it is not there.
+    /// Moves a blob into a new folder `damaged-<n>`. Does nothing if the blob does not exist.
     ///
     /// # Errors
     /// When it cannot be moved.
@@ -170,16 +166,15 @@ impl Directory {
         if path.exists() { set_aside(&self.inner.path, &[&file]).map(drop) } else { Ok(()) }
     }
 
-    /// Where a small named piece of data is.
+    /// Returns the path of a blob.
     ///
     /// # Errors
-    /// When the name is none.
+    /// When the name is invalid.
     pub fn blob_path(&self, name: &str) -> Result<PathBuf, StorageError> {
         blob_path(&self.inner.path, name)
     }
 
-    /// Whether its journal has been begun, or may have been: what was written before that has to be
-    /// there.
+    /// Whether the journal has or may have been started. If so, the blobs that were written before it must exist.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -194,7 +189,7 @@ impl Directory {
         }
     }
 
-    /// Claims the journal of this directory for one user of it.
+    /// Takes exclusive use of this directory's journal.
     pub(super) fn claim_journal(&self) -> Result<JournalClaim, StorageError> {
         if self.inner.journal_open.swap(true, Ordering::AcqRel) {
             return Err(StorageError::JournalOpen { path: self.inner.path.clone() });
@@ -203,7 +198,7 @@ impl Directory {
     }
 }
 
-/// The right to use the journal of a directory, given back when dropped.
+/// Exclusive use of a directory's journal, released on drop.
 #[derive(Debug)]
 pub(super) struct JournalClaim(Directory);
 
@@ -213,12 +208,12 @@ impl Drop for JournalClaim {
     }
 }
 
-/// The name binds the content, so that a blob under another's name is noticed.
+/// Checksums the name along with the content, so that a renamed blob is detected.
 fn blob_crc(name: &str, content: &[u8]) -> u32 {
     crc32c_append(crc32c(name.as_bytes()), content)
 }
 
-/// Makes a directory, for this user alone, if it is not there.
+/// Creates a directory with access only for this user, unless it exists.
 pub(super) fn make(path: &Path) -> Result<(), StorageError> {
     if is_absent(path)? {
         system::create_private_directory(path)
@@ -229,8 +224,8 @@ pub(super) fn make(path: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Whether nothing is at a path, so that a directory could be made there; an error if what is there
-/// is none.
+/// Whether nothing exists at `path`, so that a directory could be created. Fails if something other than a directory is
+/// in the way.
 pub(super) fn is_absent(path: &Path) -> Result<bool, StorageError> {
     if path.is_dir() {
         return Ok(false);
@@ -251,7 +246,8 @@ pub(super) fn is_absent(path: &Path) -> Result<bool, StorageError> {
     }
 }
 
-/// Whether the directory is a new one: empty but for what a start that crashed leaves.
+/// Whether the directory is new: empty except for the leftovers of a crashed first start. Fails if it has other files
+/// but no `format`.
 pub(super) fn check_contents(path: &Path) -> Result<bool, StorageError> {
     let names = file_names(path)?;
     if names.iter().any(|name| name == FORMAT_FILE) {
@@ -273,7 +269,7 @@ pub(super) fn check_contents(path: &Path) -> Result<bool, StorageError> {
     }
 }
 
-/// Whether a name is one that we give to files.
+/// Whether this is the name of one of our data files.
 fn is_ours(name: &str) -> bool {
     let name = name.strip_suffix(NEW_SUFFIX).unwrap_or(name);
     name.ends_with(BLOB_SUFFIX)
@@ -282,7 +278,7 @@ fn is_ours(name: &str) -> bool {
             .any(|prefix| name.starts_with(prefix))
 }
 
-/// Whether a name may be in a directory of ours.
+/// Whether a data directory may contain a file of this name.
 pub(super) fn is_known(name: &str) -> bool {
     let format = name.strip_suffix(NEW_SUFFIX).unwrap_or(name) == FORMAT_FILE;
     format || name == LOCK_FILE || is_ours(name)
@@ -297,7 +293,8 @@ pub fn has_journal(path: &Path) -> Result<bool, StorageError> {
     Ok(file_names(path)?.iter().any(is_file) || !matches!(read_mark(path), Ok(Some(0))))
 }
 
-/// Which segment has to be there; 0 while none was begun, `None` where nothing says so.
+/// Reads the mark: the number of a segment that must exist, or 0 before the first one. Returns `None` if the mark is
+/// missing.
 pub(super) fn read_mark(path: &Path) -> Result<Option<u64>, StorageError> {
     let Some(bytes) = read_blob(path, MARK_BLOB)? else { return Ok(None) };
     let number = bytes.as_slice().try_into().map(u64::from_le_bytes);
@@ -308,17 +305,16 @@ pub(super) fn read_mark(path: &Path) -> Result<Option<u64>, StorageError> {
     })
 }
 
-/// Writes down which segment has to be there from now on.
+/// Records the number of a segment that must exist from now on.
 pub(super) fn write_mark(path: &Path, number: u64) -> Result<(), StorageError> {
     write_blob(path, MARK_BLOB, &number.to_le_bytes(), BLOB_BYTES_MAX)
 }
 
-/// Where the mark is.
 pub(super) fn mark_path(path: &Path) -> PathBuf {
     path.join(format!("{MARK_BLOB}{BLOB_SUFFIX}"))
 }
 
-/// What is in a directory, in order, except for what the system has put there.
+/// Returns a directory's sorted file names, except those that the operating system creates.
 pub(super) fn file_names(path: &Path) -> Result<Vec<String>, StorageError> {
     let listing = fs::read_dir(path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let listing = listing.map_err(|source| StorageError::io("list", path, source))?;
@@ -346,7 +342,7 @@ pub(super) fn lock(path: &Path) -> Result<File, StorageError> {
     }
     let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     match written {
-        // The lock holds without the number in it: a full disk is no reason not to start.
+        // The lock works without the process id, so a full disk must not prevent the start.
         Err(error) if !super::error::is_lack_of_room(error.kind()) => {
             Err(StorageError::io("write", &lock_path, error))
         }
@@ -354,7 +350,7 @@ pub(super) fn lock(path: &Path) -> Result<File, StorageError> {
     }
 }
 
-/// The process id in a lock file. Windows lets nobody read a locked file.
+/// Reads the process id from a lock file. That fails on Windows, where a locked file cannot be read.
 fn holder(lock: File) -> Option<u32> {
     io::read_to_string(lock.take(HOLDER_BYTES_MAX)).ok()?.trim().parse().ok()
 }
@@ -365,7 +361,7 @@ pub(crate) fn lock_holder(path: &Path) -> Option<Option<u32>> {
     matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)).then(|| holder(lock))
 }
 
-/// Removes what an earlier run had begun under temporary names.
+/// Removes the temporary files of an earlier run.
 pub(super) fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
     for name in file_names(path)? {
         let unfinished = name.strip_suffix(NEW_SUFFIX);
@@ -377,7 +373,7 @@ pub(super) fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Writes the mark and the `format` file of a new directory, and draws its id.
+/// Writes the mark and the `format` file of a new directory, and returns its random id.
 fn begin(path: &Path) -> Result<[u8; 16], StorageError> {
     write_mark(path, 0)?;
     let id = draw_id(path)?;
@@ -421,10 +417,10 @@ pub(super) fn read_format(path: &Path) -> Result<[u8; 16], StorageError> {
     id.first_chunk().copied().ok_or_else(|| damaged("the format file is too short"))
 }
 
-/// As [`Directory::blob_path`], of a directory that need not be open.
+/// As [`Directory::blob_path`], for a directory that need not be open.
 ///
 /// # Errors
-/// When the name is none.
+/// When the name is invalid.
 pub fn blob_path(directory: &Path, name: &str) -> Result<PathBuf, StorageError> {
     let fine = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if name.is_empty() || name.len() > BLOB_NAME_MAX || !name.bytes().all(fine) {
@@ -453,7 +449,7 @@ fn read_blob_up_to(
         Err(source) => return Err(StorageError::io("read", &path, source)),
     };
     let mut bytes = Vec::new();
-    // One byte more than there may be shows that there are too many.
+    // Read one byte past the limit, to detect an oversized file.
     file.take((bytes_max + BLOB_MAGIC.len() + 5) as u64)
         .read_to_end(&mut bytes)
         .map_err(|source| StorageError::io("read", &path, source))?;
@@ -497,7 +493,7 @@ pub(super) fn set_aside(directory: &Path, names: &[&str]) -> Result<PathBuf, Sto
     Ok(folder)
 }
 
-/// Writes a file under a temporary name, syncs it, and puts it in its place.
+/// Writes a file atomically: under a temporary name, followed by a sync and a rename.
 fn write_whole(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     let temporary = with_new_suffix(path);
     let result = create_private(&temporary).and_then(|mut file| {
@@ -508,21 +504,21 @@ fn write_whole(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
         system::rename(&temporary, path).map_err(|source| StorageError::io("rename", path, source))
     });
     if result.is_err() {
-        // What is left is removed at the next start otherwise.
+        // If this fails too, the next start removes the file.
         let _ = fs::remove_file(&temporary);
     }
     result?;
     sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// The name that a file has until it is whole.
+/// Returns the temporary name that a file has until it is complete.
 pub(super) fn with_new_suffix(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(NEW_SUFFIX);
     name.into()
 }
 
-/// Makes an empty file for this user alone, in place of any that has the name.
+/// Creates or truncates a file, with access only for this user.
 pub(super) fn create_private(path: &Path) -> Result<File, StorageError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(true);
@@ -530,7 +526,7 @@ pub(super) fn create_private(path: &Path) -> Result<File, StorageError> {
         .map_err(|source| StorageError::io("create", path, source))
 }
 
-/// Makes names durable: those that were given, changed and taken away in the directory.
+/// Syncs a directory, which makes its created, renamed and removed entries durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), StorageError> {
     system::sync_directory(path).map_err(|source| StorageError::io("sync", path, source))
 }
@@ -548,7 +544,7 @@ mod tests {
         tempfile::tempdir().unwrap()
     }
 
-    /// A directory is made with its parents, for its user alone, and is the same when opened again.
+    /// A directory is created with its parents and private permissions, and keeps its id when reopened.
     #[test]
     fn made_once_and_opened_again() {
         let folder = folder();
@@ -559,7 +555,7 @@ mod tests {
         assert!(is_private(&path));
     }
 
-    /// A second opening says who holds the directory; the lock goes with the last handle.
+    /// A second open names the lock's holder. Dropping the last handle releases the lock.
     #[test]
     fn one_holder() {
         let folder = folder();
@@ -576,7 +572,7 @@ mod tests {
         Directory::open(folder.path()).unwrap();
     }
 
-    /// A directory with files of somebody else is refused and stays as it is.
+    /// A directory with unrelated files is refused and left unchanged.
     #[test]
     fn foreign_directory() {
         let folder = folder();
@@ -588,8 +584,8 @@ mod tests {
         assert!(matches!(error, StorageError::NotDirectory { .. }));
     }
 
-    /// Files of ours without those that come first: a copy in part. Somebody's files beside them do
-    /// not make it one that is to be emptied.
+    /// Data files without a `format` file are a partial copy. An unrelated file beside them must not turn the error
+    /// into `Foreign`, which advises emptying the directory.
     #[test]
     fn half_copied_directory() {
         let names = ["segment-000000000001", "snapshot-000000000002", "identity.blob", "damaged-1"];
@@ -609,7 +605,7 @@ mod tests {
         assert!(matches!(error, StorageError::Incomplete { .. }), "{error}");
     }
 
-    /// A link to nothing, and a path below a file, are named as what they are.
+    /// A dangling symbolic link and a path below a file get specific errors.
     #[cfg(unix)]
     #[test]
     fn no_directory_can_be_made() {
@@ -629,7 +625,7 @@ mod tests {
         Directory::open(&link).unwrap();
     }
 
-    /// What a start that crashed leaves is no obstacle; neither is what the file system makes.
+    /// Neither the leftovers of a crashed first start nor `lost+found` prevent a start.
     #[test]
     fn interrupted_beginning() {
         let folder = folder();
@@ -642,7 +638,7 @@ mod tests {
         drop(directory);
         let names = ["format", "journal.blob", "lock"];
         assert_eq!(file_names(folder.path()).unwrap(), names);
-        // Between the mark and the format.
+        // A crash between writing the mark and the `format` file.
         fs::remove_file(folder.path().join("format")).unwrap();
         drop(Directory::open(folder.path()).unwrap());
         assert_eq!(file_names(folder.path()).unwrap(), names);
@@ -660,7 +656,7 @@ mod tests {
         assert!(names.iter().all(|name| folder.path().join(name).exists()));
     }
 
-    /// A newer format is named; every flipped bit and every cut of the format file is noticed.
+    /// A newer format is reported as such, and every flipped bit or truncation of the format file as damage.
     #[test]
     fn format_of_others() {
         let folder = folder();
@@ -684,7 +680,7 @@ mod tests {
         }
     }
 
-    /// Blobs are what was written last, private, bounded, and named when they are damaged.
+    /// A blob has its last written content, private permissions and a size limit. An error names a damaged one.
     #[test]
     fn blobs() {
         let folder = folder();

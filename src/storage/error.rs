@@ -1,13 +1,12 @@
-//! Why storage refuses, stops or gives up, each with what is wrong, where, and what to do next.
+//! The storage errors. Each message says what is wrong, where, and what to do next.
 //!
-//! Every variant is a fact that a caller can match on. What can be wrong with a directory that
-//! somebody else has touched has a variant of its own; the rest of what the operating system can
-//! say is [`StorageError::Io`] with the operation and the file.
+//! Each way in which a directory can have been changed from outside has its own variant, so that callers can match on
+//! it. Other operating system errors are [`StorageError::Io`], with the operation and the file.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What goes wrong with a directory, its journal, its snapshots and its blobs.
+/// An error of a data directory, or of its journal, snapshots or blobs.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// Another process, or this one, has the directory open. Nothing was changed.
@@ -18,7 +17,7 @@ pub enum StorageError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// The process that holds it, if it said so.
+        /// The id of the process that holds the lock, if known.
         holder: Option<u32>,
     },
     /// The directory holds files that are not ours. Nothing was changed.
@@ -32,13 +31,13 @@ pub enum StorageError {
         /// One of the files.
         file: String,
     },
-    /// What stands at the path is no directory. Nothing was changed.
+    /// The path is not a directory. Nothing was changed.
     #[error("{} is not a directory: name another path", path.display())]
     NotDirectory {
         /// The path.
         path: PathBuf,
     },
-    /// What stands at the path is a link to something that is not there. Nothing was changed.
+    /// The path is a symbolic link whose target does not exist. Nothing was changed.
     #[error(
         "{} is a symbolic link to {}, which does not exist: make that directory, or mount the \
          disk that it is on, or remove the link", path.display(), target.display()
@@ -46,7 +45,7 @@ pub enum StorageError {
     DanglingLink {
         /// The link.
         path: PathBuf,
-        /// What it names.
+        /// The link's target.
         target: PathBuf,
     },
     /// The directory cannot be written. Nothing was changed.
@@ -57,7 +56,7 @@ pub enum StorageError {
     ReadOnly {
         /// The directory or the file in it.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
     /// A newer version of this program has written the directory. Nothing was changed.
@@ -66,20 +65,20 @@ pub enum StorageError {
          that wrote it", path.display()
     )]
     NewerFormat {
-        /// The file that says so.
+        /// The file with the newer format.
         path: PathBuf,
         /// The format that it has.
         found: u32,
         /// The newest format that this program knows.
         known: u32,
     },
-    /// A file that has to be there is not: the directory was copied or restored in part.
+    /// A required file is missing: the directory was only partly copied or restored.
     #[error(
         "{} is missing: the directory was copied or restored in part; copy all of it, with the \
          node stopped, or start with an empty directory to sync from the peers", path.display()
     )]
     Incomplete {
-        /// The file that is not there.
+        /// The missing file.
         path: PathBuf,
     },
     /// A file belongs to another data directory.
@@ -91,7 +90,7 @@ pub enum StorageError {
         /// The file.
         path: PathBuf,
     },
-    /// Bytes are not what was written. Nothing was cut.
+    /// A file is corrupt. Nothing was truncated.
     #[error(
         "{} is damaged at byte {offset}: {what}; nothing was truncated. Check the disk; then \
          restore the directory from a backup, salvage what is readable, or start with an empty \
@@ -100,12 +99,12 @@ pub enum StorageError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where in the file the first record that cannot be read begins.
+        /// The offset of the first unreadable record.
         offset: u64,
         /// What is wrong there.
         what: &'static str,
     },
-    /// Whoever reads the records did not accept one.
+    /// The caller rejected a record during replay.
     #[error(
         "a record in {} at byte {offset} cannot be applied: {reason}. Its checksum is valid, so \
          another version of this program wrote it: run that version, or salvage the directory",
@@ -116,10 +115,10 @@ pub enum StorageError {
         path: PathBuf,
         /// Where in the file the record begins.
         offset: u64,
-        /// What the reader said.
+        /// The caller's reason.
         reason: Rejected,
     },
-    /// A name that is not one of a blob: a fault of the caller.
+    /// The caller passed an invalid blob name.
     #[error(
         "`{name}` is not a valid blob name: use up to 32 lower-case letters, digits and hyphens"
     )]
@@ -127,17 +126,17 @@ pub enum StorageError {
         /// The name.
         name: String,
     },
-    /// A blob is larger than a blob may be: a fault of the caller. Nothing was changed.
+    /// The caller passed a blob that exceeds the size limit. Nothing was changed.
     #[error("the blob `{name}` has {bytes} bytes, at most {most} are kept")]
     BlobTooLarge {
         /// The name.
         name: String,
         /// Its length.
         bytes: usize,
-        /// The most that is kept.
+        /// The size limit.
         most: usize,
     },
-    /// The journal of this directory is open already: a fault of the caller.
+    /// The caller tried to open a journal that is already open.
     #[error("the journal in {} is open already", path.display())]
     JournalOpen {
         /// The directory.
@@ -146,36 +145,37 @@ pub enum StorageError {
     /// A snapshot is being written already: wait for it.
     #[error("a snapshot is being written already")]
     SnapshotRunning,
-    /// Writes were lost while the snapshot was written, so it is of no use. The old state stays.
+    /// The journal discarded records while the snapshot was written, which invalidates the snapshot. The old files
+    /// remain.
     #[error("records were discarded while the snapshot was written; begin another one")]
     SnapshotOvertaken,
-    /// There is no room. What was there before is unchanged.
+    /// The disk is full. Existing data is unchanged.
     #[error("no space for {}{}: {source}; free some space", path.display(), in_words(*needs))]
     NoRoom {
-        /// What was to be written.
+        /// The file that could not be written.
         path: PathBuf,
-        /// How many bytes of room it takes, where that is known.
+        /// How many bytes it needs, if known.
         needs: Option<u64>,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The journal takes nothing now.
+    /// The journal does not accept records at present.
     #[error(transparent)]
     Stopped(#[from] Stopped),
     /// The operating system refused an operation.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// With which file.
+        /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl StorageError {
-    /// What the system said, as a fact about a file; a lack of space or of rights is told apart.
+    /// Wraps an I/O error with its file. A lack of space or permission gets its own variant.
     pub(super) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         match source.kind() {
@@ -187,7 +187,7 @@ impl StorageError {
         }
     }
 
-    /// The same, and if it is room that is missing, how many bytes are needed.
+    /// Adds the number of bytes needed to a `NoRoom` error. Other errors are unchanged.
     pub(super) fn with_need(self, bytes: u64) -> Self {
         match self {
             Self::NoRoom { path, source, .. } => Self::NoRoom { path, needs: Some(bytes), source },
@@ -195,7 +195,7 @@ impl StorageError {
         }
     }
 
-    /// Whether it is only space that is missing, so that trying again later makes sense.
+    /// Whether only disk space is lacking, so that a later retry may succeed.
     pub fn is_no_room(&self) -> bool {
         matches!(self, Self::NoRoom { .. })
     }
@@ -205,7 +205,7 @@ fn in_words(needs: Option<u64>) -> String {
     needs.map_or_else(String::new, |bytes| format!(", which needs {} KiB", bytes.div_ceil(1024)))
 }
 
-/// Whether an error says that space, or a share of it, is used up.
+/// Whether the disk or a quota is full.
 pub(super) fn is_lack_of_room(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -213,16 +213,17 @@ pub(super) fn is_lack_of_room(kind: io::ErrorKind) -> bool {
 /// Why a record will not become durable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stopped {
-    /// There is no room on the disk: the record was discarded. Space is looked for every second.
+    /// The disk is full, and the record was discarded. The journal checks for space every second.
     #[error("the disk is full, writes are refused until space is freed: {reason}")]
     Full {
-        /// What the system says, and about which file.
+        /// The operating system's error, with the file.
         reason: String,
     },
-    /// The disk failed. That is for good: a sync that failed once proves nothing when repeated.
+    /// The disk failed. This is permanent, because a successful retry of a failed sync does not prove that the data is
+    /// durable.
     #[error("the disk failed, nothing is written any more: {reason}; check it, then restart")]
     Failed {
-        /// What the system says, and about which file.
+        /// The operating system's error, with the file.
         reason: String,
     },
     /// The journal was closed.
@@ -230,7 +231,7 @@ pub enum Stopped {
     Closed,
 }
 
-/// What a reader of records says of one that it cannot take.
+/// The reason why the caller cannot apply a replayed record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Rejected(pub String);

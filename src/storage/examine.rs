@@ -1,8 +1,7 @@
-//! Looking at a directory from outside, as a start would, without changing anything in it.
+//! Runs the start-up checks on a data directory without changing it.
 //!
-//! [`examine`] takes no lock, so it may look at the directory of a node that runs: files that come and
-//! go meanwhile are none of its business. What it does not do is read records: that a journal can be
-//! read back shows when it is.
+//! [`examine`] takes no lock, so it also works on a running node's directory, and ignores files that appear or vanish
+//! meanwhile. It reads no records, so only a real start shows whether the journal can be replayed.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -14,22 +13,22 @@ use super::error::StorageError;
 use super::recovery::check_mark;
 use super::segment::number_in;
 
-/// What a directory is to a start.
+/// The state in which a starting node would find a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Examined {
-    /// It is not there.
+    /// It does not exist.
     Absent,
-    /// It is there, and nothing has been begun in it.
+    /// It exists, but is not initialized.
     New,
-    /// A node has begun it.
+    /// A node has initialized it.
     Begun,
 }
 
-/// Looks whether [`Directory::open`](super::Directory::open) would accept a directory, whether the
-/// journal's files are there, and whether each file can be written.
+/// Checks that [`Directory::open`](super::Directory::open) would accept a directory, that the journal's files exist,
+/// and that each file is writable.
 ///
 /// # Errors
-/// What a start would say.
+/// The error with which a start would fail.
 pub fn examine(path: &Path) -> Result<Examined, StorageError> {
     if is_absent(path)? {
         return Ok(Examined::Absent);
@@ -67,13 +66,13 @@ mod tests {
     use crate::storage::tests::open_with;
     use crate::storage::{Directory, JournalOptions, Sync};
 
-    /// What a directory holds and when it was changed.
+    /// Returns the name and content of every file in a directory.
     fn state(path: &Path) -> Vec<(String, Vec<u8>)> {
         let names = file_names(path).unwrap_or_default().into_iter();
         names.map(|name| (name.clone(), fs::read(path.join(name)).unwrap_or_default())).collect()
     }
 
-    /// It says what opening would, also beside a holder, and leaves everything as it was.
+    /// `examine` agrees with `Directory::open`, works while the directory is locked, and changes nothing.
     #[test]
     fn as_a_start_would_say() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,33 +1,31 @@
-//! Frames: how records stand in a file, and how bytes that are not one are told from damage.
+//! Frames: the on-disk encoding of records, which distinguishes a torn write from corruption.
 //!
-//! A file is a header and then frames. A frame is 16 bytes and then its payload:
+//! A file is a header followed by frames. A frame is a header of 16 bytes followed by its payload:
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 4 | kind (upper 4 bits) and length of the payload (lower 28) |
 //! | 4 | CRC-32C of the payload |
-//! | 4 | how far this file was known to be synced when the frame was written |
-//! | 4 | CRC-32C of the directory's id, the file's number and kind, the frame's place, and all above |
+//! | 4 | the offset up to which this file was known to be synced when the frame was written |
+//! | 4 | CRC-32C of the directory's id, the file's number and kind, the frame's offset, and the fields above |
 //!
-//! Numbers are little-endian. A kind of zero ends the file, since files are filled with zeros before
-//! they are used.
+//! Numbers are little-endian. A kind of zero ends the file, because files are preallocated with zeros.
 //!
-//! The header has a checksum of its own, so that finding the next frame after a bad one costs the
-//! same for each byte, whatever the lengths there claim. It covers the frame's place: a frame from
-//! another file, another place or another directory, such as one in the space of a deleted file or
-//! inside a user's value, is no frame here.
+//! The frame header has its own checksum, so the search for the next frame after a bad one takes constant time per
+//! byte, whatever lengths the bytes suggest. The checksum covers the frame's location. A frame from another file,
+//! offset or directory is therefore invalid, such as one in the blocks of a deleted file or inside a user's value.
 //!
-//! *How far it was synced* tells damage from a torn tail. After a power loss the pages written since
-//! the last sync are there in any combination, so a bad record with valid ones after it may well be
-//! an ordinary crash. But when a later frame says that the file was synced beyond the bad record, then
-//! that record was whole on disk once, and perhaps acknowledged: that is damage.
+//! The synced offset distinguishes damage from a torn tail. After a power loss, any subset of the pages written since
+//! the last sync may be present, so a bad record followed by valid ones can be an ordinary crash. But if a later frame
+//! says that the file was synced beyond the bad record, that record was once durable, and perhaps acknowledged: that is
+//! damage.
 
 use bytes::Buf;
 use crc32c::{crc32c, crc32c_append};
 
 /// The length of a frame without its payload.
 pub(super) const FRAME_HEADER_BYTES: usize = 16;
-/// The longest payload: the largest value (64 MiB) with what a record says about it.
+/// The maximum size of a payload: the largest value (64 MiB) plus its record's overhead.
 pub const PAYLOAD_BYTES_MAX: usize = 72 << 20;
 /// The length of the header of a file.
 pub(super) const FILE_HEADER_BYTES: usize = 64;
@@ -38,18 +36,18 @@ const LENGTH_BITS: u32 = 28;
 const LENGTH_MASK: u32 = (1 << LENGTH_BITS) - 1;
 const _: () = assert!(PAYLOAD_BYTES_MAX <= LENGTH_MASK as usize, "a length fits its bits");
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Bytes of the caller.
+    /// A record of the caller.
     Data = 1,
-    /// The end of a segment that was synced before the next one was begun, which exists.
+    /// Ends a segment at a rotation. The segment was synced first, and the next one exists.
     Rotated = 2,
-    /// The end of a segment whose writer left in order, or that was cut there.
+    /// Ends a segment at a graceful shutdown, or where recovery truncated it.
     Closed = 3,
-    /// The end of a snapshot, with the number of its frames; of a backup, with more numbers.
+    /// Ends a snapshot, with its frame count, or a backup, with its totals.
     Footer = 4,
-    /// What a backup says about itself.
+    /// A backup's metadata.
     About = 5,
 }
 
@@ -66,7 +64,7 @@ impl Kind {
     }
 }
 
-/// The header of a frame that was found whole at its place.
+/// A frame header whose checksum is valid at its offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub(super) kind: Kind,
@@ -75,7 +73,7 @@ pub(super) struct FrameHeader {
     pub(super) synced: u32,
 }
 
-/// What the checksums of all frames of a file begin with: the file's own name, so to say.
+/// The initial value of the header checksums of a file's frames, derived from the file's identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Salt(u32);
 
@@ -88,12 +86,13 @@ impl Salt {
     fn header_crc(self, offset: u64, first: [u8; 12]) -> u32 {
         let [a, b, c, d, e, f, g, h] = offset.to_le_bytes();
         let [i, j, k, l, m, n, o, p, q, r, s, t] = first;
-        // One call: it is made for every byte of a damaged file.
+        // Use a single CRC call, because this runs for every byte of a damaged file.
         let all = [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t];
         crc32c_append(self.0, &all)
     }
 }
 
+/// Encodes the fields of a frame header that precede its checksum.
 fn first_of(kind: Kind, length: u32, payload_crc: u32, synced: u32) -> [u8; 12] {
     let mut first = [0; 12];
     let words = [(kind as u32) << LENGTH_BITS | length, payload_crc, synced];
@@ -103,7 +102,7 @@ fn first_of(kind: Kind, length: u32, payload_crc: u32, synced: u32) -> [u8; 12] 
     first
 }
 
-/// Appends a frame to a buffer. Its place is not known yet: [`stamp`] adds what depends on it.
+/// Appends a frame to a buffer. Its file offset is not known yet, so [`stamp`] completes the header later.
 ///
 /// # Panics
 /// If the payload is longer than [`PAYLOAD_BYTES_MAX`].
@@ -115,7 +114,7 @@ pub(super) fn push(buffer: &mut Vec<u8>, kind: Kind, payload: &[u8], payload_crc
     buffer.extend_from_slice(payload);
 }
 
-/// Makes a frame of a payload where it is, as [`push`] makes it of a copy.
+/// Like [`push`], but turns the payload's own buffer into the frame.
 ///
 /// # Panics
 /// As [`push`].
@@ -133,7 +132,7 @@ pub(super) fn pushed_bytes(buffer: &[u8]) -> usize {
     FRAME_HEADER_BYTES + (word & LENGTH_MASK) as usize
 }
 
-/// Completes the header of a frame for its place in a file.
+/// Completes a frame's header for its offset in a file.
 pub(super) fn stamp(frame: &mut [u8], salt: Salt, offset: u64, synced: u32) {
     let (header, _) = frame.split_first_chunk_mut::<16>().expect("push has made a whole header");
     let (first, crc) = header.split_first_chunk_mut::<12>().expect("12 of 16 bytes");
@@ -141,7 +140,7 @@ pub(super) fn stamp(frame: &mut [u8], salt: Salt, offset: u64, synced: u32) {
     crc.copy_from_slice(&salt.header_crc(offset, *first).to_le_bytes());
 }
 
-/// A whole frame for its place, for short ones.
+/// Encodes a complete frame for a known offset. It copies the payload, so it is meant for short ones.
 pub(super) fn whole(kind: Kind, payload: &[u8], salt: Salt, offset: u64, synced: u32) -> Vec<u8> {
     let mut frame = Vec::new();
     push(&mut frame, kind, payload, crc32c(payload));
@@ -149,13 +148,13 @@ pub(super) fn whole(kind: Kind, payload: &[u8], salt: Salt, offset: u64, synced:
     frame
 }
 
-/// The header at the start of `bytes`, which stand at `offset` of their file, if it is whole there.
+/// Decodes the frame header at the start of `bytes`, if it is valid at this file `offset`.
 pub(super) fn header_at(bytes: &[u8], salt: Salt, offset: u64) -> Option<FrameHeader> {
     let (header, _) = bytes.split_first_chunk::<16>()?;
     let (first, crc) = header.split_first_chunk::<12>()?;
     let word = |at: usize| first.get(at..at + 4)?.first_chunk().map(|it| u32::from_le_bytes(*it));
     let (start, payload_crc, synced) = (word(0)?, word(4)?, word(8)?);
-    // Cheap and rarely true of what is no header, hence before the checksum.
+    // These cheap checks reject most non-headers, so they come before the checksum.
     let kind = Kind::from_number(start >> LENGTH_BITS)?;
     let length = (start & LENGTH_MASK) as usize;
     if length > PAYLOAD_BYTES_MAX || u64::from(synced) > offset {
@@ -165,18 +164,18 @@ pub(super) fn header_at(bytes: &[u8], salt: Salt, offset: u64) -> Option<FrameHe
     whole.then_some(FrameHeader { kind, length, payload_crc, synced })
 }
 
-/// What stands at one place of a file that is all in memory.
+/// The result of reading at one offset of a file in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found<'a> {
-    /// A whole frame.
+    /// A valid frame, with its payload.
     Frame(Kind, &'a [u8]),
-    /// Nothing: the file ends here, or a zero says so.
+    /// The end of the file, or of its used part.
     End,
-    /// Something that is no whole frame.
+    /// An invalid frame, with the reason.
     Bad(&'static str),
 }
 
-/// What stands at `offset` of a file. Never reads beyond the bytes that are there.
+/// Reads the frame at `offset`. Never reads beyond the end of `file`.
 pub(super) fn read_at(file: &[u8], salt: Salt, offset: usize) -> Found<'_> {
     let rest = file.get(offset..).unwrap_or_default();
     if rest.iter().take(FRAME_HEADER_BYTES).all(|byte| *byte == 0) {
@@ -195,7 +194,7 @@ pub(super) fn read_at(file: &[u8], salt: Salt, offset: usize) -> Found<'_> {
     }
 }
 
-/// The first place after `from` where a whole header stands that is as wanted. Linear.
+/// Returns the first offset, starting at `from`, with a valid frame header that is `wanted`. Takes linear time.
 pub(super) fn find_header(
     file: &[u8],
     salt: Salt,
@@ -226,15 +225,15 @@ impl FileKind {
     }
 }
 
-/// What the header of a file says.
+/// The header of a segment, snapshot or backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileHeader {
     pub(super) kind: FileKind,
     pub(super) directory: [u8; 16],
     pub(super) number: u64,
-    /// Records were discarded before this segment: without a snapshot begun later it is of no use.
+    /// Whether records were discarded before this segment. It is then useless until a later snapshot is complete.
     pub(super) after_gap: bool,
-    /// How long the file was made, before anything was written into it; 0 if that is not said.
+    /// The file's preallocated length, or 0 if not recorded.
     pub(super) length: u64,
 }
 
@@ -243,6 +242,7 @@ pub(super) struct FileHeader {
 pub(super) enum BadHeader {
     Damaged,
     Newer(u32),
+    /// The file belongs to another directory, or has another number.
     Mixed,
 }
 
@@ -267,8 +267,8 @@ impl FileHeader {
         bytes.try_into().expect("resized to it")
     }
 
-    /// Reads the header of a file that should be of this kind, directory and number. What follows
-    /// the version may change with it, but the checksum stays where it is.
+    /// Decodes a file header, and checks its kind, directory and number. The fields after the version may differ
+    /// between versions, but the checksum's position is fixed.
     pub(super) fn decode(
         file: &[u8],
         kind: FileKind,

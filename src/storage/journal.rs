@@ -1,8 +1,8 @@
-//! The journal: records go in at the end, and when they are durable everybody who waits is told.
+//! The journal's handle: callers append records, and are notified when the records are durable.
 //!
-//! [`Journal::append`] copies a record into a buffer under a short lock. One thread, the syncing
-//! thread of `writer`, takes what has gathered, writes it and syncs it, while the next batch gathers:
-//! one sync serves all who wait. Nobody else writes.
+//! [`Journal::append`] copies a record into a buffer under a short lock. The syncing thread in `writer` takes the
+//! buffered batch, writes it and syncs it while the next batch accumulates, so one sync serves all waiters. No other
+//! thread writes records.
 //!
 //! # The states
 //!
@@ -15,14 +15,14 @@
 //!    └────────────────────────────────────────────────────────────────────┘
 //!                  a snapshot begun after that has been finished
 //!
-//!   any of these ──▶ Failed   a write or a sync failed: for good
+//!   any of these ──▶ Failed   a write or a sync failed: permanent
 //!   any of these ──▶ Closed   by the last handle or Journal::close
 //! ```
 //!
-//! In `Full`, `Failed` and `Closed` appended records are discarded and counted. What follows a
-//! discarded record is of no use at recovery, so in `CatchingUp` records are written, but none counts
-//! as durable before a snapshot has covered them; then all do, those discarded included, since the
-//! state that was written shows them.
+//! In `Full`, `Failed` and `Closed`, appended records are discarded and counted. A run of discarded records is a *gap*,
+//! and recovery cannot use the records after it. So in `CatchingUp` records are written, but none counts as durable
+//! until a snapshot covers the gap. Then all do, including the discarded ones, because the snapshot contains their
+//! effects.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -44,53 +44,49 @@ use crate::lock::{Condvar, Mutex};
 
 use super::segment::SEGMENT_BYTES;
 
-/// When this much waits to be written, callers should let their clients wait: a slow disk must not
-/// fill the memory. What one caller has in hand may go beyond it.
+/// The number of pending bytes at which callers should apply backpressure, so that a slow disk cannot exhaust the
+/// memory. A caller's current batch may exceed it.
 pub const PENDING_BYTES_CROWDED: usize = 64 << 20;
 /// Records up to this length share a buffer; a longer one is copied outside the lock into its own.
 const SHARED_RECORD_BYTES_MAX: usize = 64 << 10;
 /// A shared buffer takes more records up to this length.
 const CHUNK_BYTES: usize = 1 << 20;
-/// In [`Sync::Interval`], this much is written without gathering any longer.
+/// With [`Sync::Interval`], the number of pending bytes that are written without further batching.
 pub(super) const HANDOVER_BYTES: usize = 1 << 20;
 
-/// A place in the sequence of all appended records: how many there were, this one included. Starts
-/// again with every [`Journal::open`].
+/// A record's sequence number, counted from 1. It restarts at every [`Journal::open`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 
 /// When appended records are made durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sync {
-    /// As soon as the disk has finished the sync before.
+    /// As soon as the previous sync has finished.
     Always,
-    /// Every so often. Until then they are with the operating system, within some ten milliseconds:
-    /// they outlive the process but not the power.
+    /// At this interval. Records reach the operating system within about ten milliseconds, after which they survive a
+    /// crash of the process, but not yet a power failure.
     Interval(Duration),
 }
 
-/// What is told after every sync.
+/// A callback that gets the durable position after every sync.
 pub type OnDurable = Box<dyn Fn(Position) + Send>;
 
-/// How a journal is to work.
+/// The settings of a journal.
 pub struct JournalOptions {
     /// When records are made durable.
     pub sync: Sync,
-    /// How long segments are; one that a longer record needs is longer. [`SEGMENT_BYTES`] but for
-    /// tests.
+    /// The length of a segment, unless a record needs more. It is [`SEGMENT_BYTES`] except in tests.
     pub segment_bytes: usize,
-    /// Read whatever can be read, and pass over the rest. The journal is in [`State::CatchingUp`]
-    /// then, and its old files stay until a snapshot has been finished; then they are moved to a
-    /// folder `damaged-<n>`.
+    /// Whether to recover all readable records and skip the rest. The journal then starts in [`State::CatchingUp`]. Its
+    /// old files stay until a snapshot is complete, and are then moved to a folder `damaged-<n>`.
     pub salvage: bool,
-    /// Called by the syncing thread with what [`Journal::durable`] has become. It must be short and
-    /// must not wait for the journal. A handle in it keeps the journal open until
-    /// [`Journal::close`].
+    /// Called by the syncing thread with the new value of [`Journal::durable`]. It must be short and must not wait for
+    /// the journal. If it captures a handle, the journal stays open until [`Journal::close`].
     pub on_durable: OnDurable,
 }
 
 impl JournalOptions {
-    /// A journal with this way of syncing, nobody to tell, and the usual rest.
+    /// Returns the default options with this sync policy, and no callback.
     pub fn new(sync: Sync) -> Self {
         let on_durable = Box::new(|_| {});
         Self { sync, segment_bytes: SEGMENT_BYTES, salvage: false, on_durable }
@@ -103,25 +99,25 @@ impl std::fmt::Debug for JournalOptions {
     }
 }
 
-/// What a journal can do now.
+/// The state of a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
     /// Records become durable.
     Open,
-    /// There is no room: records are discarded. Room is looked for every second.
+    /// The disk is full, and records are discarded. The journal checks for space every second.
     Full {
-        /// What the system says, and about which file.
+        /// The operating system's error, with the file.
         reason: String,
     },
-    /// There is room again, or damage was salvaged: records are written, and will count as durable
-    /// when a snapshot that is begun now has been finished.
+    /// Space is free again, or damage was salvaged. Records are written, but count as durable only once a snapshot that
+    /// starts from now on is complete.
     CatchingUp,
-    /// A write or a sync has failed. Records are discarded, for ever.
+    /// A write or a sync has failed. All further records are discarded.
     Failed {
-        /// What the system says, and about which file.
+        /// The operating system's error, with the file.
         reason: String,
     },
-    /// It was closed in order.
+    /// The journal was closed gracefully.
     Closed,
 }
 
@@ -136,37 +132,36 @@ impl State {
     }
 }
 
-/// The journal of a data directory. Clones are handles to the same; when the last one goes, it is
-/// closed in order.
+/// A handle to the journal of a data directory. Dropping the last clone closes the journal gracefully.
 #[derive(Clone)]
 pub struct Journal {
     pub(super) shared: Arc<Shared>,
-    /// Closes the journal with the last of the owners' handles; a snapshot's handle has none.
+    /// Closes the journal when the last owning handle is dropped. A snapshot's handle has no guard.
     guard: Option<Arc<Guard>>,
 }
 
-/// What handles and the syncing thread share.
+/// The state that the handles share with the syncing thread.
 pub(super) struct Shared {
     pub(super) directory: Directory,
     pub(super) queue: Mutex<Queue>,
     /// Wakes the syncing thread.
     pub(super) work: Condvar,
-    /// Told when positions or the state have changed.
+    /// Notified when positions or the state have changed.
     pub(super) changed: Event,
-    /// Told when the state may have changed: far less often than after every sync.
+    /// Notified when the state may have changed, which is far rarer than a sync.
     pub(super) state_changed: Event,
-    /// Told when another segment is begun, and when none will be any more.
+    /// Notified when a new segment starts, and when the journal closes.
     pub(super) segment_begun: Event,
     /// [`Journal::durable`].
     pub(super) durable: AtomicU64,
-    /// Up to where records are on disk, be it after a gap.
+    /// The position up to which records are on disk, even if they follow a gap.
     pub(super) written: AtomicU64,
     pub(super) counters: Counters,
 }
 
-/// What the syncing thread is asked to do, and what it says.
+/// The requests to the syncing thread, and its responses.
 pub(super) struct Queue {
-    /// Frames that wait, as [`frame::push`] leaves them.
+    /// The pending frames, as [`frame::push`] encodes them.
     pub(super) chunks: Vec<Vec<u8>>,
     pub(super) bytes: usize,
     /// How many records were appended.
@@ -175,28 +170,28 @@ pub(super) struct Queue {
     pub(super) spare: Vec<u8>,
     pub(super) waiting: Waiting,
     pub(super) state: State,
-    /// How often records began to be discarded.
+    /// The number of gaps: how often the journal started to discard records.
     pub(super) gaps: u64,
     pub(super) sync_now: bool,
     pub(super) stop: bool,
-    /// A snapshot wants a new segment.
+    /// Whether a snapshot has requested a new segment.
     pub(super) rotate: bool,
-    /// The answer: the segment's number, and the gaps until then.
+    /// The response to `rotate`: the new segment's number, and the gap count at that time.
     pub(super) rotated: Option<Result<(u64, u64), Stopped>>,
-    /// A snapshot was finished that was begun after so many gaps.
+    /// Set when a snapshot is complete, to the gap count at its start.
     pub(super) covered: Option<u64>,
     snapshot_running: bool,
     pub(super) salvaged: bool,
 }
 
-/// What the syncing thread is doing, as far as an append has to know it.
+/// Whether the syncing thread sleeps, which decides whether an append must wake it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waiting {
-    /// It works, and will look again before it sleeps.
+    /// It is running, and checks the queue before it sleeps.
     No,
-    /// It sleeps until there is something.
+    /// It sleeps until any record arrives.
     ForAnything,
-    /// It sleeps until there is much, or a moment has passed.
+    /// It sleeps until `HANDOVER_BYTES` are pending, or a short timeout.
     ForMuch,
 }
 
@@ -209,9 +204,9 @@ impl Guard {
     fn close(&self) {
         self.shared.ask(|queue| queue.stop = true);
         let thread = self.thread.lock().take();
-        // The last handle may go in the callback, in the syncing thread itself.
+        // The callback may drop the last handle, and the syncing thread cannot join itself.
         if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
-            // It has told why if it ended otherwise than in order.
+            // If the thread failed, it has already reported why.
             let _ = thread.join();
         }
     }
@@ -224,13 +219,13 @@ impl Drop for Guard {
 }
 
 impl Shared {
-    /// Tells everybody that the state has changed, or may have.
+    /// Notifies all waiters that the state may have changed.
     pub(super) fn tell_state(&self) {
         self.changed.notify(usize::MAX);
         self.state_changed.notify(usize::MAX);
     }
 
-    /// Changes what is asked of the syncing thread, and wakes it.
+    /// Adds a request to the queue, and wakes the syncing thread.
     fn ask<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let answer = change(&mut queue);
@@ -242,16 +237,14 @@ impl Shared {
 }
 
 impl Journal {
-    /// Opens the journal of a directory: reads it back, puts right what a crash has left, and goes
-    /// on in a new segment. Blocks.
+    /// Opens the journal of a directory: replays it, cleans up after a crash, and continues in a new segment. Blocks.
     ///
-    /// `visit` is given the pieces of the newest snapshot and then the records, in order. On a full
-    /// disk it opens in [`State::Full`].
+    /// `visit` gets the pieces of the newest snapshot and then the records, in order. On a full disk the journal opens
+    /// in [`State::Full`].
     ///
     /// # Errors
-    /// When something is damaged, missing, newer or foreign; when `visit` rejects a record; when
-    /// the directory cannot be written. Nothing was changed then, but for a repeatable part of what
-    /// is put right.
+    /// When a file is damaged, missing, newer or foreign; when `visit` rejects a record; when the directory is not
+    /// writable. Nothing was changed then, except for idempotent clean-up steps.
     pub fn open(
         directory: &Directory,
         options: JournalOptions,
@@ -282,10 +275,10 @@ impl Journal {
         Ok((Self { shared, guard: Some(Arc::new(guard)) }, plan.recovery))
     }
 
-    /// Appends a record and says which place it has. Never waits for the disk.
+    /// Appends a record and returns its position. Never waits for the disk.
     ///
-    /// When the journal is full, failed or closed, the record is discarded: see
-    /// [`state`](Self::state) and [`synced`](Self::synced).
+    /// When the journal is full, failed or closed, the record is discarded: see [`state`](Self::state) and
+    /// [`synced`](Self::synced).
     ///
     /// # Panics
     /// If the record is longer than [`PAYLOAD_BYTES_MAX`].
@@ -293,8 +286,8 @@ impl Journal {
         self.append_one(Cow::Borrowed(record), false)
     }
 
-    /// As [`append`](Self::append), for a long record that need not be copied. With `sync_now`, it is
-    /// made durable as soon as the disk has finished the sync before.
+    /// As [`append`](Self::append), but takes ownership to avoid copying a long record. With `sync_now`, the record is
+    /// synced as soon as the previous sync has finished.
     ///
     /// # Panics
     /// If the record is longer than [`PAYLOAD_BYTES_MAX`].
@@ -343,8 +336,8 @@ impl Journal {
         position
     }
 
-    /// Appends records in a row; as [`append`](Self::append), but at one go. With `sync_now`, they are
-    /// made durable as soon as the disk has finished the sync before.
+    /// As [`append`](Self::append) for several records, and returns the last position. With `sync_now`, they are synced
+    /// as soon as the previous sync has finished.
     ///
     /// # Panics
     /// If a record is longer than [`PAYLOAD_BYTES_MAX`].
@@ -361,12 +354,12 @@ impl Journal {
         position
     }
 
-    /// The place of the last appended record.
+    /// Returns the position of the last appended record.
     pub fn appended(&self) -> Position {
         Position(self.shared.queue.lock().appended)
     }
 
-    /// Up to where records are durable.
+    /// Returns the position up to which records are durable.
     pub fn durable(&self) -> Position {
         Position(self.shared.durable.load(Ordering::Acquire))
     }
@@ -374,7 +367,7 @@ impl Journal {
     /// Waits until a record is durable.
     ///
     /// # Errors
-    /// When it is not and the journal is full, failed or closed, or becomes so.
+    /// When the journal is or becomes full, failed or closed before that.
     pub async fn synced(&self, position: Position) -> Result<(), Stopped> {
         loop {
             let changed = self.shared.changed.listen();
@@ -385,32 +378,32 @@ impl Journal {
         }
     }
 
-    /// Whether a record is durable, or will not be; `None` while it may become so.
+    /// Returns `Ok` if a record is durable, an error if the journal has stopped first, and `None` while it is pending.
     pub fn is_synced(&self, position: Position) -> Option<Result<(), Stopped>> {
         if self.durable() >= position {
             return Some(Ok(()));
         }
         let queue = self.shared.queue.lock();
-        // Looked at again: what has become durable before it stopped is durable.
+        // Check again under the lock: the record may have become durable just before the journal stopped.
         if self.durable() >= position { Some(Ok(())) } else { queue.state.stopped().map(Err) }
     }
 
-    /// Makes durable now what was appended so far, whatever the interval. Does not wait.
+    /// Requests an immediate sync of all appended records, whatever the interval. Does not wait.
     pub fn sync_now(&self) {
         self.shared.ask(|queue| queue.sync_now = true);
     }
 
-    /// What the journal can do now.
+    /// Returns the journal's current state.
     pub fn state(&self) -> State {
         self.shared.queue.lock().state.clone()
     }
 
-    /// Whether records become durable: it is neither full, nor catching up, nor at its end.
+    /// Whether records become durable: the journal is not full, catching up, failed or closed.
     pub fn is_open(&self) -> bool {
         self.shared.queue.lock().state == State::Open
     }
 
-    /// Waits until the state is another one than was seen, and returns it.
+    /// Waits until the state differs from `seen`, and returns it.
     pub async fn state_changed(&self, seen: &State) -> State {
         loop {
             let changed = self.shared.state_changed.listen();
@@ -422,8 +415,7 @@ impl Journal {
         }
     }
 
-    /// Waits until the journal goes over to another segment, and so has grown by up to [`SEGMENT_BYTES`], or is
-    /// closed.
+    /// Waits until the journal rotates to a new segment, and so has grown by up to [`SEGMENT_BYTES`], or is closed.
     pub async fn segment_begun(&self) {
         let begun = self.shared.segment_begun.listen();
         if self.state() != State::Closed {
@@ -436,7 +428,7 @@ impl Journal {
         self.shared.queue.lock().bytes
     }
 
-    /// Whether so much waits that callers should let their clients wait.
+    /// Whether so many bytes are pending that callers should apply backpressure.
     pub fn is_crowded(&self) -> bool {
         self.pending_bytes() >= PENDING_BYTES_CROWDED
     }
@@ -451,7 +443,7 @@ impl Journal {
         self.directory().reserved().appended()
     }
 
-    /// Measures the disk for [`Self::shortfall`]. `None` if the system does not say.
+    /// Measures the free space for [`Self::shortfall`]. Returns `None` if the operating system does not report it.
     pub(crate) fn measure_space(&self) -> Option<Space> {
         let stored = {
             let queue = self.shared.queue.lock();
@@ -461,13 +453,13 @@ impl Journal {
             .inspect(|space| self.directory().reserved().measure(*space, stored))
     }
 
-    /// How many more bytes must be free before the caller may add data. Records are taken all the same.
+    /// Returns how many more bytes must be free before the caller may add data. The journal accepts records regardless.
     #[inline]
     pub(crate) fn shortfall(&self) -> u64 {
         self.directory().reserved().shortfall()
     }
 
-    /// What has happened so far.
+    /// Returns the journal's statistics.
     pub fn counts(&self) -> JournalCounts {
         self.shared.counters.counts()
     }
@@ -477,13 +469,12 @@ impl Journal {
         self.shared.counters.syncs()
     }
 
-    /// The directory that it is in.
+    /// Returns the journal's data directory.
     pub fn directory(&self) -> &Directory {
         &self.shared.directory
     }
 
-    /// Makes durable what was appended, and ends the journal in order. Blocks. Records appended
-    /// later are discarded.
+    /// Syncs all appended records and closes the journal. Blocks. Records appended later are discarded.
     pub fn close(&self) {
         if let Some(guard) = &self.guard {
             guard.close();
@@ -491,7 +482,7 @@ impl Journal {
     }
 }
 
-/// What snapshots need.
+/// Support for snapshots.
 impl Journal {
     /// A handle that does not keep the journal open when all others are gone.
     pub fn unguarded(&self) -> Self {
@@ -512,7 +503,7 @@ impl Journal {
         self.shared.queue.lock().snapshot_running = false;
     }
 
-    /// Goes over to a new segment. Only one caller at a time: that of the snapshot that runs.
+    /// Rotates to a new segment, and returns its number and the gap count. Only the running snapshot may call this.
     pub(super) fn rotate(&self) -> Result<(u64, u64), Stopped> {
         self.shared.ask(|queue| {
             queue.rotated = None;
@@ -525,7 +516,8 @@ impl Journal {
         })
     }
 
-    /// Waits until records are on disk, be it after a gap. Returns how many gaps there are then.
+    /// Waits until the records up to `position` are on disk, even if they follow a gap. Returns the gap count at that
+    /// time.
     pub(super) fn wait_until_written(&self, position: Position) -> Result<u64, Stopped> {
         self.wait_for(|queue| {
             if self.shared.written.load(Ordering::Acquire) >= position.0 {
@@ -535,7 +527,8 @@ impl Journal {
         })
     }
 
-    /// Tells that a snapshot, begun after so many gaps, is durable; waits until that has its effect.
+    /// Reports a durable snapshot that started at this gap count, and waits until the syncing thread has processed
+    /// that.
     pub(super) fn reopen(&self, gaps: u64) {
         self.shared.ask(|queue| queue.covered = Some(gaps));
         self.wait_for(|queue| {

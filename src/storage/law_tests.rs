@@ -1,8 +1,10 @@
-//! Laws of what comes back from disk, whatever has happened to the bytes.
+//! Exhaustive tests of recovery from corrupted files.
 //!
-//! A small journal of a few segments is damaged in every way that is named: each bit flipped, each file
-//! cut at each byte, each file taken away, each combination of sectors after a power loss. What is read
-//! back is an exact prefix, or the error names the spot.
+//! A small journal of a few segments is damaged in every one of these ways: each bit flipped, each file truncated at
+//! each byte, each file removed, and each subset of unsynced sectors lost. Recovery must return an exact prefix of the
+//! records, or an error with the location.
+//!
+//! A frame *vouches* for the earlier records that its header reports as synced.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +21,7 @@ use super::*;
 
 type Records = Vec<Vec<u8>>;
 
-/// What is in a directory and what is read back from it when nothing is wrong.
+/// An intact directory, with its files' contents and its records.
 struct Sample {
     directory: Directory,
     _folder: tempfile::TempDir,
@@ -35,7 +37,7 @@ fn record(number: usize) -> Vec<u8> {
     format!("record {number} {}", "x".repeat(number * 7 % 40)).into_bytes()
 }
 
-/// Some segments, after a snapshot if asked for, closed in order or left as by a kill.
+/// Builds a journal of several segments, optionally after a snapshot. Unless `closed`, it is left as after a kill.
 fn sample(with_snapshot: bool, closed: bool) -> Sample {
     let (folder, directory) = fresh();
     let (journal, ..) = open_with(&directory, options()).unwrap();
@@ -50,7 +52,7 @@ fn sample(with_snapshot: bool, closed: bool) -> Sample {
         snapshot.finish().unwrap();
     }
     for number in 10..19 {
-        // Each in a sync of its own, so that each vouches for the one before.
+        // Sync each record separately, so that each vouches for the previous one.
         block_on(journal.synced(journal.append(&record(number)))).unwrap();
         records.push(record(number));
     }
@@ -58,7 +60,7 @@ fn sample(with_snapshot: bool, closed: bool) -> Sample {
         journal.close();
     }
     let source = directory.path().to_owned();
-    // A copy, as a kill leaves it; of the journal that runs, the next segment may be under way.
+    // Copy the files as a kill would leave them. A running journal may be preallocating its next segment.
     let names = file_names(&source).unwrap();
     let names = names.iter().filter(|name| !name.ends_with(".new") && *name != "lock");
     let target = folder.path().join("copy");
@@ -90,7 +92,7 @@ fn is_segment(path: &Path) -> bool {
     path.to_string_lossy().contains("segment-")
 }
 
-/// Where the record begins that holds a byte of a file that is whole; 0 in the header.
+/// Returns the offset of the record that contains `byte` in an intact file, or 0 within the file header.
 fn record_at(sample: &Sample, path: &Path, byte: usize) -> u64 {
     let file = &sample.files[path];
     if byte < FILE_HEADER_BYTES || path.extension().is_some() {
@@ -122,7 +124,7 @@ fn last_record(sample: &Sample) -> (PathBuf, usize) {
     last.expect("a sample has records")
 }
 
-/// The sample is as intended: several segments, and read back as it was written.
+/// Checks the fixture: it has several segments, and recovers exactly.
 #[test]
 fn samples_are_whole() {
     for (with_snapshot, closed) in [(false, true), (true, true), (false, false), (true, false)] {
@@ -137,8 +139,8 @@ fn samples_are_whole() {
     }
 }
 
-/// Flip every bit: an exact prefix, of which only the last record may be missing and only if nothing
-/// vouches for it, or an error that names the record. Salvage gets all but that record.
+/// Flips every bit in turn. Recovery must either name the damaged record, or return all records except possibly a last
+/// one that nothing vouches for. Salvage must recover all but the damaged record.
 fn flip_every_bit(sample: &Sample, closed: bool) {
     let (last_path, last_at) = last_record(sample);
     for (path, good) in &sample.files {
@@ -149,7 +151,7 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
             assert!(sample.records.starts_with(&records), "{place}");
             match recovery {
                 Ok(_) => {
-                    // Nothing is after the last record of a journal that was not closed.
+                    // No frame vouches for the last record of a journal that was not closed.
                     let unsure = *path == last_path && bit / 8 >= last_at && !closed;
                     let least = sample.records.len() - usize::from(unsure);
                     assert!(records.len() >= least, "{place}: {} records", records.len());
@@ -162,7 +164,7 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
             if bit % 8 != bit / 8 % 8 {
                 continue;
             }
-            // Takes as long again, so for one bit of each byte.
+            // Salvage would double the run time, so it runs for one bit of each byte.
             let (salvaged, recovery) = read(&sample.directory, true);
             recovery.unwrap_or_else(|error| panic!("{place}: {error}"));
             assert!(is_all_but_one(&salvaged, &sample.records), "{place}: {salvaged:?}");
@@ -186,7 +188,7 @@ fn is_all_but_one(some: &Records, all: &Records) -> bool {
     some == all || (some.len() + 1 == all.len() && some[same..] == all[same + 1..])
 }
 
-/// Cut every file at every byte: an exact prefix, or an error that names a file.
+/// After any truncation, recovery returns all records or an error that names the file.
 #[test]
 fn every_file_cut_at_every_byte() {
     for (with_snapshot, closed) in [(true, true), (false, false)] {
@@ -215,7 +217,7 @@ fn every_file_cut_at_every_byte() {
     }
 }
 
-/// Take any file away: it is missed, unless nothing was in it yet.
+/// A missing file is detected, unless it had no records yet.
 #[test]
 fn every_file_taken_away() {
     for (with_snapshot, closed) in [(true, true), (false, false)] {
@@ -240,7 +242,7 @@ fn every_file_taken_away() {
         }
         let (_, recovery) = read(&sample.directory, false);
         assert!(matches!(recovery, Err(StorageError::Incomplete { .. })));
-        // All that is left looks like a directory that is just being begun, but for the mark.
+        // Only the missing mark (`journal.blob`) now distinguishes the directory from a new one.
         for path in sample.files.keys().filter(|path| path.exists()) {
             fs::remove_file(path).unwrap();
         }
@@ -249,7 +251,7 @@ fn every_file_taken_away() {
     }
 }
 
-/// Take files away and salvage what is left: whenever records are missing, something is said.
+/// Whenever removed files cost records, salvage reports something as skipped.
 #[test]
 fn salvage_says_what_is_missing() {
     for with_snapshot in [true, false] {
@@ -261,14 +263,14 @@ fn salvage_says_what_is_missing() {
             assert!(records == sample.records || !skipped.is_empty(), "{}", path.display());
             fs::write(path, good).unwrap();
         }
-        // The last segment that was used: whether one had been made ahead is a matter of luck.
+        // Remove the last used segment, and the preallocated one, whose existence depends on timing.
         let last: Vec<_> = sample.files.range(last_record(&sample).0..).collect();
         last.iter().for_each(|(path, _)| fs::remove_file(path).unwrap());
         let (records, recovery) = read(&sample.directory, true);
         assert!(records.len() < sample.records.len() && !recovery.unwrap().skipped.is_empty());
         last.iter().for_each(|(path, good)| fs::write(path, good).unwrap());
         let all: Vec<&PathBuf> = sample.files.keys().collect();
-        // The first files, as of a copy that was begun at the end.
+        // Remove the first files, as in an interrupted copy that started with the last.
         for number in 1..=all.len() {
             all.iter().take(number).filter(|path| path.exists()).for_each(|path| {
                 fs::remove_file(path).unwrap();
@@ -280,7 +282,7 @@ fn salvage_says_what_is_missing() {
     }
 }
 
-/// A segment of another directory, or under another number, is named as such.
+/// A segment of another directory, or with another number, is reported as `Mixed`.
 #[test]
 fn files_of_others() {
     let (one, other) = (sample(false, true), sample(false, true));
@@ -323,8 +325,8 @@ fn scanned(file: &[u8], segment: &Segment) -> (Records, Scan) {
     (records, scan.unwrap())
 }
 
-/// After a power loss each sector written since the last sync is there or not: whatever the
-/// combination, all that was synced comes back, perhaps more, in order, and it is never damage.
+/// A power loss keeps any subset of the sectors written since the last sync. For each subset, recovery returns a prefix
+/// with all synced records, and reports no damage.
 #[test]
 fn every_combination_of_sectors() {
     const SECTOR: usize = 512;
@@ -335,7 +337,7 @@ fn every_combination_of_sectors() {
     segment.write(&mut pushed(synced)).unwrap();
     segment.sync().unwrap();
     let before = fs::read(&segment.path).unwrap();
-    // Two writes without a sync between, as in the seconds of an interval.
+    // Two writes without a sync in between, as with `Sync::Interval`.
     segment.write(&mut pushed(&unsynced[..20])).unwrap();
     segment.write(&mut pushed(&unsynced[20..])).unwrap();
     let after = fs::read(&segment.path).unwrap();
@@ -360,7 +362,7 @@ fn every_combination_of_sectors() {
     segment.sync().unwrap();
     segment.write(&mut pushed(&[b"later".to_vec()])).unwrap();
     let vouched = fs::read(&segment.path).unwrap();
-    // The last of them holds the witness itself.
+    // The last sector holds the vouching frame itself.
     let (_, changed) = changed.split_last().unwrap();
     for sector in changed {
         let mut file = vouched.clone();
@@ -371,7 +373,7 @@ fn every_combination_of_sectors() {
     }
 }
 
-/// A record may hold the bytes of a segment, even of this one: they vouch for nothing.
+/// A record may contain a copy of a segment, even of its own. The frames in that copy must vouch for nothing.
 #[test]
 fn a_segment_inside_a_record() {
     let (_folder, directory) = fresh();
@@ -390,7 +392,7 @@ fn a_segment_inside_a_record() {
 }
 
 proptest! {
-    /// Bytes that nobody wrote are never a panic, and never a record.
+    /// Random bytes never cause a panic, and never yield a record.
     #[test]
     fn any_bytes(mut bytes in proptest::collection::vec(any::<u8>(), 0..400), tail in 0_usize..300) {
         let directory = [7; 16];
@@ -404,10 +406,10 @@ proptest! {
 }
 
 proptest! {
-    // Each syncs a dozen times.
+    // Few cases, because each syncs a dozen times.
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever is appended, in batches of any size, comes back.
+    /// All appended records are recovered, whatever their sizes and batching.
     #[test]
     fn what_goes_in_comes_out(
         records in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..700), 1..12)

@@ -1,54 +1,53 @@
-//! Durable bytes: a locked data directory, a journal that is appended to, and snapshots.
+//! Durable storage: a locked data directory, an append-only journal, and snapshots.
 //!
-//! This room keeps bytes and does not know what they mean. It is blocking code with two threads of its
-//! own; the layers above decide what a record says, and what to do when the disk is full.
+//! This module stores opaque records. It uses blocking I/O and two threads of its own. The layers above decide what a
+//! record means, and what to do when the disk is full.
 //!
-//! A [`Directory`] belongs to one process at a time. It holds small named blobs (who this node is), and
-//! the files of one [`Journal`]: segments, to which records are appended, and snapshots, each of which
-//! replaces all segments before it.
+//! A [`Directory`] belongs to one process at a time. It holds small named *blobs*, such as the node's identity, and the
+//! files of one [`Journal`]: *segments*, to which records are appended, and *snapshots*, each of which replaces all
+//! segments before it.
 //!
-//! One sync of the disk takes as long as two hundred records take to be handled, so records share it:
-//! [`Journal::append`] only copies a record, and one thread writes and syncs whatever has gathered
-//! while the sync before was running. Whoever must not answer before a record is durable waits for
-//! its [`Position`] ([`Journal::synced`]) or is told ([`JournalOptions::on_durable`]).
+//! One sync takes as long as handling two hundred records, so the journal uses group commit: [`Journal::append`] only
+//! copies a record, and one thread writes and syncs all records that arrived during the previous sync. A caller that
+//! must not reply before a record is durable waits for its [`Position`] ([`Journal::synced`]) or gets a callback
+//! ([`JournalOptions::on_durable`]).
 //!
 //! # After a crash
 //!
-//! [`Journal::open`] gives back the newest snapshot and all records after it, in order: those that were
-//! durable, and perhaps some that were not yet, but never with a hole. Three things can be at the end of
-//! the last segment. *Zeros*: the process was killed. A *torn tail*, bytes that are no record: the power
-//! failed while they were written; nobody was told that they were durable, and they are cut. *Damage*,
-//! a record that cannot be read although a later record says that it had been synced: then something
-//! that was promised is gone. Nothing is cut, the file and the place are named, and a person decides:
-//! restore, salvage ([`JournalOptions::salvage`]) or start empty and sync from the peers.
+//! [`Journal::open`] replays the newest snapshot and all records after it, in order. They include all durable records
+//! and possibly some later ones, but never a hole. The last segment can end in three ways:
+//! - *Zeros*: the process was killed.
+//! - A *torn tail* of invalid bytes: the power failed while they were written. They were never reported as durable, and
+//!   are truncated.
+//! - *Damage*: a record is unreadable, although a later record says that it had been synced. Durable data is then lost.
+//!   Nothing is truncated, and the error names the file and the offset. An operator decides whether to restore, salvage
+//!   ([`JournalOptions::salvage`]), or start empty and sync from the peers.
 //!
 //! # When the disk is full
 //!
-//! Segments are filled with zeros before they are used, so a full disk shows when the next one is to
-//! be made, never in the middle of a record. From then on records are discarded and counted, and the
-//! [`State`] says so. When there is room again, the journal needs a new snapshot before it is worth
-//! anything. `journal` has the picture of the states. It counts as full while there is still room for a
-//! snapshot, as far as whoever writes those has said how much that is ([`Directory::reserve`]). `reserve` has the
-//! limits, and the earlier one at which the caller should stop adding data.
+//! Segments are preallocated with zeros, so a full disk is detected when the next one is created, never in the middle
+//! of a record. From then on records are discarded and counted, and the [`State`] says so. When space is free again, no
+//! record is durable until a new snapshot is complete. `journal` has the state diagram.
 //!
-//! # The files
+//! The disk counts as full while it still has space for a snapshot, by the caller's estimate ([`Directory::reserve`]).
+//! `reserve` defines these limits, and the earlier one at which the caller should stop adding data.
 //!
-//! - `directory`: lock, format, blobs; `error`: what can be wrong; `salvage`: opening one that is not
-//!   whole; `examine`: looking at one without changing it.
-//! - `frame`: how a record stands in a file; `segment`: the journal's files; `window`: reading large ones.
-//! - `journal`: the handle; `writer`: its thread; `prepare`: the next segment, made ahead; `reserve`: the
-//!   room that is left to a snapshot; `counts`.
-//! - `backup`: a stream of records that proves that it is whole, for people to keep.
-//! - `snapshot`: writing and reading one; `recovery`: reading a directory back.
-//! - `law_tests`: every bit flipped, every byte cut, every order of sectors after a power loss;
-//!   `tests`: stories.
+//! # The modules
 //!
-//! What must stay true: what was reported durable comes back, in order and unchanged, or an error says
-//! where it is missing. No bytes on disk, whoever wrote them, make this panic or take memory that is
-//! not there.
+//! - `directory`: the lock, the format file and blobs. `error`: the error types. `salvage`: opens a damaged directory.
+//!   `examine`: checks a directory without changing it.
+//! - `frame`: the on-disk encoding of a record. `segment`: the journal's files. `window`: reads large files.
+//! - `journal`: the handle. `writer`: its thread. `prepare`: preallocates the next segment. `reserve`: the space kept
+//!   for a snapshot. `counts`: metrics.
+//! - `backup`: the self-verifying stream format of backups.
+//! - `snapshot`: writes and reads snapshots. `recovery`: replays a directory.
+//! - `law_tests`: exhaustive tests of flipped bits, truncation and lost sectors. `tests`: scripted tests.
 //!
-//! Left out: compression and encryption (the disk's and the caller's matter), asynchronous
-//! IO (one thread that syncs is bound by the disk), network file systems.
+//! What must stay true: every record that was reported durable is recovered, in order and unchanged, or an error says
+//! where it is missing. No file content, whoever wrote it, causes a panic or an unbounded allocation.
+//!
+//! Left out: compression and encryption (left to the disk and the caller), asynchronous I/O (the one syncing thread is
+//! limited by the disk), and network file systems.
 
 mod backup;
 mod counts;

@@ -1,9 +1,9 @@
-//! The next segment, made before it is needed.
+//! Preallocates the journal's next segment in the background.
 //!
-//! Filling a segment with zeros takes tens of milliseconds, in which nothing could be made durable.
-//! So a thread of its own does it while the segment before is still being filled. If it is too
-//! late, the syncing thread waits for it; if it fails, the syncing thread tries itself when it
-//! really needs the segment, and that is when a full disk counts.
+//! Filling a segment with zeros takes tens of milliseconds, during which the syncing thread could make nothing durable.
+//! So a separate thread does it while the current segment is still in use. If that thread is late, the syncing thread
+//! waits for it. If it fails, the syncing thread retries when it needs the segment, and only that failure counts as a
+//! full disk.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -14,7 +14,7 @@ use super::reserve::{Purpose, Space};
 use super::segment::{SEGMENT_OVERHEAD_BYTES, Segment, segment_path};
 use crate::lock::{Condvar, Mutex};
 
-/// Makes one segment ahead.
+/// Preallocates one segment in advance.
 #[derive(Debug)]
 pub(super) struct Preparer {
     shared: Arc<Shared>,
@@ -31,7 +31,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 enum Slot {
-    /// Nothing was asked for, or it could not be made.
+    /// No segment was requested, or its creation failed.
     #[default]
     Empty,
     Wanted(u64),
@@ -56,7 +56,7 @@ impl Preparer {
         Ok(Self { shared, directory, bytes, thread: Some(thread) })
     }
 
-    /// Has a segment made, unless one is there or under way.
+    /// Requests a segment, unless one is ready or in progress.
     pub(super) fn want(&self, number: u64) {
         let mut slot = self.shared.slot.lock();
         if matches!(*slot, Slot::Empty) {
@@ -66,8 +66,8 @@ impl Preparer {
         }
     }
 
-    /// A segment with that number and at least that much room: the one made ahead if it fits,
-    /// otherwise a new one. Blocks while one is being made.
+    /// Returns segment `number` with a length of at least `bytes`: the preallocated one if it fits, otherwise a new
+    /// one. Blocks while a segment is being created.
     pub(super) fn take(
         &self,
         number: u64,
@@ -76,7 +76,7 @@ impl Preparer {
     ) -> Result<Segment, StorageError> {
         match self.take_ready().filter(|it| it.number == number && it.bytes >= bytes) {
             Some(segment) => Ok(segment),
-            // Takes the place of one that is too short.
+            // This replaces a preallocated file that is too short.
             None => {
                 let bytes = allot(&self.directory, number, purpose, bytes, self.bytes)?;
                 Segment::create(&self.directory, number, bytes, false)
@@ -84,12 +84,12 @@ impl Preparer {
         }
     }
 
-    /// Forgets what was made ahead; another takes its place.
+    /// Drops the preallocated segment, whose file the caller will replace.
     pub(super) fn discard(&self) {
         self.take_ready();
     }
 
-    /// Takes out what was made ahead. Blocks while a segment is being made.
+    /// Takes the preallocated segment. Blocks while a segment is being created.
     fn take_ready(&self) -> Option<Segment> {
         let mut slot = self.shared.slot.lock();
         while matches!(*slot, Slot::Wanted(_) | Slot::Working) {
@@ -112,7 +112,7 @@ impl Drop for Preparer {
         drop(slot);
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // It cannot have panicked with anything of ours in its hands.
+            // A panic of the thread can be ignored, because it holds no records.
             let _ = thread.join();
         }
     }
@@ -144,7 +144,7 @@ fn run(shared: &Shared, directory: &Directory, bytes: usize) {
                     allot(directory, number, Purpose::Records, SEGMENT_OVERHEAD_BYTES, bytes)
                         .and_then(|bytes| Segment::create(directory, number, bytes, false));
                 slot = shared.slot.lock();
-                // Whoever needs it tries again and hears why it cannot be made.
+                // The error is dropped: `take` retries, and reports it then.
                 *slot = made.map_or(Slot::Empty, Slot::Ready);
                 shared.changed.notify_all();
             }

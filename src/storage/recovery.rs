@@ -1,17 +1,15 @@
-//! Recovery: reading a directory back, and deciding what its files mean.
+//! Recovery: replays a data directory, and cleans up after a crash.
 //!
-//! [`read`] only reads: it visits the newest snapshot and the segments from its number on, in order,
-//! and ends with a [`Plan`] of what has to be put right before anything is appended: where a torn tail
-//! is cut, which files are leftovers, with which segment to begin. [`Plan::apply`] does it. A crash in
-//! between leads to the same plan again.
+//! [`read`] changes nothing. It visits the newest snapshot and the segments from its number on, in order, and returns a
+//! [`Plan`] of the repairs that must precede any append: where to truncate a torn tail, which files are leftovers, and
+//! which segment comes next. [`Plan::apply`] performs them. After a crash in between, the next start arrives at the
+//! same plan.
 //!
-//! What must stay true: what is visited is an exact prefix of what was appended since the snapshot,
-//! and contains all that was acknowledged; or there is an error that names the spot. To that end
-//! numbers of segments have no holes, the first is 1 or the snapshot's, and the mark `journal.blob`
-//! names one that has to be there.
+//! What must stay true: the visited records are an exact prefix of those appended since the snapshot, and include all
+//! acknowledged ones; otherwise an error gives the location. To that end, segment numbers must be consecutive and start
+//! at 1 or at the snapshot's number, and the *mark*, `journal.blob`, names a segment that must exist.
 //!
-//! Segments that were begun after records had been discarded are left out until a snapshot covers
-//! them: what was discarded is missing between them and the rest.
+//! Segments that were started after a *gap* of discarded records are ignored until a snapshot covers that gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -27,9 +25,10 @@ use super::segment::{Ending, is_shortened, is_zero, number_in, scan, segment_pat
 use super::snapshot::{header_error, read_snapshot};
 use crate::system;
 
-/// The longest segment: the longest record needs no more, and files are read as a whole.
+/// The maximum size of a segment, which fits the longest record. It is bounded because a segment is read into memory at
+/// once.
 pub const SEGMENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
-/// Spots of damage that are remembered one by one: more tell a person nothing.
+/// The maximum number of damaged locations that are listed. More would not help an operator.
 const SKIPPED_MAX: usize = 1000;
 const SHORTENED: &str = "the file is truncated, possibly by an interrupted copy";
 
@@ -47,11 +46,11 @@ pub enum FrameKind {
 pub struct RecoveredFrame<'a> {
     /// Where it comes from.
     pub kind: FrameKind,
-    /// What was appended.
+    /// The record's payload.
     pub bytes: &'a [u8],
 }
 
-/// How far recovery is.
+/// The progress of a recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// Bytes of files read so far.
@@ -60,29 +59,29 @@ pub struct Progress {
     pub bytes_total: u64,
 }
 
-/// What was cut off the end of the journal: a write that was under way when the power failed.
+/// A torn tail that was truncated: a write that was in flight when the power failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
     /// The segment.
     pub path: PathBuf,
-    /// Where it was cut.
+    /// The offset at which it was truncated.
     pub offset: u64,
-    /// How much was there.
+    /// The number of bytes removed.
     pub bytes: u64,
 }
 
-/// What could not be read, and was passed over because salvage was asked for.
+/// Unreadable data that a salvage skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Skipped {
     /// The file.
     pub path: PathBuf,
-    /// Where in it.
+    /// The offset in the file.
     pub offset: u64,
     /// What was wrong.
     pub what: String,
 }
 
-/// What recovery found.
+/// The report of a recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// The number of the snapshot that was read.
@@ -91,28 +90,28 @@ pub struct Recovery {
     pub segments: u64,
     /// How many records were read, those of the snapshot included.
     pub frames: u64,
-    /// How many bytes of files that took.
+    /// The total size of the files that were read.
     pub bytes: u64,
-    /// The torn tail that was cut.
+    /// The torn tail that was truncated, if any.
     pub cut: Option<Cut>,
     /// Segments left out because records had been discarded before them and no snapshot was
     /// finished since. Nothing in them was reported durable.
     pub segments_after_gap: u64,
-    /// What was passed over, when salvaging; the first thousand.
+    /// The first thousand locations that a salvage skipped.
     pub skipped: Vec<Skipped>,
-    /// Damaged snapshots that were moved here, since the older state was still whole.
+    /// The folder to which damaged snapshots were moved, because the files that they replaced were still complete.
     pub set_aside: Option<PathBuf>,
 }
 
-/// What has to be done before anything is appended.
+/// The repairs that must precede any append.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) recovery: Recovery,
     /// The number of the segment to begin with.
     pub(super) next: u64,
-    /// The segment whose records end without a word, where they end, and how long the file is.
+    /// The number of a segment that lacks an end marker, and the offset where its records end.
     end: Option<(u64, usize)>,
-    /// Files of no use, in the order in which they may go.
+    /// Obsolete files, in a safe order of removal.
     leftovers: Vec<String>,
     damaged: Vec<String>,
     /// Segments and snapshots that stay, with their lengths.
@@ -159,16 +158,16 @@ fn lengths(
     numbers.iter().map(length).collect()
 }
 
-/// The segment that the last start began with, or a later one, has to be there.
+/// Checks that the segment with which the last run started, or a later one, exists.
 pub(super) fn check_mark(
     path: &Path,
     segments: &BTreeSet<u64>,
     snapshots: &BTreeSet<u64>,
 ) -> Result<(), StorageError> {
     match read_mark(path)? {
-        // It comes before everything else in a directory.
+        // The mark is the first file that a directory gets.
         None => Err(StorageError::Incomplete { path: mark_path(path) }),
-        // The very first start may have crashed before it wrote that there is a segment.
+        // The very first start may have crashed between creating its segment and updating the mark.
         Some(0) if snapshots.is_empty() && segments.iter().all(|number| *number == 1) => Ok(()),
         Some(0) => {
             let what = "it records no segments, but segments exist";
@@ -181,14 +180,14 @@ pub(super) fn check_mark(
     }
 }
 
-/// Remembers a spot that was passed over.
+/// Records a location that a salvage skipped.
 pub(super) fn note(skipped: &mut Vec<Skipped>, path: &Path, offset: u64, what: String) {
     if skipped.len() < SKIPPED_MAX {
         skipped.push(Skipped { path: path.to_owned(), offset, what });
     }
 }
 
-/// Whether all segments from a number on are there, without holes.
+/// Returns the first missing segment number from `start` on.
 fn first_hole(segments: &BTreeSet<u64>, start: u64) -> Option<u64> {
     let last = segments.last().copied().unwrap_or(0).max(start);
     (start..=last).find(|number| !segments.contains(number))
@@ -215,7 +214,7 @@ impl Reader<'_> {
         if !segments.is_empty() || start.is_some() {
             match first_hole(segments, first) {
                 None => {}
-                // Not even the first one: then it is the snapshot before the others that is missing.
+                // Without segment 1, the missing file is the snapshot that precedes the remaining segments.
                 Some(1) if start.is_none() => {
                     let oldest = segments.first().copied().unwrap_or(1);
                     return Err(StorageError::Incomplete { path: snapshot_path(&path, oldest) });
@@ -240,8 +239,8 @@ impl Reader<'_> {
         self.read_segments(segments, first)
     }
 
-    /// The snapshot to begin with: the newest, unless it is damaged and what it replaced is still
-    /// there. `None` is the state before the first one.
+    /// Chooses the snapshot to replay: the newest, unless it is damaged and the files that it replaced still exist.
+    /// `None` means a replay from segment 1.
     fn choose(
         &mut self,
         segments: &BTreeSet<u64>,
@@ -253,7 +252,7 @@ impl Reader<'_> {
             let mut older = snapshots.range(..*number).copied().chain([1]);
             let alternative = older.any(|it| it < *number && first_hole(segments, it).is_none());
             if !alternative {
-                // Reading it will tell; there is nothing else anyway.
+                // There is no fallback, so skip the check. The replay will find any damage.
                 return match damage {
                     Some(error) if first_hole(segments, *number).is_some() => Err(error),
                     _ => Ok(Some(*number)),
@@ -312,7 +311,8 @@ impl Reader<'_> {
         let path = self.directory.path().to_owned();
         let last = segments.last().copied().unwrap_or(0);
         let mut file = Vec::new();
-        // The last segment that holds a record, and where records ended without a word.
+        // `used` is the last segment with a record. `tail` is the segment and offset where records stop without an end
+        // marker.
         let mut used = None;
         let mut tail: Option<(u64, usize)> = None;
         let mut end = last;
@@ -369,16 +369,16 @@ impl Reader<'_> {
             self.advance(file.len() as u64);
         }
         self.plan.next = used.map_or(first, |used| used + 1);
-        // A segment without records is replaced, not ended.
+        // A segment without records is replaced, and needs no end marker.
         self.plan.end = tail.filter(|(number, _)| *number < self.plan.next);
         debug_assert!(end + 1 >= self.plan.next, "no hole is left behind");
-        // From the last on, so that a crash leaves no hole. The next one is replaced.
+        // Remove from the last one backwards, so that a crash leaves no hole. Segment `next` is overwritten instead.
         let surplus = segments.range(self.plan.next + 1..).rev();
         self.plan.leftovers.extend(surplus.map(|number| format!("segment-{number:012}")));
         Ok(())
     }
 
-    /// Records ended without a word in an earlier segment: then this one is not used yet.
+    /// Checks that a segment is unused, as it must be if segment `earlier` has no end marker.
     fn check_unused(
         &self,
         file: &[u8],
@@ -447,12 +447,12 @@ impl Reader<'_> {
             }
         }
         let last = segments.last().max(snapshots.last()).copied().unwrap_or(0);
-        // Also above the one that is said to be there, lest it be taken for that.
+        // Also skip the number of a missing segment, so that the new one is not mistaken for it.
         self.plan.next = last.max(said) + 1;
         Ok(())
     }
 
-    /// Which segment is said to be there; 0 if nothing says so.
+    /// Returns the mark's segment number, or 0 if the mark is unreadable. Records a missing mark or segment as skipped.
     fn salvage_mark(&mut self, segments: &BTreeSet<u64>) -> u64 {
         let path = self.directory.path();
         let skipped = &mut self.plan.recovery.skipped;
@@ -476,7 +476,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Returns how the segment ends, if it says so.
+    /// Visits the readable records of a segment. Returns the kind of its end marker, if it has one.
     fn salvage_segment(&mut self, path: &Path, file: &[u8], number: u64) -> Option<Kind> {
         let (kind, id) = (FileKind::Segment, self.directory.id());
         let salt = Salt::new(kind, id, number);
@@ -521,7 +521,7 @@ impl Reader<'_> {
     }
 }
 
-/// Reads a segment as a whole.
+/// Reads a whole segment into `bytes`.
 fn load(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
     let io_error = |source| StorageError::io("read", path, source);
     bytes.clear();
@@ -539,7 +539,7 @@ fn load(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
 }
 
 impl Plan {
-    /// Puts right what [`read`] found: ends the last segment, removes leftovers.
+    /// Performs the repairs that [`read`] planned: writes the last segment's end marker, and removes leftovers.
     pub(super) fn apply(&mut self, directory: &Directory) -> Result<(), StorageError> {
         let path = directory.path();
         if let Some((number, at)) = self.end {
@@ -566,8 +566,8 @@ impl Plan {
     }
 }
 
-/// Ends a segment at the place where its records end. What is before it is synced first, since the
-/// end vouches for it. Returns how long the file is then.
+/// Writes an end marker at `at`, truncates the segment after it, and returns the new length. The records are synced
+/// first, because the marker declares them synced.
 fn end_segment(directory: &Directory, number: u64, at: usize) -> Result<u64, StorageError> {
     let path = segment_path(directory.path(), number);
     let salt = Salt::new(FileKind::Segment, directory.id(), number);
@@ -577,7 +577,7 @@ fn end_segment(directory: &Directory, number: u64, at: usize) -> Result<u64, Sto
         system::sync_all(&file)?;
         file.seek(SeekFrom::Start(at as u64))?;
         file.write_all(&end)?;
-        // A short file without its end would be taken for one that somebody has shortened.
+        // Sync before truncating: a short file without an end marker would look damaged.
         system::sync_data(&file)?;
         file.set_len((at + end.len()) as u64)?;
         system::sync_all(&file)?;

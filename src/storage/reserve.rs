@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use super::segment::SEGMENT_BYTES;
 
-/// A margin is this part of the disk, up to a bound.
+/// A margin is the disk's size divided by this, up to `MARGIN_BYTES_MAX`.
 const MARGIN_PART: u64 = 16;
 const MARGIN_BYTES_MAX: u64 = 4 * SEGMENT_BYTES as u64;
 
@@ -38,25 +38,25 @@ pub(crate) struct Space {
 pub(super) enum Purpose {
     /// Records that become durable.
     Records,
-    /// Records after a gap, which are useless unless a snapshot fits.
+    /// Records after a gap of discarded ones. They are useless unless a snapshot fits.
     CatchingUp,
     /// The start of a snapshot.
     Snapshot,
 }
 
-/// What a snapshot needs.
+/// The accounting of the disk space that the next snapshot needs.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
-    /// Its estimated size; 0 if nobody has given one.
+    /// The snapshot's estimated size, or 0 without an estimate.
     estimate: AtomicU64,
-    /// What the one that is being written has taken already.
+    /// The bytes that the running snapshot has written so far.
     written: AtomicU64,
-    /// What it will take the place of.
+    /// The size of the files that the running snapshot will replace.
     replaced: AtomicU64,
     is_begun: AtomicBool,
     /// The bytes of all appended records.
     appended: AtomicU64,
-    /// The most that `appended` and the snapshot may take together, by the last measurement.
+    /// The limit on the sum of `appended` and the snapshot's size, by the last measurement.
     budget: Budget,
 }
 
@@ -70,7 +70,8 @@ impl Default for Budget {
 }
 
 impl Space {
-    /// `None` if the system does not say. A write will then.
+    /// Measures the disk. Returns `None` if the operating system does not report its space, in which case only a failed
+    /// write reveals a full disk.
     pub(super) fn of(path: &Path) -> Option<Self> {
         let disk = fs4::statvfs(path).ok().filter(|it| it.total_space() > 0)?;
         let margin = (disk.total_space() / MARGIN_PART).min(MARGIN_BYTES_MAX);
@@ -79,28 +80,28 @@ impl Space {
 }
 
 impl Reserve {
-    /// A snapshot takes about so many bytes.
+    /// Sets the estimated size of a snapshot.
     pub(super) fn set(&self, bytes: u64) {
         self.estimate.store(bytes, Relaxed);
     }
 
-    /// A snapshot is about to be written. Until it is known what it replaces, that is taken for enough.
+    /// Records the start of a snapshot. Until the size of the replaced files is known, it is assumed to be ample.
     pub(super) fn begin(&self) {
         self.replaced.store(u64::MAX / 2, Relaxed);
         self.is_begun.store(true, Relaxed);
     }
 
-    /// So many bytes will be free again once it is whole.
+    /// Records how many bytes the running snapshot will free when it is complete.
     pub(super) fn replace(&self, bytes: u64) {
         self.replaced.store(bytes, Relaxed);
     }
 
-    /// So many bytes more of it have been written.
+    /// Records that the running snapshot has written `bytes` more.
     pub(super) fn take(&self, bytes: u64) {
         self.written.fetch_add(bytes, Relaxed);
     }
 
-    /// It is whole, or given up: the next one needs all of it.
+    /// Records that the snapshot is complete or abandoned, so the next one needs the full reserve again.
     pub(super) fn end(&self) {
         self.is_begun.store(false, Relaxed);
         self.written.store(0, Relaxed);
@@ -117,14 +118,14 @@ impl Reserve {
         self.appended.load(Relaxed)
     }
 
-    /// Takes a measurement, before which the disk had got so many of the appended bytes.
+    /// Updates the budget from a measurement. `stored` is how many of the appended bytes were on disk before it.
     pub(super) fn measure(&self, space: Space, stored: u64) {
         let budget = signed(self.free_for_snapshot(space).saturating_add(stored));
         self.budget.0.store(budget - signed(2 * space.margin), Relaxed);
     }
 
-    /// How many more bytes must be free before data may be added. It needs no system call and is never late, because
-    /// it counts what was appended since the last measurement.
+    /// Returns how many more bytes must be free before data may be added. It needs no system call and is never stale,
+    /// because it counts the bytes appended since the last measurement.
     #[inline]
     pub(super) fn shortfall(&self) -> u64 {
         let needed = signed(self.kept().saturating_add(self.appended()));
@@ -157,7 +158,7 @@ impl Reserve {
         }
     }
 
-    /// Whether the journal may take so many bytes more.
+    /// Whether the journal may grow by `bytes`.
     pub(super) fn admits(&self, space: Space, purpose: Purpose, bytes: u64) -> bool {
         let (estimate, kept) = (self.estimate.load(Relaxed), self.kept());
         let (free, with_margin) = (self.free_for_snapshot(space), space.margin + bytes);
@@ -168,7 +169,7 @@ impl Reserve {
         } else if free < kept {
             free >= with_margin
         } else if self.is_begun.load(Relaxed) {
-            // What the journal takes now stays beside the new snapshot, and the next one has to fit as well.
+            // Segments created now outlive the running snapshot, and the next snapshot has to fit as well.
             let free_then = (free - kept).saturating_add(self.replaced.load(Relaxed));
             free - kept >= bytes && (free_then < kept || free_then - kept >= with_margin)
         } else {
@@ -183,7 +184,7 @@ impl Reserve {
         estimate.saturating_add(estimate / 8)
     }
 
-    /// The free space, with what a running snapshot has taken of it.
+    /// Returns the free space plus the bytes that a running snapshot has already written.
     fn free_for_snapshot(&self, space: Space) -> u64 {
         space.free.saturating_add(self.written.load(Relaxed))
     }
@@ -207,7 +208,8 @@ mod tests {
         reserve
     }
 
-    /// What is left of `free` when the journal has taken all that it may, 10 bytes at a time. The margin is 50.
+    /// Returns the space that remains of `free` once the journal has grown as far as it may, 10 bytes at a time. The
+    /// margin is 50.
     fn left_by_journal(reserve: &Reserve, purpose: Purpose, mut free: u64) -> u64 {
         while reserve.admits(Space { free, margin: 50 }, purpose, 10) {
             free -= 10;
@@ -224,7 +226,7 @@ mod tests {
         assert_eq!(left(Purpose::CatchingUp, 310), 310);
     }
 
-    /// A snapshot replaces 200 bytes. What the journal takes meanwhile leaves space to this one and to the next.
+    /// While a snapshot replaces 200 bytes, the journal leaves space for both this snapshot and the next.
     #[test]
     fn the_journal_leaves_space_to_the_next_snapshot_as_well() {
         let reserve = reserve();

@@ -1,12 +1,11 @@
-//! Salvage: opening a directory of which not all files are there, or whole.
+//! Salvage: opens a data directory whose `format` file is missing or damaged.
 //!
-//! What says whose a directory is, and what its id is, is a few bytes long; losing them must not take
-//! away all the rest. The directory's id is in the header of every segment and snapshot as well, so a
-//! `format` file that is missing or damaged is made again from those. What was damaged is moved to a
-//! folder `damaged-<n>`. The journal's files are the matter of `recovery`.
+//! The loss of that file's few bytes must not make all the data unreadable. The directory's id is also in the header of
+//! every segment and snapshot, so the file is rebuilt from those. A damaged one is moved to a folder `damaged-<n>`.
+//! `recovery` salvages the journal's files.
 //!
-//! What must stay true: somebody else's directory, and that of a newer version, is refused as ever. A
-//! crash at any moment leaves a directory that is refused again without salvage, or that is whole.
+//! What must stay true: a foreign directory, or one of a newer version, is still refused. A crash at any moment leaves
+//! a directory that is either intact, or again refused without salvage.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,16 +23,15 @@ use super::segment::number_in;
 use super::snapshot::header_error;
 
 impl Directory {
-    /// Opens a data directory as [`Directory::open`] does, and also if its `format` file is missing
-    /// or damaged; says what was wrong.
+    /// Like [`Directory::open`], but rebuilds a missing or damaged `format` file. Also returns what was wrong.
     ///
     /// # Errors
-    /// When it is in use, foreign, newer or not writable.
+    /// When the directory is in use, foreign, newer or not writable.
     pub fn salvage(path: impl AsRef<Path>) -> Result<(Self, Vec<Skipped>), StorageError> {
         let path = path.as_ref();
         make(path)?;
         let Some(_) = fault(path)? else { return Ok((Self::open(path)?, Vec::new())) };
-        // Before a lock file would be left in a directory of somebody else.
+        // Check before locking, so that no lock file is left in a foreign directory.
         let mut names = file_names(path)?.into_iter();
         if let Some(file) = names.find(|name| !is_known(name)) {
             return Err(StorageError::Foreign { path: path.to_owned(), file });
@@ -67,7 +65,7 @@ fn short(fault: &StorageError) -> &'static str {
     }
 }
 
-/// What salvage is for; `None` if the directory can be opened without.
+/// Returns the error that salvage has to repair, or `None` if the directory opens normally.
 fn fault(path: &Path) -> Result<Option<StorageError>, StorageError> {
     let opened = check_contents(path).and_then(|is_new| match is_new {
         true => Ok(()),
@@ -82,7 +80,7 @@ fn fault(path: &Path) -> Result<Option<StorageError>, StorageError> {
     }
 }
 
-/// The directory's id as most of the segments and snapshots have it; `None` if none can be read.
+/// Returns the most common directory id in the headers of segments and snapshots, or `None` if none is readable.
 fn directory_id(path: &Path) -> Result<Option<[u8; 16]>, StorageError> {
     let mut counts: BTreeMap<[u8; 16], usize> = BTreeMap::new();
     for name in file_names(path)? {
@@ -136,8 +134,8 @@ mod tests {
         (folder, records)
     }
 
-    /// Salvages a directory that nobody uses. A process that another test has just begun may hold a copy
-    /// of a lock for a moment.
+    /// Salvages an unused directory, with retries: a child process that another test has just forked may briefly hold a
+    /// copy of the lock.
     fn salvage(path: &Path) -> (Directory, Vec<Skipped>) {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
@@ -150,8 +148,8 @@ mod tests {
         }
     }
 
-    /// Without its format, or with any bit of it flipped, a directory is refused, and salvaged with
-    /// the id that it had and all that is in it; what was damaged is kept, and it is sound then.
+    /// A directory whose format file is missing or has any bit flipped is refused. Salvage restores its id and all
+    /// records, and keeps the damaged file.
     #[test]
     fn a_format_is_made_anew() {
         let (folder, records) = filled();
@@ -182,7 +180,7 @@ mod tests {
         assert_eq!(read(&directory, false).unwrap(), records);
     }
 
-    /// What is not ours, or newer, is not salvaged, and stays as it is.
+    /// A foreign or newer directory is refused and left unchanged.
     #[test]
     fn what_is_not_salvaged() {
         let (folder, _) = filled();
@@ -203,14 +201,14 @@ mod tests {
         assert!(!folder.path().join(FORMAT_FILE).exists());
     }
 
-    /// That the last segments are gone is said until a snapshot has been written.
+    /// The loss of the last segments is reported at every start, until a snapshot has been written.
     #[test]
     fn an_end_that_is_missing_stays_missing() {
         let (folder, records) = filled();
         let mut names = file_names(folder.path()).unwrap();
         names.retain(|name| number_in(name, "segment-").is_some());
         names.sort();
-        // One may have been made ahead.
+        // Remove two, because the last one may be only preallocated.
         for name in names.iter().rev().take(2) {
             fs::remove_file(folder.path().join(name)).unwrap();
         }
@@ -223,7 +221,7 @@ mod tests {
         }
     }
 
-    /// Without any file of the journal there is nothing to salvage but the directory itself.
+    /// If all journal files are missing, salvage yields an empty journal.
     #[test]
     fn nothing_is_left() {
         let (folder, _) = filled();
@@ -236,7 +234,7 @@ mod tests {
         let error = read(&directory, false).unwrap_err();
         assert!(matches!(error, StorageError::Incomplete { .. }), "{error}");
         assert!(read(&directory, true).unwrap().is_empty());
-        // Until a snapshot has been written, it has to be said again.
+        // A normal start keeps failing until a snapshot has been written.
         let error = read(&directory, false).unwrap_err();
         assert!(matches!(error, StorageError::Incomplete { .. }), "{error}");
     }

@@ -1,15 +1,18 @@
-//! Segments: the files of the journal, how they are made, filled and read.
+//! Creates, writes and scans segments, the files of the journal.
 //!
-//! A segment is filled with zeros and synced before it gets its name, so that writing into it later
-//! changes nothing but its content: a sync is then one write to the disk and not three, which
-//! measured two and a half times faster than allocated but unwritten space.
+//! A segment is preallocated with zeros and synced before it gets its final name, so later writes change no file
+//! metadata. A sync then takes one disk write instead of three, which measured two and a half times faster than with
+//! allocated but unwritten space.
 //!
-//! A segment ends in one of four ways. With a frame that says so: [`Kind::Rotated`] means that the
-//! next one exists, [`Kind::Closed`] that its writer left in order or that it was cut there. With
-//! zeros: its writer was killed. With a *torn tail*: bytes that are no record, written after the last
-//! sync. Anything else is *damage*: a record that cannot be read although a later one says that it
-//! was synced. [`scan`] tells these apart; see `frame` for how. A segment that is shorter than it was
-//! made and does not say where it ends is damaged too: see [`is_shortened`].
+//! A segment ends in one of four ways:
+//! - With an *end marker*. [`Kind::Rotated`] means that the next segment exists, and [`Kind::Closed`] that the writer
+//!   shut down gracefully or that recovery truncated the segment there.
+//! - With zeros: its writer was killed.
+//! - With a *torn tail*: invalid bytes that were written after the last sync.
+//! - With *damage*: an unreadable record, although a later one says that it was synced.
+//!
+//! [`scan`] distinguishes these; `frame` explains how. A segment without an end marker that is shorter than its
+//! preallocated length is damaged too: see [`is_shortened`].
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -23,42 +26,41 @@ use super::frame::{
 };
 use crate::system;
 
-/// Zeros are written this many at a time.
+/// The size of each write of zeros.
 const ZEROS: usize = 256 << 10;
-/// In about so many steps a segment is synced while it is filled: who syncs another file of that disk meanwhile waits
-/// for no more than one.
+/// Preallocation syncs a segment in about this many steps, so a concurrent fsync of another file on that disk waits for
+/// at most one.
 const FILL_SYNCS: usize = 32;
-/// Where a step takes longer, the next is twice as long: each sync costs much there, however little it writes.
+/// If a step's sync takes this long, the step size doubles: on such a disk every sync is expensive, however little it
+/// writes.
 const SLOW_SYNC: Duration = Duration::from_millis(10);
-/// Less than this part of a segment is not given back at its end: that has the file system write its own journal first,
-/// for which the next sync would wait.
+/// A finished segment is truncated only if the unused space exceeds its length divided by this. Truncation makes the
+/// file system commit its own journal, which delays the next sync.
 const SPARE_PART: usize = 128;
-/// Room that is kept in every segment for the frame that ends it.
+/// The space that every segment reserves for its end marker.
 const END_BYTES: usize = FRAME_HEADER_BYTES;
-/// What a segment needs beside the frames.
+/// The bytes of a segment that cannot hold records.
 pub(super) const SEGMENT_OVERHEAD_BYTES: usize = FILE_HEADER_BYTES + END_BYTES;
 
-/// The name of a segment.
 pub(super) fn segment_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("segment-{number:012}"))
 }
 
-/// The name of a snapshot.
 pub(super) fn snapshot_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("snapshot-{number:012}"))
 }
 
-/// The number in a name that [`segment_path`] or [`snapshot_path`] could have given.
+/// Parses the number from a file name of [`segment_path`] or [`snapshot_path`].
 pub(super) fn number_in(name: &str, prefix: &str) -> Option<u64> {
     let number = name.strip_prefix(prefix)?.parse().ok()?;
     (name == format!("{prefix}{number:012}")).then_some(number)
 }
 
-/// A segment that is being filled.
+/// A segment that is open for writing.
 #[derive(Debug)]
 pub(super) struct Segment {
     file: File,
-    /// Its absolute path, as a program may change its working directory, and its id there.
+    /// Its absolute path, because a program may change its working directory, and its file id.
     place: (PathBuf, u64),
     pub(super) path: PathBuf,
     pub(super) number: u64,
@@ -67,12 +69,12 @@ pub(super) struct Segment {
     pub(super) bytes: usize,
     /// Where the next frame goes.
     used: usize,
-    /// Up to where it was synced.
+    /// The offset up to which it is synced.
     synced: usize,
 }
 
 impl Segment {
-    /// Makes a segment with room for `bytes` and gives it its name, in place of any that had it.
+    /// Preallocates a segment of `bytes` bytes and renames it into place, replacing any file of that name.
     pub(super) fn create(
         directory: &Directory,
         number: u64,
@@ -93,7 +95,7 @@ impl Segment {
             })
             .and_then(|()| sync_directory(directory.path()));
         if let Err(error) = result {
-            // It holds nothing; what cannot be removed is removed at the next start.
+            // The file has no records. If this fails, the next start removes it.
             let _ = fs::remove_file(&temporary);
             return Err(error);
         }
@@ -117,8 +119,8 @@ impl Segment {
         self.used
     }
 
-    /// Writes the frames at the start of `buffer`, as [`frame::push`] left them, as many as fit.
-    /// Returns how many frames and how many bytes that were.
+    /// Writes as many frames as fit from the start of `buffer`, which [`frame::push`] has filled. Returns the numbers
+    /// of frames and bytes written.
     pub(super) fn write(&mut self, buffer: &mut [u8]) -> io::Result<(u64, usize)> {
         let (mut frames, mut bytes) = (0, 0);
         while let Some(rest) = buffer.get_mut(bytes..).filter(|rest| !rest.is_empty()) {
@@ -140,11 +142,11 @@ impl Segment {
         Ok(())
     }
 
-    /// Makes durable what was written.
+    /// Makes all written frames durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.synced < self.used {
             system::sync_data(&self.file)?;
-            // A file that the next start will not find syncs without an error.
+            // A deleted or moved file syncs without an error, but the next start would not find it.
             if self.is_gone() {
                 return Err(io::Error::other(
                     "it was deleted or moved; `quorumor backup` can still save the data",
@@ -155,8 +157,9 @@ impl Segment {
         Ok(())
     }
 
-    /// Whether neither of its paths leads to the file. Only the relative one works if the working directory was
-    /// renamed, or lies below one that this account cannot enter. A path that cannot be followed proves nothing.
+    /// Whether neither the configured nor the absolute path leads to the open file. Only a relative path works if the
+    /// working directory was renamed, or lies below one that this account cannot enter. A permission error proves
+    /// nothing.
     fn is_gone(&self) -> bool {
         let mut is_missing = false;
         for path in [&self.path, &self.place.0] {
@@ -169,8 +172,8 @@ impl Segment {
         is_missing
     }
 
-    /// Ends the segment, gives back the room that it did not need if that is much, and syncs it. What was written
-    /// must have been synced, since the end says so. Returns how long the file is now.
+    /// Writes the end marker, truncates any large unused space, and syncs. Returns the new length. All records must
+    /// already be synced, because the marker declares them so.
     pub(super) fn end(&mut self, kind: Kind) -> io::Result<usize> {
         assert_eq!(self.synced, self.used, "an end vouches for all before it");
         let end = frame::whole(kind, &[], self.salt, self.used as u64, self.synced as u32);
@@ -212,26 +215,26 @@ fn fill(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result<()> {
 /// How a segment ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// With a frame that says so.
+    /// With an end marker.
     Ended(Kind),
     /// With zeros, or the end of the file.
     Open,
-    /// With bytes that are no record and that nothing vouches for.
+    /// With invalid bytes that no later frame declares synced.
     Torn,
-    /// With a record that cannot be read and that was synced.
+    /// With an unreadable record that had been synced.
     Damaged(&'static str),
 }
 
-/// What [`scan`] found.
+/// The result of [`scan`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Scan {
     pub(super) frames: u64,
-    /// Where the frames end: right after the end frame if there is one.
+    /// The offset after the last valid frame, including any end marker.
     pub(super) at: usize,
     pub(super) ending: Ending,
 }
 
-/// Reads the frames of a segment in order up to where they end, and says how that is.
+/// Visits a segment's records in order, and returns where and how they end.
 pub(super) fn scan<E>(
     file: &[u8],
     salt: Salt,
@@ -259,17 +262,18 @@ pub(super) fn scan<E>(
     Ok(Scan { frames, at, ending })
 }
 
-/// Whether somebody has shortened a segment whose records end at `at` without a word, as a copy does that was
-/// broken off: records that were synced may be missing.
+/// Whether a segment whose records stop at `at` without an end marker was truncated from outside, as by an interrupted
+/// copy. Synced records may then be missing.
 ///
-/// Who ends a segment may shorten it as well. If the power fails just then, all is there but the end.
+/// The writer also truncates a segment when it finishes it. A power failure at that moment loses only the end marker,
+/// which does not count.
 pub(super) fn is_shortened(file: &[u8], header: &FileHeader, at: usize) -> bool {
     let only_end = file.len() == at + END_BYTES
         && frame::find_header(file, header.salt(), at, |_| true).is_none();
     (file.len() as u64) < header.length && !only_end
 }
 
-/// What it means that no record can be read at `at`.
+/// Classifies the end of a segment that has no valid frame at `at`.
 fn tail(file: &[u8], salt: Salt, at: usize, what: &'static str) -> Ending {
     let rest = file.get(at..).unwrap_or_default();
     if is_zero(rest) {
@@ -281,10 +285,10 @@ fn tail(file: &[u8], salt: Salt, at: usize, what: &'static str) -> Ending {
 
 /// Whether there is nothing but zeros.
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    // Large pieces first: this is most of a segment.
+    // Compare in blocks for speed, because most of a segment can be zeros.
     let mut pieces = bytes.chunks_exact(64);
     pieces.all(|piece| piece == [0; 64]) && pieces.remainder().iter().all(|byte| *byte == 0)
 }
 
-/// How long segments are: a second of hard work each, little to read as a whole.
+/// The usual length of a segment: about a second of heavy load, and small enough to read at once.
 pub const SEGMENT_BYTES: usize = 8 << 20;

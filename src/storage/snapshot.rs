@@ -1,14 +1,13 @@
-//! Snapshots: the whole state in one file, so that the journal before it can go.
+//! Snapshots: the whole state in one file, so that the journal's earlier segments can be deleted.
 //!
-//! [`Journal::begin_snapshot`] goes over to a new segment k and hands out a [`SnapshotWriter`].
-//! Whoever holds the state writes it, piece by piece, while new records go to segment k and later. A
-//! piece may show the effect of a record that is in segment k as well: applying it again must change
-//! nothing. [`SnapshotWriter::finish`] first waits until every record that a piece may show is
-//! durable, or else a crash could leave a state in which a later record is in and an earlier one is
-//! not. Then the file is ended, synced and given its name, and what it replaces is removed.
+//! [`Journal::begin_snapshot`] rotates to a new segment k and returns a [`SnapshotWriter`]. The caller writes the state
+//! piece by piece, while new records go to segment k and later. A piece may already include the effect of a record in
+//! segment k, so replaying a record must be idempotent. [`SnapshotWriter::finish`] first waits until every record that
+//! a piece may include is durable. Otherwise a crash could leave a state that has a later record but lacks an earlier
+//! one. It then writes the footer, syncs and renames the file, and removes the files that it replaces.
 //!
-//! A crash at any moment leaves the old state usable: the file has a temporary name until it is
-//! whole, and what it replaces goes only after its name is durable.
+//! A crash at any moment leaves the old state usable: the file has a temporary name until it is complete, and the old
+//! files are removed only after the rename is durable.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -31,13 +30,12 @@ use super::segment::{number_in, snapshot_path};
 use super::window::Window;
 use crate::system;
 
-/// Frames are gathered up to this many bytes before they are written.
+/// Frames are buffered up to this many bytes before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
-/// After this many bytes the file is synced: were it all left to the end, the syncs of the journal
-/// would wait behind it.
+/// The file is synced each time it has grown by this much. One large sync at the end would stall the journal's syncs.
 const SYNC_EVERY_BYTES: u64 = 1 << 20;
 
-/// A snapshot that is being written. Dropping it gives it up and leaves everything as it was.
+/// A snapshot that is being written. Dropping it abandons the snapshot and leaves the old files unchanged.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     journal: Journal,
@@ -46,10 +44,10 @@ pub struct SnapshotWriter {
     file: File,
     number: u64,
     salt: Salt,
-    /// How often records had been discarded when it was begun.
+    /// How often the journal had started to discard records when the snapshot began.
     gaps: u64,
     buffer: Vec<u8>,
-    /// Where the buffer will be in the file.
+    /// The file offset of the buffer's start.
     offset: u64,
     synced: u64,
     frames: u64,
@@ -59,7 +57,7 @@ pub struct SnapshotWriter {
 /// A snapshot that was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The segment from which on the journal completes it.
+    /// The number of the first segment to replay after it.
     pub number: u64,
     /// How many pieces it has.
     pub frames: u64,
@@ -98,7 +96,7 @@ impl SnapshotWriter {
     /// Adds a piece of the state.
     ///
     /// # Errors
-    /// When it cannot be written; the snapshot is to be dropped then.
+    /// When the write fails. The caller must then drop the snapshot.
     ///
     /// # Panics
     /// If the piece is longer than [`PAYLOAD_BYTES_MAX`](super::PAYLOAD_BYTES_MAX).
@@ -108,12 +106,12 @@ impl SnapshotWriter {
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Completes the snapshot: waits until all that was appended so far is durable, makes the file
-    /// durable under its name, and removes the segments and snapshots that it replaces. Blocks.
+    /// Completes the snapshot: waits until all records appended so far are durable, makes the file durable under its
+    /// final name, and removes the segments and snapshots that it replaces. Blocks.
     ///
     /// # Errors
-    /// When records were discarded since it was begun, when the journal has failed or was closed, or
-    /// when the file cannot be written. The old state is as it was then.
+    /// When records were discarded since the snapshot began, when the journal has failed or was closed, or when the
+    /// file cannot be written. The old files are unchanged then.
     pub fn finish(mut self) -> Result<Snapshot, StorageError> {
         self.flush()?;
         self.journal.wait_written(self.journal.appended(), self.gaps)?;
@@ -164,20 +162,20 @@ impl Drop for SnapshotWriter {
 }
 
 impl Journal {
-    /// Begins a snapshot of the state. Blocks until the journal has gone over to a new segment:
-    /// records appended from now on are not replaced by the snapshot. The state that is then written
-    /// must show all records that had been appended when this returned.
+    /// Starts a snapshot. Blocks until the journal has rotated to a new segment, so that the snapshot replaces no
+    /// record appended from now on. The state that the caller then writes must include all records appended before this
+    /// returned.
     ///
     /// # Errors
-    /// When one is being written already, when the journal takes nothing now, or when the file
-    /// cannot be made.
+    /// When a snapshot is already running, when the journal accepts no records at present, or when the file cannot be
+    /// created.
     pub fn begin_snapshot(&self) -> Result<SnapshotWriter, StorageError> {
         self.snapshot_begun()?;
         let begun = self.rotate().map_err(StorageError::from).and_then(|(number, gaps)| {
             let path = self.directory().path();
             let bytes = |name: &String| path.join(name).metadata().map_or(0, |file| file.len());
             self.directory().reserved().replace(replaced(path, number)?.keys().map(bytes).sum());
-            // From here on dropping the writer says that it has ended.
+            // From here on, the writer's `Drop` marks the snapshot as ended.
             SnapshotWriter::create(self.unguarded(), number, gaps)
         });
         if begun.is_err() {
@@ -186,7 +184,7 @@ impl Journal {
         begun
     }
 
-    /// Waits until everything up to a position is on disk, with nothing discarded meanwhile.
+    /// Waits until all records up to `position` are on disk. Fails if any were discarded since the snapshot began.
     fn wait_written(&self, position: Position, gaps: u64) -> Result<(), StorageError> {
         self.sync_now();
         match self.wait_until_written(position) {
@@ -196,7 +194,7 @@ impl Journal {
         }
     }
 
-    /// A snapshot is durable under its name: removes what it replaces and goes on from there.
+    /// Removes the files that a durable snapshot replaces, and reopens a journal that was catching up.
     fn covered(&self, number: u64, bytes: u64, gaps: u64) -> Result<(), StorageError> {
         let path = self.directory().path();
         self.shared.counters.snapshot(number, bytes);
@@ -208,7 +206,7 @@ impl Journal {
         }
         for (name, segment) in names {
             let removed = fs::remove_file(path.join(name));
-            // What is still there is of no use and removed at the next start.
+            // A file that cannot be removed now is obsolete, and the next start removes it.
             let gone =
                 removed.map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |()| true);
             if let Some(segment) = segment.filter(|_| gone) {
@@ -221,7 +219,7 @@ impl Journal {
     }
 }
 
-/// The files that the snapshot with this number takes the place of, with the numbers of those that are segments.
+/// Returns the names of the files that snapshot `number` replaces, each with its number if it is a segment.
 fn replaced(path: &Path, number: u64) -> Result<BTreeMap<String, Option<u64>>, StorageError> {
     let mut names = BTreeMap::new();
     for name in file_names(path)? {
@@ -234,14 +232,14 @@ fn replaced(path: &Path, number: u64) -> Result<BTreeMap<String, Option<u64>>, S
     Ok(names)
 }
 
-/// What reading a snapshot found.
+/// The result of reading a snapshot.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotRead {
     pub(super) frames: u64,
     pub(super) skipped: Vec<Skipped>,
 }
 
-/// Says why the header of a file is not accepted.
+/// Converts a rejected file header to an error.
 pub(super) fn header_error(path: &Path, bad: BadHeader) -> StorageError {
     let path = path.to_owned();
     match bad {
@@ -253,7 +251,7 @@ pub(super) fn header_error(path: &Path, bad: BadHeader) -> StorageError {
     }
 }
 
-/// Reads the snapshot with that number. With `salvage`, goes on behind what cannot be read.
+/// Reads snapshot `number`. With `salvage`, skips unreadable parts and continues.
 pub(super) fn read_snapshot(
     path: &Path,
     directory: [u8; 16],
@@ -316,11 +314,11 @@ pub(super) fn read_snapshot(
     }
 }
 
-/// What stands next in a snapshot.
+/// The next item in a snapshot file.
 enum Piece {
-    /// A whole frame of this length.
+    /// A valid data frame of this length.
     Data(usize),
-    /// The end, and what it says of the file before it.
+    /// The footer, with the numbers of frames and bytes before it.
     Footer {
         frames: u64,
         bytes: u64,
@@ -360,7 +358,7 @@ fn next_piece(window: &mut Window, salt: Salt) -> io::Result<Piece> {
     }
 }
 
-/// Goes on to the next place where a frame may begin. `false` if the file has none.
+/// Advances to the next valid frame header. Returns `false` if there is none.
 fn find_piece(window: &mut Window, salt: Salt) -> io::Result<bool> {
     while !window.peek(1)?.is_empty() {
         window.skip(1);

@@ -1,4 +1,4 @@
-//! Stories of a journal: appended, synced, closed, killed, full, damaged, repaired.
+//! Tests of the journal: appends, syncs, restarts, kills, snapshots, salvage and disk failure.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::directory::file_names;
 use super::*;
 use crate::lock::Mutex;
 
-/// Nothing here takes as long, even on a busy machine.
+/// A timeout that no test reaches, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(super) fn open_with(
@@ -36,14 +36,14 @@ fn open(directory: &Directory) -> (Journal, Recovery, Vec<Vec<u8>>) {
     open_with(directory, small(Sync::Always)).unwrap()
 }
 
-/// A new directory, in a folder that has room for copies beside it.
+/// Creates a data directory inside a temporary folder, which can also hold copies of it.
 pub(super) fn fresh() -> (tempfile::TempDir, Directory) {
     let folder = tempfile::tempdir().unwrap();
     let directory = Directory::open(folder.path().join("live")).unwrap();
     (folder, directory)
 }
 
-/// The same, with its journal open.
+/// Like `fresh`, and opens the journal.
 fn started() -> (tempfile::TempDir, Directory, Journal) {
     let (folder, directory) = fresh();
     let (journal, ..) = open(&directory);
@@ -56,7 +56,7 @@ pub(super) fn flipped(good: &[u8], bit: usize) -> Vec<u8> {
     bad
 }
 
-/// Gives a header another format version, and the checksum that fits it.
+/// Sets a header's format version, and updates its checksum.
 pub(super) fn set_version(header: &mut [u8], version: u8) {
     let (body, crc) = header.split_last_chunk_mut().unwrap();
     body[8] = version;
@@ -67,7 +67,7 @@ fn words(records: &[Vec<u8>]) -> Vec<String> {
     records.iter().map(|record| String::from_utf8_lossy(record).into_owned()).collect()
 }
 
-/// Waits for a future, but not for ever.
+/// Blocks on a future, and panics after `DEADLINE`.
 fn within_deadline<T>(wanted: impl Future<Output = T>) -> T {
     let late = async {
         async_io::Timer::after(DEADLINE).await;
@@ -93,8 +93,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Records of any length come back in order after an orderly end, over many restarts, and a restart
-/// that wrote nothing leaves no more files than before.
+/// Records of any length are recovered in order after each of several graceful restarts. A restart without writes adds
+/// no files.
 #[test]
 fn appended_closed_and_read_back() {
     let (_folder, directory) = fresh();
@@ -127,7 +127,7 @@ fn appended_closed_and_read_back() {
     }
 }
 
-/// One journal per directory at a time; the next one when the first has gone.
+/// A directory's journal can be opened again only after it was closed.
 #[test]
 fn opened_once() {
     let (_folder, directory, journal) = started();
@@ -137,7 +137,7 @@ fn opened_once() {
     open(&directory);
 }
 
-/// The longest record is longer than a segment and comes back; one byte more is the caller's fault.
+/// A record of the maximum size, which exceeds a usual segment, is recovered.
 #[test]
 fn the_longest_record() {
     let (_folder, directory, journal) = started();
@@ -154,8 +154,7 @@ fn the_longest_record() {
     assert_eq!(records[2], b"after");
 }
 
-/// Everything that many threads append becomes durable, in fewer syncs than records, and the callback
-/// hears of it in order.
+/// The records of many threads all become durable, in fewer syncs than records. The callback gets increasing positions.
 #[test]
 fn many_writers_share_syncs() {
     let (_folder, directory) = fresh();
@@ -189,7 +188,7 @@ fn many_writers_share_syncs() {
     }
 }
 
-/// With an interval, records reach the system soon but are durable later; or at once when asked.
+/// With an interval, records reach the operating system promptly, but are synced only after the interval or on request.
 #[test]
 fn synced_at_intervals() {
     let (folder, directory) = fresh();
@@ -202,7 +201,7 @@ fn synced_at_intervals() {
     within_deadline(journal.synced(first)).unwrap();
     let second = journal.append(b"two");
     wait_until("written", || journal.counts().records_written == 2);
-    // A kill now: what the system has is read back.
+    // Simulate a kill: the records that the operating system has are recovered.
     let killed = folder.path().join("killed");
     copy(directory.path(), &killed);
     let (_, _, records) = open(&Directory::open(&killed).unwrap());
@@ -218,7 +217,7 @@ fn synced_at_intervals() {
     assert!(began.elapsed() >= brief);
 }
 
-/// A torn tail is cut once and for all, and records go on after it.
+/// A torn tail is truncated permanently, and new records follow the intact ones.
 #[test]
 fn a_torn_tail_is_cut() {
     let (folder, live, journal) = started();
@@ -243,7 +242,7 @@ fn a_torn_tail_is_cut() {
     assert_eq!((words(&records), recovery.cut), (vec!["one".to_owned(), "three".to_owned()], None));
 }
 
-/// A snapshot replaces what was before it; what was appended while it was written follows it.
+/// A snapshot replaces the earlier records. Records appended while it was written are replayed after it.
 #[test]
 fn a_snapshot_replaces_segments() {
     let (_folder, directory, journal) = started();
@@ -274,7 +273,7 @@ fn a_snapshot_replaces_segments() {
     assert_eq!(snapshots.iter().filter(|name| name.starts_with("snapshot-")).count(), 1);
 }
 
-/// A snapshot that is dropped, or that a crash cut short, leaves everything as it was.
+/// A snapshot that is dropped, or interrupted by a crash, has no effect.
 #[test]
 fn an_unfinished_snapshot_is_nothing() {
     let (folder, live, journal) = started();
@@ -298,8 +297,8 @@ fn an_unfinished_snapshot_is_nothing() {
     assert_eq!(words(&records), ["one", "two"]);
 }
 
-/// A crash after a snapshot has its name and before what it replaces is gone: the new one counts, and
-/// the rest goes. If the new one is damaged then, the old state is still whole and is read instead.
+/// A crash leaves both a new snapshot and the files that it replaces. Recovery uses the new one and removes the rest,
+/// or falls back to the old files if the new one is damaged.
 #[test]
 fn a_snapshot_beside_what_it_replaces() {
     let (folder, live, journal) = started();
@@ -334,8 +333,8 @@ fn a_snapshot_beside_what_it_replaces() {
     assert!(recovery.set_aside.unwrap().join(&name).exists());
 }
 
-/// Damage stops an ordinary start, and again. Salvage reads the rest; its journal counts for nothing
-/// until a snapshot is finished; then the old files are set aside and all is well.
+/// Damage fails every normal start. Salvage reads the other records, but nothing is durable until a snapshot is
+/// complete. The old files are then set aside, and a normal start works again.
 #[test]
 fn damage_is_salvaged() {
     let (_folder, directory, journal) = started();
@@ -387,7 +386,7 @@ fn damage_is_salvaged() {
     assert_eq!(words(&records), ["one", "three", "four", "five"]);
 }
 
-/// What the reader cannot take is named with its place, and stays.
+/// A record that the caller rejects is reported with its offset, and stays in the journal.
 #[test]
 fn a_record_that_is_rejected() {
     let (_folder, directory, journal) = started();
@@ -401,7 +400,7 @@ fn a_record_that_is_rejected() {
     assert_eq!(words(&open(&directory).2), ["from the future"]);
 }
 
-/// Progress grows to the whole.
+/// Recovery progress increases until it reaches the total.
 #[test]
 fn progress_is_told() {
     let (_folder, directory, journal) = started();
@@ -424,8 +423,7 @@ fn progress_is_told() {
     assert_eq!(opened.1.bytes, total);
 }
 
-/// When the disk fails, here because the directory is gone, the journal stops for good and says so to
-/// everybody.
+/// After a disk failure, here a deleted directory, the journal stops permanently and reports that to all callers.
 #[test]
 #[cfg_attr(windows, ignore = "deletes a directory with open files")]
 fn a_failure_is_for_good() {

@@ -1,23 +1,23 @@
-//! A file read from its start to its end through a buffer that grows only as far as one record needs.
+//! Reads a file sequentially, through a buffer that grows only as far as one record needs.
 //!
-//! Snapshots are as large as the data, so they are not read as a whole. Lengths found in a file lead
-//! to memory being taken only up to what is really there.
+//! Snapshots are as large as the data, so they are not read at once. A corrupt length field cannot cause a large
+//! allocation, because the buffer grows only by bytes that the file really has.
 
 use std::fs::File;
 use std::io::{self, Read};
 
-/// The least that is read at a time.
+/// The minimum size of a read.
 const READ_BYTES: usize = 1 << 20;
 
 /// The part of a file that is in memory.
 pub(super) struct Window {
     file: File,
     buffer: Vec<u8>,
-    /// Where in the buffer the part begins that was not skipped yet.
+    /// The buffer index of the first byte that was not skipped yet.
     begin: usize,
-    /// Where in the file that is.
+    /// The file offset of that byte.
     offset: u64,
-    /// The file has no more.
+    /// Whether the end of the file was reached.
     ended: bool,
 }
 
@@ -26,12 +26,12 @@ impl Window {
         Self { file, buffer: Vec::new(), begin: 0, offset: 0, ended: false }
     }
 
-    /// Where in the file the next byte stands.
+    /// Returns the file offset of the next byte.
     pub(super) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The next bytes: as many as asked for, or fewer where the file ends.
+    /// Returns the next `bytes` bytes without consuming them, or fewer at the end of the file.
     pub(super) fn peek(&mut self, bytes: usize) -> io::Result<&[u8]> {
         if self.buffer.len() - self.begin < bytes && !self.ended {
             self.buffer.drain(..self.begin);
@@ -44,7 +44,7 @@ impl Window {
         Ok(rest.get(..bytes).unwrap_or(rest))
     }
 
-    /// Goes on by so many bytes, which must have been peeked at.
+    /// Consumes `bytes` bytes, which `peek` must have returned.
     pub(super) fn skip(&mut self, bytes: usize) {
         self.begin = (self.begin + bytes).min(self.buffer.len());
         self.offset += bytes as u64;

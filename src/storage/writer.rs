@@ -1,17 +1,16 @@
-//! The syncing thread: the only one that writes segments and changes the journal's state.
+//! The journal's syncing thread, which alone writes records to segments and changes the journal's state.
 //!
-//! It takes all that has gathered, writes it with one call, syncs, and tells. When there is nothing to
-//! do it sleeps without a timer. In [`Sync::Interval`] it sleeps a moment after the first record, and once
-//! more when it has written, so that a stream of records costs a hundred writes per second and not one
-//! each.
+//! It takes all pending records, writes them in one call, syncs, and notifies the waiters. When idle, it sleeps without
+//! a timer. With [`Sync::Interval`] it waits briefly after the first record and after each write, so that a stream of
+//! records costs a hundred writes per second rather than one each. A *gap* is a run of records that were discarded, as
+//! on a full disk.
 //!
 //! What must stay true:
-//! - What [`Journal::durable`](super::Journal::durable) reports was synced, with everything before it,
-//!   and stands where recovery finds it.
-//! - Before anything goes into the next segment, the one before is synced and ended, and before it is
-//!   ended the next one exists. So a reader knows of each segment whether it is whole.
-//! - A sync that has failed is never tried again: the system may have dropped what it could not write
-//!   and report the next sync as good.
+//! - Every record up to [`Journal::durable`](super::Journal::durable) is synced, and recovery will find it.
+//! - A segment is synced and gets its end marker before any record goes into the next one, and the next one exists
+//!   before that marker is written. Recovery can therefore tell whether each segment is complete.
+//! - A failed sync is never retried: the operating system may have dropped the pages that it could not write, and
+//!   report success for the next sync.
 
 use std::io;
 use std::sync::Arc;
@@ -30,18 +29,18 @@ use super::recovery::SEGMENT_BYTES_MAX;
 use super::reserve::{Purpose, SHORT_SEGMENT};
 use super::segment::{SEGMENT_OVERHEAD_BYTES, Segment};
 
-/// The first segment after a start: short, so that the start is.
+/// The length of the first segment after a start. It is short, so that preallocation does not delay the start.
 const FIRST_SEGMENT_BYTES: usize = 1 << 20;
-/// In [`Sync::Interval`], how long records gather before they are handed to the operating system.
+/// With [`Sync::Interval`], how long records are batched before they are written to the operating system.
 const HANDOVER: Duration = Duration::from_millis(10);
-/// How often room is looked for on a full disk.
+/// How often a full disk is checked for free space.
 const RETRY: Duration = Duration::from_secs(1);
-/// The next segment is made when this part of the current one is used: early enough to be ready.
+/// The next segment is preallocated once this fraction of the current one is used, early enough to be ready in time.
 const PREPARE_AT_USED: f64 = 0.25;
 /// A buffer up to this size is kept to be used again.
 const SPARE_BYTES_MAX: usize = 2 << 20;
 
-/// Why something was not written.
+/// Why records could not be written.
 enum Trouble {
     NoRoom(String),
     Failed(String),
@@ -54,11 +53,11 @@ impl From<StorageError> for Trouble {
     }
 }
 
-/// What to do next.
+/// One batch of work, taken from the queue.
 #[derive(Default)]
 struct Work {
     chunks: Vec<Vec<u8>>,
-    /// What the chunks count for in [`Queue::bytes`].
+    /// The chunks' share of [`Queue::bytes`].
     bytes: usize,
     sync: bool,
     rotate: bool,
@@ -74,25 +73,25 @@ struct Writer {
     on_durable: OnDurable,
     preparer: Preparer,
     segment: Option<Segment>,
-    /// The number of the segment to be made when there is none.
+    /// The number of the segment to create while `segment` is `None`.
     next: u64,
-    /// The note of which segment has to be there is still to be written.
+    /// Whether `journal.blob`, which names a segment that must exist, has yet to be updated for this run.
     opened_to_write: bool,
-    /// Records have been discarded that no snapshot covers.
+    /// Whether records have been discarded that no snapshot covers.
     gap: bool,
-    /// The position of the last record in a segment.
+    /// The position of the last record written to a segment.
     written: u64,
     /// The position of the last record that was synced.
     synced: u64,
-    /// Since when something is written and not synced.
+    /// The time of the oldest write that is not synced.
     dirty_since: Option<Instant>,
-    /// Until when records gather, or are expected to.
+    /// The end of the current batching window.
     gather_until: Option<Instant>,
-    /// When to look for room again.
+    /// When to check for free space again.
     retry_at: Option<Instant>,
 }
 
-/// Makes the first segment and starts the thread.
+/// Creates the first segment and starts the thread.
 pub(super) fn start(
     shared: Arc<Shared>,
     options: JournalOptions,
@@ -110,7 +109,8 @@ pub(super) fn start(
         on_durable: options.on_durable,
         segment: None,
         next,
-        // The old files are still needed while they are salvaged, this segment is not yet.
+        // A salvage leaves `journal.blob` unchanged, because until the snapshot the old files are required and this
+        // segment is not.
         opened_to_write: !options.salvage,
         gap: options.salvage,
         written: 0,
@@ -137,7 +137,7 @@ pub(super) fn start(
     )
 }
 
-/// Should the thread end by a fault of ours, nobody must wait for it for ever.
+/// Marks the journal as failed if the thread panics, so that no caller waits for ever.
 struct Alarm(Arc<Shared>);
 
 impl Drop for Alarm {
@@ -193,7 +193,7 @@ impl Writer {
         }
     }
 
-    /// What has to be done now, if anything.
+    /// Takes the work that is due now, if any.
     fn due(&mut self, queue: &mut Queue, now: Instant) -> Option<Work> {
         let sync = self.sync_at().is_some_and(|at| now >= at);
         if queue.chunks.is_empty() {
@@ -212,7 +212,7 @@ impl Writer {
         if !(sync || write || asked || retry) {
             return None;
         }
-        // Where records come all the time the next one is expected: it need not wake this thread.
+        // Open the next batching window now, so that under steady load no append has to wake this thread.
         self.gather_until = matches!(self.sync, Sync::Interval(_)).then(|| now + HANDOVER);
         let sync_now = std::mem::take(&mut queue.sync_now);
         Some(Work {
@@ -285,8 +285,8 @@ impl Writer {
         Ok(())
     }
 
-    /// A write into a segment has failed. Files that were filled before do not run out of room, but
-    /// on a file system that never overwrites they do.
+    /// Handles a failed write to a segment. A preallocated file can run out of space only on a copy-on-write file
+    /// system.
     fn write_failed(&mut self, error: &io::Error) -> Trouble {
         let Some(mut segment) = self.segment.take() else {
             return Trouble::Failed(error.to_string());
@@ -295,8 +295,8 @@ impl Writer {
         if !is_lack_of_room(error.kind()) {
             return Trouble::Failed(text);
         }
-        // Part of the batch may stand behind what counts as written; it is not ended, then, and the
-        // next segment is begun after a gap.
+        // Part of the batch may be in the file beyond the records that count as written. So the segment gets no end
+        // marker, and the next one starts after a gap.
         self.next = segment.number + 1;
         if self.dirty_since.take().is_some() {
             if let Err(error) = segment.sync() {
@@ -321,7 +321,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Tells what was synced.
+    /// Publishes the synced position, which counts as durable unless there is a gap.
     fn publish(&mut self) {
         self.synced = self.written;
         self.shared.written.store(self.synced, Ordering::Release);
@@ -334,7 +334,7 @@ impl Writer {
         }
     }
 
-    /// Goes over to the next segment, with room for a frame of that length.
+    /// Rotates to the next segment, which must have room for a frame of `frame_bytes`.
     fn rotate(&mut self, frame_bytes: usize, purpose: Purpose) -> Result<(), Trouble> {
         self.sync()?;
         let Some(segment) = &mut self.segment else { return Ok(()) };
@@ -357,7 +357,7 @@ impl Writer {
         };
         let refused = match rotated {
             Ok(()) => None,
-            // The segment that there is still has room.
+            // Only the snapshot fails, because the current segment still has room.
             Err(Trouble::NoRoom(reason)) => Some(Stopped::Full { reason }),
             Err(Trouble::Failed(reason)) => {
                 self.stop_taking(Trouble::Failed(reason.clone()));
@@ -380,7 +380,7 @@ impl Writer {
 
     // --- states ---------------------------------------------------------------------------------
 
-    /// Makes a segment where there is none.
+    /// Creates a segment when none is open.
     fn begin(&mut self, bytes: usize, after_gap: bool) -> Result<(), StorageError> {
         let directory = &self.shared.directory;
         let segment = Segment::create(directory, self.next, bytes, after_gap)?;
@@ -393,11 +393,11 @@ impl Writer {
         Ok(())
     }
 
-    /// From now on records are discarded, beginning with those that wait.
+    /// Enters `Full` or `Failed`, and discards the pending records and all later ones.
     fn stop_taking(&mut self, mut trouble: Trouble) {
         if let Some(mut segment) = self.segment.take() {
             self.next = segment.number + 1;
-            // All in it was synced before the next one was asked for.
+            // `rotate` has synced this segment before it requested the next one.
             if matches!(trouble, Trouble::NoRoom(_)) {
                 match segment.end(Kind::Closed) {
                     Ok(bytes) => self.shared.counters.segment(segment.number, bytes),
@@ -423,15 +423,15 @@ impl Writer {
         queue.bytes = 0;
         queue.gaps += 1;
         queue.state = state;
-        // Those since the last that was written are gone, and nobody adds any while this is held.
+        // All records after the last written one are lost. The lock keeps appends out while they are counted.
         self.shared.counters.discard(queue.appended - self.written);
         self.written = queue.appended;
         drop(queue);
         self.shared.tell_state();
     }
 
-    /// Tries to make a segment on a disk that was full, once a snapshot fits too: a short one, if there is no room
-    /// for another. It may be the journal that fills the disk, and with any segment a snapshot can take its place.
+    /// Tries to create a segment on a disk that was full, once a snapshot fits too. It falls back to a short segment,
+    /// because the journal itself may fill the disk, and any segment allows a snapshot to replace it.
     fn look_for_room(&mut self) {
         let shared = Arc::clone(&self.shared);
         let lost = |written: u64| shared.queue.lock().appended != written;
@@ -456,7 +456,7 @@ impl Writer {
         }
         let mut queue = self.shared.queue.lock();
         if !after_gap && queue.appended != self.written {
-            // The first was discarded while the segment was made: it must say so.
+            // A record was discarded while the segment was created, so create it again with `after_gap` set.
             drop(queue);
             self.segment = None;
             self.gap = true;
@@ -473,7 +473,7 @@ impl Writer {
         self.shared.tell_state();
     }
 
-    /// A snapshot has been finished that was begun after so many gaps.
+    /// Handles a completed snapshot that began at this gap count. Reopens the journal if no gap has occurred since.
     fn covered(&mut self, gaps: u64) {
         let mut queue = self.shared.queue.lock();
         queue.covered = None;
@@ -504,7 +504,7 @@ impl Writer {
             _ if matches!(queue.state, State::Failed { .. }) => {}
             _ => queue.state = State::Closed,
         }
-        // Whoever came between the last look and now is told, too.
+        // Also fail the records and the rotation request that arrived after the last batch was taken.
         let late: usize = queue.chunks.drain(..).map(|chunk| frames_in(&chunk)).sum();
         self.shared.counters.discard(late as u64);
         queue.bytes = 0;
