@@ -1,4 +1,4 @@
-//! The commands that messages suggest, as this system's shell takes them.
+//! The commands that error messages suggest, in the syntax of this system's shell.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -46,7 +46,7 @@ pub(crate) fn raise_buffers(bytes: usize) -> String {
     }
 }
 
-/// A word as the shell takes it.
+/// Quotes an argument for the shell, if necessary.
 pub(crate) fn quoted(word: &str) -> String {
     let plain = if cfg!(windows) { "-._/:\\" } else { "-._/:" };
     if !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || plain.contains(it)) {
@@ -66,7 +66,7 @@ pub(crate) fn exposure(mode: u32) -> String {
     }
 }
 
-/// How to close a file or directory to other accounts.
+/// How to deny other accounts access to a file or directory.
 pub(crate) fn make_private(path: &Path) -> String {
     let name = quoted(&path.to_string_lossy());
     if !cfg!(windows) {
@@ -79,7 +79,7 @@ pub(crate) fn make_private(path: &Path) -> String {
     )
 }
 
-/// Whether a send that failed at once, so not by an ICMP error, looks like macOS without the Local Network permission.
+/// Whether an immediate send error, as opposed to an ICMP error, looks like macOS denying the Local Network permission.
 pub(crate) fn is_denial(error: &io::Error) -> bool {
     error.kind() == ErrorKind::HostUnreachable
 }
@@ -87,7 +87,7 @@ pub(crate) fn is_denial(error: &io::Error) -> bool {
 /// The cause to report after [`is_denial`].
 pub(crate) const DENIED: &str = "this machine does not let the program send to the local network";
 
-/// Its remedy. A route can cause the same error, on any system.
+/// The remedy for `DENIED`. A route can cause the same error, on any system.
 pub(crate) const PERMIT: &str = "on macOS, allow the app that started it, such as the terminal, under System Settings, \
     Privacy & Security, Local Network; otherwise check the routes and any VPN";
 
@@ -105,9 +105,9 @@ pub(crate) fn take_over(path: &Path) -> String {
     )
 }
 
-/// A firewall that admits programs, where that of Linux admits ports.
+/// A firewall whose rules name programs, rather than ports as on Linux.
 pub(crate) struct ProgramFirewall {
-    /// A command whose output contains `admitted` once the program is admitted. Letter case does not count.
+    /// A command whose output contains `admitted`, ignoring case, once the program is allowed.
     pub(crate) query: (&'static str, &'static [&'static str]),
     pub(crate) admitted: String,
     pub(crate) fix: String,

@@ -1,7 +1,7 @@
-//! Deadlines that guard access, which must pass also while the machine sleeps.
+//! Deadlines for access control, which must also expire while the machine sleeps.
 //!
-//! The monotonic clock stops in sleep on Linux and macOS, and the wall clock can be set back. So as much time has
-//! passed as the faster of the two says. Setting the wall clock forward ends a deadline early.
+//! The monotonic clock stops in sleep on Linux and macOS, and the wall clock can be set back. So the elapsed time is
+//! the greater of the two clocks' readings. Setting the wall clock forward makes a deadline expire early.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -10,7 +10,8 @@ use async_io::Timer;
 /// How often a wait reads the clocks, since timers stop in sleep too.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A time limit that ends when either clock says so. Check it where access is granted: a timer fires too late after sleep.
+/// A time limit that expires when either clock reaches it. Check it where access is granted, because a timer fires too
+/// late after sleep.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
     began: (Instant, SystemTime),

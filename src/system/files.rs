@@ -44,7 +44,8 @@ impl Drop for ExtraFiles {
     }
 }
 
-/// How many files clients cannot take. A quarter of them keeps HTTP reachable, and the rest is for storage and the links.
+/// Returns how many file descriptors are withheld from clients. A quarter of them keeps HTTP reachable, and the rest is
+/// for storage and the links.
 pub(crate) fn reserved_files() -> usize {
     (files() / 10).clamp(120, 1024).min(files() / 2)
 }

@@ -1,7 +1,7 @@
 //! Everything that differs between Linux, macOS and Windows.
 //!
-//! `unix` and `windows` define the same items, and `advice` has the commands that messages suggest. Outside this
-//! module only tests ask which system this is. `docs/design.md` lists the differences and their sources.
+//! `unix` and `windows` define the same items, and `advice` has the commands that messages suggest. Outside this module
+//! only tests depend on the operating system. `docs/design.md` lists the differences and their sources.
 
 pub(crate) mod advice;
 mod deadline;
@@ -45,7 +45,7 @@ pub(crate) fn has_aes_instructions() -> bool {
     false
 }
 
-/// What this process has used.
+/// The memory and CPU time that this process has used.
 #[derive(Debug)]
 pub(crate) struct Usage {
     pub(crate) resident_bytes: u64,
@@ -89,7 +89,8 @@ pub(crate) fn process_nanos(process: u32) -> Option<u64> {
     user_and_system.map(|it| Some(it.parse::<u64>().ok()? * TICK_NANOS)).sum()
 }
 
-/// The time that processes and the hypervisor took on all cores, and all their time. Only Linux reports it here.
+/// Returns the busy time and the total time of all cores. Busy time includes that stolen by the hypervisor. Only Linux
+/// reports it here.
 pub(crate) fn machine_nanos() -> Option<[u64; 2]> {
     let text = fs::read_to_string("/proc/stat").ok()?;
     let ticks = Vec::from_iter(text.split_whitespace().skip(1).take(8).flat_map(str::parse::<u64>));
@@ -112,7 +113,7 @@ pub(crate) fn mtu(interface: &str) -> Option<u32> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// How much of `bytes` the system grants a UDP socket as its buffer, in the direction that gets less.
+/// Requests UDP socket buffers of `bytes`, and returns the smaller of the granted send and receive sizes.
 pub(crate) fn granted_buffer_bytes(bytes: usize) -> io::Result<usize> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
     // Linux lowers a size that is too large. Others refuse it, and keep their default.
@@ -141,8 +142,8 @@ pub(crate) fn is_at_end(stream: &mio::net::TcpStream) -> bool {
     }
 }
 
-/// Whether a file manager or a file system has put this name into a directory by itself. The lists of all systems apply,
-/// since drives are shared.
+/// Whether a file manager or a file system creates this name automatically. The names of all systems count, because
+/// drives are shared between them.
 pub(crate) fn is_clutter(name: &str) -> bool {
     const NAMES: &[&str] = &[
         "lost+found",
@@ -168,7 +169,7 @@ pub(crate) fn is_clutter(name: &str) -> bool {
         || NAMES.iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
-/// The files of a directory that is absent, or empty except for files that are [clutter](is_clutter). Otherwise `None`.
+/// Lists a directory's files if it is absent, empty, or has only [clutter](is_clutter). Otherwise returns `None`.
 pub(crate) fn only_clutter(directory: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Some(Vec::new())),

@@ -1,4 +1,4 @@
-//! The calls for Linux and macOS.
+//! The system-specific functions for Linux and macOS.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -26,7 +26,7 @@ use super::Usage;
 /// Whether mio reports a socket as readable again only after a read has returned `WouldBlock`.
 pub(crate) const READS_UNTIL_BLOCKED: bool = false;
 
-/// Whether the other end has closed the connection, or its side of it. Only Linux tells while there are unread bytes.
+/// Whether the other end has closed or half-closed the connection. Only Linux detects that while unread bytes remain.
 pub(crate) fn has_hung_up(stream: &mio::net::TcpStream) -> bool {
     #[cfg(target_os = "linux")]
     {
@@ -90,9 +90,10 @@ pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
     Ok(Some(file.metadata()?.permissions().mode() & 0o777).filter(|mode| mode & 0o077 != 0))
 }
 
-/// The account that root would lock out by writing beside `file`, with the directory that shows it.
+/// If this process is root and would lock another account out by writing beside `file`, returns the affected directory
+/// and that account.
 ///
-/// That is the owner of `file`, or else a service account that owns the directory in which it would be created.
+/// The account is the owner of `file`, or else a service account that owns the directory in which it would be created.
 pub(crate) fn locked_out_owner(file: &Path) -> Option<(PathBuf, String)> {
     let file = std::path::absolute(file).ok().filter(|_| geteuid().is_root())?;
     let (path, found) = file.ancestors().find_map(|it| Some((it, it.metadata().ok()?)))?;
@@ -109,7 +110,7 @@ pub(crate) fn locked_out_owner(file: &Path) -> Option<(PathBuf, String)> {
     (created.ok()?.uid() != found.uid()).then(|| (directory.to_owned(), account_name(found.uid())))
 }
 
-/// An account as `sudo -u` takes it.
+/// Returns an account's name in the form that `sudo -u` accepts.
 fn account_name(id: u32) -> String {
     let (accounts, id) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), id.to_string());
     let line = accounts.lines().find(|line| line.split(':').nth(2) == Some(&id));
@@ -139,8 +140,9 @@ pub(crate) fn sync_data(file: &File) -> io::Result<()> {
     file.sync_data().or_else(|error| fall_back_to_fsync(file, error))
 }
 
-/// On macOS, Rust syncs with `F_FULLFSYNC`, which some file systems lack, such as SMB. Any other error stands: a second
-/// sync could succeed although the data is lost.
+/// Retries with plain `fsync` if the sync was unsupported. On macOS, Rust syncs with `F_FULLFSYNC`, which some file
+/// systems lack, such as SMB. Any other error is returned, because a second sync could succeed although the data is
+/// lost.
 fn fall_back_to_fsync(file: &File, error: io::Error) -> io::Result<()> {
     let unsupported = [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY, Errno::INVAL];
     match Errno::from_io_error(&error).is_some_and(|it| unsupported.contains(&it)) {
@@ -252,7 +254,7 @@ impl ProcessGroup {
 
     /// Also removes a temporary folder at the end.
     pub(crate) fn with_folder(folder: &Path) -> io::Result<Self> {
-        // A process may add a file during the first attempt.
+        // The removal is tried twice, because a process may add a file during the first attempt.
         let script = r#"trap '' HUP INT TERM TTIN TTOU; read -r line
             [ -z "$1" ] || rm -rf -- "$1" || rm -rf -- "$1"; kill -KILL 0"#;
         let mut leader = Command::new("/bin/sh");
@@ -274,7 +276,7 @@ impl ProcessGroup {
         shell
     }
 
-    /// Here a process starts in the group.
+    /// Does nothing: on Unix, a process already starts in the group.
     pub(crate) fn adopt(&self, _process: u32) -> io::Result<()> {
         Ok(())
     }
@@ -287,7 +289,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Tells a file from another that has taken its path.
+/// Returns an id that distinguishes a file from another that has replaced it at its path.
 pub(crate) fn file_id(file: &std::fs::Metadata) -> u64 {
     file.ino()
 }

@@ -1,4 +1,4 @@
-//! The calls for Windows. Those that the standard library lacks are in `calls`.
+//! The system-specific functions for Windows. `calls` wraps the APIs that the standard library lacks.
 
 mod calls;
 
@@ -47,7 +47,7 @@ pub(crate) fn send_from(
 /// The pauses between attempts to rename a file that a virus scanner or indexer has open: 1 s in all.
 const RENAME_PAUSES_MS: [u64; 6] = [1, 4, 15, 60, 220, 700];
 
-/// All console events so far, and who waits for one.
+/// All console events so far, and the wakers of the tasks that wait for one.
 static EVENTS: Mutex<(Vec<Signal>, Vec<Waker>)> = Mutex::new((Vec::new(), Vec::new()));
 
 /// A console event, by the name of its Unix counterpart.
@@ -65,7 +65,7 @@ pub(crate) enum Signal {
 #[derive(Debug)]
 pub(crate) struct Signals {
     is_listening: bool,
-    /// As on Unix, each listener gets every signal since it was made.
+    /// The index of the next event. As on Unix, each listener gets every signal since its creation.
     next: usize,
 }
 
@@ -105,7 +105,7 @@ fn events() -> MutexGuard<'static, (Vec<Signal>, Vec<Waker>)> {
 fn on_console_event(event: u32) {
     let signal = match event {
         CTRL_C_EVENT | CTRL_BREAK_EVENT => Signal::Int,
-        // Only services get this one, whoever logs off.
+        // Only services get this event, and they get it when any user logs off.
         CTRL_LOGOFF_EVENT => return,
         _ => Signal::Term,
     };
@@ -141,7 +141,8 @@ pub(crate) fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result
 
 /// Creates a file that no other account can open at any moment. Fails if it exists.
 pub(crate) fn create_secret(path: &Path) -> io::Result<File> {
-    // Nobody can open it while this handle exists, so not before it has its list.
+    // The share mode keeps others from opening the file while this handle exists, and so until its access control list
+    // is set.
     open_private(
         OpenOptions::new().write(true).create_new(true).share_mode(FILE_SHARE_DELETE),
         path,
@@ -153,7 +154,8 @@ pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path).map(|()| restrict_if_possible(path))
 }
 
-/// FAT has no lists, as it has no modes under Unix. Reading a secret from it fails with that reason.
+/// Restricts a path to this account, or logs a warning. FAT has no access control lists, just as it has no modes under
+/// Unix. Reading a secret from it fails with that reason.
 fn restrict_if_possible(path: &Path) {
     if let Err(error) = private_list().and_then(|list| calls::set_access_list(path, &list)) {
         log::warn!("cannot close {} to other accounts: {error}", path.display());
@@ -186,15 +188,15 @@ pub(crate) fn state_directory() -> Option<PathBuf> {
     std::env::var_os("LOCALAPPDATA").map(PathBuf::from).filter(|it| it.is_absolute())
 }
 
-/// Renames a file or directory, in place of any file that has the name.
+/// Renames a file or directory, replacing any file of that name.
 pub(crate) fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     let mut pauses = RENAME_PAUSES_MS.into_iter().map(Duration::from_millis);
     while let Err(error) = fs::rename(&from, &to) {
         let is_busy = has_code(&error, &[ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION]);
         thread::sleep(pauses.next().filter(|_| is_busy).ok_or(error)?);
     }
-    // Flushing a file is the documented way to store its metadata. What cannot be opened is a directory, or a file
-    // from `create_secret` that its holder flushes.
+    // Flushing a file is the documented way to store its metadata. If the target cannot be opened, it is a directory,
+    // or a file from `create_secret` that its holder flushes.
     OpenOptions::new().write(true).open(to).map_or(Ok(()), |file| file.sync_all())
 }
 
@@ -214,7 +216,7 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     let directory =
         OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
     match directory.sync_all() {
-        // Not every file system flushes a directory. There, the flush in `rename` has to do.
+        // Not every file system can flush a directory. The flush in `rename` must suffice there.
         Err(error)
             if has_code(
                 &error,

@@ -47,7 +47,7 @@ struct Local<T>(*mut T);
 
 impl<T> Drop for Local<T> {
     fn drop(&mut self) {
-        // SAFETY: The pointer is null, or from a function that says to free it so.
+        // SAFETY: The pointer is null, or from a function whose documentation requires `LocalFree`.
         unsafe { LocalFree(self.0.cast()) };
     }
 }
@@ -110,7 +110,7 @@ impl ProcessGroup {
 /// `handle` must be null, or open and without another owner.
 unsafe fn owned(handle: *mut c_void) -> io::Result<OwnedHandle> {
     check(BOOL::from(!handle.is_null()))?;
-    // SAFETY: The caller says so.
+    // SAFETY: The caller guarantees that the handle is open and has no other owner.
     Ok(unsafe { OwnedHandle::from_raw_handle(handle) })
 }
 
@@ -163,7 +163,7 @@ pub(super) fn access_list(file: &File) -> io::Result<String> {
 
 /// Replaces the access control list of a file or directory.
 pub(super) fn set_access_list(path: &Path, list: &str) -> io::Result<()> {
-    // The canonical form may be longer than 260 characters.
+    // Canonicalize, because only that form of a path may exceed 260 characters.
     let (path, descriptor) = (wide(path.canonicalize()?.as_os_str()), descriptor_of(list)?);
     let part = DACL_SECURITY_INFORMATION | PROTECTED_DACL_SECURITY_INFORMATION;
     // SAFETY: `path` ends with NUL, and the descriptor is valid.
