@@ -158,7 +158,7 @@ fn port(text: &str) -> Result<u16, String> {
     text.parse().map_err(|_| format!("{text:?} is not a port: expected 0 to 65535"))
 }
 
-/// The digits of an id that people see. They suffice to name a member in a command.
+/// Returns the prefix of an id that is displayed. It suffices to name a member in a command.
 pub(crate) fn short_id(id: impl fmt::Display) -> String {
     format!("{:.8}", id.to_string())
 }
