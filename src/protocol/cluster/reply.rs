@@ -1,4 +1,4 @@
-//! A replica's reply to one routed call.
+//! A replica's reply to one routed call in a partitioned cluster. The `route` module explains calls and tickets.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,8 @@ use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 
-/// The first two variants are encoded like those of [`Relayed`], which older nodes read. The others need level 24.
+/// The reply to one call. The first two variants are encoded like those of [`Relayed`], which older nodes read. The
+/// others need at least wire level 24.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Executed {
@@ -19,13 +20,13 @@ pub(crate) enum Reply {
         written: Option<(Stamp, Dot)>,
     },
     Refused(Refusal),
-    /// A refusal, and what the replica waits for.
+    /// A refusal, with the reason why the replica is waiting.
     Waited(Refusal, Wait),
     /// The replica cannot propose the write in its ticket's epoch.
     TicketUnused,
-    /// That epoch has ended, and no replica has applied the write. Level 25.
+    /// The ticket's epoch has ended, and no replica has applied the write. Wire level 25.
     TicketExpired,
-    /// The batch's term has ended, and no replica has applied the call. This term is current. Level 28.
+    /// The batch's term has ended, and no replica has applied the call. Carries the current term. Wire level 28.
     Void(Term),
 }
 
@@ -50,7 +51,7 @@ impl Reply {
         matches!(self, Self::Executed { .. })
     }
 
-    /// About how many bytes it takes on the wire.
+    /// Returns the reply's approximate size on the wire.
     pub(super) fn bytes(&self) -> usize {
         if let Self::Executed { answer, .. } = self { 64 + answer.bytes() } else { 16 }
     }

@@ -1,4 +1,4 @@
-//! What a node reports about itself and its replicas.
+//! The status reports that the nodes of a partitioned cluster give about themselves and their replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,48 +15,48 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Fingerprint;
 
-/// One node's replicas.
+/// The status of one node and its replicas.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     /// The version of the placement table that the node follows.
     pub(crate) version: u64,
     pub(crate) replicas: BTreeMap<ShardId, ReplicaReport>,
-    /// From level 22.
+    /// Present from wire level 22.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     condition: Option<Condition>,
 }
 
-/// What keeps a node that is up from taking part in moves.
+/// Facts that can keep a live node from taking part in shard moves.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Condition {
-    /// The nodes that it has a link to.
+    /// The peers that the node has a link to.
     pub(super) links: BTreeSet<NodeId>,
-    /// Why it cannot store writes.
+    /// Why the node cannot store writes, if it cannot.
     pub(crate) unwritable: Option<String>,
-    /// Its replicas that catch up or have halted.
+    /// The node's replicas that are catching up or have halted.
     pub(super) loading: BTreeSet<ShardId>,
 }
 
-/// One replica.
+/// The status of one replica.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaReport {
     pub(crate) keys: usize,
     pub(crate) cells: usize,
-    /// A 32-bit node has to decode more than 4 GiB.
+    /// Not a `usize`, because a 32-bit node must be able to decode values above 4 GiB.
     pub(crate) memory_bytes: u64,
     pub(crate) orphans: usize,
     pub(crate) summary: (DigestHash, Fingerprint),
-    /// The progress of a long transfer to it.
+    /// The progress of a large incoming delta.
     pub(crate) percent: Option<u8>,
     pub(crate) mode: Mode,
     pub(crate) is_primary: bool,
-    /// Whether it reaches a majority of the shard's voters, or the shard has none.
+    /// Whether the replica reaches a majority of the shard's voters, or the shard has no voters.
     pub(crate) has_quorum: bool,
-    /// Whether it has started and is about to become an up-to-date voter.
+    /// Whether the replica has started and has yet to become an up-to-date voter.
     pub(crate) owes_vote: bool,
-    /// The other replicas that it has a link to.
+    /// The other replicas that this replica has a link to.
     pub(crate) peers: Vec<NodeId>,
-    /// Travels in [`Condition::loading`].
+    /// Serialized as part of [`Condition::loading`].
     #[serde(skip)]
     is_loading: bool,
 }
@@ -65,7 +65,7 @@ pub(crate) struct ReplicaReport {
 pub(crate) struct Reports(pub(crate) BTreeMap<NodeId, NodeReport>);
 
 impl NodeReport {
-    /// The report of a node that follows table `version`.
+    /// Creates the report of a node that follows placement table `version`.
     pub(crate) fn new(
         control: &Shard,
         version: u64,
@@ -100,7 +100,7 @@ impl ReplicaReport {
 }
 
 impl Reports {
-    /// The shards whose nodes are all up, and of which a replica does not vote yet.
+    /// Returns the shards whose nodes are all up, but which have a replica that does not vote yet.
     pub(crate) fn awaiting_voters(&self, overview: &Overview) -> Vec<ShardId> {
         overview.shards_where(|shard, placement| {
             overview.are_up(placement)
@@ -116,7 +116,7 @@ impl Reports {
         self.0.get(&node)?.replicas.get(&shard)
     }
 
-    /// The reports of a shard's serving replicas, the preferred primary first.
+    /// Returns the reports of a shard's serving replicas, the preferred primary first.
     pub(crate) fn serving(
         &self,
         shard: ShardId,

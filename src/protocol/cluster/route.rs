@@ -1,10 +1,14 @@
-//! Sends one shard's requests to a replica, and to another if that one declines or is lost.
+//! Sends one shard's requests to a replica, and to another replica if the first declines or is lost.
 //!
-//! All clients of a node use the same replica of a shard: the node's own, or else the first serving one that
-//! has a link. When that changes, the next batch names the node's recent writes, and the new replica waits
-//! for them. So clients read their own writes through a move.
+//! All clients of a node use the same replica of a shard: the node's own, or else the first serving one that has a
+//! link. When that changes, the next batch lists the node's recent writes, and the new replica waits for them. So
+//! clients read their own writes across a move.
 //!
-//! Order is kept within a batch. A caller that needs it between batches waits for the first.
+//! A *call* is one encoded task, and calls are sent in batches. Order is kept within a batch. A caller that needs order
+//! between batches waits for the first to finish.
+//!
+//! In strong mode a forwarded write gets a *ticket*: an id that the log applies at most once, so that the write can be
+//! retried. A write is *in doubt* if a replica may have proposed it without reporting the outcome.
 
 mod hedge;
 
@@ -30,7 +34,7 @@ use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 use crate::protocol::wire::ticket::{Issuer, Ticket};
 
-/// How long a batch looks for a replica that takes it.
+/// How long the route searches for a replica that accepts a batch.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 
 /// How long requests wait after a shard's last link was lost. Later ones fail at once.
@@ -39,46 +43,47 @@ const OUTAGE_TIME: Duration = Duration::from_secs(2);
 /// How long a replica may take to answer: longer than a shard holds requests during a switch.
 const REPLY_TIME: Duration = Duration::from_secs(30);
 
-/// How long a replica that declined is not asked.
+/// How long a replica gets no requests after it has declined a batch.
 const DECLINE_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long other replicas are preferred to one that cannot store writes.
 const AVOID_TIME: Duration = Duration::from_secs(5);
 
-/// How long and how many writes are remembered. Several gossip rounds have spread an older one.
+/// How long recent writes are remembered, and for how many origins. After this time, several gossip rounds have spread
+/// a write.
 const RECENT_TIME: Duration = Duration::from_secs(10);
 const RECENT_MAX: usize = 8;
 
-/// The most bytes of requests under way.
+/// The maximum size of all requests in flight.
 const PENDING_BYTES_MAX: usize = 256 << 20;
 
-/// Calls for one shard, each with whoever waits for its reply.
+/// Calls for one shard, each with the requester that waits for its reply.
 #[derive(Debug)]
 pub(crate) struct Calls<T> {
     calls: Vec<Call>,
     askers: Vec<Option<T>>,
     bytes: usize,
-    /// The last client, where its calls begin, and whether one of them writes.
+    /// The last client's id, the index of its first call, and whether any of its calls writes.
     client: Option<(u64, usize, bool)>,
 }
 
-/// What a [`Route`] wants done.
+/// The output of a [`Route`]: messages to send, and outcomes to deliver.
 #[derive(Debug)]
 pub(crate) struct Routed<T> {
     pub(crate) send: Vec<Outgoing>,
     pub(crate) replies: Vec<(T, Outcome)>,
 }
 
-/// What a route must know of the node's own replica, if that has data.
+/// The state of the node's own replica that routing depends on, if that replica has data.
 #[derive(Debug)]
 pub(crate) struct OwnReplica {
-    /// Its epoch; `None` while it does not know the cluster's, or withholds late writes.
+    /// The replica's epoch; `None` while it does not know the cluster's epoch, or withholds late writes.
     pub(super) epoch: Option<Epoch>,
-    /// Late writes that it has just left to gossip.
+    /// Late writes that the replica has just released for gossip.
     pub(super) released: Vec<Dot>,
 }
 
-/// One node's way to one shard.
+/// Routes one node's requests to one shard.
 #[derive(Debug)]
 pub(crate) struct Route<T> {
     me: NodeId,
@@ -89,10 +94,10 @@ pub(crate) struct Route<T> {
     /// Whether a switch is running, during which the replicas hold requests.
     is_switching: bool,
     own: Option<OwnReplica>,
-    /// The serving replicas that can be reached, the preferred one first, and since when.
+    /// The reachable serving replicas, the preferred one first, and when that list last changed.
     replicas: Vec<NodeId>,
     replicas_since: Time,
-    /// Those that are clearly farther away than another.
+    /// The replicas whose round trip is clearly longer than the shortest.
     far: Vec<NodeId>,
     paused: BTreeMap<NodeId, Time>,
     /// The replicas that could not store writes, and when.
@@ -111,7 +116,7 @@ pub(crate) struct Route<T> {
     level: u8,
     silence: Silence,
     transfers: ShardTransfers,
-    /// Whether a batch had waited half of its time to a hedge at the last tick.
+    /// Whether, at the last tick, a batch had waited for half the time after which it is hedged.
     hedges_soon: bool,
 }
 
@@ -138,7 +143,7 @@ struct Pending<T> {
     target: Option<(NodeId, Time)>,
     after: Vec<Dot>,
     first_ticket: Option<Ticket>,
-    /// Whether it has been sent to another node.
+    /// Whether the batch has been sent to another node.
     has_left: bool,
     /// Whether a lost replica may have proposed the calls that have tickets.
     is_in_doubt: bool,
@@ -148,13 +153,14 @@ struct Pending<T> {
     term: Option<Term>,
     void: BTreeSet<u32>,
     hedge: Hedge,
-    /// For each run of reads that is answered in parts: the replica that has begun, and the last index that it has answered.
+    /// For each run of reads that is answered in parts: the replica that answered first, and the highest index that it
+    /// has answered.
     readers: BTreeMap<u32, (NodeId, u32)>,
     /// The replicas that have refused the whole batch for lack of a quorum or of space, or cannot tell its outcome.
     isolated: Vec<NodeId>,
-    /// Whether a replica has declined it until it has caught up.
+    /// Whether a replica has declined the batch because it is still catching up.
     awaits_copy: bool,
-    /// When work that it waits for was last seen.
+    /// When the work that the batch waits for last made progress. Progress extends the batch's timeouts.
     excused: Option<Time>,
 }
 
@@ -177,7 +183,7 @@ impl<T> Calls<T> {
             && self.client.is_some_and(|(last, ..)| last != client)
     }
 
-    /// Adds a call. Those of one client must be added without others in between.
+    /// Adds a call. The calls of one client must be added consecutively.
     #[inline]
     pub(crate) fn push(&mut self, client: u64, mut call: Call, asker: T) {
         let current = self.client.filter(|(last, ..)| *last == client);
@@ -221,7 +227,8 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Voids the answer to a read if another replica has answered a part of its run, from a state that may be newer.
+    /// Turns the answer to a read into a refusal if another replica has answered part of its run, because that
+    /// replica's state may be newer.
     fn keep_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
         let call = self.calls.get(index as usize).filter(|it| it.kind == CallKind::Read);
         let Some(call) = call.filter(|_| reply.is_executed()) else { return reply };
@@ -235,7 +242,8 @@ impl<T> Pending<T> {
 }
 
 impl<T> Route<T> {
-    /// `first_id` is random, so that a late answer to an earlier run of this node matches no batch.
+    /// Creates a route. `first_id` must be random, so that a late answer to an earlier run of this node matches no
+    /// batch.
     pub(crate) fn new(me: NodeId, shard: ShardId, first_id: u32, transfers: &Transfers) -> Self {
         Self {
             me,
@@ -264,13 +272,13 @@ impl<T> Route<T> {
         }
     }
 
-    /// The replica that requests go to now.
+    /// Returns the replica that requests go to now.
     pub(crate) fn target(&self, now: Time) -> Option<NodeId> {
         self.usable(now).next()
     }
 
-    /// Whether requests go to the node's own replica, and that has all of the node's recent writes. Clients may then
-    /// bypass the route, and report their writes to [`Self::wrote_directly`] before they are answered.
+    /// Whether requests go to the node's own replica, and that replica has all of the node's recent writes. Callers may
+    /// then bypass the route, but must report each write to [`Self::wrote_directly`] before they acknowledge it.
     pub(crate) fn leads_here(&self, now: Time) -> bool {
         self.target(now) == Some(self.me) && self.recent.iter().all(|it| it.holder == self.me)
     }
@@ -279,7 +287,7 @@ impl<T> Route<T> {
         self.remember(now, self.me, stamp.epoch, dot);
     }
 
-    /// The replicas that may be asked now, the best first.
+    /// Returns the replicas that may get requests now, the best first.
     fn usable(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let may_have_late = self.may_have_late_writes();
         let is_usable = move |node: &NodeId| {
@@ -296,17 +304,18 @@ impl<T> Route<T> {
             .filter(is_usable)
     }
 
-    /// Other replicas may lack this node's writes until its own has caught up with the last switch.
+    /// Whether the node's own replica has yet to catch up with the last switch. Until then, other replicas may lack
+    /// this node's writes.
     fn may_have_late_writes(&self) -> bool {
         self.own.as_ref().is_some_and(|own| own.epoch < Some(self.epoch))
     }
 
-    /// Whether a batch is waiting for a replica, so that [`Self::tick`] should come soon.
+    /// Whether a batch is waiting for a replica or is about to be hedged, so that [`Self::tick`] should be called soon.
     pub(crate) fn is_searching(&self) -> bool {
         self.hedges_soon || self.pending.values().any(|pending| pending.target.is_none())
     }
 
-    /// Follows a change of the placement or of the links.
+    /// Updates the route after a change of the placement or of the links.
     pub(crate) fn update(
         &mut self,
         now: Time,
@@ -331,7 +340,7 @@ impl<T> Route<T> {
         self.tick(now, out);
     }
 
-    /// Follows the state of the node's own replica.
+    /// Updates the route's view of the node's own replica.
     pub(super) fn follow_own(&mut self, now: Time, own: Option<OwnReplica>) {
         if let Some(OwnReplica { epoch: Some(epoch), released }) = &own {
             released.iter().for_each(|dot| self.remember(now, self.me, *epoch, *dot));
@@ -339,7 +348,7 @@ impl<T> Route<T> {
         self.own = own;
     }
 
-    /// Takes new calls.
+    /// Sends new calls as one batch, or refuses them if too many bytes are in flight.
     pub(crate) fn submit(&mut self, now: Time, calls: Calls<T>, out: &mut Routed<T>) {
         if self.pending_bytes > PENDING_BYTES_MAX {
             let refused =
@@ -360,7 +369,8 @@ impl<T> Route<T> {
         self.send(now, pending, out);
     }
 
-    /// Gives a batch its tickets as it first leaves this node. The table may have been old when it was submitted.
+    /// Issues a batch's tickets when it is first sent to another node. At submission, the placement table may still
+    /// have had an old epoch.
     fn issue_tickets(&mut self, pending: &mut Pending<T>) {
         let is_useful = self.epoch.is_strong() && self.replicas.len() > 1;
         let Some(incarnation) = self.incarnation.filter(|_| is_useful) else { return };
@@ -376,7 +386,7 @@ impl<T> Route<T> {
         pending.first_ticket = first_ticket(calls);
     }
 
-    /// Takes a replica's answers to a batch.
+    /// Handles a replica's replies to a batch.
     pub(crate) fn replied(
         &mut self,
         now: Time,
@@ -484,14 +494,14 @@ impl<T> Route<T> {
                 self.pinned.take_if(|pinned| *pinned == from);
                 pending.isolated.push(from);
                 let grows = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
-                // A replica that has declined other batches may only be short of space, and then takes deletes.
+                // A replica that has declined other batches may only be short of space, and then still accepts deletes.
                 let is_hopeless = if grows {
                     self.writable().next().is_none()
                 } else {
                     self.replicas.iter().all(|it| pending.isolated.contains(it))
                 };
                 if is_hopeless {
-                    // The deletes go on alone, unless they could overtake a write that is in doubt.
+                    // Retry the deletes without the other writes, unless they could overtake a write that is in doubt.
                     let is_repeated: fn(&Call) -> bool = if grows && !pending.is_in_doubt {
                         |call| !Task::needs_space(&call.operation)
                     } else {
@@ -507,9 +517,9 @@ impl<T> Route<T> {
         self.send(now, pending, out);
     }
 
-    /// Repeats or gives up the calls at a replica whose link has ended. Call [`Self::update`] first.
+    /// Retries or fails the calls at a replica whose link has closed. Call [`Self::update`] first.
     pub(crate) fn unlinked(&mut self, now: Time, peer: NodeId, out: &mut Routed<T>) {
-        // What it had not passed on may never come.
+        // Writes that the peer had not replicated may never arrive, so stop waiting for them.
         self.recent.retain(|write| write.holder != peer);
         let is_there = |_: &u64, it: &mut Pending<T>| it.is_at(peer);
         let lost: Vec<_> = self.pending.extract_if(.., is_there).collect();
@@ -520,7 +530,7 @@ impl<T> Route<T> {
         }
     }
 
-    /// Retries and times out what waits.
+    /// Retries, hedges and times out pending batches.
     pub(crate) fn tick(&mut self, now: Time, out: &mut Routed<T>) {
         self.recent.retain(|write| now.since(write.at) < RECENT_TIME);
         self.pinned.take_if(|_| self.recent.is_empty());
@@ -535,7 +545,8 @@ impl<T> Route<T> {
             it.target
                 .is_none_or(|(_, at)| self.transfers.is_overdue(at + REPLY_TIME, it.excused, now))
         };
-        // One at a time, because a new ticket voids all that are older than the oldest pending one.
+        // Remove one batch at a time, because a new ticket invalidates all tickets that are older than the oldest
+        // pending one.
         for id in Vec::from_iter(self.pending.iter().filter(is_due).map(|(id, _)| *id)) {
             let Some(pending) = self.pending.remove(&id) else { continue };
             match pending.target {
@@ -546,7 +557,8 @@ impl<T> Route<T> {
         self.hedge(now, out);
     }
 
-    /// Answers the writes that have been in doubt for too long. The node's own replica does that for those that only it has.
+    /// Fails the writes that have been in doubt for too long with `UNKNOWN`. Writes that went only to the node's own
+    /// replica are timed out there.
     fn give_up_writes(&mut self, now: Time, out: &mut Routed<T>) {
         let is_overdue = |(_, it): &(&u64, &Pending<T>)| {
             let Some(deadline) = doubt::deadline(it.asked, it.sent).filter(|at| *at <= now) else {
@@ -565,13 +577,14 @@ impl<T> Route<T> {
         }
     }
 
-    /// Notes the work that old batches wait for: their own at a peer, or bytes that a replica needs before it takes them.
+    /// Records the progress of the work that old batches wait for: their execution at a peer, or data that a replica
+    /// needs before it accepts them.
     fn note_excuses(&mut self, now: Time) {
         let may_have_late = self.may_have_late_writes();
         let old = self.pending.iter_mut().filter(|(_, it)| now.since(it.asked) >= SEARCH_TIME / 2);
         for (id, pending) in old {
             pending.excused = pending.excused.max(match pending.target {
-                // The replica holds it, and refuses it if the switch takes too long.
+                // The replica holds the batch during the switch, and refuses it if the switch takes too long.
                 Some((_, at)) if self.is_switching && now < at + HELD_PATIENCE => Some(now),
                 Some((to, _)) if to != self.me => {
                     let second = pending.hedge.second.map(|it| self.transfers.pending_at(it, *id));
@@ -592,7 +605,7 @@ impl<T> Route<T> {
         self.replicas.iter().filter(|node| !self.avoided.contains_key(node))
     }
 
-    /// Sends the open calls of some kinds again, and fails the others.
+    /// Resends the unanswered calls for which `is_repeated` holds, and fails the others.
     fn repeat_only(
         &mut self,
         now: Time,
@@ -605,7 +618,7 @@ impl<T> Route<T> {
         let (mut repeated, first_reply) = (Calls::default(), out.replies.len());
         for ((index, call), asker) in (0..).zip(pending.calls.iter()).zip(pending.askers) {
             match asker {
-                // A repeat would see a newer state than a later read of the same client has.
+                // A retry would see a newer state than a later read of the same client has already seen.
                 Some(asker) if pending.readers.get(&call.run).is_some_and(|it| it.1 > index) => {
                     out.replies.push((asker, Outcome::failed(Refusal::NoQuorum)))
                 }
@@ -630,7 +643,8 @@ impl<T> Route<T> {
         }
     }
 
-    /// A call has ended in `UNKNOWN`. The next request makes the log cut off its term.
+    /// Ends the term of a call that has failed with `UNKNOWN`. The next request then makes the log reject that term's
+    /// writes.
     fn give_up(&mut self, sent_in: Option<Term>) {
         if let Some((term, sent_in)) = self.term.as_mut().zip(sent_in) {
             term.give_up(sent_in);
@@ -678,7 +692,7 @@ impl<T> Route<T> {
         }
     }
 
-    /// The failure of a batch that has looked for a replica long enough.
+    /// Returns the failure to report if the search for a replica has timed out.
     fn hopeless(&self, now: Time, pending: &Pending<T>) -> Option<Failure> {
         if self.is_open && self.replicas.is_empty() && now.since(self.replicas_since) >= OUTAGE_TIME
         {

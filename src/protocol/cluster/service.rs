@@ -1,4 +1,4 @@
-//! Executes batches of requests at a replica and returns their replies.
+//! Executes the batches of requests that a `Route` sends to a replica, and returns their replies.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,12 +28,12 @@ use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 /// Marks this service's tokens among those of the shard's other callers.
 const TOKEN_MARK: u64 = 1 << 63;
 
-/// How long and how many batches wait for their sender's earlier writes.
+/// How long a batch waits for its sender's earlier writes, and how many batches may wait.
 const WAIT_TIME: Duration = Duration::from_millis(500);
 const WAITING_MAX: usize = 1_024;
 
-/// How long a write that another replica made for this one is waited for: several gossip rounds, and less
-/// than a route searches.
+/// How long this replica waits to receive a write that it forwarded to another replica. This covers several gossip
+/// rounds, and is shorter than a route's search for a replica.
 const FORWARDED_TIME: Duration = Duration::from_secs(4);
 
 /// Replies are sent in messages of about this many bytes.
@@ -42,7 +42,7 @@ const MESSAGE_BYTES: usize = 256 << 10;
 /// The longest reply to another node: it has to fit a frame.
 const FORWARDED_REPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 1_024;
 
-/// The requests at one replica.
+/// The routed requests in progress at one replica.
 #[derive(Debug)]
 pub(super) struct Service {
     layout: Layout,
@@ -50,10 +50,10 @@ pub(super) struct Service {
     waiting: VecDeque<(Time, NodeId, Batch)>,
     /// Calls that the shard answers later.
     open: BTreeMap<Token, Caller>,
-    /// For each node, its last write that this replica forwarded to a voter which had already switched to
-    /// eventual mode, and when. The node takes this replica for its holder.
+    /// For each node, its last write that this replica forwarded to a voter that had already switched to eventual mode,
+    /// and when. That node assumes that this replica holds the write.
     forwarded: BTreeMap<NodeId, (Dot, Time)>,
-    /// When nodes were last told which of their batches are open.
+    /// When the senders were last notified that their batches are still in progress.
     reported: Time,
     tokens: u64,
     /// The bytes of replies in the last message of the outbox.
@@ -91,7 +91,7 @@ impl Service {
         self.open.is_empty()
     }
 
-    /// Executes a batch, or lets it wait, or declines it.
+    /// Executes, queues or declines a batch.
     pub(super) fn receive(
         &mut self,
         step: &mut Step<'_>,
@@ -102,7 +102,7 @@ impl Service {
         self.admit(step, step.now, from, batch, outbox);
     }
 
-    /// Looks again at the batches that wait.
+    /// Retries the queued batches.
     pub(super) fn resume(&mut self, step: &mut Step<'_>, outbox: &mut Vec<Outgoing>) {
         self.forwarded
             .retain(|_, (dot, at)| !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_TIME);
@@ -111,7 +111,7 @@ impl Service {
         }
     }
 
-    /// Takes this service's outcomes out of the shard.
+    /// Takes this service's finished outcomes from the shard, and queues their replies.
     pub(super) fn collect(&mut self, shard: &mut Shard, outbox: &mut Vec<Outgoing>) {
         let own = shard.answered().extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0);
         for (token, outcome) in own.collect::<Vec<_>>() {
@@ -155,7 +155,8 @@ impl Service {
         }
     }
 
-    /// Why a batch cannot be executed now. Without one: why no batch of that node can.
+    /// Returns the reason why `batch` cannot be executed now. Without a batch, returns a reason that applies to every
+    /// batch of the node `from`.
     pub(super) fn obstacle(
         &self,
         shard: &Shard,
@@ -213,7 +214,7 @@ impl Service {
         step.shard.next_client();
     }
 
-    /// Returns the outcome, unless it comes later.
+    /// Submits a task to the shard. Returns `None` if its outcome comes later.
     fn perform(
         &mut self,
         step: &mut Step<'_>,
@@ -289,11 +290,12 @@ fn unwritable(step: &Step<'_>, caller: NodeId, batch: &Batch) -> Option<Decline>
         // Nothing has failed. The caller keeps trying, and finds the shard down once the last link has ended.
         return Some(Decline::Loading);
     }
-    // 0.2.0 does not understand this reason.
+    // Release 0.2.0 cannot decode this reason.
     (step.shard.wire_level() >= LEVEL_0_3).then(|| Decline::Unwritable(why.to_owned()))
 }
 
-/// Whether this replica would forward to a voter that has not completed a handshake with it, and gets no answer.
+/// Whether this replica would forward to a voter that has not completed a handshake with it, and so would get no
+/// answer.
 fn is_unknown_to_voters(shard: &Shard) -> bool {
     let voters = || shard.peers().filter(|peer| shard.votes(*peer));
     shard.service() == ServiceState::Forward
@@ -301,8 +303,8 @@ fn is_unknown_to_voters(shard: &Shard) -> bool {
         && !voters().any(|voter| shard.is_open_to(voter))
 }
 
-/// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong epoch covers
-/// its own writes and older ones, but not those of replicas that have already left it.
+/// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong read sees all writes of
+/// its epoch and earlier ones, but not those of replicas that are already in a later epoch.
 fn lacks_earlier_writes(shard: &Shard, batch: &Batch) -> bool {
     let (epoch, is_local) = (shard.state().epoch(), shard.is_local());
     let is_covered = !is_local && epoch.is_strong() && epoch >= batch.epoch;

@@ -1,4 +1,4 @@
-//! Which shards an operation goes to, and how their answers are merged.
+//! Splits an operation across the shards of a partitioned cluster, and merges their answers.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use crate::protocol::wire::outcome::{Failure, Outcome, Refusal, Written};
 
 const _: () = assert!(Layout::SHARDS_MAX == 1 << CURSOR_SHARD_BITS);
 
-/// Where an operation goes.
+/// The shards that an operation goes to.
 #[derive(Debug)]
 pub(crate) enum Split<'a> {
     One(ShardId),
     /// Independent parts, whose replies go to the [`Gather`] by their position.
     Many(Vec<(ShardId, Task<'a>)>, Gather),
-    /// Nowhere.
+    /// The operation cannot be routed.
     Refused(Failure),
 }
 
@@ -40,18 +40,18 @@ enum Merge {
     Sum,
     Ok,
     Concatenate,
-    /// For each key of the request, the part that has it.
+    /// For each key of the request, the index of the part that contains it.
     ByKey(Vec<usize>),
-    /// One answer that is not nil, chosen by this number.
+    /// One answer that is not nil, chosen by this random number.
     Any(u64),
 }
 
-/// The shard that a `SCAN` cursor is in.
+/// Returns the shard that a `SCAN` cursor points into.
 fn cursor_shard(cursor: u64) -> ShardId {
     ShardId((cursor % (1 << CURSOR_SHARD_BITS)) as u16)
 }
 
-/// The task as one shard executes it. A script or command there may only name keys of that shard.
+/// Restricts a task to a shard's hash slots, so that its scripts and commands can access only that shard's keys.
 #[inline]
 pub(crate) fn confined<'t, 'a>(
     layout: Layout,
@@ -153,7 +153,7 @@ fn many(parts: Vec<(ShardId, Task<'_>)>, merge: Merge) -> Split<'_> {
 }
 
 impl Gather {
-    /// Takes the outcome of one part. Returns the whole outcome after the last.
+    /// Records the outcome of one part. Returns the merged outcome once all parts have answered.
     pub(crate) fn add(&mut self, part: usize, outcome: Outcome) -> Option<Outcome> {
         self.written.extend(outcome.written.iter().copied());
         let is_error = outcome.is_error();
@@ -165,7 +165,7 @@ impl Gather {
                     false => self.error = Some(Ok(Refused::TooMuch.into())),
                 }
             }
-            // Another shard's "nothing was changed" must not replace it.
+            // Keep `UNKNOWN`: another shard's error would wrongly tell the client that nothing was changed.
             _ if self.error == Some(Err(Refusal::Unknown.into())) => {}
             error => self.error = Some(error),
         }

@@ -1,7 +1,7 @@
-//! The decisions of a node that is asked to switch the mode of a partitioned cluster.
+//! Validates and starts a mode switch in a partitioned cluster.
 //!
-//! It checks that every shard could switch, and changes the table. Each shard's driver does the rest (`mover`), so
-//! a switch outlives the node that began it.
+//! The node that gets the request checks that every shard can switch, and changes the placement table. One replica of
+//! each shard then drives that shard's switch (`mover`), so a switch outlives the node that began it.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
 
-/// Refuses a switch by what this node knows by itself.
+/// Returns a reason to refuse the switch, if this node can find one without reports from its peers.
 pub(crate) fn refusal(overview: &Overview, order: &SwitchOrder) -> Option<Switched> {
     if let Some(node) = order.without.iter().find(|node| overview.up.contains(node)) {
         return Some(Switched::CannotLeaveOut { node: *node });
@@ -23,8 +23,8 @@ pub(crate) fn refusal(overview: &Overview, order: &SwitchOrder) -> Option<Switch
     (!overview.table().clone().switch_to(order.to)).then_some(Switched::Underway)
 }
 
-/// The members that strong mode would wait for: those with replicas that do not answer, or that another replica of
-/// the same shard cannot reach.
+/// Returns the members that a switch to strong mode would wait for: nodes with replicas that sent no report, or that
+/// another replica of the same shard cannot reach.
 pub(crate) fn unreachable(
     overview: &Overview,
     reports: &Reports,
@@ -42,7 +42,7 @@ pub(crate) fn unreachable(
     nodes.into_iter().filter(is_awaited).collect()
 }
 
-/// The shards that have too few live replicas to switch.
+/// Returns the shards that have too few live replicas to switch.
 pub(crate) fn stuck(overview: &Overview, reports: &Reports, to: Mode) -> Vec<ShardId> {
     let replaces_voters = overview.level >= LEVEL_0_3;
     overview.shards_where(|shard, placement| {
@@ -68,8 +68,8 @@ pub(crate) fn begin(table: &mut Table, order: &SwitchOrder, level: u8) -> Option
     None
 }
 
-/// Whether the live nodes follow table `settled_in`, in which all shards had switched, and this node's replicas are
-/// in the new mode.
+/// Whether the switch is complete: all live nodes follow at least table version `settled_in`, in which all shards had
+/// switched, and this node's replicas are in the new mode.
 pub(crate) fn is_complete(overview: &Overview, reports: &Reports, settled_in: u64) -> bool {
     let table = overview.table();
     let has_switched = |(shard, placement)| {
@@ -80,7 +80,7 @@ pub(crate) fn is_complete(overview: &Overview, reports: &Reports, settled_in: u6
         && table.placements().all(has_switched)
 }
 
-/// The latest epoch of any shard.
+/// Returns the latest epoch of any shard.
 pub(crate) fn last_epoch(table: &Table) -> Epoch {
     table.shards.iter().map(|placement| placement.epoch).max().unwrap_or_default()
 }

@@ -21,31 +21,31 @@ const KEY: &[u8] = b"placement";
 /// Where every shard should be, and in which mode. Fields are encoded by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Table {
-    /// Counts the changes.
+    /// Incremented by every change.
     pub(crate) version: u64,
     /// The mode that all shards are in or are switching to.
     pub(crate) mode: Mode,
     /// The `--consistency` flag that the cluster followed last.
     pub(crate) flag: Option<Mode>,
-    /// Set for good once enough nodes with a data directory have registered to hold all copies of a shard.
+    /// Set permanently once enough nodes with a data directory have registered to hold all copies of a shard.
     pub(crate) is_durable: bool,
     pub(crate) nodes: BTreeMap<NodeId, NodeEntry>,
     /// By shard id; empty until enough nodes have registered.
     pub(crate) shards: Vec<Placement>,
 }
 
-/// What a node has registered about itself.
+/// The settings that a node has registered in the table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct NodeEntry {
-    /// Where its Redis listener is bound.
+    /// The address of the node's Redis listener.
     pub(crate) redis: Option<SocketAddr>,
-    /// Its `--consistency` flag.
+    /// The node's `--consistency` flag.
     pub(crate) flag: Option<Mode>,
-    /// Whether it gives up its replicas, to leave the cluster.
+    /// Whether the node is handing over its replicas, to leave the cluster.
     pub(crate) is_draining: bool,
-    /// Whether it has no data directory.
+    /// Whether the node has no data directory.
     pub(crate) is_volatile: bool,
-    /// Until when it is a newcomer, by its own clock. It removes this itself. Level 23.
+    /// Until when the node counts as new, by its own clock. The node clears this itself. Wire level 23.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) new_until: Option<WallTime>,
 }
@@ -53,28 +53,29 @@ pub(crate) struct NodeEntry {
 /// The replicas of one shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Placement {
-    /// The first serving one is the preferred primary.
+    /// The first serving replica is the preferred primary.
     pub(crate) members: Vec<(NodeId, Role)>,
-    /// False while a new shard's replicas meet. Until then it has no data and takes no requests.
+    /// False while a new shard's replicas connect to each other. Until then the shard has no data and takes no
+    /// requests.
     pub(crate) is_open: bool,
     /// Whether the shard has reached the table's mode, and the epoch in which it last did.
     pub(crate) is_settled: bool,
     pub(crate) epoch: Epoch,
     /// The version of the table that last changed this placement.
     pub(crate) changed_in: u64,
-    /// The version of the table that last started the shard empty, if one has.
+    /// The version of the table that last restarted the shard without data, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) emptied_in: Option<u64>,
 }
 
-/// What a replica is doing.
+/// A replica's role in its shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Role {
-    /// It answers requests.
+    /// The replica answers requests.
     Serving,
-    /// It catches up, and then takes the place of another replica or adds a copy.
+    /// The replica catches up, and then replaces another replica or becomes an additional copy.
     Joining { replaces: Option<NodeId> },
-    /// It hands over its writes and its vote, and is then deleted.
+    /// The replica hands over its writes and its vote, and is then deleted.
     Leaving,
 }
 
@@ -87,16 +88,16 @@ impl Table {
         (0..).map(ShardId).zip(&self.shards)
     }
 
-    /// Whether a node should hold replicas. In a durable cluster an in-memory node only forwards, or a move
-    /// would turn a copy on disk into one in memory.
+    /// Whether a node should hold replicas. In a durable cluster an in-memory node only forwards requests; otherwise a
+    /// move would turn a copy on disk into one in memory.
     pub(crate) fn takes_replicas(&self, node: NodeId) -> bool {
         self.nodes
             .get(&node)
             .is_some_and(|it| !(it.is_draining || self.is_durable && it.is_volatile))
     }
 
-    /// The nodes that may only be visiting, and so get no shard's majority. If half of the nodes are new, the cluster has
-    /// been scaled out, and there are none.
+    /// Returns the new nodes, which may leave again soon and so must not hold any shard's majority. If at least half of
+    /// the nodes are new, the cluster was scaled out, and the result is empty.
     pub(crate) fn visitors(&self) -> BTreeSet<NodeId> {
         let takers = self.nodes.keys().filter(|node| self.takes_replicas(**node));
         let (new, old): (BTreeSet<NodeId>, _) =
@@ -104,7 +105,7 @@ impl Table {
         if new.len() < old.len() { new } else { BTreeSet::new() }
     }
 
-    /// The nodes that could take another replica of a shard.
+    /// Returns the nodes that could take another replica of a shard.
     pub(crate) fn spare_nodes(&self, placement: &Placement) -> impl Iterator<Item = NodeId> {
         let nodes = self.nodes.keys().copied();
         nodes.filter(|node| self.takes_replicas(*node) && placement.role(*node).is_none())
@@ -115,7 +116,7 @@ impl Table {
         !self.shards.is_empty() && self.shards.iter().all(|it| it.is_open)
     }
 
-    /// The mode of all shards; `None` while they are being switched.
+    /// Returns the mode of all shards, or `None` while they are being switched.
     pub(crate) fn settled_mode(&self) -> Option<Mode> {
         self.shards.iter().all(|it| it.is_settled || !it.is_open).then_some(self.mode)
     }
@@ -125,8 +126,8 @@ impl Table {
         !self.shards.is_empty() && self.shards.iter().all(Placement::is_at_rest)
     }
 
-    /// Asks all shards to switch. Returns false, and changes nothing, if a switch to eventual mode has to
-    /// finish first: a shard's report from before it could pass for the new switch.
+    /// Asks all shards to switch. Returns false, and changes nothing, if a switch to eventual mode must finish first.
+    /// Otherwise a shard's report from before that switch could be mistaken for the completion of the new one.
     pub(crate) fn switch_to(&mut self, mode: Mode) -> bool {
         if mode != self.mode {
             if mode == Mode::Strong && self.settled_mode().is_none() {
@@ -144,7 +145,7 @@ impl Placement {
         self.members.iter().find(|(member, _)| *member == node).map(|(_, role)| *role)
     }
 
-    /// Gives a member another role, or adds it as the last.
+    /// Changes a member's role, or appends a new member.
     pub(crate) fn set_role(&mut self, node: NodeId, role: Role) {
         match self.members.iter_mut().find(|(member, _)| *member == node) {
             Some((_, own)) => *own = role,
@@ -160,12 +161,12 @@ impl Placement {
         self.members.iter().map(|(node, _)| *node)
     }
 
-    /// The serving replicas, the preferred primary first.
+    /// Returns the serving replicas, the preferred primary first.
     pub(crate) fn serving(&self) -> impl Iterator<Item = NodeId> {
         self.members.iter().filter(|(_, role)| *role == Role::Serving).map(|(node, _)| *node)
     }
 
-    /// The joining replicas, each with the one that it replaces.
+    /// Returns the joining replicas, each with the replica that it replaces.
     pub(crate) fn joining(&self) -> impl Iterator<Item = (NodeId, Option<NodeId>)> {
         self.members.iter().filter_map(|(node, role)| match role {
             Role::Joining { replaces } => Some((*node, *replaces)),
@@ -214,7 +215,7 @@ pub(crate) struct Proposal {
 }
 
 impl Stored {
-    /// `None` while the control shard resyncs, or if the table cannot be decoded.
+    /// Reads the table. Returns `None` while the control shard resyncs, or if the table cannot be decoded.
     pub(crate) fn read(control: &Shard) -> Option<Self> {
         let reader = control.store().reader();
         let decode = |bytes: Option<&[u8]>| match bytes {
@@ -251,7 +252,7 @@ impl Stored {
 }
 
 impl Proposal {
-    /// The compare-and-set to execute in the control shard.
+    /// Returns the compare-and-set to execute in the control shard.
     pub(crate) fn operation(&self) -> Operation<'_> {
         let set = Operation::set(Argument(KEY), Argument(&self.bytes), Expiry::None);
         Operation::Batch { watched: vec![(Argument(KEY), self.replaces)], operations: vec![set] }

@@ -1,4 +1,4 @@
-//! How a node starts its data replicas.
+//! Creates and starts a node's data replicas in a partitioned cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::protocol::state::clock::Clock;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::level::Levels;
 
-/// What all data replicas of a node have in common.
+/// The settings that all data replicas of a node share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Template {
     layout: Layout,
@@ -25,7 +25,7 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// `launch` is that of the control shard.
+    /// Creates the template. `launch` holds the control shard's start-up settings.
     pub(crate) fn new(layout: Layout, launch: Launch, clock: Clock, levels: Levels) -> Self {
         let launch = Launch { is_placed: true, initial_voters: None, started: None, ..launch };
         Self { layout, launch, clock, levels }
@@ -44,13 +44,13 @@ impl Template {
         shard.launch(now, Launch { entropy, ..self.launch }, output);
     }
 
-    /// The agent of a replica at a node with these `links`. `seed` is random.
+    /// Creates the agent of a replica, at a node with these `links`. `seed` must be random.
     pub(crate) fn agent(&self, links: &BTreeMap<NodeId, Duration>, seed: u64) -> ReplicaAgent {
         ReplicaAgent::new(self.layout, links.clone(), seed)
     }
 }
 
-/// An empty shard, with the records that begin it if the node has a journal. `random` chooses its incarnation.
+/// Creates an empty shard, with its initial records if the node has a journal. `random` chooses its incarnation.
 pub(crate) fn empty_shard(config: Config, has_journal: bool, random: u32) -> (Shard, Output) {
     if !has_journal {
         return (Shard::new(config), Output::default());

@@ -1,7 +1,8 @@
-//! What keeps shards from their full fault tolerance or from moving, and whether the cluster is at rest.
+//! Diagnoses *troubles*: problems that reduce a shard's fault tolerance or block its move. A cluster without troubles,
+//! moves or switches is *at rest*.
 //!
-//! The server words each trouble as a notice with its remedy. The simulator checks that a cluster at rest tolerates
-//! failures, and that a move which does not advance has a trouble.
+//! The server shows each trouble as a notice with its remedy. The simulator checks that a cluster at rest tolerates
+//! failures, and that every stalled move is explained by a trouble.
 
 use std::collections::BTreeMap;
 
@@ -11,36 +12,36 @@ use super::table::{Placement, Role};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
 
-/// Something that is wrong with a shard. The most serious comes first.
+/// A problem with a shard. The variants are ordered from most to least serious.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Trouble {
     /// No member has a copy.
     Lost,
-    /// Its last copy was in memory, and it is about to start empty.
+    /// The shard's last copy was in memory, and the shard is about to restart empty.
     Emptied,
     /// All serving replicas are down.
     Unavailable,
-    /// It is in strong mode and has no quorum.
+    /// The shard is in strong mode and has no quorum.
     NoQuorum,
-    /// It is in strong mode, half its replicas or more are down, and there is no report from the others.
+    /// The shard is in strong mode, at least half its replicas are down, and the others have not reported.
     QuorumInDoubt,
-    /// This node has a replica and cannot store writes.
+    /// The given node has a replica and cannot store writes.
     Unwritable(NodeId),
-    /// This node has a replica and is down.
+    /// The given node has a replica and is down.
     Down(NodeId),
     /// These nodes have replicas and are up, but have no link to each other.
     Unlinked(NodeId, NodeId),
-    /// This node's serving replica catches up or has halted.
+    /// The given node's serving replica is catching up or has halted.
     Loading(NodeId),
-    /// It has too few copies.
+    /// The shard has too few copies.
     Short,
-    /// It is in eventual mode with all replicas up, and its log has no quorum.
+    /// The shard is in eventual mode with all replicas up, but its log has no quorum.
     LostVoters,
     /// A replica is becoming a voter.
     Unseated,
 }
 
-/// The shards that have each trouble.
+/// Returns each current trouble with the shards that have it.
 pub(crate) fn troubles(overview: &Overview, reports: &Reports) -> BTreeMap<Trouble, Vec<ShardId>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for (shard, placement) in overview.table().placements() {

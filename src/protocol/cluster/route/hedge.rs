@@ -1,7 +1,7 @@
-//! In strong mode, sends a batch to a second replica while the first is silent.
+//! Hedged requests: in strong mode, sends a batch to a second replica while the first is silent.
 //!
-//! Tickets make the log apply each write once. The first result counts. A call is refused only once both replicas
-//! have refused it, because the other may still commit it.
+//! Each write has a ticket, an id that the log applies at most once. The first result wins. A call is refused only once
+//! both replicas have refused it, because the other may still commit it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,16 +15,17 @@ use crate::protocol::model::time::Time;
 use crate::protocol::transfer::{Kind, LARGE_BYTES};
 use crate::protocol::wire::outcome::Refusal;
 
-/// How long a replica is not asked after another has answered for it: about until a dead link ends.
+/// How long a silent replica gets no requests after the second one has answered instead. This is about the time until a
+/// dead link closes.
 const SILENT_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Hedge {
-    /// A batch is hedged at most once.
+    /// Whether hedging was already attempted. A batch is hedged at most once.
     pub(super) is_spent: bool,
     /// The replica that has the batch besides its target.
     pub(super) second: Option<NodeId>,
-    /// The calls that only one of the two has refused, by index.
+    /// The calls that only one of the two replicas has refused, by index.
     refusals: BTreeMap<u32, (NodeId, Reply)>,
 }
 
@@ -33,7 +34,7 @@ impl<T> Pending<T> {
         self.target.is_some_and(|(to, _)| to == node) || self.hedge.second == Some(node)
     }
 
-    /// Returns the reply if it settles a call.
+    /// Returns the reply if it is final for its call. The first refusal of a hedged call is only recorded.
     pub(super) fn settling(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<Reply> {
         self.askers.get(index as usize)?.as_ref()?;
         if reply.is_executed() || self.hedge.second.is_none() {
@@ -83,7 +84,7 @@ impl<T> Route<T> {
         }
     }
 
-    /// Learns how long writes take, and avoids a replica for which the second one has answered.
+    /// Records how long writes take, and pauses the first replica if the second has answered instead.
     pub(super) fn note_reply(
         &mut self,
         now: Time,

@@ -1,4 +1,4 @@
-//! Stories of one route, whose askers are numbers.
+//! Scenario tests of a single `Route`. Each requester is the index of its call.
 
 use super::*;
 use crate::protocol::cluster::table::Role;
@@ -12,6 +12,7 @@ const DONE: Reply = Reply::Executed { answer: Answer::Ok, written: None };
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 
+/// A route and its accumulated output.
 struct Story(Route<usize>, Routed<usize>);
 
 impl Story {
@@ -165,7 +166,7 @@ fn a_ticket_is_of_the_epoch_in_which_its_write_leaves_the_node() {
     }
 }
 
-/// Every pair of ends of the two attempts, in either order.
+/// Covers every pair of outcomes of the two attempts, in either order.
 #[test]
 fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
     const ENDS: [&str; 5] = ["done", "refused", "unknown", "declined", "lost"];
@@ -256,7 +257,7 @@ impl Story {
         self.0.submit(NOW, all, &mut self.1);
     }
 
-    /// The replica that has the only batch declines it for lack of space.
+    /// Declines the only sent batch for lack of disk space. Returns the replica that declined it.
     fn decline_for_space(&mut self, now: Time) -> NodeId {
         let (to, batch) = self.sent();
         self.0.declined(now, to, batch.id, Decline::Unwritable("no space".to_owned()), &mut self.1);
