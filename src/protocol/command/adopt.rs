@@ -1,8 +1,12 @@
 //! Applies orphans as new writes, for `quorumor orphans --apply`.
 //!
-//! The step writes a key's orphans as gossip would have merged them, but under a new stamp. It skips what the key
-//! already shows, so a second run changes nothing. It reads only visible cells, because the replicas of a log collect
-//! tombstones at different times. It therefore cannot tell a key or field that was deleted from one that never existed.
+//! `Step::Adopt` writes a key's orphans as gossip would have merged them, but under a new stamp. It skips values that
+//! the key already has, so a second run changes nothing. It reads only visible cells, because the replicas of a log
+//! collect tombstones at different times. It therefore cannot distinguish a deleted key or field from one that never
+//! existed.
+//!
+//! A *count* is the cell with one origin's share of a counter. A fold merges the counts of finished origins into a
+//! *sum*.
 
 use std::collections::BTreeMap;
 
@@ -32,13 +36,15 @@ pub(crate) struct OrphanedKey<'a> {
 /// The causal history of a key's orphans.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct History {
-    /// The dot of each. The new cells name it, so that another member with the same orphan knows them for its own.
+    /// The dot of each orphan. The new cells record it as their source, so that another member with the same orphan
+    /// recognizes it as applied.
     pub(crate) dots: Vec<Dot>,
-    /// What their writers had seen of the key. That is not newer than they are, whatever its stamp.
+    /// The writes to the key that the orphans' writers had seen. These never count as newer than the orphans, whatever
+    /// their stamps.
     pub(crate) seen: Seen,
 }
 
-/// Why a key is left alone. The step answers with this number, or with nil for a key that it applied.
+/// Why a key's orphans are not applied. The step answers with this number, or with nil for a key that it applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Conflict {
     /// The orphans would replace a newer write.
@@ -50,7 +56,7 @@ pub(crate) enum Conflict {
 }
 
 impl Conflict {
-    /// The conflict that the step reported for one key, if any.
+    /// Decodes the conflict that the step reported for one key, if any.
     pub(crate) fn of(answer: &Answer) -> Option<Self> {
         let all = [Self::Newer, Self::OtherType, Self::Counter];
         all.into_iter().find(|conflict| *answer == Answer::Integer(*conflict as i64))
@@ -85,19 +91,19 @@ pub(super) fn perform(
 struct Target<'a> {
     /// By [`canonical`] field.
     cells: BTreeMap<Field, (Stamp, &'a Content)>,
-    /// The type of the newest value; `None` if they only delete or change the TTL.
+    /// The type of the newest value; `None` if the orphans only delete or change the TTL.
     kind: Option<Kind>,
-    /// From wire level 23: the dots by field, and what the writers had seen.
+    /// From wire level 23: the orphans' dots by field, and the writes that their writers had seen.
     dots: BTreeMap<Field, Dot>,
     seen: Option<&'a Seen>,
-    /// The number of each writer's last orphan.
+    /// The sequence number of each writer's last orphan.
     latest: BTreeMap<Origin, u64>,
 }
 
-/// What applying a [`Target`] does to the key as it is now.
+/// The changes that applying a [`Target`] makes to the key's current content.
 #[derive(Default)]
 struct Plan {
-    /// Whether the key's present content goes first.
+    /// Whether the key's current content is deleted first.
     replaces: bool,
     /// The fields to write.
     fields: Vec<Field>,
@@ -121,7 +127,7 @@ impl<'a> Target<'a> {
         let values = live.iter().filter(|(.., content)| content.value().is_some());
         let newest = values.filter_map(|(stamp, field, _)| Some((*stamp, kind_of(field)?))).max();
         let kind = newest.map(|(_, kind)| kind);
-        // Concurrent writers may have left values of several types, of which only the newest showed.
+        // Concurrent writers may have left values of several types, of which only the newest was visible.
         let cells = live.into_iter().map(|(stamp, field, content)| {
             let is_hidden = kind_of(field).is_some_and(|own| Some(own) != kind);
             (canonical(field), (*stamp, if is_hidden { &Content::Tombstone } else { content }))
@@ -138,7 +144,8 @@ impl<'a> Target<'a> {
         Self { cells: cells.collect(), kind, dots, latest, seen: history.map(|it| &it.seen) }
     }
 
-    /// The stamp of a visible cell, unless the orphans' writers had seen it, or the orphan that it is made from.
+    /// Returns the stamp of a visible cell, unless the orphans' writers had seen that cell or the orphan that it was
+    /// made from.
     fn unseen(&self, shown: Shown<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
         let is_seen = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
@@ -149,7 +156,7 @@ impl<'a> Target<'a> {
         (!is_known).then_some(stamp)
     }
 
-    /// Whether the key shows this orphan already, or a later version of its count.
+    /// Whether the key already contains this orphan, or a later version of its count.
     fn is_applied(&self, shown: Shown<'_>, field: &Field, content: &Content) -> bool {
         let is_own =
             |dot: &&Dot| *field == role::count_field(dot.origin) && content.value().is_some();
@@ -159,7 +166,8 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Whether adding a count could add a part that was merged or deleted, or would hide a string that is no number.
+    /// Whether applying a count could add increments that were already merged or deleted, or would hide a non-numeric
+    /// string.
     fn may_double(shown: Shown<'_>, field: &Field, content: &Content) -> bool {
         let is_text = |(text, _)| integer(text).is_none();
         match shown.cell(field) {
@@ -276,9 +284,9 @@ fn write_element(
             let operation = Operation::Sets(change(Argument(key), vec![Argument(member)]));
             operation::perform_allowed(cx, &operation)?;
         }
-        // The count starts at this write, or a string that is written with it would cover it.
+        // Restart the count at this write. Otherwise a string in the same write would supersede it.
         (None, Some(value)) if role_of(field) == Role::Count => {
-            // A merged sum in its place holds the counts of others too.
+            // If the field holds a merged sum, that sum includes other origins' counts, which must be kept.
             let merged =
                 cx.look(key, |shown| shown.cell(field).map(|(value, _)| Content::from(value)));
             let merged = merged.filter(|it| has_history && role::is_merged_count(it));
@@ -295,7 +303,7 @@ fn role_of(field: &Field) -> Role {
     Role::of(field.as_bytes())
 }
 
-/// The type that a value in this field gives its key.
+/// Returns the type that a value in this field gives its key.
 fn kind_of(field: &Field) -> Option<Kind> {
     match role_of(field) {
         _ if field.is_whole_key() => Some(Kind::Text),
@@ -314,12 +322,12 @@ fn member_of(field: &Field) -> Option<&[u8]> {
     Some(member)
 }
 
-/// One name for all adds of a set member; any other field is its own.
+/// Maps all adds of one set member to the same field. Returns any other field unchanged.
 fn canonical(field: &Field) -> Field {
     member_of(field).map_or_else(|| field.clone(), |member| role::set_field(member, Origin(0)))
 }
 
-/// The value in a field and its stamp. For a set member, the newest add.
+/// Returns the value in a field and its stamp. For a set member, returns the newest add.
 fn visible<'a>(shown: Shown<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
     if role_of(field) != Role::Set {
         return shown.cell(field);
@@ -346,7 +354,7 @@ mod tests {
     use crate::protocol::model::time::WallTime;
     use crate::protocol::store::Store;
 
-    /// The cluster may have deleted the part of a running total that it had seen.
+    /// The cluster may have deleted the earlier increments of a count, so applying the whole count needs `overwrites`.
     #[test]
     fn a_running_total_without_its_earlier_part_needs_overwrite() {
         let origin = Origin(7);

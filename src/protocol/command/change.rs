@@ -1,8 +1,8 @@
-//! What a write does to a key, in the words of Redis' keyspace notifications.
+//! Derives Redis keyspace events from writes.
 //!
 //! An event is derived from the merged cell, so every replica can report it. Where several commands write the same
 //! cells, as `RPOP` and `LREM` do, the writer attaches the event's code to the cell as a *hint*. Hints travel with
-//! pushes and are never stored, so a write that arrives by repair is reported under the general name.
+//! pushes and are never stored, so a write that arrives by anti-entropy is reported under the cell's default event.
 
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key};
 use crate::protocol::model::role;
@@ -11,7 +11,7 @@ use crate::protocol::model::role::Role;
 /// The event of a key that was deleted to free memory.
 pub(crate) const EVICTED: &str = "evicted";
 
-/// Stands for no event if the same write goes on to fill the key, and for `del` otherwise.
+/// A pseudo-event for a delete: it is silent if the same write recreates the key, and is `del` otherwise.
 pub(crate) const REPLACED: &str = "replaced";
 
 /// The events that hints can name, with their classes. A hint's code is the position, so new ones go to the end.
@@ -28,7 +28,8 @@ const HINTED: &[(&str, char)] = &[
     ("xgroup-destroy", 't'), ("xgroup-createconsumer", 't'), ("xgroup-delconsumer", 't'),
 ];
 
-/// Attaches the event for a value or for a tombstone to a cell, unless the cell alone tells the same.
+/// Attaches the hint `of_value` or `of_tombstone` to a cell, depending on its content. Omits a hint that equals the
+/// cell's default event.
 #[inline]
 pub(crate) fn hint(cell: &mut CellWrite, of_value: &str, of_tombstone: &str) {
     let name = if cell.content.value().is_some() { of_value } else { of_tombstone };
@@ -40,25 +41,26 @@ pub(crate) fn hint(cell: &mut CellWrite, of_value: &str, of_tombstone: &str) {
     code.into_iter().for_each(|code| cell.seen.insert_event(code as u64));
 }
 
-/// What happened to a key.
+/// A keyspace event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// Redis' word for it.
+    /// The event's name in Redis.
     pub name: &'static str,
-    /// Redis' letter for the class that it belongs to.
+    /// The letter of the event's class in Redis' `notify-keyspace-events`.
     pub class: char,
 }
 
-/// Keys, and what happened to them, in that order.
+/// Keys with their events, in the order in which the events occurred.
 pub type Changes = Vec<(Key, Change)>;
 
 impl Change {
-    /// The key is there no longer.
+    /// The key was deleted.
     pub const DELETED: Self = Self { name: "del", class: 'g' };
-    /// The key's deadline has passed, by the clock of whoever says so.
+    /// The key has expired, by the clock of the node that reports the event.
     pub const EXPIRED: Self = Self { name: "expired", class: 'x' };
 
-    /// The event of a cell that came with `hint`. `is_last`: whether the next cell of its write is of another key.
+    /// Returns the event of a cell that came with `hint`. `is_last` says whether the cell ends its write's run of cells
+    /// for this key.
     pub(crate) fn hinted(
         hint: Option<u64>,
         field: &Field,
@@ -72,15 +74,15 @@ impl Change {
         }
     }
 
-    /// Whether it says by itself that the key is gone, so that no `del` follows.
+    /// Whether the event already implies that the key is gone, so that no `del` follows.
     pub(crate) fn is_removal(self) -> bool {
         matches!(self.name, "del" | EVICTED | "rename_from" | "move_from")
     }
 
-    /// Not reported, even if the key is gone for a moment.
+    /// An event that is not reported, even if the key is gone for a moment.
     pub(crate) const SILENT: Self = Self { name: REPLACED, class: 'g' };
 
-    /// What it means that a cell with this field now holds this; nothing for what no client knows.
+    /// Returns the default event for writing `content` to `field`, or `None` for a cell that is internal.
     pub(crate) fn of(field: &Field, content: &Content) -> Option<Self> {
         let bytes = field.as_bytes();
         let is_value = content.value().is_some();
@@ -107,20 +109,20 @@ impl Change {
     }
 }
 
-/// What a cell says, as a client would read it.
+/// A cell, decoded into the form that a client would recognize.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Told {
-    /// Redis' word for what it does to the key; `none` for what no client knows.
+    /// The Redis keyspace event for the cell, or `none` for an internal cell.
     pub change: &'static str,
-    /// The field or member within the key that it is about, if it is about one.
+    /// The hash field or member that the cell belongs to, if any.
     pub name: Option<Vec<u8>>,
-    /// The value, if it has one; of a number what its writer had added, of a deadline the milliseconds
-    /// since 1970.
+    /// The cell's value, if it has one. For a counter this is the amount that its writer has added. For a TTL it is the
+    /// expiry time in milliseconds since 1970.
     pub value: Option<Vec<u8>>,
 }
 
 impl Told {
-    /// Reads a cell.
+    /// Decodes a cell.
     pub fn of(field: &Field, content: &Content) -> Self {
         let bytes = field.as_bytes();
         let role = if field.is_whole_key() { Role::Other } else { Role::of(bytes) };
@@ -146,7 +148,7 @@ mod tests {
     use super::*;
     use crate::protocol::model::id::Origin;
 
-    /// Every kind of cell is told in a client's words, without what its field or value has beside them.
+    /// Every kind of cell decodes to its event, name and value, without internal metadata.
     #[test]
     fn cells_are_told_as_a_client_knows_them() {
         let told = |field: Field, value: Option<&[u8]>| {

@@ -1,4 +1,4 @@
-//! What a task runs with, and what it leaves besides its cells.
+//! The settings that a task runs with, and its side effects other than written cells.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::protocol::model::time::WallTime;
 /// The `LIB-NAME` by which `import` and `restore --as-new` ask for [`Context::is_copy`].
 pub(crate) const COPY_LIBRARY: &str = "quorumor-copy";
 
-/// What a connection, or the node that it came to, adds to a request.
+/// The settings that the client's connection and node attach to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Context {
     pub(crate) database: Database,
@@ -36,7 +36,7 @@ pub(crate) struct Context {
     pub(crate) ttl_start: WallTime,
 }
 
-/// What a task leaves for the listener to do.
+/// The side effects of a task that the listener must carry out.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Effects {
     /// The channels and messages that scripts have published, and whether each is a shard channel.

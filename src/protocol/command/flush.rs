@@ -1,6 +1,6 @@
-//! `FLUSHALL ASYNC` and `FLUSHDB ASYNC` as steps of the log: hiding keys at once, and deleting them later.
+//! `FLUSHALL ASYNC` and `FLUSHDB ASYNC` as steps of the log, which hide keys at once and delete them later.
 //!
-//! `store::flushed` explains the marks.
+//! A *mark* is a cell that hides the older keys of one database; see `store::flushed`.
 
 use super::operation::{Answer, Argument, Execution, Mode};
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
@@ -9,7 +9,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Store;
 use crate::protocol::store::flushed::{MARKS_KEY, mark_field};
 
-/// So many keys are deleted at once: about a millisecond of work.
+/// A flush of up to this many keys deletes them at once: about a millisecond of work.
 pub(crate) const AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 512 };
 
 /// Which keys a flush deletes.
@@ -32,8 +32,8 @@ impl Flush {
         self == Self::All || self == Self::Only(database)
     }
 
-    /// Hides the keys. In a transaction or script it deletes them: their other writes have the same stamp as a mark
-    /// would.
+    /// Hides the keys with marks. Deletes them instead if they are few, in eventual mode, and in a transaction or
+    /// script, whose other writes would have the same stamp as a mark.
     pub(super) fn begin(self, cx: &mut Execution<'_>) -> Answer {
         let sizes = self.databases().map(|it| (it, cx.within(it, |cx| cx.keys_shown())));
         let filled: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
@@ -49,7 +49,7 @@ impl Flush {
     }
 }
 
-/// Deletes those of the keys that are still hidden. Without keys, it deletes the marks that hide none.
+/// Deletes the given keys if they are still hidden. Without keys, deletes the marks that no longer hide any key.
 pub(super) fn sweep(cx: &mut Execution<'_>, stored: &[Argument<'_>]) -> Answer {
     let (Some(store), now) = (cx.store(), cx.now()) else { return Answer::Ok };
     let mut hidden: Vec<_> = stored.iter().filter(|key| store.awaits_sweep(key, now)).collect();
@@ -66,7 +66,7 @@ pub(super) fn sweep(cx: &mut Execution<'_>, stored: &[Argument<'_>]) -> Answer {
     Answer::Ok
 }
 
-/// The writes that finish all flushes at once: of the hidden keys, and of the marks.
+/// Returns the two writes that finish all flushes at once: tombstones for the hidden keys, and for the marks.
 pub(crate) fn remainder(store: &Store, now: WallTime) -> [Vec<CellWrite>; 2] {
     let tombstone =
         |key, field| CellWrite { key, field, content: Content::Tombstone, seen: Seen::default() };

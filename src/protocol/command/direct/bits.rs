@@ -1,4 +1,4 @@
-//! `BITOP`, `BITPOS` and `BITFIELD`. Bits are counted from the highest of the first byte on.
+//! `BITOP`, `BITPOS` and `BITFIELD`. Bit 0 is the most significant bit of the first byte.
 
 use std::borrow::Cow;
 
@@ -103,7 +103,7 @@ pub(in crate::protocol::command) fn bitpos(cx: &mut Execution<'_>, it: &Asked<'_
         while at < stop && bit(&text, at) != wanted {
             at += if at % 8 == 0 && text[at / 8] == other { 8 } else { 1 };
         }
-        // Without an end, a string is followed by zeros.
+        // Without an `end` argument, the string counts as padded with zeros.
         Ok(if at < stop || !wanted && end.is_none() {
             Answer::count(at)
         } else {
@@ -113,7 +113,7 @@ pub(in crate::protocol::command) fn bitpos(cx: &mut Execution<'_>, it: &Asked<'_
 }
 
 impl Bitfield {
-    /// `type offset` from an argument on.
+    /// Parses `type offset`, starting at argument `at`.
     fn parse(it: &Asked<'_>, at: usize) -> Result<Self, Misread> {
         let (is_signed, bits) = match it.word(at).split_first() {
             Some((b'i', bits)) => (true, integer(bits).filter(|bits| (1..=64).contains(bits))),
@@ -157,7 +157,7 @@ impl Bitfield {
         }
     }
 
-    /// Makes one access. `text` is long enough for a write.
+    /// Executes one `GET`, `SET` or `INCRBY`. For a write, `text` must be long enough.
     fn access(self, text: &mut Cow<'_, [u8]>, access: Access, overflow: Overflow) -> Answer {
         let (old, (least, most)) = (self.get(text), self.bounds());
         let wanted = match access {

@@ -16,16 +16,17 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Kind, Store};
 
-/// Tries the commands of waiting clients one after the other, on changes that are then thrown away.
+/// A dry run of blocked clients' commands, one after another, to find out which would succeed. Its writes are
+/// discarded.
 pub(crate) struct Rehearsal<'a>(Execution<'a>);
 
-/// What a waiting command would do now.
+/// The result that a blocked command would have now.
 pub(crate) enum Readiness {
-    /// Return something, or fail.
+    /// The command would return data or an error.
     Ready,
-    /// It is a pop, and its keys have no elements.
+    /// The command is a pop, and its keys have no elements.
     Empty,
-    /// It reads streams, which have nothing new for it.
+    /// The command reads streams that have no new entries for it.
     Blocked,
 }
 
@@ -67,7 +68,7 @@ impl<'a> Rehearsal<'a> {
         }
     }
 
-    /// Whether a key, given by its stored name, would be gone by now.
+    /// Whether a key, given by its stored name, is absent after the commands tried so far.
     pub(crate) fn is_absent(&mut self, stored: &[u8]) -> bool {
         let (database, name) = Database::split(stored);
         self.0.within(database, |cx| cx.kind(name).is_none())
@@ -78,7 +79,7 @@ impl<'a> Rehearsal<'a> {
     }
 }
 
-/// A timeout in seconds, which may have a fraction.
+/// Parses a timeout in seconds, which may have a fraction.
 fn timeout(it: &Asked<'_>, at: usize) -> Result<Duration, Misread> {
     let seconds =
         float(&it.word(at)).ok_or(Misread::Text("ERR timeout is not a float or out of range"))?;
@@ -91,7 +92,7 @@ fn timeout(it: &Asked<'_>, at: usize) -> Result<Duration, Misread> {
     }
 }
 
-/// Asks the client to wait if the command found nothing. In a transaction or script it returns its nil.
+/// Marks the client as blocked if the command found nothing. In a transaction or script, only returns the nil answer.
 pub(super) fn block_on_nil(cx: &mut Execution<'_>, answer: Answer, blocked: Blocked) -> Answer {
     if cx.context.may_block && matches!(answer, Answer::Nil | Answer::NilArray) {
         cx.effects.blocked = Some(blocked);
@@ -103,7 +104,7 @@ fn or_block(cx: &mut Execution<'_>, answer: Answer, timeout: Duration) -> Done {
     Ok(block_on_nil(cx, answer, Blocked { timeout, resolved: Vec::new() }))
 }
 
-/// `key [key ...] timeout`: pops from the first key that exists, and answers that key before the element.
+/// `key [key ...] timeout`: pops from the first key that exists, and returns that key followed by the element.
 fn pop_first(cx: &mut Execution<'_>, it: &Asked<'_>, kind: Kind, from_front: bool) -> Done {
     let timeout = timeout(it, it.len() - 1)?;
     for key in (1..it.len() - 1).map(|at| it.word(at)) {
@@ -154,8 +155,8 @@ fn move_element(cx: &mut Execution<'_>, it: &Asked<'_>, from_end: End, to_end: E
     or_block(cx, moved?, timeout)
 }
 
-/// The answer to a move whose source has an element, and whose destination is no list. That ends a wait, and a source
-/// of another type does not. Clients see the same text for both.
+/// Returns the error for a move whose source has an element, but whose destination is not a list. It is a distinct
+/// value because it ends a wait, whereas a source of the wrong type does not. Clients see the same text for both.
 pub(crate) fn wrong_destination() -> Answer {
     Answer::Misread(Refused::WrongKind.to_string().into_bytes())
 }

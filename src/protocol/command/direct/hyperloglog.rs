@@ -25,7 +25,7 @@ const CORRUPT: Misread = Misread::Text("INVALIDOBJ Corrupted HLL object detected
 struct Sketch(Vec<u8>);
 
 impl Sketch {
-    /// The union of the sketches at `keys`.
+    /// Returns the union of the sketches at `keys`.
     fn union(cx: &Execution<'_>, keys: &[Argument<'_>]) -> Result<Self, Misread> {
         let mut sketch = Self(vec![0; REGISTERS]);
         for key in keys {
@@ -53,7 +53,8 @@ impl Sketch {
         }
     }
 
-    /// Runs are `00llllll` or `01llllll llllllll` for zeros and `1vvvvvll` for a value, each less one.
+    /// Merges a sparse sketch. Runs are `00llllll` or `01llllll llllllll` for zeros, and `1vvvvvll` for a value.
+    /// Lengths `l` and values `v` are stored minus one.
     fn merge_sparse(&mut self, body: &[u8]) -> Option<()> {
         let (mut bytes, mut at) = (body.iter().map(|byte| usize::from(*byte)), 0);
         while let Some(byte) = bytes.next() {
@@ -103,7 +104,7 @@ impl Sketch {
         Some(body)
     }
 
-    /// Returns whether a register has changed.
+    /// Adds an element. Returns whether a register has changed.
     fn add(&mut self, element: &[u8]) -> bool {
         let hash = murmur64a(element);
         let rank = (hash >> INDEX_BITS | 1 << (RANK_MAX - 1)).trailing_zeros() as u8 + 1;

@@ -1,11 +1,11 @@
-//! Commands on keys that involve databases.
+//! `COPY`, `MOVE` and `FLUSHDB`: the key commands that depend on database numbers.
 
 use crate::protocol::command::operation::{Answer, Execution, Refused, Snapshot};
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 use crate::protocol::model::database::Database;
 
-/// The database that an argument names.
+/// Parses argument `at` as a database index.
 pub(in crate::protocol::command) fn database_at(
     it: &Asked<'_>,
     at: usize,

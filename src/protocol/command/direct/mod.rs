@@ -1,7 +1,7 @@
-//! Commands that are parsed where they are executed.
+//! *Direct* commands, which are parsed at the replica that executes them rather than converted to an `Operation` first.
 //!
-//! They reach the log as their arguments, so how they parse is part of the wire level. Each is one function that
-//! checks everything before it writes, in Redis' order and with Redis' errors.
+//! They enter the log as raw arguments, so their parsing is part of the wire level. Each is one function that checks
+//! everything before it writes, in Redis' order and with Redis' errors.
 
 pub(super) mod bits;
 pub(crate) mod blocking;
@@ -44,7 +44,7 @@ impl<'a> ArgumentList<'a> {
         is(b"xpending") || is(b"xinfo") || is(b"time")
     }
 
-    /// How much of its keys it touches, if it is a read.
+    /// Returns how much of its keys the command touches, if it is a read.
     pub(super) fn extent(&self) -> Extent {
         match self.command().map(|it| it.name) {
             Some("xlen" | "bitfield_ro") => Extent::HEADER,
@@ -69,7 +69,7 @@ impl<'a> ArgumentList<'a> {
         self.0.iter().map(|word| word.0).collect()
     }
 
-    /// The keys that it names; none if its arguments are invalid.
+    /// Returns the command's keys, or none if its arguments are invalid.
     pub(crate) fn keys(&self) -> Vec<Argument<'a>> {
         let kept = self.kept();
         let positions = Call::new(kept.arguments()).ok().and_then(|call| call.key_positions());
@@ -81,7 +81,7 @@ impl<'a> ArgumentList<'a> {
     }
 }
 
-/// Performs a command whatever the mode says about it.
+/// Executes a command, without checking whether the consistency mode allows it.
 fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
     let Ok(Call { command: command @ Command { run: Some(Run::Direct(run)), .. }, .. }) =
         Call::new(arguments)
@@ -99,7 +99,7 @@ fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
     }
 }
 
-/// The error for a stream write in eventual mode.
+/// Returns the error text for a stream write in eventual mode.
 pub(crate) fn needs_strong(what: &str) -> String {
     format!(
         "NEEDSSTRONG {what} writes to a stream, whose IDs and consumer groups need one order. Run `quorumor mode \
@@ -115,7 +115,7 @@ fn operate(cx: &mut Execution<'_>, operation: &Operation<'_>) -> Done {
     }
 }
 
-/// A RESP3 map, or a flat array, of named values.
+/// Builds a RESP3 map from named values. RESP2 encodes it as a flat array.
 fn named<const N: usize>(fields: [(&str, Answer); N]) -> Answer {
     Answer::Map(fields.into_iter().flat_map(|(name, value)| [Answer::bulk(name), value]).collect())
 }

@@ -18,7 +18,7 @@ struct Options<'a> {
     store: Option<Argument<'a>>,
     is_descending: bool,
     is_alpha: bool,
-    /// `BY` with a pattern that names no keys.
+    /// Whether sorting is skipped, because the `BY` pattern has no `*`.
     keeps_order: bool,
 }
 
@@ -65,7 +65,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The string or hash field that `pattern` names for an element.
+/// Returns the string or hash field that `pattern` names for an element.
 fn look_up(cx: &Execution<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
     if pattern == b"#" {
         return Some(element.to_vec());

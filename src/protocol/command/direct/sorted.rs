@@ -19,7 +19,7 @@ pub(super) struct Pop {
     count: u64,
 }
 
-/// What a combination returns.
+/// Whether a union, intersection or difference is returned, stored or only counted.
 #[derive(Clone, Copy, PartialEq)]
 enum Output {
     Members,
@@ -35,7 +35,7 @@ struct Options {
 }
 
 impl Pop {
-    /// `MIN|MAX [COUNT count]` from an argument on.
+    /// Parses `MIN|MAX [COUNT count]`, starting at argument `at`.
     pub(super) fn parse(it: &Asked<'_>, at: usize) -> Result<Self, Misread> {
         if !it.is(at, "min") && !it.is(at, "max") {
             return Err(Refused::Syntax.into());
@@ -106,7 +106,7 @@ fn sum(one: f64, other: f64) -> f64 {
     zero_if_nan(one + other)
 }
 
-/// The members of a sorted set, or of a set with the score 1.
+/// Returns the members of a sorted set with their scores. Members of a plain set have the score 1.
 fn members<'a>(shown: Shown<'a>) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a> {
     match shown.kind() {
         Some(Kind::Set) => Box::new(shown.members().map(|member| (member, 1.0))),
@@ -123,7 +123,7 @@ fn score_in(shown: Shown<'_>, member: &[u8]) -> Option<f64> {
     }
 }
 
-/// The combination of `sources`, each with its weight, by name.
+/// Combines the `sources`, given as (key, weight), and returns each member's score.
 fn combined(
     cx: &Execution<'_>,
     sources: &[(Argument<'_>, f64)],

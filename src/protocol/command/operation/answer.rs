@@ -1,73 +1,73 @@
-//! What a client is told.
+//! Answers and errors for clients.
 //!
-//! An [`Answer`] is a value of its own: the listener writes it in either version of the Redis protocol,
-//! a program that embeds a peer matches on it, and the replicated log may carry it. [`Refused`] has
-//! Redis' own text where Redis has the case, because clients look into it.
+//! An [`Answer`] is independent of any wire format: the listener encodes it in either version of the Redis protocol, an
+//! embedding program matches on it, and the replicated log may carry it. [`Refused`] uses Redis' own text wherever
+//! Redis has the same error, because clients match on that text.
 
 use serde::{Deserialize, Serialize};
 
-/// The most bytes that the answer to an operation may take. What would be answered with more is refused, and not done.
+/// The maximum size of an answer. An operation whose answer would be larger is refused and has no effect.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The most answers that a random choice with repetition gives.
+/// The maximum number of elements that a random choice with repetition returns.
 pub(super) const CHOSEN_MAX: i64 = 1 << 20;
 
 /// The answer to an operation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Answer {
-    /// Done.
+    /// The status reply `OK`.
     Ok,
-    /// Nothing, where a string could have been.
+    /// A null in place of a string.
     Nil,
-    /// Nothing, where an array could have been.
+    /// A null in place of an array.
     NilArray,
-    /// A whole number.
+    /// An integer.
     Integer(i64),
-    /// A number with a fraction.
+    /// A floating-point number.
     Double(f64),
-    /// A short word, such as a type's name.
+    /// A simple string, such as a type's name.
     Status(String),
-    /// Bytes.
+    /// A bulk string.
     Bulk(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// Several answers in an order.
+    /// An ordered list of answers.
     Array(Vec<Answer>),
-    /// Keys with their values, one behind the other.
+    /// A map, flattened into alternating keys and values.
     Map(Vec<Answer>),
-    /// Pairs of answers, one behind the other.
+    /// A list of pairs, flattened into one sequence.
     Pairs(Vec<Answer>),
-    /// Several answers without an order.
+    /// An unordered set of answers.
     Set(Vec<Answer>),
-    /// Not done.
+    /// The operation was refused and changed nothing.
     Refused(Refused),
-    /// An error as the text that Redis clients get, such as that of a script.
+    /// Any other error, as the text that Redis clients get: for example an invalid argument or a script's error.
     Misread(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
-/// Why an operation was not done; nothing was changed.
+/// Why an operation was refused. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
-    /// The key holds another kind of value.
+    /// The key holds another type of value.
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
     WrongKind,
-    /// Not a number of 64 bits.
+    /// The value is not a 64-bit integer.
     #[error("ERR value is not an integer or out of range")]
     NotInteger,
-    /// The field of a hash is not a number of 64 bits.
+    /// The hash field is not a 64-bit integer.
     #[error("ERR hash value is not an integer")]
     HashNotInteger,
-    /// Not a number with a fraction.
+    /// The value is not a floating-point number.
     #[error("ERR value is not a valid float")]
     NotFloat,
-    /// The field of a hash is not a number with a fraction.
+    /// The hash field is not a floating-point number.
     #[error("ERR hash value is not a float")]
     HashNotFloat,
-    /// The sum leaves 64 bits.
+    /// The result would overflow 64 bits.
     #[error("ERR increment or decrement would overflow")]
     Overflow,
-    /// The sum is no number any more.
+    /// The result would be NaN or infinite.
     #[error("ERR increment would produce NaN or Infinity")]
     NotFinite,
-    /// A score is no number any more.
+    /// The resulting score would be NaN.
     #[error("ERR resulting score is not a number (NaN)")]
     NotScore,
     /// There is no such key.
@@ -76,70 +76,70 @@ pub enum Refused {
     /// There is no such element.
     #[error("ERR index out of range")]
     NoIndex,
-    /// Redis' bound on strings, which also bounds offsets.
+    /// A string or an offset into it exceeds the maximum string size.
     #[error("ERR string exceeds maximum allowed size (proto-max-bulk-len)")]
     TooLong,
     /// A negative offset.
     #[error("ERR offset is out of range")]
     BadOffset,
-    /// GETEX is given a time that is none.
+    /// `GETEX` was given an invalid expiry time.
     #[error("ERR invalid expire time in 'getex' command")]
     BadTime,
-    /// Source and destination are one.
+    /// The source and the destination are the same key.
     #[error("ERR source and destination objects are the same")]
     SameKey,
-    /// The command does not read that way.
+    /// The command has a syntax error.
     #[error("ERR syntax error")]
     Syntax,
-    /// One of the keys belongs to the store itself.
+    /// A key is reserved for the store's internal use.
     #[error("ERR reserved: keys that begin with \\0quorumor belong to the store itself")]
     Reserved,
-    /// A name is longer than a cell may have.
+    /// A field or member name exceeds the size limit.
     #[error("ERR too large: a field or member is limited to about 65,500 bytes")]
     NameTooLong,
-    /// A key is longer than a cell may have.
+    /// A key exceeds the size limit.
     #[error("ERR too large: a key is limited to 65,536 bytes")]
     KeyTooLong,
     /// A key that was watched has changed.
     #[error("EXECABORT Transaction discarded because a watched key has changed.")]
     Changed,
-    /// The meaning needs an order between peers.
+    /// The command needs the total order of strong mode.
     #[error("{}", .0.refusal("this command"))]
     NeedsOrder(Why),
     /// The answer would be longer than [`ANSWER_BYTES_MAX`].
     #[error("ERR the reply would be longer than {ANSWER_BYTES_MAX} bytes; ask for less at a time")]
     TooMuch,
-    /// More members are wanted at random, of which one may come many times, than are chosen.
+    /// A random choice with repetition asks for more members than the limit.
     #[error("ERR at most {CHOSEN_MAX} members are chosen at random; ask for fewer at a time")]
     TooMany,
-    /// Nobody counts how often a key is used.
+    /// Access frequencies are not tracked.
     #[error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
          switching between policies at runtime LRU and LFU data will take some time to adjust."
     )]
     NoFrequency,
-    /// Nobody notes when a key is used.
+    /// Access times are not tracked.
     #[error("ERR idle time not tracked: access times are not recorded")]
     NoIdleTime,
 }
 
-/// Why a command needs an order between peers.
+/// Why a command needs the total order of strong mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Why {
-    /// Its outcome depends on what the key holds.
+    /// The outcome depends on the key's current value.
     Condition,
-    /// It answers a count that must include every increment so far.
+    /// The command returns a count that must include every earlier increment.
     Count,
-    /// It gives one element to exactly one client.
+    /// The command must give an element to exactly one client.
     Take,
-    /// It makes several commands one.
+    /// The command makes several commands atomic.
     Together,
-    /// It names elements by where they stand.
+    /// The command addresses elements by index.
     Position,
 }
 
 impl Why {
-    /// The error for clients: what needs an order, why, and what to do.
+    /// Returns the error text for clients, which names the command `what`, the reason and the remedy.
     pub fn refusal(self, what: &str) -> String {
         let why = self.text();
         format!(
@@ -149,7 +149,7 @@ impl Why {
 }
 
 impl Answer {
-    /// About how many bytes it takes.
+    /// Returns the answer's approximate size in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Bulk(bytes) | Self::Misread(bytes) => bytes.len() + 16,
@@ -162,7 +162,7 @@ impl Answer {
 }
 
 impl Why {
-    /// What could go wrong, as the rest of a sentence that begins with the command.
+    /// Describes the risk in eventual mode, as the rest of a sentence that begins with the command's name.
     pub fn text(self) -> &'static str {
         match self {
             Self::Condition => {
@@ -188,33 +188,33 @@ impl Why {
 }
 
 impl Answer {
-    /// A number of things.
+    /// Creates an integer answer from a count.
     pub fn count(count: usize) -> Self {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// One for true, zero for false.
+    /// Creates an integer answer: 1 for true, 0 for false.
     pub fn flag(truth: bool) -> Self {
         Self::Integer(truth.into())
     }
 
-    /// Bytes.
+    /// Creates a bulk string.
     pub fn bulk(bytes: impl AsRef<[u8]>) -> Self {
         Self::Bulk(bytes.as_ref().to_vec())
     }
 
-    /// Bytes, or nothing.
+    /// Creates a bulk string, or nil for `None`.
     pub fn bulk_or_nil(bytes: Option<impl AsRef<[u8]>>) -> Self {
         bytes.map_or(Self::Nil, Self::bulk)
     }
 
-    /// Byte strings in an order.
+    /// Creates an array of bulk strings.
     pub fn bulks<T: AsRef<[u8]>>(all: impl IntoIterator<Item = T>) -> Self {
         Self::several(Self::Array, all.into_iter().map(Self::bulk))
     }
 
-    /// Several answers as one, unless they are too long together: a request that names something again and again could
-    /// ask for more than all that there is.
+    /// Collects answers into an aggregate, or returns `Refused::TooMuch` if they are too large together. A request that
+    /// repeats a key or field could otherwise produce a reply larger than the whole store.
     pub(in crate::protocol::command) fn several(
         of: fn(Vec<Self>) -> Self,
         each: impl IntoIterator<Item = Self>,

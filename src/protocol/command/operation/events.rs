@@ -1,10 +1,11 @@
-//! Redis' names for the keyspace events of operations, where their cells alone do not tell them.
+//! Redis' names for the keyspace events of operations, where they cannot be derived from the written cells.
 
 use super::{By, Combine, End, Hash, Lists, Operation, Sets, Sorted, Text};
 use crate::protocol::command::change::REPLACED;
 
 impl Operation<'_> {
-    /// The events of the values and of the tombstones that it writes; empty where the cell tells.
+    /// Returns the events for the values and for the tombstones that the operation writes. An empty name means the
+    /// cell's default event.
     #[inline]
     pub(super) fn events(&self) -> (&'static str, &'static str) {
         let by_end = |end: &End, left, right| if *end == End::Left { left } else { right };

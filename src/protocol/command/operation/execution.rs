@@ -1,7 +1,11 @@
-//! The execution context of a task: what keys show at its moment, and the cells that it writes.
+//! The execution context of a task: reads keys as they are at the task's time, and collects the cells that it writes.
 //!
-//! Callers use clients' key names; the context maps them into the selected database. A single operation reads the
-//! store and gathers cells. Once [`Execution::stage`] is called, later reads also see earlier writes (`staging`).
+//! Callers use clients' key names; the context maps them to *stored names*, which also encode the selected database. A
+//! single operation reads the store and collects cells. Once [`Execution::stage`] is called, later reads also see
+//! earlier writes (`staging`).
+//!
+//! The first write to an expired key includes an *expiry marker*, a cell that supersedes the expired content
+//! (`store::ends`).
 
 use std::borrow::Cow;
 
@@ -22,17 +26,17 @@ use crate::protocol::store::Version;
 use crate::protocol::store::scan::Position;
 use crate::protocol::store::{Extent, Kind, Limit, Reader, Shown, Store};
 
-/// How many bytes of values a batch may write: a few dozen bytes can ask for a value of the longest kind, so a short
-/// batch could ask for more than any memory.
+/// The maximum size of the values that a batch writes. A command of a few dozen bytes can create a value of the maximum
+/// size, so even a short batch could exhaust memory.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
-/// See the module's documentation.
+/// The context through which one task reads and writes keys.
 pub(in crate::protocol::command) struct Execution<'a> {
     pub(in crate::protocol::command) context: Context,
     pub(in crate::protocol::command) effects: Effects,
-    /// The work of the scripts so far.
+    /// The work that the task's scripts have used so far, in about Lua instructions.
     pub(in crate::protocol::command) work: u64,
-    /// For a read without the shard's lock.
+    /// Bounds the data that a read without the shard's lock may touch.
     pub(in crate::protocol::command) limit: Option<(&'a Limit, Extent)>,
     reader: &'a Reader,
     store: Option<&'a Store>,
@@ -41,12 +45,13 @@ pub(in crate::protocol::command) struct Execution<'a> {
     mode: Mode,
     writer: Writer,
     cells: Cells,
-    /// Of their values.
+    /// The total size of the values in `cells`.
     bytes: usize,
-    /// The last end of a key that is written again.
+    /// The latest expiry time among the expired keys that this task has recreated.
     end: WallTime,
     staging: Option<Staging<'a>>,
-    /// Staged cells that do not say yet what their writer had seen, each with `end` as it was then.
+    /// The indexes of the staged cells that still lack their causal context, each with the value of `end` when it was
+    /// written.
     unprepared: Vec<(usize, WallTime)>,
     /// The keyspace events for values and for tombstones; `None` if cells carry no hints.
     events: Option<(&'static str, &'static str)>,
@@ -91,7 +96,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// The cells to be written and the final answer. A refused task writes none.
+    /// Returns the cells to write and the final answer. A refused task writes no cells.
     #[inline]
     pub(in crate::protocol::command) fn finish(mut self, answer: Answer) -> (Cells, Answer) {
         if matches!(answer, Answer::Refused(_)) {
@@ -99,7 +104,8 @@ impl<'a> Execution<'a> {
         } else if self.has_written_reserved {
             return (Cells::new(), Refused::Reserved.into());
         }
-        // This returns the lent keys, so that the store can tell what the writer had seen.
+        // Dropping the staging area returns its borrowed keys to the store, which needs them to compute the causal
+        // context.
         let Some(live) = self.staging.take().map(|staging| staging.live_cells()) else {
             return (self.cells, answer);
         };
@@ -116,7 +122,7 @@ impl<'a> Execution<'a> {
         (self.cells, answer)
     }
 
-    /// The time from which relative TTLs are set and reported.
+    /// Returns the time from which relative TTLs are set and reported.
     pub(super) fn ttl_start(&self) -> WallTime {
         self.now.max(self.context.ttl_start)
     }
@@ -131,23 +137,23 @@ impl<'a> Execution<'a> {
         self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_0_5)
     }
 
-    /// Who writes.
+    /// Returns the origin under which the task writes.
     pub(in crate::protocol::command) fn origin(&self) -> Origin {
         self.writer.origin
     }
 
-    /// The time that counts.
+    /// Returns the time at which the task executes.
     pub(in crate::protocol::command) fn now(&self) -> WallTime {
         self.now
     }
 
-    /// A number below `end`, which is not zero.
+    /// Returns a random number below `end`, which must not be zero.
     pub(in crate::protocol::command) fn below(&mut self, end: usize) -> usize {
-        // As many bits on every machine: all replicas have to throw the same.
+        // Use `u64` on every platform, because all replicas must draw the same numbers.
         self.random.below(end as u64) as usize
     }
 
-    /// The store, for what goes beyond single keys; only operations that say so may use it.
+    /// Returns the store, for access beyond single keys. Only operations that declare `needs_store` may rely on it.
     pub(in crate::protocol::command) fn store(&self) -> Option<&'a Store> {
         self.store
     }
@@ -164,7 +170,7 @@ impl<'a> Execution<'a> {
         result
     }
 
-    /// From now on operations see what those before them have done. Call it before the first write.
+    /// Starts staging, so that later reads see this task's earlier writes. Call it before the first write.
     pub(in crate::protocol::command) fn stage(&mut self) {
         let (reader, origin) = (self.reader, self.origin());
         self.staging.get_or_insert_with(|| Staging::new(reader, origin));
@@ -202,17 +208,17 @@ impl<'a> Execution<'a> {
         self.staging.iter_mut().for_each(Staging::unpin);
     }
 
-    /// How many cells were written so far, replaced ones included.
+    /// Returns how many cells were written so far, including overwritten ones.
     pub(in crate::protocol::command) fn written(&self) -> usize {
         self.cells.len()
     }
 
-    /// Whether the batch has written as much as one may.
+    /// Whether the batch has exceeded `BATCH_BYTES_MAX`.
     pub(in crate::protocol::command) fn is_full(&self) -> bool {
         self.bytes > BATCH_BYTES_MAX
     }
 
-    /// Whether operations see what those before them have done.
+    /// Whether reads see this task's earlier writes.
     pub(in crate::protocol::command) fn is_staged(&self) -> bool {
         self.staging.is_some()
     }
@@ -222,7 +228,7 @@ impl<'a> Execution<'a> {
         self.events = Some(("", ""));
     }
 
-    /// Names the keyspace events of the next values and tombstones. An empty name is derived from the cell.
+    /// Sets the keyspace events for the following values and tombstones. An empty name means the cell's default event.
     #[inline]
     pub(in crate::protocol::command) fn name_events(
         &mut self,
@@ -232,19 +238,19 @@ impl<'a> Execution<'a> {
         self.events = self.events.and(Some((of_values, of_tombstones)));
     }
 
-    /// Hands the stored names of all keys of all databases to `found`, with what is staged.
+    /// Calls `found` with the stored name of every key in all databases, taking staged writes into account.
     fn each_stored(&self, mut found: impl FnMut(&Key, Kind)) {
         let Some(store) = self.store else { return };
         store.scan(0, usize::MAX, self.now, |key, kind| self.find(key, Some(kind), &mut found));
         self.new_keys().for_each(|key| self.find(key, None, &mut found));
     }
 
-    /// Hands all keys of the selected database to `found`, by clients' names.
+    /// Calls `found` with the client's name of every key in the selected database.
     pub(in crate::protocol::command) fn each_key(&self, found: impl FnMut(&[u8], Kind)) {
         self.each_stored(self.selected(found));
     }
 
-    /// The same for one page of a `SCAN`. Returns the next cursor.
+    /// Calls `found` with the keys of one `SCAN` page of the selected database. Returns the next cursor.
     pub(super) fn scan(&self, cursor: u64, count: usize, found: impl FnMut(&[u8], Kind)) -> u64 {
         let Some(store) = self.store else { return 0 };
         let page = store.page(Position::from_cursor(cursor), count, SCANNED_MAX, self.now);
@@ -255,13 +261,13 @@ impl<'a> Execution<'a> {
         page.range.end.cursor()
     }
 
-    /// The keys that the batch has staged and the store does not show.
+    /// Returns the staged keys that do not exist in the store.
     fn new_keys(&self) -> impl Iterator<Item = &Key> {
         let staged = self.staging.iter().flat_map(Staging::keys).map(|(key, _)| key);
         staged.filter(|key| !self.reader.contains(key, self.now))
     }
 
-    /// Hands on a key that has `kind` in the store, as the batch has left it.
+    /// Calls `found` with a key and its type after staged writes, if it still exists. `kind` is its type in the store.
     fn find(&self, key: &Key, kind: Option<Kind>, found: &mut impl FnMut(&Key, Kind)) {
         let kind = match self.staging {
             Some(_) => self.look_stored(key, |shown| shown.kind()),
@@ -280,8 +286,8 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// How many keys the selected database has. What is staged is counted by itself, as the store knows its own
-    /// number without looking at its keys.
+    /// Counts the keys in the selected database. It adjusts the store's own count by the staged keys, so it needs no
+    /// scan.
     pub(in crate::protocol::command) fn keys_shown(&self) -> usize {
         let Some(store) = self.store else { return 0 };
         let database = self.context.database;
@@ -298,7 +304,7 @@ impl<'a> Execution<'a> {
         (store.keys_in(database, self.now).0 + after).saturating_sub(before)
     }
 
-    /// How many keys a scan passes.
+    /// Counts the keys of all databases, which is how many a full scan visits.
     pub(in crate::protocol::command) fn keys_in_all_databases(&mut self) -> usize {
         Database::all().map(|database| self.within(database, |cx| cx.keys_shown())).sum()
     }
@@ -307,7 +313,7 @@ impl<'a> Execution<'a> {
     pub(in crate::protocol::command) fn flush(&mut self, covers: impl Fn(&[u8]) -> bool) {
         let mut keys = Vec::new();
         self.each_stored(|key, _| keys.extend(covers(key).then(|| key.clone())));
-        // Their order is that of the slots, which differs from replica to replica.
+        // The keys were found in slot order, which differs between replicas.
         keys.sort_unstable();
         keys.iter()
             .for_each(|key| self.put_stored(key, Field::whole_key(), Content::Tombstone, None));
@@ -326,7 +332,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Hands what a key shows to `read`, which must not come back to the execution context.
+    /// Calls `read` with a key's visible content. `read` must not call back into this context.
     #[inline]
     pub(in crate::protocol::command) fn look<T>(
         &self,
@@ -336,7 +342,7 @@ impl<'a> Execution<'a> {
         self.look_stored(&self.stored(key), read)
     }
 
-    /// As [`Execution::look`], for an operation on one kind of value: any other kind is refused.
+    /// Like [`Execution::look`], but fails with `WRONGTYPE` if the key has a type other than `kind`.
     pub(in crate::protocol::command) fn look_for<T>(
         &self,
         key: &[u8],
@@ -349,12 +355,12 @@ impl<'a> Execution<'a> {
         })
     }
 
-    /// What kind of value a key shows.
+    /// Returns a key's type, or `None` if the key is absent or expired.
     pub(in crate::protocol::command) fn kind(&self, key: &[u8]) -> Option<Kind> {
         self.look(key, |shown| shown.kind())
     }
 
-    /// Names what a key holds.
+    /// Returns a key's version, which `WATCH` uses to detect changes.
     pub(in crate::protocol::command) fn version(&self, key: &[u8]) -> Version {
         self.look(key, |shown| Version(shown.version()))
     }
@@ -364,7 +370,7 @@ impl<'a> Execution<'a> {
         self.put_over(key, field, content, None);
     }
 
-    /// Writes one cell over a version that the operation depends on.
+    /// Writes one cell, and adds `over`, the version that it replaces, to its causal context.
     #[inline]
     pub(in crate::protocol::command) fn put_over(
         &mut self,
@@ -378,7 +384,7 @@ impl<'a> Execution<'a> {
         self.put_stored(&self.stored(key), field, content, over);
     }
 
-    /// Runs `write`, whose cells then name the version that they are made from.
+    /// Runs `write`, and records in its cells that they derive from the version `source`.
     pub(in crate::protocol::command) fn made_from<T>(
         &mut self,
         source: Option<Dot>,
@@ -407,7 +413,7 @@ impl<'a> Execution<'a> {
                 self.unprepared.push((at, self.end));
                 (Key::from(key), Seen::default())
             }
-            // What else a replica has seen of the cell is its own affair.
+            // Replicas may have seen different versions of the cell, so strong writes take no context from the store.
             Mode::Strong => (Key::from(key), Seen::default()),
         };
         if let Some(over) = over.filter(|over| over.origin != self.origin()) {
@@ -419,14 +425,14 @@ impl<'a> Execution<'a> {
         }
         self.bytes += value_bytes(&cell);
         for replaced in self.staging.iter_mut().flat_map(|it| it.add(&cell, at, self.now)) {
-            // Its value may be long, and as many may follow as the batch has operations.
+            // Free the overwritten value now: it may be large, and every operation of the batch may write another.
             self.bytes -= value_bytes(&self.cells[replaced]);
             self.cells[replaced].content = Content::Tombstone;
         }
         self.cells.push(cell);
     }
 
-    /// The key as the store keeps it, and what this writer has seen of a cell in eventual mode.
+    /// Returns the store's instance of the key, and the causal context for writing a cell in eventual mode.
     #[inline]
     fn prepare(&self, key: &[u8], field: &Field, content: &Content, end: WallTime) -> (Key, Seen) {
         let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
@@ -436,7 +442,7 @@ impl<'a> Execution<'a> {
         (key, seen)
     }
 
-    /// Deletes a key, if it shows; says whether it did.
+    /// Deletes a key. Returns whether it existed.
     pub(in crate::protocol::command) fn delete(&mut self, key: &[u8]) -> bool {
         let shows = self.kind(key).is_some();
         if shows {
@@ -445,19 +451,20 @@ impl<'a> Execution<'a> {
         shows
     }
 
-    /// Empties a key that gets the result of a command. `is_filled`: whether that result has elements.
+    /// Empties the destination key of a command. `is_filled` says whether the result to be stored has elements.
     pub(in crate::protocol::command) fn clear(&mut self, key: &[u8], is_filled: bool) {
         if is_filled || self.kind(key).is_some() {
             self.put(key, Field::whole_key(), Content::Tombstone);
         }
     }
 
-    /// Prepares a key that shows nothing for its first write, so that neither expired content nor an old TTL returns.
+    /// Prepares an absent or expired key for its first write, so that neither expired content nor an old TTL returns.
     ///
-    /// Voters purge expired keys at different times, but must use up the same dots. So one that needs no end writes a
-    /// filler in its place.
+    /// Voters purge expired keys at different times, but must use the same dots. So a voter that needs no expiry marker
+    /// writes a filler cell instead.
     pub(in crate::protocol::command) fn begin(&mut self, key: &[u8]) {
-        // A flush hides a key until all of it is replaced. Voters below level 25 do so in every database.
+        // A flush hides a key until the whole key is replaced. Below wire level 25, voters replace it while any
+        // database is being flushed.
         let is_flushing = |store: &Store| match self.context.level >= Some(LEVEL_0_6) {
             true => store.is_flushing_database(self.context.database),
             false => store.is_flushing(),
@@ -477,7 +484,8 @@ impl<'a> Execution<'a> {
             }
             Some((_, end)) => {
                 self.end = self.end.max(end);
-                // Others may have forgotten an agreed key, and an end would cover what they write.
+                // Other members may have purged a key that all have agreed on, and a real marker would supersede their
+                // new writes.
                 let is_agreed = self.store.is_some_and(|store| store.is_agreed(&stored));
                 return self.put_quietly(
                     key,
@@ -491,21 +499,21 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// As [`Self::begin`], for a value that cannot merge: it defeats concurrent writes to the key.
+    /// Like [`Self::begin`], for a value that cannot merge: it supersedes concurrent writes to the key.
     pub(in crate::protocol::command) fn begin_exclusive(&mut self, key: &[u8]) {
         if self.kind(key).is_none() {
             self.put_quietly(key, Field::whole_key());
         }
     }
 
-    /// Writes a tombstone that names no keyspace event.
+    /// Writes a tombstone without a keyspace event hint.
     fn put_quietly(&mut self, key: &[u8], field: Field) {
         let events = self.events.take();
         self.put(key, field, Content::Tombstone);
         self.events = events;
     }
 
-    /// Sets the deadline of a key that shows; one that has passed deletes it.
+    /// Sets the expiry time of an existing key. A time in the past deletes the key.
     pub(in crate::protocol::command) fn expire(&mut self, key: &[u8], at: u64) {
         if at <= self.now.0 {
             self.put(key, Field::whole_key(), Content::Tombstone);
@@ -515,7 +523,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Takes the deadline of a key away; says whether there was one.
+    /// Removes a key's TTL. Returns whether it had one.
     pub(in crate::protocol::command) fn persist(&mut self, key: &[u8]) -> bool {
         let had = self.look(key, |shown| shown.kind().is_some() && shown.deadline().is_some());
         if had {
@@ -524,7 +532,7 @@ impl<'a> Execution<'a> {
         had
     }
 
-    /// A key has lost its last element: its deadline goes as well.
+    /// Removes the TTL of a key that has lost its last element.
     pub(in crate::protocol::command) fn end(&mut self, key: &[u8]) {
         // A transaction sees its own removals, so there the key is empty already.
         let is_left = |shown: Shown<'_>| shown.left_deadline().is_some();
@@ -533,7 +541,8 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// As [`Self::end`] for a collection of `kind`. A concurrent value of another type, which it has hidden, goes too.
+    /// Like [`Self::end`], for a collection of `kind`. Also deletes any concurrent value of another type that the
+    /// collection was hiding.
     pub(in crate::protocol::command) fn end_collection(&mut self, key: &[u8], kind: Kind) {
         match self.merges() && self.look(key, |shown| shown.has_other_than(kind)) {
             true => self.put_quietly(key, Field::whole_key()),
@@ -546,7 +555,7 @@ fn value_bytes(cell: &CellWrite) -> usize {
     cell.content.value().map_or(0, <[u8]>::len)
 }
 
-/// Refuses names that no cell can have.
+/// Checks that field or member names are within a cell's size limit.
 pub(in crate::protocol::command) fn fits<T: AsRef<[u8]>>(
     names: impl IntoIterator<Item = T>,
 ) -> Result<(), Refused> {
@@ -556,6 +565,6 @@ pub(in crate::protocol::command) fn fits<T: AsRef<[u8]>>(
     }
 }
 
-/// Most keys that one `SCAN` looks at, whatever its `COUNT`, which is a hint, and that `KEYS` looks at between two
-/// breaths: under a millisecond with the shard locked.
+/// The maximum number of keys that one `SCAN` examines, whatever its `COUNT` hint, and that `KEYS` examines before it
+/// releases the shard's lock. That takes under a millisecond.
 pub const SCANNED_MAX: usize = 1_000;

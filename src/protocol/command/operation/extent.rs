@@ -1,4 +1,5 @@
-//! How much of its keys a read touches. One that is not listed here may touch all of them.
+//! Estimates how much of a key's data a read touches, so that slow reads can be detected. A read that is not listed
+//! here may touch the whole key.
 
 use super::{By, Hash, Keys, Lists, Operation, Sets, Sorted, Text};
 use crate::protocol::store::{Extent, Order};
@@ -53,7 +54,7 @@ impl Operation<'_> {
     }
 }
 
-/// The most positions from `start` to `end`, if both count from the same end.
+/// Returns an upper bound on the length of the range from `start` to `end`, if both indexes have the same sign.
 fn span(start: i64, end: i64) -> Option<usize> {
     let length = usize::try_from(end.checked_sub(start)?).ok()?.checked_add(1)?;
     ((start < 0) == (end < 0)).then_some(length)
@@ -122,7 +123,7 @@ mod tests {
         quick.split(", ").for_each(|it| assert!(!is_slow(&store, it, true), "{it}"));
         slow.split(", ").for_each(|it| assert!(is_slow(&store, it, true), "{it}"));
 
-        // The first of these that may be slow sorts the members for all.
+        // These reads are slow until one of them has run without a limit and cached the sorted order.
         let ranked = ["ZRANK zset 5", "ZCOUNT zset 1 9", "ZRANGE zset 0 9"];
         assert_eq!(ranked.map(|it| is_slow(&store, it, true)), [true; 3]);
         assert!(!is_slow(&store, ranked[0], false));

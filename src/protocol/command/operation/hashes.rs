@@ -1,4 +1,4 @@
-//! Hashes: each field is a cell, and its last write stands.
+//! Hash operations. Each field is a cell, and its last write wins.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ use crate::protocol::store::{Kind, Order, Shown};
 #[expect(missing_docs, reason = "each is the command of that name, its fields are its arguments")]
 pub enum Hash<'a> {
     Set(#[serde(borrow)] Argument<'a>, Vec<(Argument<'a>, Argument<'a>)>),
-    /// HMSET, which answers less.
+    /// HMSET, which returns `OK` instead of a count.
     SetMany(#[serde(borrow)] Argument<'a>, Vec<(Argument<'a>, Argument<'a>)>),
     /// HSETNX.
     SetAbsent(#[serde(borrow)] Argument<'a>, Argument<'a>, Argument<'a>),
@@ -31,7 +31,7 @@ pub enum Hash<'a> {
     Length(#[serde(borrow)] Argument<'a>, Argument<'a>),
     Add(#[serde(borrow)] Argument<'a>, Argument<'a>, i64),
     AddFloat(#[serde(borrow)] Argument<'a>, Argument<'a>, Argument<'a>),
-    /// HRANDFIELD; a negative count may name a field twice.
+    /// HRANDFIELD. With a negative count, fields may repeat.
     Random {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -54,7 +54,7 @@ impl<'a> Hash<'a> {
         )
     }
 
-    /// Whether it may take more memory; see [`super::Operation::may_grow`].
+    /// Whether the operation may use more memory; see [`super::Operation::may_grow`].
     pub(super) fn may_grow(&self) -> bool {
         self.is_write() && !matches!(self, Self::Delete(..))
     }
@@ -157,7 +157,7 @@ fn field(cx: &Execution<'_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>,
     cx.look_for(key, Kind::Hash, |shown| value(shown, name).map(<[u8]>::to_vec))
 }
 
-/// Sets fields; how many are new. Of a field named twice the last value counts.
+/// Sets fields, and returns how many are new. If a field is given twice, its last value wins.
 fn set(
     cx: &mut Execution<'_>,
     key: &[u8],

@@ -1,12 +1,12 @@
-//! Keys of any kind: deleting, renaming, deadlines, and looking through all of them.
+//! Operations on keys of any type: deleting, renaming, TTLs and scans.
 //!
-//! A deadline is a cell of its own beside the value, because it holds for the whole key: EXPIRE on a
-//! hash of a million fields is one cell. SET and DEL cover it as they cover everything older; of an
-//! EXPIRE and a SET that did not know of each other the one with the greater stamp decides: if it is
-//! the EXPIRE, the new value has the deadline, if it is the SET, it has none.
+//! A key's expiry time, its *deadline*, is a separate cell, so `EXPIRE` on a hash of a million fields writes one cell.
+//! `SET` and `DEL` supersede that cell like any older one. Of a concurrent `EXPIRE` and `SET`, the greater stamp wins:
+//! the new value has the TTL only if the `EXPIRE` wins.
 //!
-//! A key whose deadline has passed shows nothing, by the time of the moment, without any further
-//! write. The first write to it begins with an end, or in strong mode with a deletion, so nothing of it comes back.
+//! A key whose deadline is past at an operation's time is invisible, without any further write. The first write to it
+//! begins with an expiry marker (`store::ends`), or in strong mode possibly with a delete, so that no expired content
+//! comes back.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,38 +21,38 @@ use crate::protocol::store::Kind;
 use super::Mode;
 use super::execution::SCANNED_MAX;
 
-/// How many slots are tried when a random key is wanted, before the next that has one will do.
+/// How many random slots `RANDOMKEY` probes before it scans for the next slot with a key.
 const TRIES_MAX: usize = 1_000;
 
-/// On which condition a deadline is set.
+/// The condition under which `EXPIRE` sets a TTL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Only {
-    /// On none.
+    /// Unconditionally.
     #[default]
     Always,
-    /// If there is none.
+    /// `NX`: if the key has no TTL.
     Absent,
-    /// If there is one.
+    /// `XX`: if the key has a TTL.
     Present,
-    /// If it is later than the one there is.
+    /// `GT`: if the new expiry is later than the current one.
     Later,
-    /// If it is earlier than the one there is, or there is none.
+    /// `LT`: if the new expiry is earlier than the current one, or the key has no TTL.
     Earlier,
-    /// If there is one, and it is earlier than that.
+    /// `XX LT`: if the key has a TTL, and the new expiry is earlier.
     PresentEarlier,
 }
 
-/// When a key is to end, in milliseconds.
+/// When a key expires, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Ends {
-    /// Since 1970; what lies before that has passed.
+    /// An absolute time since 1970. A negative time counts as past.
     At(i64),
-    /// From the operation's moment on.
+    /// A TTL, relative to the operation's time.
     After(i64),
 }
 
 impl Ends {
-    /// In milliseconds since 1970.
+    /// Returns the expiry time in milliseconds since 1970.
     pub(super) fn at(self, cx: &Execution<'_>) -> u64 {
         match self {
             Self::At(at) => u64::try_from(at).unwrap_or(0),
@@ -83,7 +83,7 @@ pub enum Keys<'a> {
         to: Argument<'a>,
         replace: bool,
     },
-    /// EXPIRE and its relatives.
+    /// EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT.
     Expire {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -118,41 +118,41 @@ pub enum Keys<'a> {
         count: u64,
         #[serde(borrow)]
         pattern: Option<Argument<'a>>,
-        /// The only kind that is wanted; an unknown word finds nothing.
+        /// The `TYPE` filter. An unknown type name matches no key.
         #[serde(borrow)]
         kind: Option<Argument<'a>>,
     },
     /// FLUSHALL.
     Flush,
-    /// OBJECT with what there is nothing to tell of.
+    /// OBJECT REFCOUNT, FREQ and IDLETIME, whose figures are not tracked.
     Inside {
         #[serde(borrow)]
         key: Argument<'a>,
         wanted: Inside,
     },
-    /// A command that looks at its key before it reads its other arguments, with which something is wrong.
+    /// A command with invalid arguments, for which Redis checks the key before it reports them.
     Faulty {
         #[serde(borrow)]
         key: Argument<'a>,
-        /// The kind of value that it is for.
+        /// The type that the command expects.
         kind: Kind,
-        /// What it answers without the key.
+        /// The answer if the key does not exist.
         absent: Answer,
-        /// What it answers with it.
+        /// The error if the key exists.
         fault: Refused,
     },
-    /// WATCH: the [`Version`](super::Version) of each.
+    /// WATCH: returns the [`Version`](super::Version) of each key.
     Versions(#[serde(borrow)] Vec<Argument<'a>>),
 }
 
-/// What OBJECT tells about the inside of a value.
+/// A subcommand of `OBJECT` that inspects a value's internals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Inside {
-    /// How many share it: each value is its key's own.
+    /// `REFCOUNT`, which is always 1 because values are not shared.
     References,
-    /// How often it is used, which is not noted.
+    /// `FREQ`, which is not tracked.
     Frequency,
-    /// For how long it has not been used, which is not noted.
+    /// `IDLETIME`, which is not tracked.
     IdleTime,
 }
 
@@ -169,12 +169,12 @@ impl<'a> Keys<'a> {
         )
     }
 
-    /// Whether it may take more memory; see [`super::Operation::may_grow`].
+    /// Whether the operation may use more memory; see [`super::Operation::may_grow`].
     pub(super) fn may_grow(&self) -> bool {
         matches!(self, Self::Copy { .. })
     }
 
-    /// Whether it reads more than the keys that it names.
+    /// Whether the operation reads more than the keys that it names.
     pub(super) fn needs_store(&self) -> bool {
         matches!(self, Self::Size | Self::Random | Self::All { .. } | Self::Scan { .. })
     }
@@ -244,7 +244,7 @@ impl<'a> Keys<'a> {
             }),
             Self::Memory(key) => cx.look(key, |shown| match shown.kind() {
                 None => Answer::Nil,
-                // A script may store the answer.
+                // A script may store the answer, so it must be the same at every replica.
                 Some(_) if cx.mode() == Mode::Strong && cx.is_staged() => {
                     Answer::count(key.len() + shown.bytes_max())
                 }
@@ -283,12 +283,12 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// A time in milliseconds as it is told, seconds to the nearest.
+/// Converts milliseconds to the reply's unit, rounding seconds to the nearest.
 fn told(time: u64, milliseconds: bool) -> u64 {
     if milliseconds { time } else { time.saturating_add(500) / 1_000 }
 }
 
-/// A time in a key's deadline: -2 if there is no key, -1 if it has no deadline.
+/// Returns `time` applied to a key's deadline, -2 if the key does not exist, or -1 if it has no TTL.
 fn time_of(cx: &Execution<'_>, key: &[u8], time: impl FnOnce(u64) -> u64) -> Answer {
     cx.look(key, |shown| match (shown.kind(), shown.deadline()) {
         (None, _) => Answer::Integer(-2),
@@ -342,7 +342,7 @@ impl Snapshot {
         cx.look(key, |shown| Self { cells: shown.copied(cx.origin()), deadline: shown.deadline() })
     }
 
-    /// Replaces a key with the copy, as the keyspace event `event`.
+    /// Replaces a key with the copy, and reports the keyspace event `event`.
     pub(in crate::protocol::command) fn write(
         self,
         cx: &mut Execution<'_>,
@@ -350,7 +350,8 @@ impl Snapshot {
         event: &'static str,
     ) {
         cx.name_events(event, REPLACED);
-        // What the other name had goes, so the whole key is written. An import leaves what it has not seen.
+        // A write to the whole key removes the destination's old content. An import instead keeps concurrent writes
+        // that it has not seen.
         if cx.context.is_copy && cx.kind(key).is_none() {
             cx.begin(key);
         } else if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
@@ -383,12 +384,12 @@ fn random(cx: &mut Execution<'_>) -> Answer {
                 return Answer::bulk(name);
             }
         }
-        // Hardly any slot has a key that shows: the next one will do.
+        // Very few slots have a visible key, so take the next one from a random start.
         let from = cx.below(store.slots());
         return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
     }
-    // Some are a batch's own. One random draw decides among the names in their order, and not in that of the
-    // slots: what later operations of the batch throw must be the same at every replica.
+    // Some keys may exist only in this batch. Make a single draw among the sorted names rather than the slots, so that
+    // the batch's later random numbers are the same at every replica.
     let mut keys = Vec::new();
     cx.each_key(|key, _| keys.push(key.to_vec()));
     if keys.is_empty() {
@@ -399,7 +400,7 @@ fn random(cx: &mut Execution<'_>) -> Answer {
     Answer::bulk(&**key)
 }
 
-/// The result of `walk`, and the names that match among those that it finds.
+/// Runs `walk`, and returns its result with the visited names that match `pattern` and `kind`.
 fn matching<T>(
     pattern: Option<Argument<'_>>,
     kind: Option<Argument<'_>>,

@@ -1,5 +1,5 @@
-//! Laws of the data types: whatever happens to messages, in the end all peers answer alike, and nothing
-//! is lost that need not be.
+//! Property tests of the data types in eventual mode. However messages are lost, duplicated or reordered, all nodes
+//! converge, and no update is lost needlessly.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,34 +19,34 @@ use crate::protocol::wire::outcome::Token;
 
 const NODES: usize = 3;
 
-/// Keys on which anything may be asked for.
+/// The keys that get operations of every data type.
 const MIXED: [&str; 2] = ["m", "n"];
 
 /// A step of a run.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A client asks a node for the operation with this number, on one of the keys.
+    /// A client sends operation number `kind` on one of the keys to a node.
     Ask { node: usize, kind: u8, key: u8, name: u8 },
-    /// What has gathered at a node is carried out, or waits for more; it is as well before anything comes to it from
-    /// others.
+    /// A node processes its accumulated output; with `comes_back`, it may hold pushes back. It also processes its
+    /// output whenever it receives a message.
     CarryOut { node: usize, comes_back: bool },
-    /// The message at this place is delivered next.
+    /// The in-flight message at this index is handled next.
     Deliver { at: prop::sample::Index, fate: Fate },
 }
 
-/// What becomes of a message.
+/// The network's treatment of a message.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Arrives,
-    /// And comes once more, some time later.
+    /// The message arrives now, and a duplicate arrives later.
     ComesAgain,
     IsLost,
 }
 
-/// The kinds of operations on one key that look at nothing else; see [`operation`].
+/// The number of operation kinds that involve only a single key; see [`operation`].
 const SIMPLE: u8 = 16;
 
-/// All of them.
+/// The total number of operation kinds.
 const ALL: u8 = 26;
 
 fn steps(kinds: u8) -> impl Strategy<Value = Vec<Step>> {
@@ -65,7 +65,7 @@ fn steps(kinds: u8) -> impl Strategy<Value = Vec<Step>> {
 struct Cluster {
     now: Time,
     shards: Vec<Shard>,
-    /// What each is to carry out.
+    /// Each node's unprocessed output.
     outputs: Vec<Output>,
     under_way: VecDeque<(usize, usize, Vec<u8>)>,
 }
@@ -123,7 +123,7 @@ impl Cluster {
         self.ask_and_see(at, operation).0
     }
 
-    /// The answer, and the write that stands for what was asked; the output gathers more.
+    /// Executes an operation, and returns its answer and its write. The node's output is left unprocessed.
     fn ask_and_see(
         &mut self,
         at: usize,
@@ -192,7 +192,7 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// An operation that eventual mode takes.
+/// Returns operation number `kind`. Eventual mode accepts all of these.
 fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
     let other = if key == MIXED[0] { MIXED[1] } else { MIXED[0] }.into();
     let name: Argument<'static> = ["x", "y", "z"][usize::from(name)].into();
@@ -244,7 +244,7 @@ fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
     }
 }
 
-/// All kinds of questions about a key, but for those with random answers.
+/// Returns every kind of read of a key, except those with random answers.
 pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
     let (key, member): (Argument<'static>, Argument<'static>) = (key.into(), "x".into());
     let part = Part { cursor: 0, count: 2, pattern: None };
@@ -328,16 +328,16 @@ pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
     reads.chain(lists.map(Operation::Lists)).chain(sorted.map(Operation::Sorted)).collect()
 }
 
-/// What a node answers to them.
+/// Returns a node's answers to all reads of a key.
 fn answers(cluster: &mut Cluster, at: usize, key: &'static str) -> Vec<Answer> {
     let mut answers: Vec<_> = reads(key).iter().map(|read| cluster.ask(at, read)).collect();
-    // By the same random seed all choose the same.
+    // All nodes use the same seed, so they make the same random choices.
     let (key, scores): (Argument<'static>, _) = (key.into(), true);
     let hash = Operation::Hash(Hash::Random { key, count: Some(2), values: true });
     let set = Operation::Sets(Sets::Random(key, Some(-2)));
     let sorted = Operation::Sorted(Sorted::Random { key, count: Some(2), scores });
     answers.extend([hash, set, sorted].iter().map(|read| cluster.ask(at, read)));
-    // Each peer tells its keys in an order of its own.
+    // Each node lists its keys in a different order.
     let Answer::Array(mut keys) =
         cluster.ask(at, &Operation::Keys(Keys::All { pattern: "*".into() }))
     else {
@@ -349,8 +349,8 @@ fn answers(cluster: &mut Cluster, at: usize, key: &'static str) -> Vec<Answer> {
 }
 
 proptest! {
-    /// Whatever was asked where, and whatever was lost or came in another order: in the end all peers
-    /// answer every question alike, and their cells have the same fingerprint.
+    /// After any operations, and any loss and reordering of messages, all nodes finally give the same answer to every
+    /// read and have the same fingerprint.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn all_answer_alike_in_the_end(steps in steps(ALL)) {
@@ -381,8 +381,7 @@ proptest! {
         prop_assert_eq!(prints.len(), 1);
     }
 
-    /// Of a number that nobody sets or deletes no increment is lost; in a set from which nobody removes
-    /// no member is; in a list no push.
+    /// Without overwrites or deletes, no increment of a counter, member of a set or element of a list is lost.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn nothing_is_lost_that_nobody_replaced(steps in steps(SIMPLE)) {
@@ -420,13 +419,14 @@ proptest! {
         }
     }
 
-    /// A number is what the last that set or deleted it has left, and every increment that began to count above that:
-    /// the model knows which of these had come to a node when it began.
+    /// A counter equals the result of the last `SET` or `DEL`, plus the increments of every per-node count that began
+    /// at a greater stamp. The model tracks which `SET` and `DEL` writes a node had received when its count began.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_number_has_every_increment_that_nothing_covers(steps in steps(5)) {
         let mut cluster = Cluster::new();
-        // Each that set or deleted it, with what it left; from where each node counts now; and each increment.
+        // `bases` has each `SET` or `DEL` with its resulting value. `from` has the stamp at which each node's current
+        // count began.
         let (mut bases, mut from) = (BTreeMap::new(), [None; NODES]);
         let mut increments = Vec::new();
         for step in steps {
@@ -441,7 +441,7 @@ proptest! {
             let (_, written) = cluster.ask_and_see(node, &operation(kind, "count", 0));
             match (kind, written) {
                 (0, Some(written)) => drop(bases.insert(written, Some(7))),
-                // Where there was nothing to delete, nothing was written.
+                // Deleting an absent key writes nothing.
                 (1, written) => bases.extend(written.map(|written| (written, None))),
                 (_, written) => {
                     let (own, _) = written.expect("an increment is written");
@@ -467,15 +467,15 @@ proptest! {
         }
     }
 
-    /// An add that no removal had seen stands, unless the whole key was deleted with a greater stamp: the model knows
-    /// of each node which adds have come to it.
+    /// An add that no removal had seen survives, unless the whole key was deleted with a greater stamp. The model
+    /// tracks which adds each node has received.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn an_add_wins_over_a_removal_that_had_not_seen_it(steps in steps(SIMPLE)) {
         let mut cluster = Cluster::new();
-        // The adds of each member: who added, with which number, and those a removal had seen.
+        // The member of each add by its dot, and the adds that a removal had seen.
         let (mut adds, mut removed) = (BTreeMap::new(), BTreeSet::new());
-        // Their stamps, and the greatest with which the key was deleted.
+        // The stamp of each add, and the greatest stamp of a delete of the key.
         let (mut stamps, mut deleted) = (BTreeMap::new(), None);
         for step in steps {
             match step {
@@ -487,7 +487,7 @@ proptest! {
                     let before = cluster.shards[node].vector().clone();
                     let (_, written) = cluster.ask_and_see(node, &operation(kind, "set", name));
                     if kind == 11 {
-                        // Whoever has seen an add has seen the same origin's earlier ones, which it
+                        // Seeing an add implies seeing the same origin's earlier adds of that member, which it
                         // replaced.
                         let has_seen = |dot: &Dot| {
                             let held = before.origin(dot.origin);
@@ -500,7 +500,7 @@ proptest! {
                         let seen = adds.iter().filter(|(dot, of)| **of == name && has_seen(dot));
                         removed.extend(seen.map(|(dot, _)| *dot));
                     } else {
-                        // It may be one that stands already: then no removal has seen it.
+                        // The dot may be that of an existing add, but never of one that a removal has seen.
                         let (stamp, add) = written.expect("an add has a dot");
                         stamps.insert(add, stamp);
                         prop_assert!(!removed.contains(&add), "{:?} was removed", add);

@@ -1,9 +1,9 @@
-//! Lists: elements in the order of their places.
+//! List operations.
 //!
-//! Each element is a cell whose name is its place: a number, then the origin that pushed it, then which
-//! of one push it is. A push to an end takes a number beyond all that show there, so pushes that did
-//! not know of each other stand side by side in the order of their origins, and none is lost. What
-//! names an element by where it stands needs strong mode, where the order is one.
+//! Each element is a cell whose field is its *place*: a number, the origin that pushed it, and its index within that
+//! push. A list is sorted by place. A push takes a number beyond all visible ones at that end, so concurrent pushes end
+//! up side by side in the order of their origins, and none is lost. Commands that write by index need strong mode,
+//! where all replicas see one order.
 //!
 //! The places of a *copy*, which an import or a restore writes, depend only on the elements. Two copies of one list
 //! therefore have the same cells, and merge into one list.
@@ -23,18 +23,18 @@ use crate::protocol::model::role::Place;
 use crate::protocol::store::Store;
 use crate::protocol::store::{Kind, Shown};
 
-/// How far apart the numbers of two pushes are: room for twenty insertions at one spot before others are
-/// moved for one.
+/// The gap between the numbers of two pushes. It leaves room for twenty insertions at one spot before elements must be
+/// renumbered.
 const SPACING: i64 = 1 << 20;
 
-/// How far apart those are then: room for eight more at any spot.
+/// The minimum gap between renumbered elements. It leaves room for eight more insertions at any spot.
 const STEP_MIN: i64 = 1 << 8;
 
-/// Stands in the places of a copy. No writer has this origin.
+/// The origin in the places of a copy. No real writer has it.
 const COPY_ORIGIN: Origin = Origin(0);
 
-/// The elements of a copy share a number until there are this many, or they have this size. An insertion between
-/// them moves those behind it.
+/// The elements of a copy share a number until they reach this count or size. An insertion into such a run renumbers
+/// the elements after it.
 const COPY_RUN_ELEMENTS_MAX: u32 = 500;
 const COPY_RUN_BYTES_MAX: usize = 1 << 20;
 
@@ -56,7 +56,7 @@ pub enum Lists<'a> {
         key: Argument<'a>,
         elements: Vec<Argument<'a>>,
         end: End,
-        /// LPUSHX and RPUSHX: only if there is a list.
+        /// LPUSHX and RPUSHX: push only if the list exists.
         present: bool,
     },
     Pop {
@@ -65,7 +65,7 @@ pub enum Lists<'a> {
         end: End,
         count: Option<u64>,
     },
-    /// LMPOP: from the first list that there is.
+    /// LMPOP: pops from the first list that exists.
     PopFirst {
         #[serde(borrow)]
         keys: Vec<Argument<'a>>,
@@ -92,7 +92,7 @@ pub enum Lists<'a> {
         from_end: End,
         to_end: End,
     },
-    /// LPOS; no bound is zero.
+    /// LPOS. A `count` or `compared_max` of zero means no limit.
     Position {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -108,7 +108,7 @@ impl<'a> Lists<'a> {
         !matches!(self, Self::Range(..) | Self::Length(_) | Self::Index(..) | Self::Position { .. })
     }
 
-    /// Whether it may take more memory; see [`super::Operation::may_grow`].
+    /// Whether the operation may use more memory; see [`super::Operation::may_grow`].
     pub(super) fn may_grow(&self) -> bool {
         let takes_away = matches!(
             self,
@@ -240,6 +240,7 @@ fn at(shown: Shown<'_>, index: i64) -> Option<(Place, &[u8])> {
     }
 }
 
+/// Returns the number for the next push at `end`.
 fn beyond(shown: Shown<'_>, end: End) -> i64 {
     let mut elements = shown.elements();
     let outermost = match end {
@@ -247,12 +248,12 @@ fn beyond(shown: Shown<'_>, end: End) -> i64 {
         End::Left => elements.next(),
         End::Right => elements.next_back(),
     };
-    // The first push to the left goes left of zero: by that its place tells to which end it was.
+    // The first `LPUSH` takes a negative number, so that a place's sign shows which end was pushed to.
     let first = if end == End::Left { -SPACING } else { 0 };
     outermost.map_or(first, |(place, _)| further(place.number, end))
 }
 
-/// The number of the next place towards an end.
+/// Returns the number of the next place towards `end`.
 fn further(number: i64, end: End) -> i64 {
     match end {
         End::Left => number.saturating_sub(SPACING),
@@ -260,7 +261,7 @@ fn further(number: i64, end: End) -> i64 {
     }
 }
 
-/// Adds elements; how many there are then.
+/// Pushes elements, and returns the list's new length.
 fn push(
     cx: &mut Execution<'_>,
     key: &[u8],
@@ -291,8 +292,8 @@ fn push(
     Ok(before + elements.len())
 }
 
-/// Appends elements of a copy, at places that do not depend on how it is divided into pushes. `free` is the number
-/// beyond the list's end.
+/// Appends elements of a copy, at places that do not depend on how the copy is divided into pushes. `free` is the next
+/// number beyond the list's end.
 fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], free: i64) {
     let open_run = cx.look(key, |shown| {
         let (last, _) = shown.elements().next_back().filter(|it| it.0.origin == COPY_ORIGIN)?;
@@ -311,8 +312,9 @@ fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], fr
     }
 }
 
-/// The index of a write's first element. In eventual mode each write takes another, so that no position is used
-/// twice: a concurrent pop of the old element would remove the new one. The log's own pops are never concurrent.
+/// Returns the index for a write's first element. In eventual mode it differs for each write, so that no place is
+/// reused: a concurrent pop of the old element would otherwise remove the new one. The log's own pops are never
+/// concurrent.
 fn first_index(cx: &Execution<'_>) -> u32 {
     let newest = cx.store().filter(|_| cx.mode() == Mode::Eventual).and_then(Store::newest);
     newest.map_or(0, |stamp| {
@@ -321,7 +323,7 @@ fn first_index(cx: &Execution<'_>) -> u32 {
     })
 }
 
-/// Takes elements out of a list of `all`.
+/// Removes the elements at `places`, given the list's current length.
 fn take(cx: &mut Execution<'_>, key: &[u8], places: &[Place], all: usize) {
     for place in places {
         cx.put(key, role::list_field(*place), Content::Tombstone);
@@ -368,7 +370,7 @@ fn move_one(
             one.map(|(place, element)| (place, element.to_vec(), length(shown)))
         })?
         .ok_or(Refused::NoKey)?;
-    // Put there before it is taken away here: a list of one that turns round is never empty.
+    // Push before removing, so that rotating a list of one element never empties it.
     push(cx, to, &[Argument(&element)], to_end, false)?;
     take(cx, from, &[place], if from == to { usize::MAX } else { all });
     Ok(Answer::Bulk(element))
@@ -388,13 +390,13 @@ fn insert(
     })?;
     let Some((at, all)) = found else { return Ok(Answer::Integer(0)) };
     let Some(at) = at else { return Ok(Answer::Integer(-1)) };
-    // The element stands before number `at` then.
+    // From here on, `at` is the new element's index.
     let at = if before { at } else { at + 1 };
     if at == 0 || at == all {
         let end = if at == 0 { End::Left } else { End::Right };
         return push(cx, key, &[Argument(element)], end, false).map(Answer::count);
     }
-    // If there is no room, those behind it are moved along, as few as have some together.
+    // If there is no gap, renumber the fewest following elements that make enough room.
     let (left, step, moved) = cx.look(key, |shown| {
         let mut elements = shown.elements().skip(at - 1);
         let left = elements.next().map_or(0, |(place, _)| place.number);
@@ -408,7 +410,7 @@ fn insert(
         }
         (left, SPACING, moved)
     });
-    // What is put into a place that another one leaves stays there.
+    // If an element moves into a place that another one vacates, its value replaces the tombstone.
     let mut places: BTreeMap<_, _> =
         moved.iter().map(|(place, _)| (*place, Content::Tombstone)).collect();
     let elements = moved.into_iter().map(|(_, element)| element);

@@ -1,26 +1,24 @@
-//! Operations: a client's command on keys, and the one function that makes cells of it.
+//! Operations: clients' commands on keys, and the single function that turns them into cells.
 //!
-//! [`execute`] takes what a client asks for and what the keys show, and answers which cells are to be
-//! written and what the client is told. Both modes call it: in eventual mode each node for its own
-//! clients, in strong mode every replica for every entry of the replicated log, of which an entry is
-//! exactly one encoded operation ([`Operation::encode`]) with its [`Moment`].
+//! [`execute`] takes an operation and the store, and returns the cells to write and the client's answer. Both modes
+//! call it. In eventual mode each node executes its own clients' operations. In strong mode every replica executes
+//! every entry of the replicated log: an encoded operation ([`Operation::encode`]) with its [`Moment`].
 //!
-//! What must stay true:
-//! - It depends on its arguments and on what the keys show: on cells that have a value, never on
-//!   tombstones, which one replica may have collected already, and on nothing that only one node
-//!   knows. In strong mode it does not depend on the node either.
-//! - What would differ from replica to replica was decided by whoever proposed the operation: the time
-//!   and the random seed are in the [`Moment`].
-//! - In strong mode a command means what Redis means. In eventual mode the commands that
-//!   [`Operation::needs_order`] names are refused, and the others write such cells that merging them
-//!   loses no update that need not be lost.
-//! - What one mode has written the other reads: the modes differ in which cells they write and not in
-//!   what cells mean. A number, for example, is a string plus what origins have counted since. Strong
-//!   mode writes a count too, or the string if a count would overflow or an older wire level requires it.
+//! Invariants:
+//! - The result depends only on the arguments and on visible cells. It never depends on tombstones, which a replica may
+//!   have collected already, or on anything that only one node knows. In strong mode it does not depend on the
+//!   executing node either.
+//! - The proposer fixes the inputs that would differ between replicas: the time and the random seed are in the
+//!   [`Moment`].
+//! - In strong mode a command has Redis' semantics. In eventual mode the commands that [`Operation::needs_order`] names
+//!   are refused, and the others write cells that merge without any avoidable lost update.
+//! - Each mode can read the other's data: the modes differ in which cells they write, not in what cells mean. For
+//!   example, a counter is a string plus each origin's *count* of later increments. Strong mode writes a count too, or
+//!   the string if a count would overflow or an older wire level requires it.
 //! - A refused operation changes nothing.
 //!
-//! One file for each kind of value, with its operations and what they do; `execution` is where they read
-//! and write. Names and options as clients send them are the affair of the listener.
+//! Each data type has a file with its operations, which read and write through `execution`. Command names and options
+//! are parsed elsewhere, in `parse`.
 
 mod answer;
 mod events;
@@ -72,20 +70,21 @@ pub use text::{Expiry, Text, When};
 #[deprecated(note = "renamed to `Argument`")]
 pub use Argument as Word;
 
-/// The longest string that an operation makes: Redis' bound is half a gigabyte, ours is a cell's.
+/// The longest string that an operation may create. It is a cell's size limit, whereas Redis allows half a gigabyte.
 pub const TEXT_BYTES_MAX: usize = crate::protocol::model::cell::VALUE_BYTES_MAX;
 
-/// The most operations in one batch: many times what a client sends between MULTI and EXEC.
+/// The maximum number of operations in one batch: far more than clients usually send between `MULTI` and `EXEC`.
 pub const BATCH_MAX: usize = 65_536;
 
-/// Room for an encoded operation at first: most need no more, and so one piece of memory.
+/// The initial buffer size for an encoded operation. Most operations fit, and so need only one allocation.
 const USUAL_BYTES: usize = 192;
 
-/// The one byte that MessagePack never uses. It begins a `SET` without options, which goes on with the length of its key in
-/// one byte, the key and the value: the names of four variants took a fifth of the bytes, and every voter had to read them.
+/// The tag of a `SET` without options: the one byte that MessagePack never uses. It is followed by the key's length in
+/// one byte, the key and the value. In MessagePack, four variant names would take a fifth of the bytes, and every voter
+/// would have to parse them.
 const PLAIN_SET: u8 = 0xc1;
 
-/// One argument of an operation: bytes that somebody else owns.
+/// One argument of an operation, as borrowed bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Argument<'a>(#[serde(borrow, with = "serde_bytes")] pub &'a [u8]);
@@ -93,21 +92,21 @@ pub struct Argument<'a>(#[serde(borrow, with = "serde_bytes")] pub &'a [u8]);
 /// A client's command on keys.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Operation<'a> {
-    /// On keys of any kind.
+    /// An operation on keys of any type.
     Keys(#[serde(borrow)] Keys<'a>),
-    /// On strings.
+    /// An operation on strings.
     Text(#[serde(borrow)] Text<'a>),
-    /// On hashes.
+    /// An operation on hashes.
     Hash(#[serde(borrow)] Hash<'a>),
-    /// On sets.
+    /// An operation on sets.
     Sets(#[serde(borrow)] Sets<'a>),
-    /// On lists.
+    /// An operation on lists.
     Lists(#[serde(borrow)] Lists<'a>),
-    /// On sorted sets.
+    /// An operation on sorted sets.
     Sorted(#[serde(borrow)] Sorted<'a>),
-    /// Several operations as one: nothing comes between them.
+    /// A transaction: several operations that execute without others in between.
     Batch {
-        /// Keys that must be as they were: their versions when the client began to watch them.
+        /// The keys that must be unchanged, with their versions from when the client began to watch them.
         #[serde(borrow)]
         watched: Vec<(Argument<'a>, Version)>,
         /// The operations, none of them a batch.
@@ -116,27 +115,27 @@ pub enum Operation<'a> {
     },
 }
 
-/// All that an operation depends on beside the keys, decided by whoever proposes it.
+/// The time and random seed of an operation. Its proposer chooses them, so that all replicas compute the same result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Moment {
-    /// The time.
+    /// The wall-clock time at which the operation executes.
     pub wall: WallTime,
-    /// Decides everything random.
+    /// The seed for all random choices.
     pub dice: u64,
 }
 
-/// How writes are ordered.
+/// The consistency mode, which decides how writes are ordered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
     /// Every peer accepts writes; they are merged.
     #[default]
     Eventual,
-    /// One replicated log orders them.
+    /// One replicated log orders all writes.
     Strong,
 }
 
-/// A word that names no [`Mode`].
+/// The error for a string that is not the name of a [`Mode`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a consistency mode: expected eventual or strong")]
 pub struct ParseModeError {
@@ -164,12 +163,12 @@ impl fmt::Display for Mode {
     }
 }
 
-/// What comes of an operation.
+/// The result of an operation.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Executed {
     /// The cells to be written as one write; none if nothing changes.
     pub cells: Cells,
-    /// What the client is told once they are written.
+    /// The answer to send to the client once the cells are written.
     pub answer: Answer,
     /// Always `None`; kept for programs written against 0.1.0.
     pub stands: Option<(Stamp, Dot)>,
@@ -177,7 +176,7 @@ pub struct Executed {
     pub renews: bool,
 }
 
-/// Who writes the cells that come of an operation.
+/// The writer of an operation's cells.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Writer {
     /// This node's origin in eventual mode, the log's in strong mode.
@@ -192,16 +191,16 @@ impl From<Origin> for Writer {
     }
 }
 
-/// Why bytes are no operation.
+/// An error in decoding an operation.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// They are not what an operation looks like.
+    /// The bytes are not a valid encoding.
     #[error("an operation cannot be decoded: {0}")]
     Malformed(#[from] rmp_serde::decode::Error),
-    /// Something follows it.
+    /// Extra bytes follow the operation.
     #[error("an operation is followed by bytes that do not belong to it")]
     Surplus,
-    /// A batch within a batch, or one that is too long.
+    /// A batch is nested or too long.
     #[error("a batch of operations that no client can have asked for")]
     Batch,
 }
@@ -239,7 +238,7 @@ impl<'a> From<&'a str> for Argument<'a> {
 }
 
 impl<'a> Operation<'a> {
-    /// Whether it may change keys.
+    /// Whether the operation may change keys.
     #[inline]
     pub fn is_write(&self) -> bool {
         match self {
@@ -253,8 +252,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether it may take more memory, so that it is refused where there is none. What only takes away,
-    /// or changes a deadline, is not: those are the commands that Redis does not mark with `denyoom`.
+    /// Whether the operation may use more memory, and so is refused at the memory limit. Operations that only remove
+    /// data or change a TTL are not. This matches Redis' `denyoom` flag.
     #[inline]
     pub fn may_grow(&self) -> bool {
         match self {
@@ -268,7 +267,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Why eventual mode refuses it, if it does.
+    /// Returns the reason why eventual mode refuses the operation, if it does.
     #[inline]
     pub fn needs_order(&self) -> Option<Why> {
         match self {
@@ -285,7 +284,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The keys that it names.
+    /// Returns the keys that the operation names.
     pub fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::Keys(operation) => operation.keys(),
@@ -301,7 +300,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// A `SET` without a condition, which does not return the old value.
+    /// Creates an unconditional `SET` that does not return the old value.
     pub(crate) fn set(
         key: impl Into<Argument<'a>>,
         value: impl Into<Argument<'a>>,
@@ -311,7 +310,7 @@ impl<'a> Operation<'a> {
         Self::Text(Text::Set { key, value, expiry, when: When::Always, get: false })
     }
 
-    /// Whether it reads more than the keys that it names.
+    /// Whether the operation reads more than the keys that it names.
     pub(crate) fn needs_store(&self) -> bool {
         match self {
             Self::Keys(operation) => operation.needs_store(),
@@ -320,7 +319,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether it adds to an integer.
+    /// Whether the operation increments a counter.
     pub(super) fn increments(&self) -> bool {
         match self {
             Self::Batch { operations, .. } => operations.iter().any(Self::increments),
@@ -328,7 +327,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The bytes of an operation, as an entry of the log has them.
+    /// Encodes the operation as it appears in a log entry.
     pub fn encode(&self) -> Vec<u8> {
         if let Self::Text(Text::Set { key, value, expiry, when, get }) = self
             && matches!((expiry, when, get), (Expiry::None, When::Always, false))
@@ -341,17 +340,17 @@ impl<'a> Operation<'a> {
         bytes
     }
 
-    /// The key and value of an encoded plain `SET`, the one operation that is not MessagePack.
+    /// Returns the key and value of an encoded plain `SET`, the only operation that is not MessagePack.
     #[inline]
     pub(crate) fn plain_set(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         let [PLAIN_SET, length, rest @ ..] = bytes else { return None };
         rest.split_at_checked(usize::from(*length))
     }
 
-    /// The operation that `bytes` are, which it borrows from.
+    /// Decodes an operation, which borrows from `bytes`.
     ///
     /// # Errors
-    /// When the bytes are not exactly one operation. Memory is taken only for what is there.
+    /// If the bytes are not exactly one operation. Memory is allocated only for data that is actually present.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         if let Some((key, value)) = Self::plain_set(bytes) {
@@ -365,7 +364,7 @@ impl<'a> Operation<'a> {
         if operation.is_well_formed() { Ok(operation) } else { Err(DecodeError::Batch) }
     }
 
-    /// False for a batch that is too long or contains another.
+    /// Returns false for a batch that is too long or contains another batch.
     pub(super) fn is_well_formed(&self) -> bool {
         let Self::Batch { operations, .. } = self else { return true };
         operations.len() <= BATCH_MAX
@@ -373,9 +372,9 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// Executes an operation: which cells come of it, and what the client is told.
+/// Executes an operation, and returns the cells to write and the client's answer.
 ///
-/// Writes that would be empty, or that an answer refuses, have no cells.
+/// A write that changes nothing or is refused has no cells.
 pub fn execute(
     store: &Store,
     operation: &Operation<'_>,
@@ -389,8 +388,8 @@ pub fn execute(
     Executed { cells, answer, stands: None, renews: false }
 }
 
-/// Answers an operation that only reads, past the shard. One that needs more than the keys it names,
-/// as a scan does, answers [`None`] and goes through [`execute`], as one that writes does.
+/// Executes a read without the shard's lock. Returns [`None`] for a write, and for a read that needs more than the keys
+/// that it names, such as a scan. Those must go through [`execute`].
 pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Option<Answer> {
     if operation.is_write() || operation.needs_store() {
         return None;
@@ -399,7 +398,7 @@ pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Optio
     Some(perform(&mut cx, operation))
 }
 
-/// Answers an operation that only reads; one that writes changes nothing.
+/// Executes any operation as a read of `store`. The cells of a write are discarded.
 pub fn look(store: &Store, operation: &Operation<'_>, moment: Moment) -> Answer {
     let read = read(store.reader(), operation, moment);
     read.unwrap_or_else(|| execute(store, operation, moment, Mode::Strong, Origin(0).into()).answer)
@@ -414,7 +413,7 @@ fn perform(cx: &mut Execution<'_>, operation: &Operation<'_>) -> Answer {
     perform_allowed(cx, operation).unwrap_or_else(Answer::Refused)
 }
 
-/// Performs an operation whatever the mode says about it.
+/// Executes an operation, without checking whether the consistency mode allows it.
 pub(super) fn perform_allowed(
     cx: &mut Execution<'_>,
     operation: &Operation<'_>,
@@ -445,8 +444,10 @@ pub(super) fn perform_allowed(
     }
 }
 
-/// One operation after the other. Those that are refused change nothing, and the others go on, as in Redis; but if all
-/// cannot be answered, none is done. Each step comes with its operation, if it is one, and whether it writes.
+/// Executes the steps of a transaction in order. As in Redis, a refused step changes nothing and the others still run.
+/// If the combined answer is too large, the whole transaction is refused.
+///
+/// Each item is the step's operation (if it has one), whether it writes, and the function that executes it.
 pub(super) fn perform_together<'s>(
     cx: &mut Execution<'_>,
     steps: impl ExactSizeIterator<
@@ -456,8 +457,8 @@ pub(super) fn perform_together<'s>(
     let (mut answers, mut bytes, mut scanned) = (Vec::with_capacity(steps.len()), 0, 0);
     for (operation, is_write, perform) in steps {
         let answer = match operation {
-            // What a scan comes across differs from replica to replica, so it must not decide what is done. It may tell
-            // nothing, and then goes on where it was.
+            // A scan's results differ between replicas, so their size must not decide whether the transaction is
+            // refused. Past their own limit, scans return an empty page with the same cursor.
             Some(Operation::Keys(Keys::Scan { cursor, .. })) if scanned > ANSWER_BYTES_MAX / 2 => {
                 Answer::Array(vec![Answer::bulk(cursor.to_string()), Answer::Array(Vec::new())])
             }

@@ -1,7 +1,7 @@
-//! Parts of large values: a few members per call, some at random, each name once.
+//! Helpers for hashes, sets and sorted sets: scan pages, random choices and the removal of duplicate arguments.
 //!
-//! A scan goes through the members in the order of their hashes, and its cursor is such a hash. So
-//! whatever is added or removed meanwhile, a member that stays is told exactly once.
+//! A scan visits members in the order of their hashes, and its cursor is such a hash. So a member that exists
+//! throughout the scan is returned exactly once, whatever is added or removed meanwhile.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,24 +14,24 @@ use super::{ANSWER_BYTES_MAX, Answer, Argument, Refused};
 use crate::protocol::model::glob;
 use crate::protocol::store::{Kind, Order, Shown, hash};
 
-/// How much a scan tells at most in one go, give or take a member, whatever its `COUNT`, which is a hint.
+/// The maximum size of a scan page, give or take one member, regardless of its `COUNT` hint.
 const PART_BYTES: usize = 16 * 1024 * 1024;
 
-/// Which members a scan tells.
+/// The arguments for one page of `HSCAN`, `SSCAN` or `ZSCAN`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Part<'a> {
-    /// Where to go on; begins as 0.
+    /// The position to continue from; 0 starts a scan.
     pub cursor: u64,
-    /// About how many.
+    /// The approximate number of members to examine.
     pub count: u64,
-    /// Only those that match.
+    /// The `MATCH` pattern that members must satisfy.
     #[serde(borrow)]
     pub pattern: Option<Argument<'a>>,
 }
 
 impl Part<'_> {
-    /// The next cursor and the members with what belongs to them; [`Answer::Nil`] for nothing. `value` makes that
-    /// from the bytes of a cell.
+    /// Returns the next cursor and the page's members, each followed by its value or score. `value` builds that from a
+    /// cell's bytes, or returns [`Answer::Nil`] to omit it.
     pub(super) fn answer(
         &self,
         shown: Shown<'_>,
@@ -67,7 +67,7 @@ impl Part<'_> {
     }
 }
 
-/// Refuses names or values that are too long together to be answered; asked before they are copied.
+/// Checks, before they are copied, that names or values fit into one answer together.
 pub(super) fn are_short<'a>(mut all: impl Iterator<Item = &'a [u8]>) -> Result<(), Refused> {
     let mut bytes = 0;
     let is_short = all.all(|one| {
@@ -77,7 +77,7 @@ pub(super) fn are_short<'a>(mut all: impl Iterator<Item = &'a [u8]>) -> Result<(
     if is_short { Ok(()) } else { Err(Refused::TooMuch) }
 }
 
-/// The pairs, each name once, with the last value.
+/// Removes pairs with duplicate names, keeping the last value of each.
 pub(super) fn last_of_each<'a, 'p, T: Copy>(
     pairs: &'p [(Argument<'a>, T)],
 ) -> Cow<'p, [(Argument<'a>, T)]> {
@@ -87,7 +87,7 @@ pub(super) fn last_of_each<'a, 'p, T: Copy>(
     }
 }
 
-/// The names, each once.
+/// Removes duplicate names.
 pub(super) fn each_once<'a, 'p>(names: &'p [Argument<'a>]) -> Cow<'p, [Argument<'a>]> {
     match names {
         [_] => names.into(),
@@ -95,8 +95,8 @@ pub(super) fn each_once<'a, 'p>(names: &'p [Argument<'a>]) -> Cow<'p, [Argument<
     }
 }
 
-/// Which of `size` elements a random choice takes: one, so many different ones, or, if the count is
-/// negative, so many, of which some may be the same.
+/// Chooses random indexes below `size`: one without a `count`, and otherwise up to `count` distinct ones. A negative
+/// count chooses exactly that many, and allows repeats.
 pub(super) fn choose(
     cx: &mut Execution<'_>,
     size: usize,

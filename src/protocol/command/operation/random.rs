@@ -33,7 +33,7 @@ impl Sequence {
     }
 }
 
-/// The high and the low half of a product.
+/// Returns the high and the low half of the 128-bit product.
 fn multiply(one: u64, other: u64) -> (u64, u64) {
     let product = u128::from(one) * u128::from(other);
     ((product >> 64) as u64, product as u64)

@@ -1,8 +1,8 @@
-//! Sets: an add wins over a removal that had not seen it.
+//! Set operations, with add-wins semantics: an add survives a removal that had not seen it.
 //!
-//! Of each member there is one cell per origin that has added it, which that origin writes again with
-//! every SADD. A removal puts tombstones into the cells that it sees; `role` says which prevails. In
-//! strong mode a member that is there is not written again.
+//! A member has one cell for each origin that has added it, and that origin rewrites the cell with every `SADD`. A
+//! removal writes tombstones into the cells that it sees; `role` defines which version wins. In strong mode below wire
+//! level 24, an existing member is not written again.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +17,14 @@ use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::store::{Kind, Order, Shown};
 
-/// How sets are put together.
+/// A way to combine sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Combine {
-    /// What is in all of them.
+    /// The intersection.
     Inter,
-    /// What is in any of them.
+    /// The union.
     Union,
-    /// What is in the first and in no other.
+    /// The difference: the members of the first set that are in no other.
     Diff,
 }
 
@@ -47,14 +47,14 @@ pub enum Sets<'a> {
         member: Argument<'a>,
     },
     Combine(Combine, #[serde(borrow)] Vec<Argument<'a>>),
-    /// SINTERSTORE and its relatives.
+    /// SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
     Store {
         how: Combine,
         #[serde(borrow)]
         to: Argument<'a>,
         keys: Vec<Argument<'a>>,
     },
-    /// SINTERCARD; no limit is zero.
+    /// SINTERCARD. A `limit` of zero means no limit.
     InterSize {
         #[serde(borrow)]
         keys: Vec<Argument<'a>>,
@@ -77,7 +77,7 @@ impl<'a> Sets<'a> {
         )
     }
 
-    /// Whether it may take more memory; see [`super::Operation::may_grow`].
+    /// Whether the operation may use more memory; see [`super::Operation::may_grow`].
     pub(super) fn may_grow(&self) -> bool {
         matches!(self, Self::Add(..) | Self::Store { .. })
     }
@@ -130,7 +130,7 @@ impl<'a> Sets<'a> {
                 }
             }
             Self::Move { from, to, member } => {
-                // From a key that does not exist nothing is moved, whatever the other one is.
+                // If the source does not exist, the destination's type is not checked.
                 if !cx.look_for(from, Kind::Set, |shown| shown.kind().is_some())? {
                     return Ok(Answer::Integer(0));
                 }
@@ -192,7 +192,7 @@ fn has(shown: &Shown<'_>, member: &[u8]) -> bool {
 fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<Members, Refused> {
     let mut keys = keys.to_vec();
     if how == Combine::Inter {
-        // No more than the smallest is copied, and looked for in the others.
+        // Copy only the smallest set, and look up its members in the others.
         let sizes = keys.iter().map(|key| size(cx, key)).collect::<Result<Vec<_>, _>>()?;
         let smallest = (0..keys.len()).min_by_key(|at| sizes[*at]).unwrap_or_default();
         keys.swap(0, smallest);
@@ -210,7 +210,7 @@ fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<M
     Ok(all)
 }
 
-/// Adds members; how many were not there.
+/// Adds members, and returns how many are new.
 fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usize, Refused> {
     fits(names)?;
     let (origin, names) = (cx.origin(), part::each_once(names));
@@ -230,7 +230,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
     let mut absent = 0;
     for (own, is_member) in found {
         absent += usize::from(!is_member);
-        // A member is added again, so that a removal that has not seen this add does not take it.
+        // Write an existing member again, so that it survives a concurrent removal.
         if !is_member || cx.merges() {
             cx.put(key, own.field(), Content::from(&b""[..]));
         }
@@ -238,12 +238,12 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
     Ok(absent)
 }
 
-/// Removes members; how many were there.
+/// Removes members, and returns how many existed.
 fn remove(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usize, Refused> {
     remove_each(cx, key, &part::each_once(names))
 }
 
-/// The same for members of which none is named twice.
+/// Like `remove`, for `names` without duplicates.
 fn remove_each(
     cx: &mut Execution<'_>,
     key: &[u8],
@@ -270,7 +270,7 @@ fn remove_each(
     Ok(found.len())
 }
 
-/// Randomly chosen members; see [`part::choose`].
+/// Returns randomly chosen members; see [`part::choose`].
 fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<Vec<u8>>, Refused> {
     let (size, cells) = cx.look_for(key, Kind::Set, |shown| match shown.kind() {
         Some(_) => (shown.set_size(), shown.count_of(Kind::Set)),
@@ -278,7 +278,7 @@ fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<
     })?;
     let chosen = part::choose(cx, size, count)?;
     if size != cells {
-        // Some were added by several, and have as many cells.
+        // Some members were added by several origins and have several cells, so cell indexes are not member indexes.
         let all: Vec<_> = members(cx, key)?.into_iter().collect();
         return copied(chosen.iter().filter_map(|at| all.get(*at).map(Vec::as_slice)));
     }
@@ -289,7 +289,7 @@ fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<
     })?
 }
 
-/// Copies names, of which one may come many times.
+/// Copies names after checking their total size, because a name may repeat many times.
 fn copied<'a>(names: impl Iterator<Item = &'a [u8]> + Clone) -> Result<Vec<Vec<u8>>, Refused> {
     part::are_short(names.clone())?;
     Ok(names.map(<[u8]>::to_vec).collect())

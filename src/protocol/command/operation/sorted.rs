@@ -1,4 +1,4 @@
-//! Sorted sets: each member is a cell with its score, and its last write stands.
+//! Sorted set operations. Each member is a cell with its score, and its last write wins.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,48 +13,48 @@ use crate::protocol::model::number::span;
 use crate::protocol::model::role;
 use crate::protocol::store::{Edge, Kind, Order, Ordered, Shown};
 
-/// An end of a range of scores.
+/// A bound of a range of scores.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Score {
     /// The score.
     pub at: f64,
-    /// Whether the score itself is not in the range.
+    /// Whether the bound is exclusive.
     pub open: bool,
 }
 
-/// An end of a range of members that have the same score.
+/// A bound of a lexicographical range, for members that have the same score.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Name<'a> {
-    /// Before all.
+    /// `-`: before all members.
     First,
-    /// After all.
+    /// `+`: after all members.
     Last,
-    /// At this member.
+    /// An inclusive bound.
     Closed(#[serde(borrow)] Argument<'a>),
-    /// Next to this member, which is not in the range.
+    /// An exclusive bound.
     Open(#[serde(borrow)] Argument<'a>),
 }
 
-/// Which members.
+/// A range of members.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub enum By<'a> {
-    /// From one place to another, both included; negative ones count from the end.
+    /// By rank, with both bounds included. Negative ranks count from the end.
     Rank(i64, i64),
     /// By score.
     Score(Score, Score),
-    /// By name.
+    /// By name, in lexicographical order.
     Name(#[serde(borrow)] Name<'a>, #[serde(borrow)] Name<'a>),
 }
 
-/// Which scores a ZADD changes.
+/// The direction in which `ZADD` may change an existing score.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Toward {
-    /// All.
+    /// Either direction.
     #[default]
     Any,
-    /// Those that become greater.
+    /// `GT`: only to a greater score.
     Greater,
-    /// Those that become less.
+    /// `LT`: only to a lower score.
     Less,
 }
 
@@ -67,14 +67,14 @@ pub enum Sorted<'a> {
         key: Argument<'a>,
         when: When,
         toward: Toward,
-        /// CH: answers how many changed instead of how many are new.
+        /// CH: returns the number of changed members instead of new ones.
         changed: bool,
-        /// INCR, or ZINCRBY: adds to the score and answers it.
+        /// INCR, or ZINCRBY: adds to the score and returns the result.
         increment: bool,
         pairs: Vec<(Argument<'a>, f64)>,
     },
     Remove(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
-    /// ZREMRANGEBYRANK and its relatives.
+    /// ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
     RemoveRange(#[serde(borrow)] Argument<'a>, #[serde(borrow)] By<'a>),
     Score(#[serde(borrow)] Argument<'a>, Argument<'a>),
     Scores(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
@@ -89,7 +89,7 @@ pub enum Sorted<'a> {
         reverse: bool,
         limit: Option<(i64, i64)>,
         scores: bool,
-        /// ZRANGESTORE.
+        /// The destination key of ZRANGESTORE.
         #[serde(borrow)]
         to: Option<Argument<'a>>,
     },
@@ -124,7 +124,7 @@ impl<'a> Sorted<'a> {
         }
     }
 
-    /// Whether it may take more memory; see [`super::Operation::may_grow`].
+    /// Whether the operation may use more memory; see [`super::Operation::may_grow`].
     pub(super) fn may_grow(&self) -> bool {
         matches!(self, Self::Add { .. } | Self::Range { to: Some(_), .. })
     }
@@ -281,7 +281,7 @@ impl<'a> Sorted<'a> {
             return Err(Refused::Syntax);
         };
         fits(pairs.iter().map(|(name, _)| name))?;
-        // One after the other, as in Redis: a member that is named twice gets the greater score with GT.
+        // Apply the pairs in order, as Redis does: with `GT`, a member that is given twice gets the greater score.
         let mut scores = BTreeMap::new();
         let (mut new_count, mut changed_count, mut score_now) = (0, 0, None);
         for &(name, wanted) in pairs {
@@ -347,7 +347,7 @@ fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
     }
 }
 
-/// The members of a sorted set by score, and those of one score by name.
+/// The members of a sorted set, ordered by score and then by name.
 struct Members<'a>(Option<Ordered<'a>>);
 
 fn scored<'a>((member, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
@@ -372,13 +372,13 @@ impl<'a> Members<'a> {
         chosen.unwrap_or_default().into_iter().map(scored).collect()
     }
 
-    /// Those with these numbers, the last one first if `reverse`.
+    /// Returns the members whose ranks are in `span`, in descending order if `reverse`.
     fn part(&self, span: Range<usize>, reverse: bool) -> Vec<(f64, &'a [u8])> {
         let part = self.0.iter().flat_map(|members| members.part(span.clone())).map(scored);
         if reverse { part.rev().collect() } else { part.collect() }
     }
 
-    /// The one score that all have.
+    /// Returns the score of all members, if they have the same one.
     fn score(&self) -> Option<f64> {
         let all = self.len();
         let [first, last] = [0..1, all.saturating_sub(1)..all].map(|span| self.part(span, false));
@@ -389,7 +389,8 @@ impl<'a> Members<'a> {
             .map(|(one, _)| one.0)
     }
 
-    /// Which are meant, if those stand together: members of several scores do not by name.
+    /// Returns the ranks that `by` selects. Returns `None` for a range of names over members with different scores,
+    /// which need not be contiguous.
     fn span(&self, by: &By<'_>, reverse: bool) -> Option<Range<usize>> {
         let all = self.len();
         let (from, to) = match by {

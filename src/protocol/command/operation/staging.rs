@@ -1,8 +1,8 @@
 //! Lets a transaction or script read its own writes before they are in the store.
 //!
-//! A small key is read from a copy, and a large one is changed in place under a [`Loan`]. Of two writes to one cell
-//! the later one stays. A write to a whole key drops the earlier writes to its fields: all cells get one stamp, so
-//! one would not cover the others.
+//! A small key is read from a copy. A large key is changed in place under a [`Loan`], which undoes the changes when it
+//! is dropped. Of two writes to one cell, only the later is kept. A write to a whole key drops the earlier writes to
+//! its fields: all of a task's cells get the same stamp, so it would not supersede them in a merge.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::protocol::model::role;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Draft, Loan, Reader, Several};
 
-/// The keys that a task has written. Cells are named by their position in the task's list.
+/// The keys that a task has written. Cells are identified by their index in the task's list of cells.
 pub(super) struct Staging<'a> {
     reader: &'a Reader,
     origin: Origin,
@@ -26,7 +26,7 @@ pub(super) struct Staging<'a> {
 
 #[derive(Default)]
 struct Staged<'a> {
-    /// Made when the key is first read: most written keys are never read again.
+    /// Created lazily on the first read, because most written keys are never read again.
     view: OnceCell<View<'a>>,
     cells: BTreeMap<Field, usize>,
     existed: bool,
@@ -42,7 +42,7 @@ impl<'a> Staging<'a> {
         Self { reader, origin, keys: BTreeMap::new(), pinned: 0, lending: OnceCell::new() }
     }
 
-    /// The written keys, and whether each existed before.
+    /// Returns the written keys, and whether each existed before.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&Key, bool)> {
         self.keys.iter().map(|(key, staged)| (key, staged.existed))
     }
@@ -51,7 +51,7 @@ impl<'a> Staging<'a> {
         self.keys.get(key).is_some_and(|staged| !staged.cells.is_empty())
     }
 
-    /// The cells that no later one has replaced, in order.
+    /// Returns the indexes of the cells that were not overwritten, in ascending order.
     pub(super) fn live_cells(&self) -> Vec<usize> {
         let mut live: Vec<_> =
             self.keys.values().flat_map(|it| it.cells.values().copied()).collect();
@@ -87,7 +87,7 @@ impl<'a> Staging<'a> {
         covered.into_values().chain(own).filter(|at| *at >= pinned).collect()
     }
 
-    /// The key with its staged cells; `None` if the store's own entry shows that.
+    /// Returns a copy of the key with its staged cells applied, or `None` if the store's own entry is up to date.
     pub(super) fn copy_of(&self, key: &[u8], cells: &[CellWrite]) -> Option<&Draft> {
         let staged = self.keys.get(key)?;
         match staged.view.get_or_init(|| self.view(key, staged, cells)) {
@@ -105,7 +105,7 @@ impl<'a> Staging<'a> {
 
     fn view(&self, key: &[u8], staged: &Staged<'a>, cells: &[CellWrite]) -> View<'a> {
         let is_new = staged.cells.keys().any(role::empties);
-        // By field, so the whole key's cell comes first.
+        // The cells are ordered by field, so the whole-key cell comes first.
         let staged =
             staged.cells.iter().map(|(field, at)| (field.clone(), cells[*at].content.clone()));
         if let Some(mut loan) = self.reader.lend(key).filter(|_| !is_new) {

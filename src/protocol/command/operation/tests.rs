@@ -1,4 +1,4 @@
-//! Stories of operations on one node, in both modes.
+//! Tests of operations on a single node, in both modes.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::store::Kind;
 
-/// A store that one origin writes, one operation after the other.
+/// A store with a single writer, which executes one operation at a time.
 struct One {
     store: Store,
     lamport: u64,
@@ -42,7 +42,7 @@ fn incr(key: &'static str) -> Operation<'static> {
     Operation::Text(Text::Add { key: key.into(), by: 1 })
 }
 
-/// A key past its deadline shows nothing, and what is written then begins again.
+/// An expired key is invisible, and the next write recreates it without its old value or TTL.
 #[test]
 fn a_deadline_passes_by_the_moment_alone() {
     for mode in [Mode::Eventual, Mode::Strong] {
@@ -61,7 +61,7 @@ fn a_deadline_passes_by_the_moment_alone() {
     }
 }
 
-/// What was deleted does not count in what a key takes: peers forget it at different times.
+/// `MEMORY USAGE` excludes tombstones, because replicas collect them at different times.
 #[test]
 fn only_what_shows_takes_memory() {
     let mut one = One::new(Mode::Strong);
@@ -75,7 +75,7 @@ fn only_what_shows_takes_memory() {
     assert_eq!(one.at(0, memory()), before);
 }
 
-/// What an operation of a batch writes the next one sees, and it is all one write.
+/// Each operation of a batch sees the earlier ones' writes, and the whole batch is one write.
 #[test]
 fn a_batch_sees_itself() {
     for mode in [Mode::Eventual, Mode::Strong] {
@@ -115,7 +115,7 @@ fn a_batch_sees_itself() {
     }
 }
 
-/// Elements put into a list, at one spot again and again, stand where they belong, and move few others.
+/// Repeated insertions at the same spots keep the list in order, although some elements must be renumbered.
 #[test]
 fn insertions_stand_where_they_belong() {
     let mut one = One::new(Mode::Strong);
@@ -158,8 +158,8 @@ fn add<'a>(kind: Kind, name: &'a str) -> Operation<'a> {
     }
 }
 
-/// A scan goes through a large value page by page and tells each member once; who is there from beginning to end
-/// is told, whoever comes and goes meanwhile.
+/// A scan pages through a large collection without duplicates. It returns every member that exists throughout, despite
+/// concurrent additions and removals.
 #[test]
 fn scans_tell_each_member_once() {
     let names: Vec<_> = (0..1_000).map(|number| number.to_string()).collect();
@@ -186,7 +186,7 @@ fn scans_tell_each_member_once() {
             let [Answer::Bulk(next), Answer::Array(page)] = &answer[..] else {
                 panic!("{answer:?}")
             };
-            // Beside a name stands its value or score.
+            // Except in a set, each name is followed by its value or score.
             let names_of = page.iter().step_by(if kind == Kind::Set { 1 } else { 2 });
             told.extend(names_of.cloned());
             pages += 1;
@@ -216,7 +216,7 @@ fn scans_tell_each_member_once() {
     }
 }
 
-/// What looks through all keys sees those that the batch has made, and not those that it has deleted.
+/// Commands on the whole database see the keys that the batch has created, and not those that it has deleted.
 #[test]
 fn a_batch_sees_all_its_keys() {
     for mode in [Mode::Eventual, Mode::Strong] {
@@ -228,7 +228,7 @@ fn a_batch_sees_all_its_keys() {
         let scan = |cursor, count| {
             Operation::Keys(Keys::Scan { cursor, count, pattern: None, kind: None })
         };
-        // Of the three keys, a comes last.
+        // Of the three keys, `a` comes last in scan order.
         let at_a = crate::protocol::store::scan::Position::of(b"a").cursor();
         let operations = vec![
             Operation::Keys(Keys::Size),
@@ -274,7 +274,7 @@ fn a_batch_sees_all_its_keys() {
     }
 }
 
-/// Each key is as likely as any other, however many are gone.
+/// `RANDOMKEY` is uniform, even if most keys were deleted.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_random_key_may_be_any() {
@@ -293,12 +293,12 @@ fn a_random_key_may_be_any() {
         let Answer::Bulk(key) = look(&one.store, &random, moment) else { panic!("there are keys") };
         *times.entry(key).or_insert(0) += 1;
     }
-    // Ten are left, each of which should come 500 times.
+    // Ten keys are left, and each should be drawn about 500 times.
     assert_eq!(times.len(), 10);
     assert!(times.values().all(|times| (400..600).contains(times)), "{times:?}");
 }
 
-/// What would be answered with more than an answer may have is not done: neither by itself nor with others.
+/// An operation whose answer would be too large has no effect, and neither does a batch that contains it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn what_is_too_long_to_be_answered_is_not_done() {
@@ -319,8 +319,8 @@ fn what_is_too_long_to_be_answered_is_not_done() {
     assert_eq!(one.at(0, Operation::Lists(Lists::Length("l".into()))), Answer::Integer(33));
 }
 
-/// What a scan comes across differs from replica to replica, so however much that is, it decides nothing: the rest of the
-/// batch is done, and scans go on where they were.
+/// A scan's results differ between replicas, so their size never fails a batch. The rest of the batch executes, and
+/// excess scans return their cursor unchanged.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_scan_does_not_decide_about_a_batch() {
@@ -341,7 +341,7 @@ fn a_scan_does_not_decide_about_a_batch() {
     assert_eq!(one.at(0, get("k")), Answer::bulk("1"));
 }
 
-/// Bytes that are no operation are an error, whatever they are.
+/// Truncated input, trailing bytes and nested batches are decoding errors.
 #[test]
 fn what_is_no_operation_is_refused() {
     let bytes = Operation::set("k", "v", Expiry::Keep).encode();
@@ -356,7 +356,7 @@ fn what_is_no_operation_is_refused() {
     assert!(matches!(Operation::decode(&nested), Err(DecodeError::Batch)));
 }
 
-/// A plain `SET` is read in its short form, and in the long one that long keys and older journals have.
+/// A plain `SET` decodes from its short form, and from the long form that long keys and older journals use.
 #[test]
 fn a_plain_set_has_a_short_form() {
     for (key_bytes, value) in [(0, ""), (1, "value"), (255, ""), (256, "value")] {

@@ -1,8 +1,8 @@
-//! Strings, and the numbers in them.
+//! String and counter operations.
 //!
-//! A string is the cell of its whole key. INCR does not usually write it: every origin has a
-//! cell with the sum of what it has added since the string was set, and what shows is the string plus
-//! these sums. So increments at different peers add up, and a SET resets them.
+//! A string is stored in the whole-key cell. `INCR` does not usually write that cell. Instead each origin has a
+//! *count*: a cell with the sum of its increments since the string was set. The visible value is the string plus all
+//! counts. So increments at different nodes add up, and a `SET` resets them.
 
 use std::ops::Range;
 
@@ -17,27 +17,27 @@ use crate::protocol::model::number::{NoSum, count_shown, integer};
 use crate::protocol::model::{number, role};
 use crate::protocol::store::Kind;
 
-/// What becomes of the deadline of a key that is set.
+/// The effect of a write on the key's TTL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Expiry {
-    /// It has none from now on.
+    /// Removes the TTL.
     #[default]
     None,
-    /// It stays.
+    /// Keeps the current TTL.
     Keep,
-    /// It is set.
+    /// Sets a new expiry time.
     Ends(Ends),
 }
 
-/// On which condition a key is set.
+/// The condition under which a key or member is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum When {
-    /// On none.
+    /// Unconditionally.
     #[default]
     Always,
-    /// If it shows nothing.
+    /// `NX`: only if it does not exist.
     Absent,
-    /// If it shows something.
+    /// `XX`: only if it exists.
     Present,
 }
 
@@ -55,7 +55,7 @@ pub enum Text<'a> {
         when: When,
         get: bool,
     },
-    /// SETNX: as SET with NX, but answers a number.
+    /// SETNX: like SET with NX, but returns an integer.
     SetAbsent {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -100,7 +100,7 @@ pub enum Text<'a> {
         key: Argument<'a>,
         by: Argument<'a>,
     },
-    /// Bits are counted from the highest of the first byte on.
+    /// GETBIT. Bit 0 is the most significant bit of the first byte.
     GetBit {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -117,7 +117,7 @@ pub enum Text<'a> {
         #[serde(borrow)]
         key: Argument<'a>,
         range: Option<(i64, i64)>,
-        /// Whether the range is one of bits, not of bytes.
+        /// Whether the range counts bits instead of bytes.
         by_bits: bool,
     },
 }
@@ -132,7 +132,7 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Whether it may take more memory; see [`super::Operation::may_grow`].
+    /// Whether the operation may use more memory; see [`super::Operation::may_grow`].
     pub(super) fn may_grow(&self) -> bool {
         self.is_write() && !matches!(self, Self::Take(_) | Self::GetExpire { .. })
     }
@@ -178,7 +178,7 @@ impl<'a> Text<'a> {
         match self {
             Self::Get(key) => get(cx, key),
             Self::GetMany(keys) => {
-                // What is no string reads as nothing here.
+                // `MGET` returns nil for a key of another type.
                 let one = |key: &Argument<'_>| get(cx, key).unwrap_or(Answer::Nil);
                 Ok(Answer::several(Answer::Array, keys.iter().map(one)))
             }
@@ -264,7 +264,7 @@ fn get(cx: &Execution<'_>, key: &[u8]) -> Result<Answer, Refused> {
     })
 }
 
-/// The string as bytes of its own.
+/// Returns a copy of the string at `key`.
 fn bytes(cx: &Execution<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
     cx.look_for(key, Kind::Text, |shown| {
         shown.kind().and_then(|_| shown.text()).map(|text| text.into_owned())
@@ -278,7 +278,7 @@ fn bounded(length: usize, more: usize) -> Result<(), Refused> {
     }
 }
 
-/// Sets a string, whatever was there.
+/// Sets a string, replacing a value of any type.
 pub(in crate::protocol::command) fn write(
     cx: &mut Execution<'_>,
     key: &[u8],
@@ -322,7 +322,7 @@ fn set(
     Ok(if gets || !done { before } else { Answer::Ok })
 }
 
-/// Of a key named twice the last value counts.
+/// Sets several strings. If a key is given twice, its last value wins.
 fn set_many(cx: &mut Execution<'_>, pairs: &[(Argument<'_>, Argument<'_>)]) {
     let last: std::collections::BTreeMap<_, _> = pairs.iter().copied().collect();
     for (key, value) in last {
@@ -351,7 +351,7 @@ fn set_range(
     Ok(Answer::count(text.len()))
 }
 
-/// Where a bit is in its byte.
+/// Returns the mask of bit `at` within its byte.
 fn mask(at: u64) -> u8 {
     0x80 >> (at % 8)
 }
@@ -374,12 +374,12 @@ fn set_bit(cx: &mut Execution<'_>, key: &[u8], at: u64, on: bool) -> Result<Answ
     Ok(Answer::flag(was_on))
 }
 
-/// How many of the bits in a range are set.
+/// Counts the set bits in a range.
 fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
     let bytes = &text[bits.start / 8..bits.end.div_ceil(8)];
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return 0 };
     let all: usize = bytes.iter().map(|byte| byte.count_ones() as usize).sum();
-    // In the bytes at the ends there are bits that do not belong to the range.
+    // Subtract the bits of the first and last byte that lie outside the range.
     let before = u32::from(*first) >> (8 - bits.start % 8);
     let behind = u32::from(*last) & ((1 << (bits.end.next_multiple_of(8) - bits.end)) - 1);
     all - (before.count_ones() + behind.count_ones()) as usize
@@ -389,7 +389,8 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     let (before, counted, nothing, sum_fits) = cx.look_for(key, Kind::Text, |shown| {
         let sum = shown.sum();
         let before = match (sum, cx.mode()) {
-            // Peers may have counted beyond what shows, and from there it goes on.
+            // Concurrent increments may have pushed the exact sum beyond the clamped visible value. Continue from the
+            // exact sum.
             (Some(sum), Mode::Eventual) => Some(sum),
             (Some(sum), Mode::Strong) => Some(count_shown(sum).into()),
             (None, _) => shown.text().map_or(Some(0), |text| integer(&text)).map(i128::from),
@@ -404,11 +405,12 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     if sum != after.into() && sum.signum() == i128::from(by).signum() {
         return Err(Refused::Overflow);
     }
-    // A count that began before a string that has been set since is covered, so what shows here goes on.
+    // Continue this origin's visible count. A count that began before the last `SET` is superseded and invisible, so a
+    // new one starts.
     let count =
         counted.map_or(Some((by, None)), |(sum, from)| Some((sum.checked_add(by)?, Some(from))));
-    // Strong mode writes a string if a count would overflow. Level 23 does so for a key without counts too, and
-    // earlier levels always.
+    // Strong mode writes a string if a count would overflow. Wire level 23 also does so for a key without counts, and
+    // earlier levels always do.
     let keeps_counts =
         sum_fits.unwrap_or(cx.merges()) && count.is_some() && cx.context.level >= Some(LEVEL_0_4);
     if cx.mode() == Mode::Strong && !keeps_counts {

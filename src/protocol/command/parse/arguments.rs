@@ -1,6 +1,6 @@
 //! The arguments of a request, as ranges of borrowed bytes.
 
-/// Where one argument lies, relative to the start of its request.
+/// The byte range of one argument, relative to the start of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) start: u32,
@@ -15,37 +15,38 @@ pub struct Arguments<'a> {
 }
 
 impl<'a> Arguments<'a> {
-    /// How many arguments there are, the command's name included.
+    /// Returns the number of arguments, including the command's name.
     #[inline]
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Whether there are none, which a request never has.
+    /// Whether there are no arguments, which is never true of a whole request.
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// The argument at `index`, the command's name being 0.
+    /// Returns the argument at `index`. The command's name has index 0.
     #[inline]
     pub fn get(&self, index: usize) -> Option<&'a [u8]> {
         let span = self.spans.get(index)?;
         self.source.get(span.start as usize..span.end as usize)
     }
 
-    /// The argument at `index`, or nothing as an empty one: for places that an arity check covers.
+    /// Returns the argument at `index`, or an empty slice if there is none. Meant for positions that an arity check
+    /// guarantees.
     #[inline]
     pub fn at(&self, index: usize) -> &'a [u8] {
         self.get(index).unwrap_or_default()
     }
 
-    /// The arguments from `index` on.
+    /// Returns the arguments from `index` on.
     #[inline]
     pub fn skip(&self, index: usize) -> Arguments<'a> {
         Arguments { spans: self.spans.get(index..).unwrap_or_default(), ..*self }
     }
 
-    /// All arguments in order.
+    /// Iterates over all arguments in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone + use<'a> {
         let source = self.source;
@@ -54,7 +55,7 @@ impl<'a> Arguments<'a> {
     }
 }
 
-/// The arguments of a request that is executed later.
+/// An owned copy of a request's arguments, for executing it later.
 #[derive(Debug)]
 pub(crate) struct Kept {
     source: Box<[u8]>,
@@ -62,18 +63,18 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    /// A copy of what a client sent.
+    /// Copies borrowed arguments.
     pub(crate) fn of(arguments: Arguments<'_>) -> Self {
         let (source, spans) = (arguments.source.into(), arguments.spans.into());
         Self { source, spans }
     }
 
-    /// How many bytes it takes, about.
+    /// Returns the approximate memory size.
     pub(crate) fn bytes(&self) -> usize {
         self.source.len() + size_of_val(&*self.spans)
     }
 
-    /// What the client sent.
+    /// Borrows the arguments.
     pub(crate) fn arguments(&self) -> Arguments<'_> {
         Arguments { source: &self.source, spans: &self.spans }
     }
@@ -96,7 +97,7 @@ impl<'a> FromIterator<&'a [u8]> for Kept {
     }
 }
 
-/// A whole number as Redis reads one (`string2ll`): no sign but `-`, no blanks, no leading zeros.
+/// Parses an integer as Redis' `string2ll` does: no sign other than `-`, no whitespace and no leading zeros.
 pub fn integer(digits: &[u8]) -> Option<i64> {
     let (negative, magnitude) = match digits.strip_prefix(b"-") {
         Some(magnitude) => (true, magnitude),
@@ -114,7 +115,7 @@ pub fn integer(digits: &[u8]) -> Option<i64> {
         if digit > 9 {
             return None;
         }
-        // Counted downwards, because the most negative number has no positive twin.
+        // Accumulate a negative number, because `i64::MIN` has no positive counterpart.
         number = number.checked_mul(10)?.checked_sub(i64::from(digit))?;
     }
     if negative { Some(number) } else { number.checked_neg() }

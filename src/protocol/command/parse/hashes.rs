@@ -1,4 +1,4 @@
-//! The commands on hashes.
+//! Parses the hash commands into operations.
 
 use super::reader::{Asked, Misread, Read};
 use crate::protocol::command::operation::{Hash, Operation};

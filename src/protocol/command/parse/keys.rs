@@ -1,4 +1,4 @@
-//! The commands on keys of any kind.
+//! Parses the commands on keys of any type into operations.
 
 use super::reader::{Asked, Misread, Read, Unit};
 use crate::protocol::command::operation::{Inside, Keys, Only, Operation, Part, Refused};

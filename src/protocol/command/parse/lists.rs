@@ -1,4 +1,4 @@
-//! The commands on lists.
+//! Parses the list commands into operations.
 
 use super::reader::{Asked, Misread, Read};
 use crate::protocol::command::operation::{Answer, End, Lists, Operation, Refused};
@@ -45,7 +45,7 @@ pub(super) fn lmpop<'a>(it: &Asked<'a>) -> Read<'a> {
     pop_at(it, 1)
 }
 
-/// `numkeys key [key ...] LEFT|RIGHT [COUNT count]` from an argument on.
+/// Parses `numkeys key [key ...] LEFT|RIGHT [COUNT count]`, starting at argument `at`.
 pub(in crate::protocol::command) fn pop_at<'a>(it: &Asked<'a>, at: usize) -> Read<'a> {
     let (keys, next) = it.counted_keys(at)?.ok_or(Refused::Syntax)?;
     Ok(Operation::Lists(Lists::PopFirst {

@@ -1,4 +1,4 @@
-//! Finds a command by its name, in either case.
+//! Looks up a command by its name, ignoring case.
 //!
 //! This runs once per request, so it uses a hash table built at compile time and allocates nothing.
 
@@ -6,28 +6,28 @@ use super::arguments::Arguments;
 use super::spec::Command;
 use super::table::{NOT_YET, NOT_YET_WITHIN, SERVED};
 
-/// Says why a request is not executed.
+/// Why a request does not resolve to an executable command.
 #[derive(Debug, Clone, Copy)]
 pub enum Refusal {
     /// No such command, here or in Redis 7.
     Unknown,
-    /// A container that has no such subcommand.
+    /// A container command, such as `CLIENT`, has no such subcommand.
     UnknownSubcommand,
     /// A wrong number of arguments.
     Arity(&'static Command),
     /// A subcommand with more arguments than it takes.
     Surplus,
-    /// A command of Redis 7 that is not supported, most of them only not yet; a subcommand's name with its
-    /// container's, divided by a bar.
+    /// A command of Redis 7 that is not supported, in most cases only for now. A subcommand is named as
+    /// `container|subcommand`.
     NotYet(&'static str),
-    /// A line of HTTP: somebody tricks a browser into writing here. Redis hangs up as well.
+    /// A line of HTTP, which suggests a cross-protocol attack through a browser. The connection is closed, as in Redis.
     OtherProtocol,
 }
 
-/// The command that a request calls, its number of arguments checked.
+/// Looks up a request's command and checks its arity.
 ///
 /// # Errors
-/// A [`Refusal`] when it cannot be executed, whatever the state of the connection.
+/// A [`Refusal`] if the request cannot be executed, whatever the state of the connection.
 pub fn find(arguments: Arguments<'_>) -> Result<&'static Command, Refusal> {
     let command = match lookup(arguments.at(0)) {
         Some(Entry::Served(command)) => command,
@@ -44,14 +44,14 @@ pub fn find(arguments: Arguments<'_>) -> Result<&'static Command, Refusal> {
     if command.takes(arguments.len()) { Ok(command) } else { Err(Refusal::Arity(command)) }
 }
 
-/// What to make of a name that is in no list.
+/// Returns the refusal for a name that is not in the command table.
 #[cold]
 fn unknown(name: &[u8]) -> Refusal {
     let http = [&b"post"[..], b"host:"].iter().any(|word| word.eq_ignore_ascii_case(name));
     if http { Refusal::OtherProtocol } else { Refusal::Unknown }
 }
 
-/// What to make of a name that is not among those of a container.
+/// Returns the refusal for a subcommand that `container` does not serve.
 #[cold]
 fn no_subcommand(container: &'static Command, name: &[u8]) -> Refusal {
     let is_it = |whole: &&&str| {
@@ -65,7 +65,7 @@ fn no_subcommand(container: &'static Command, name: &[u8]) -> Refusal {
     }
 }
 
-/// What is known of a name.
+/// The result of looking up a known name.
 enum Entry {
     Served(&'static Command),
     Refused(Refusal),
@@ -74,7 +74,7 @@ enum Entry {
 /// Slots of the hash table; at about a quarter full nearly every name is found at its first slot.
 const SLOTS: usize = 1024;
 
-/// For each slot 0, or one plus a position in the three lists one after the other.
+/// The hash table. A slot holds 0 if it is empty, and otherwise one plus a position in `SERVED` followed by `NOT_YET`.
 static INDEX: [u16; SLOTS] = index();
 
 const fn index() -> [u16; SLOTS] {
@@ -85,7 +85,7 @@ const fn index() -> [u16; SLOTS] {
         while slots[slot] != 0 {
             slot = (slot + 1) % SLOTS;
         }
-        // Fits: the lists together are shorter than the table, which the loop above relies on too.
+        // The cast is safe: both lists together are shorter than the table, which the loop above relies on too.
         slots[slot] = position as u16 + 1;
         position += 1;
     }
@@ -96,7 +96,7 @@ const fn name_at(position: usize) -> &'static str {
     if position < SERVED.len() { SERVED[position].name } else { NOT_YET[position - SERVED.len()] }
 }
 
-/// Some letters, in lower case, and the length tell nearly all names apart.
+/// Hashes the length and five lowercased letters, which distinguish nearly all command names.
 const fn hash(name: &[u8]) -> usize {
     let length = name.len();
     if length == 0 {
@@ -130,7 +130,7 @@ fn entry(position: usize) -> Entry {
     Entry::Refused(Refusal::NotYet(name_at(position)))
 }
 
-/// The served command with this name (`get`, `client|id`, `CONFIG`), if there is one.
+/// Returns the supported command with this name (`get`, `client|id`, `CONFIG`), if there is one.
 pub(crate) fn served(name: &[u8]) -> Option<&'static Command> {
     let (container, own) = match memchr::memchr(b'|', name) {
         Some(bar) => (&name[..bar], Some(&name[bar + 1..])),
@@ -147,7 +147,7 @@ pub(crate) fn served(name: &[u8]) -> Option<&'static Command> {
 mod tests {
     use super::*;
 
-    /// Law: every name is found, in either case, where it was put; and no name stands twice.
+    /// Every name resolves to its own entry in both upper and lower case, and no name is listed twice.
     #[test]
     fn every_name_is_found() {
         let count = SERVED.len() + NOT_YET.len();

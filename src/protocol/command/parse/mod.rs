@@ -39,7 +39,7 @@ use crate::protocol::command::script::{Invocation, Script};
 use crate::protocol::command::task::Step;
 use crate::protocol::model::time::WallTime;
 
-/// A command with arguments, its name first, whose number it accepts.
+/// A command with its arguments, including its name, whose arity has been checked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call<'c, 'a> {
     pub(crate) command: &'c Command,
@@ -52,13 +52,13 @@ impl<'a> Call<'_, 'a> {
         Ok(Self { command: find(arguments)?, arguments })
     }
 
-    /// The keys that the call names; `None` if the arguments that say where they are are invalid.
+    /// Returns the call's keys, or `None` if the arguments that locate them, such as `numkeys`, are invalid.
     pub(crate) fn keys(&self) -> Option<impl ExactSizeIterator<Item = &'a [u8]> + use<'a>> {
         let arguments = self.arguments;
         Some(self.key_positions()?.into_iter().map(move |index| arguments.at(index)))
     }
 
-    /// The positions of those keys among the arguments.
+    /// Returns the positions of the call's keys among the arguments.
     pub(crate) fn key_positions(&self) -> Option<SmallVec<[usize; 4]>> {
         let position = |index: i16| match usize::try_from(index) {
             Ok(index) => index,
@@ -72,7 +72,7 @@ impl<'a> Call<'_, 'a> {
         Some(fixed.step_by(step.into()).chain(movable).collect())
     }
 
-    /// Whether it is `FLUSHALL ASYNC` or `FLUSHDB ASYNC`.
+    /// Whether the call is `FLUSHALL ASYNC` or `FLUSHDB ASYNC`.
     #[inline]
     pub(crate) fn is_async_flush(&self) -> bool {
         self.arguments.len() == 2
@@ -80,7 +80,8 @@ impl<'a> Call<'_, 'a> {
             && matches!(self.command.name, "flushall" | "flushdb")
     }
 
-    /// What a shard is to do; `None` for a command that is not about keys. `script` is the one that an `EVAL` names.
+    /// Converts the call to a step for a shard. Returns `None` for a command that is not about keys. For `EVAL` and its
+    /// variants, `script` is the script to run.
     #[inline]
     pub(crate) fn step(
         &self,
@@ -101,8 +102,8 @@ impl<'a> Call<'_, 'a> {
         }
     }
 
-    /// Parses the arguments; `now` bounds relative expiry times. `None` for a command that is no
-    /// operation on keys, such as `PING`.
+    /// Parses the arguments into an operation. `now` is used to check relative expiry times for overflow. Returns
+    /// `None` for a command that is not an operation on keys, such as `PING`.
     #[inline]
     pub(crate) fn operation(&self, now: WallTime) -> Option<Result<Operation<'a>, Misread>> {
         Some((self.command.ask?.0)(&Asked { arguments: self.arguments, now }))

@@ -1,11 +1,10 @@
-//! What a client asks for: its words made into an operation.
+//! Helpers for parsing a request's arguments into an operation, and the errors of parsing.
 //!
-//! One function per command reads the arguments behind its name, whose number has been checked, and
-//! one file per kind of value has those functions. They judge in Redis' order and with Redis' texts;
-//! what depends on what a key holds is left to the operation. Times that a client gives relative to
-//! now stay so, as in strong mode it is the log that says when that is.
+//! Each command has one parser function, in the file of its data type, which runs after the arity check. Parsers
+//! validate in Redis' order and with Redis' error texts. Checks that depend on a key's content are left to the
+//! operation. Relative times stay relative, because in strong mode the log decides the current time.
 //!
-//! Some commands look at their key before they read all arguments; see [`Asked::behind_key`].
+//! Some commands check their key before they validate all arguments; see [`Asked::behind_key`].
 
 use std::fmt;
 
@@ -16,47 +15,47 @@ use crate::protocol::command::operation::{
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Kind;
 
-/// The longest pattern that a client may ask with. Matching takes up to pattern times text steps, so
-/// a pattern of megabytes against long keys would hold up everybody else; Redis has no limit.
+/// The maximum length of a glob pattern. Matching takes up to pattern length times text length steps, so a pattern of
+/// megabytes against long keys would block all other clients. Redis has no limit.
 pub const PATTERN_BYTES_MAX: usize = 4096;
 
-/// What a client is told whose pattern is longer than that.
+/// The error for a pattern that exceeds `PATTERN_BYTES_MAX`.
 pub(crate) const PATTERN_TOO_LONG: &str = "ERR pattern is longer than 4096 bytes";
 
-/// What a client is told of a number that must have 32 bits, as of a database.
+/// The error for an argument that must fit 32 bits, such as a database index.
 pub(crate) const NOT_SMALL: &str =
     "ERR value is out of range, value must between -2147483648 and 2147483647";
 
-/// The operation that a request is.
+/// The result of parsing a request into an operation.
 pub(in crate::protocol::command) type Read<'a> = Result<Operation<'a>, Misread>;
 
-/// Half of the greatest number.
+/// The largest count that can be doubled within an `i64`.
 const HALF_MAX: u64 = i64::MAX as u64 / 2;
 
-/// Makes an operation of a request.
+/// A function that parses a request into an operation.
 #[derive(Clone, Copy)]
 pub(super) struct Ask(pub(super) for<'a> fn(&Asked<'a>) -> Read<'a>);
 
-/// A request: the arguments, the command's name included, and when it came.
+/// A request to parse: its arguments, including the command's name, and its time of arrival.
 pub(in crate::protocol::command) struct Asked<'a> {
     pub(in crate::protocol::command) arguments: Arguments<'a>,
     pub(in crate::protocol::command) now: WallTime,
 }
 
-/// Why a request is no operation.
+/// An error in parsing a request, or in executing a direct command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Misread {
-    /// What an operation says as well.
+    /// An error that operations can return too.
     Refused(Refused),
-    /// A text for this case alone.
+    /// A fixed error text.
     Text(&'static str),
-    /// The same with a client's words in it.
+    /// An error text that is built at run time, usually to quote the client's arguments.
     Owned(Vec<u8>),
-    /// A time that is none, of the command.
+    /// An invalid expiry time. The text names the command.
     BadTime,
-    /// The number of arguments depends on the others and is wrong.
+    /// A wrong number of arguments that the table's arity cannot detect, such as an incomplete pair.
     Arity,
-    /// Not an option.
+    /// An unsupported option.
     Option(Vec<u8>),
 }
 
@@ -67,7 +66,7 @@ impl From<Refused> for Misread {
 }
 
 impl Misread {
-    /// What the client is told, for the command of that name.
+    /// Returns the error text for the client. `command` is the command's name.
     pub(crate) fn text(&self, command: &str) -> Vec<u8> {
         match self {
             Self::Refused(refused) => refused.to_string().into_bytes(),
@@ -108,7 +107,7 @@ impl<'a> Asked<'a> {
         Ok(integer(self.arguments.at(index)).ok_or(Refused::NotInteger)?)
     }
 
-    /// A number of 32 bits.
+    /// Parses a 32-bit integer.
     pub(in crate::protocol::command) fn small(&self, index: usize) -> Result<i32, Misread> {
         i32::try_from(self.integer(index)?).map_err(|_| Misread::Text(NOT_SMALL))
     }
@@ -121,7 +120,7 @@ impl<'a> Asked<'a> {
         Ok(exact_score(self.arguments.at(index)).ok_or(Refused::NotFloat)?)
     }
 
-    /// A number that is at least so great; else, and if it is none, the client is told `text`.
+    /// Parses an integer that is at least `least`. Fails with `text` if the argument is smaller or not an integer.
     pub(in crate::protocol::command) fn at_least(
         &self,
         least: u64,
@@ -132,12 +131,12 @@ impl<'a> Asked<'a> {
         number.filter(|number| *number >= least).ok_or(Misread::Text(text))
     }
 
-    /// A count that is not negative.
+    /// Parses a non-negative count.
     pub(super) fn positive(&self, index: usize) -> Result<u64, Misread> {
         self.at_least(0, index, "ERR value is out of range, must be positive")
     }
 
-    /// How many elements are wanted at random: negative if one may come more than once.
+    /// Parses the count of a random choice, which is negative if elements may repeat.
     pub(super) fn random_count(&self, index: usize) -> Result<i64, Misread> {
         match self.integer(index)? {
             i64::MIN => Err(Misread::Text(
@@ -148,12 +147,13 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// `key [count [word]]`: how many elements are wanted at random, and whether each with what the word names.
+    /// Parses `key [count [option]]` of a random choice. Returns the count, and whether the option, such as
+    /// `WITHVALUES`, was given.
     pub(super) fn chosen(&self, word: &str) -> Result<(Option<i64>, bool), Misread> {
         let count = if self.len() > 2 { Some(self.random_count(2)?) } else { None };
         match self.len() {
             2 | 3 => Ok((count, false)),
-            // Twice as many replies must still be a number.
+            // The option doubles the reply's length, which must still fit an `i64`.
             4 if self.is(3, word) => match count.map_or(0, i64::unsigned_abs) {
                 ..=HALF_MAX => Ok((count, true)),
                 _ => Err(Misread::Text("ERR value is out of range")),
@@ -162,12 +162,12 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// An option as clients may write it, in either case.
+    /// Whether argument `index` equals `option`, ignoring case.
     pub(in crate::protocol::command) fn is(&self, index: usize, option: &str) -> bool {
         self.arguments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(option.as_bytes()))
     }
 
-    /// The pairs from an argument on.
+    /// Parses the arguments from index `from` on as one or more pairs.
     pub(super) fn pairs(&self, from: usize) -> Result<Vec<(Argument<'a>, Argument<'a>)>, Misread> {
         if self.len() <= from || !(self.len() - from).is_multiple_of(2) {
             return Err(Misread::Arity);
@@ -175,7 +175,8 @@ impl<'a> Asked<'a> {
         Ok((from..self.len()).step_by(2).map(|at| (self.word(at), self.word(at + 1))).collect())
     }
 
-    /// `numkeys key [key ...]` from an argument on, and where it goes on; nothing if there are fewer.
+    /// Parses `numkeys key [key ...]` at argument `at`. Returns the keys and the index after them, or `None` if there
+    /// are too few keys.
     pub(in crate::protocol::command) fn counted_keys(
         &self,
         at: usize,
@@ -186,7 +187,7 @@ impl<'a> Asked<'a> {
             .map(|count| ((at + 1..=at + count).map(|at| self.word(at)).collect(), at + 1 + count)))
     }
 
-    /// `[COUNT count]` at the end of a pop from several keys.
+    /// Parses `[COUNT count]` at the end of a pop from several keys.
     pub(in crate::protocol::command) fn pop_count(&self, at: usize) -> Result<u64, Misread> {
         let has_count = self.is(at, "count") && at + 1 < self.len();
         let count = if has_count {
@@ -201,7 +202,7 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// A pattern; see [`PATTERN_BYTES_MAX`].
+    /// Parses a glob pattern; see [`PATTERN_BYTES_MAX`].
     pub(super) fn pattern(&self, index: usize) -> Result<Argument<'a>, Misread> {
         match self.arguments.at(index).len() {
             ..=PATTERN_BYTES_MAX => Ok(self.word(index)),
@@ -209,8 +210,8 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// What is read of the arguments behind a key that Redis looks at first: what is wrong with them is said only
-    /// where that holds such a value, and without the key the answer is `absent`.
+    /// Defers a parse error, for commands in which Redis checks the key first. The resulting operation reports the
+    /// error only if the key has type `kind`, and answers `absent` if the key does not exist.
     pub(super) fn behind_key(
         &self,
         kind: Kind,
@@ -226,7 +227,7 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// `key cursor [MATCH pattern] [COUNT count]`, of which `scan` makes an operation.
+    /// Parses `key cursor [MATCH pattern] [COUNT count]`, and builds the operation with `scan`.
     pub(super) fn part(
         &self,
         kind: Kind,
@@ -241,16 +242,16 @@ impl<'a> Asked<'a> {
         self.behind_key(kind, nothing, part)
     }
 
-    /// Where a scan goes on.
+    /// Parses a scan cursor.
     pub(super) fn cursor(&self, at: usize) -> Result<u64, Misread> {
         let text = std::str::from_utf8(self.arguments.at(at)).unwrap_or("none");
-        // As in C, none is the first, and a negative one is beyond all that there is.
+        // As with C's `strtoul`, an empty string is 0, and a negative number wraps around to a cursor past the end.
         let negative = || text.parse().ok().map(i64::cast_unsigned);
         let cursor = if text.is_empty() { Some(0) } else { text.parse().ok().or_else(negative) };
         cursor.ok_or(Misread::Text("ERR invalid cursor"))
     }
 
-    /// `[MATCH pattern] [COUNT count] [TYPE type]` from an argument on.
+    /// Parses `[MATCH pattern] [COUNT count] [TYPE type]`, starting at argument `at`.
     pub(super) fn part_from(
         &self,
         cursor: u64,
@@ -275,7 +276,7 @@ impl<'a> Asked<'a> {
         Ok((part, kind))
     }
 
-    /// A time in seconds or milliseconds, from now or from 1970.
+    /// Parses an expiry time in seconds or milliseconds, relative to now or to 1970.
     pub(super) fn time(&self, index: usize, unit: &Unit) -> Result<Ends, Misread> {
         let number = self.integer(index)?;
         let milliseconds = if unit.seconds { number.checked_mul(1_000) } else { Some(number) };
@@ -288,7 +289,7 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// A time to which a value is set, which Redis wants to be positive.
+    /// Parses the expiry time of `SET` and similar commands, which Redis requires to be positive.
     pub(super) fn deadline(&self, index: usize, unit: &Unit) -> Result<Expiry, Misread> {
         match self.integer(index)? {
             ..=0 => Err(Misread::BadTime),
@@ -297,7 +298,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-/// What a client's time means.
+/// The unit and reference point of an expiry argument.
 #[derive(PartialEq)]
 pub(super) struct Unit {
     pub(super) seconds: bool,
@@ -305,7 +306,7 @@ pub(super) struct Unit {
 }
 
 impl Unit {
-    /// EX, PX, EXAT and PXAT.
+    /// Parses the option `EX`, `PX`, `EXAT` or `PXAT`.
     pub(super) fn of(option: &[u8]) -> Option<Self> {
         let is = |word: &str| option.eq_ignore_ascii_case(word.as_bytes());
         let (seconds, absolute) = (is("ex") || is("exat"), is("exat") || is("pxat"));
@@ -313,5 +314,5 @@ impl Unit {
     }
 }
 
-/// The result of such a command.
+/// The result of executing a direct command.
 pub(in crate::protocol::command) type Done = Result<Answer, Misread>;

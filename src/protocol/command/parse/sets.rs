@@ -1,4 +1,4 @@
-//! The commands on sets.
+//! Parses the set commands into operations.
 
 use super::reader::{Asked, Misread, Read};
 use crate::protocol::command::operation::{Combine, Operation, Refused, Sets};

@@ -1,4 +1,4 @@
-//! The commands on sorted sets.
+//! Parses the sorted set commands into operations.
 
 use super::reader::{Asked, Misread, Read};
 use crate::protocol::command::operation::{
@@ -10,7 +10,7 @@ pub(super) fn zadd<'a>(it: &Asked<'a>) -> Read<'a> {
     add(it, false)
 }
 
-/// `key [options] score member [score member ...]`: as in Redis ZINCRBY is a ZADD with an option.
+/// Parses `key [options] score member [score member ...]`. As in Redis, `ZINCRBY` is `ZADD` with `INCR`.
 fn add<'a>(it: &Asked<'a>, mut increment: bool) -> Read<'a> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
     let mut changed = false;
@@ -84,7 +84,7 @@ pub(super) fn zcard<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Size(it.word(1))))
 }
 
-/// An end of a range of scores: `5`, `(5`, `-inf`.
+/// Parses a bound of a score range: `5`, `(5`, `-inf`.
 fn score_end(bytes: &[u8]) -> Result<Score, Misread> {
     let (open, digits) = match bytes {
         [b'(', digits @ ..] => (true, digits),
@@ -94,7 +94,7 @@ fn score_end(bytes: &[u8]) -> Result<Score, Misread> {
     Ok(Score { at, open })
 }
 
-/// An end of a range of names: `[a`, `(a`, `-`, `+`.
+/// Parses a bound of a lexicographical range: `[a`, `(a`, `-`, `+`.
 fn name_end(bytes: &[u8]) -> Result<Name<'_>, Misread> {
     match bytes {
         b"-" => Ok(Name::First),
@@ -139,7 +139,7 @@ pub(super) fn zremrangebyrank<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::RemoveRange(it.word(1), by_rank(it, 2, 3)?)))
 }
 
-/// What a command of the ZRANGE family fixes, and what it leaves to options.
+/// The kind of range that a command of the `ZRANGE` family implies. `Nothing` leaves it to the options.
 #[derive(Clone, Copy, PartialEq)]
 enum Fixed {
     Nothing,
@@ -175,7 +175,7 @@ fn range<'a>(
         at += 1;
     }
     let ranked = matches!(by, Fixed::Nothing | Fixed::Rank);
-    // Of ranks there may be no limit but the one that is none, whatever its offset.
+    // A range of ranks accepts `LIMIT` only with the count -1, meaning no limit, and then ignores the offset.
     let limit = limit.filter(|(_, count)| !ranked || *count != -1);
     if limit.is_some() && ranked {
         return Err(Misread::Text(
@@ -187,7 +187,7 @@ fn range<'a>(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
-    // Backwards the greater end comes first.
+    // In a reversed range the upper bound comes first.
     let (min, max) = if reverse { (key + 2, key + 1) } else { (key + 1, key + 2) };
     let by = match by {
         Fixed::Nothing | Fixed::Rank => by_rank(it, key + 1, key + 2)?,

@@ -1,4 +1,5 @@
-//! What the command table says about one command: its name, arity, flags and key positions.
+//! The types of a row in the command table: a command's name, arity, flags and key positions. A *container* is a
+//! command that has subcommands, such as `CLIENT`.
 
 use std::fmt;
 
@@ -6,7 +7,8 @@ use super::arguments::{Arguments, integer};
 use super::reader::{Ask, Asked, Misread};
 use crate::protocol::command::operation::{Answer, Execution, Why};
 
-/// What a served command does, for the session to match on.
+/// Identifies a supported command, so that the session can dispatch on it. Variants that begin with `Own` are
+/// Quorumor's own commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is the command of that name; the table says what it does")]
 pub enum Verb {
@@ -80,7 +82,7 @@ pub enum Verb {
     OwnTrace,
     OwnWaitfor,
     OwnWhy,
-    /// An operation on keys, which goes its way as a value.
+    /// A command on keys, which is parsed into a task for a shard.
     Operate,
     Ping,
     Psubscribe,
@@ -114,52 +116,52 @@ pub enum Verb {
     Watch,
 }
 
-/// Tells apart the commands that share a [`Verb`], which is public and cannot grow.
+/// Distinguishes the commands that share a [`Verb`], which is public and cannot gain variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Variant {
     /// The command that the verb names.
     Plain,
-    /// Its counterpart for shard channels.
+    /// The pub/sub command's counterpart for shard channels.
     Sharded,
     Monitor,
     Sentinel,
 }
 
-/// The chapter of the Redis manual that a command belongs to.
+/// The group that a command belongs to in the Redis documentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
-    /// About the bits of string values; Redis calls it `bitmap`.
+    /// Bit operations on strings; Redis calls the group `bitmap`.
     Bits,
-    /// About the connection.
+    /// Connection management.
     Connection,
-    /// About keys of any type.
+    /// Commands on keys of any type.
     Generic,
-    /// About hashes.
+    /// Hash commands.
     Hash,
-    /// About lists.
+    /// List commands.
     List,
-    /// What Redis does not have.
+    /// Quorumor's own commands, which Redis does not have.
     Own,
-    /// About messages between clients.
+    /// Pub/sub commands.
     Pubsub,
-    /// About sets.
+    /// Set commands.
     Set,
-    /// About sorted sets.
+    /// Sorted set commands.
     Sorted,
-    /// About several commands as one.
+    /// Transaction commands.
     Together,
-    /// About the node.
+    /// Server management.
     Server,
-    /// About string values; Redis calls it `string`.
+    /// String commands; Redis calls the group `string`.
     Text,
 }
 
-/// Properties of a command, as clients know them from `COMMAND`.
+/// A command's flags, as `COMMAND` reports them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flags(u16);
 
 impl Flags {
-    /// No property.
+    /// No flags.
     pub const NONE: Self = Self(0);
     /// May change keys.
     pub const WRITE: Self = Self(1);
@@ -167,23 +169,23 @@ impl Flags {
     pub const READONLY: Self = Self(1 << 1);
     /// May need more memory.
     pub const DENYOOM: Self = Self(1 << 2);
-    /// Is for operators.
+    /// Is an administrative command.
     pub const ADMIN: Self = Self(1 << 3);
-    /// Not from scripts.
+    /// Is not allowed in scripts.
     pub const NOSCRIPT: Self = Self(1 << 4);
-    /// Also while the node loads its data.
+    /// Is allowed while the node loads its data.
     pub const LOADING: Self = Self(1 << 5);
-    /// Also while the node's data may be old.
+    /// Is allowed while the node's data may be stale.
     pub const STALE: Self = Self(1 << 6);
     /// Takes constant or logarithmic time per key.
     pub const FAST: Self = Self(1 << 7);
-    /// Also before authentication.
+    /// Is allowed before authentication.
     pub const NO_AUTH: Self = Self(1 << 8);
-    /// Also while the node is busy.
+    /// Is allowed while the node is busy.
     pub const ALLOW_BUSY: Self = Self(1 << 9);
-    /// Is about messages between clients.
+    /// Is a pub/sub command.
     pub const PUBSUB: Self = Self(1 << 10);
-    /// Says itself how many keys follow.
+    /// Has key positions that depend on its arguments.
     pub const MOVABLE_KEYS: Self = Self(1 << 11);
     /// May wait for a write.
     pub(crate) const BLOCKING: Self = Self(1 << 12);
@@ -209,12 +211,12 @@ impl Flags {
         "blocking",
     ];
 
-    /// These properties and `other`.
+    /// Returns the union of these flags and `other`.
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether all of `other` are among these.
+    /// Whether all flags of `other` are set.
     pub const fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
@@ -228,45 +230,45 @@ impl Flags {
 /// One command that clients can call, or one subcommand (`client|id`).
 #[derive(Debug)]
 pub struct Command {
-    /// What it does.
+    /// The verb that the session dispatches on.
     pub verb: Verb,
-    /// Which of the commands with that verb it is.
+    /// Distinguishes this command from others with the same verb.
     pub(crate) variant: Variant,
-    /// Its name in lower case; a subcommand's with its container's, divided by a bar.
+    /// The name in lower case. A subcommand is named as `container|subcommand`.
     pub name: &'static str,
-    /// How many arguments it takes, its name included; negative: at least that many.
+    /// The number of arguments, including the name. A negative arity is a minimum.
     pub arity: i16,
-    /// Its properties.
+    /// The command's flags.
     pub flags: Flags,
-    /// Its chapter.
+    /// The command's documentation group.
     pub group: Group,
-    /// The version of Redis that brought it.
+    /// The version of Redis that introduced the command.
     pub since: &'static str,
-    /// What it does, for people.
+    /// A one-line description, for help texts.
     pub summary: &'static str,
-    /// What follows its name, for people.
+    /// The syntax of the arguments, for help texts.
     pub usage: &'static str,
     /// First key, last key (negative: from the end) and step; zeros if there are none.
     pub keys: (i16, i16, i16),
-    /// Its subcommands, if it is a container.
+    /// The subcommands, if this is a container.
     pub subcommands: &'static [Command],
-    /// What makes an operation on keys of it, if it is one.
+    /// The parser, if the command is an operation on keys.
     pub(super) ask: Option<Ask>,
-    /// How it is executed, if it is about keys or scripts and no operation. Its `verb` is then [`Verb::Operate`].
+    /// How to execute a command on keys or scripts that is not an operation. Its `verb` is then [`Verb::Operate`].
     pub(crate) run: Option<Run>,
-    /// Why eventual mode refuses it, for a command with `run`.
+    /// Why eventual mode refuses the command, if it has `run`.
     pub(crate) needs_order: Option<Why>,
-    /// Its chapter, where [`Group`] has no variant for it.
+    /// The name of the documentation group, if [`Group`] has no variant for it.
     pub(crate) chapter: Option<&'static str>,
-    /// Where its keys are, if that depends on its arguments.
+    /// How to find the keys whose positions depend on the arguments.
     pub(super) movable: Option<Movable>,
 }
 
-/// How a command that is no operation is executed.
+/// How to execute a command that is not an `Operation`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Run {
     Direct(Direct),
-    /// `EVAL` and its relatives.
+    /// `EVAL`, `EVALSHA` and their read-only forms.
     Eval {
         by_sha: bool,
     },
@@ -283,13 +285,13 @@ pub(crate) struct Direct(
 /// Keys whose positions depend on the arguments.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Movable {
-    /// As many as the argument at this position says, after it.
+    /// The argument at this position is `numkeys`, and that many keys follow it.
     Counted(usize),
-    /// The same for a script, which may have none.
+    /// Like `Counted`, for a script, which may have no keys.
     OfScript,
-    /// The first half of what follows `STREAMS`.
+    /// The first half of the arguments after `STREAMS`.
     Streams,
-    /// The one after `STORE`, if any.
+    /// The argument after `STORE`, if any.
     Stored,
 }
 
@@ -300,7 +302,7 @@ impl fmt::Debug for Direct {
 }
 
 impl Movable {
-    /// `None` if the arguments are invalid.
+    /// Returns the positions of the keys, or `None` if the arguments are invalid.
     pub(super) fn positions(self, arguments: Arguments<'_>) -> Option<std::ops::Range<usize>> {
         let counted = |at: usize, least: usize| {
             let count = usize::try_from(integer(arguments.at(at))?).ok();
@@ -310,7 +312,7 @@ impl Movable {
                         + count.filter(|count| (least..arguments.len() - at).contains(count))?,
             )
         };
-        // Skips the values of options, which may spell any word.
+        // Finds the position after a keyword. Skips option values, which could be spelled like a keyword.
         let after = |mut at: usize, wanted: &[u8]| {
             while !arguments.get(at)?.eq_ignore_ascii_case(wanted) {
                 at += match &arguments.at(at).to_ascii_lowercase()[..] {
@@ -337,12 +339,12 @@ impl Movable {
 }
 
 impl Command {
-    /// Whether its arguments parse to a task for a shard.
+    /// Whether the command parses to a task for a shard.
     pub(crate) fn is_operation(&self) -> bool {
         self.ask.is_some() || matches!(self.run, Some(Run::Direct(_) | Run::Eval { .. }))
     }
 
-    /// Whether it may change keys, which a script's flags do not say.
+    /// Whether the command may change keys. This includes `EVAL`, which has no `WRITE` flag.
     #[inline]
     pub(crate) fn may_write(&self) -> bool {
         self.flags.has(Flags::WRITE)
@@ -379,12 +381,12 @@ impl Command {
         self
     }
 
-    /// The first argument says how many keys follow it.
+    /// Declares that the first argument is the number of keys that follow it.
     pub(super) const fn counted_keys(self) -> Self {
         self.no_key().and_keys(Movable::Counted(1))
     }
 
-    /// It has these keys after its fixed ones.
+    /// Declares movable keys in addition to the fixed ones.
     pub(super) const fn and_keys(mut self, movable: Movable) -> Self {
         self.movable = Some(movable);
         self.flags = self.flags.and(Flags::MOVABLE_KEYS);
@@ -401,19 +403,19 @@ impl Command {
         self
     }
 
-    /// Whether `count` arguments, the name included, are a number it takes.
+    /// Whether the command accepts `count` arguments, including its name.
     #[inline]
     pub(crate) fn takes(&self, count: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
         if self.arity < 0 { count >= arity } else { count == arity }
     }
 
-    /// Its name without the container's.
+    /// Returns the name without the container's prefix.
     pub(crate) fn own_name(&self) -> &'static str {
         self.name.split_once('|').map_or(self.name, |(_, own)| own)
     }
 
-    /// The name of the container, or its own if it is in none.
+    /// Returns the container's name, or the command's own name if it is not a subcommand.
     pub(crate) fn container(&self) -> &'static str {
         self.name.split_once('|').map_or(self.name, |(container, _)| container)
     }

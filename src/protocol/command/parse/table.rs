@@ -1,8 +1,8 @@
-//! The list of commands: what is served, and what Redis has that is not.
+//! The command table: the supported commands, and the Redis commands that are not supported.
 //!
-//! Names, arities, flags and key positions are those of Redis 7, because clients read them through
-//! `COMMAND` and route by them. Every command of Redis 7 stands in exactly one of two lists: served, or
-//! not supported. So a client is never told that a command it knows does not exist.
+//! Names, arities, flags and key positions are those of Redis 7, because clients read them through `COMMAND` and route
+//! by them. Every command of Redis 7 is in exactly one of the two lists, so a client never gets "unknown command" for a
+//! valid Redis command.
 
 use super::reader::{Ask, Asked, Misread, Read};
 use super::spec::{Command, Direct, Flags, Group, Movable, Run, Variant, Verb};
@@ -29,12 +29,11 @@ const ALWAYS_FAST: Flags = ALWAYS.and(Flags::FAST);
 const LISTENER: Flags = ALWAYS_FAST.and(Flags::NOSCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
 const ABOUT_CLIENT: Flags = ALWAYS.and(Flags::NOSCRIPT);
 const ABOUT_TOPICS: Flags = ABOUT_CLIENT.and(Flags::PUBSUB);
-/// What Redis lets scripts call, too.
+/// An administrative command that Redis also allows in scripts.
 const ADMIN_SCRIPT: Flags = ALWAYS.and(Flags::ADMIN);
 const ADMIN: Flags = ALWAYS.and(Flags::NOSCRIPT).and(Flags::ADMIN);
 
-/// Describes a command: what it does, its name, arity (negative: at least), flags, and where it
-/// belongs.
+/// Builds a row for a command without keys. A negative `arity` is a minimum.
 const fn row(
     verb: Verb,
     name: &'static str,
@@ -64,7 +63,7 @@ const fn row(
     }
 }
 
-/// Describes an operation on keys, of which the first argument is one.
+/// Builds a row for an operation whose first argument is a key.
 const fn on(
     ask: for<'a> fn(&Asked<'a>) -> Read<'a>,
     name: &'static str,
@@ -80,7 +79,7 @@ const fn on(
     command
 }
 
-/// Describes a command in [`direct`], of which the first argument is a key.
+/// Builds a row for a command in [`direct`] whose first argument is a key.
 const fn run(
     run: fn(&mut Execution<'_>, &Asked<'_>) -> Result<Answer, Misread>,
     name: &'static str,
@@ -95,7 +94,7 @@ const fn run(
         .running(Run::Direct(Direct(run)))
 }
 
-/// The same for a command on streams. One that writes needs strong mode.
+/// Builds a row for a stream command. Stream writes need strong mode.
 const fn stream(
     perform: fn(&mut Execution<'_>, &Asked<'_>) -> Result<Answer, Misread>,
     name: &'static str,
@@ -107,7 +106,7 @@ const fn stream(
     run(perform, name, arity, flags, Generic, "5.0.0", summary).chapter("stream")
 }
 
-/// Describes a command about scripts.
+/// Builds a row for a scripting command.
 const fn script(
     how: Run,
     name: &'static str,
@@ -137,20 +136,20 @@ impl Command {
         self
     }
 
-    /// That it goes a way of its own where others follow.
+    /// Marks the command as a list push, with `Verb::Push`.
     const fn pushing(mut self) -> Self {
         self.verb = Verb::Push;
         self
     }
 
-    /// What else makes an operation of it, beside a way of its own.
+    /// Adds a parser to a command that also has its own fast path in the listener.
     const fn asking(mut self, ask: for<'a> fn(&Asked<'a>) -> Read<'a>) -> Self {
         self.ask = Some(Ask(ask));
         self
     }
 }
 
-/// Everything that a client can call. One command per line reads better than rustfmt's one argument.
+/// All supported commands. One command per line reads better than rustfmt's one argument per line.
 #[rustfmt::skip]
 pub(crate) static SERVED: &[Command] = &[
     row(Verb::Get, "get", 2, READ_FAST, Text, "1.0.0", "Returns the value of a key.").one_key().asking(text::get)
@@ -552,7 +551,7 @@ pub(crate) static SERVED: &[Command] = &[
     row(Verb::Module, "module", -2, Flags::NONE, Server, "4.0.0", "About modules.").with(MODULE),
 ];
 
-/// The version of Quorumor, not of Redis, that brought the commands of our own.
+/// The version of Quorumor, not of Redis, that introduced the `QUORUMOR.*` commands.
 const OURS: &str = "0.1.0";
 
 const WAIT_SUMMARY: &str = "Waits until peers hold this connection's last write.";
@@ -753,7 +752,7 @@ static MODULE: &[Command] = &[
     row(Verb::ModuleList, "module|list", 2, Flags::ADMIN.and(Flags::NOSCRIPT), Server, "4.0.0", "Answers that there are none."),
 ];
 
-/// The other commands of Redis 7 that no client can call here yet.
+/// The commands of Redis 7 that are not supported yet.
 #[rustfmt::skip]
 pub(super) static NOT_YET: &[&str] = &[
     "fcall",
@@ -768,7 +767,7 @@ pub(super) static NOT_YET: &[&str] = &[
     "restore", "restore-asking", "save", "shutdown", "slaveof", "sync",
 ];
 
-/// Their subcommands that no client can call here yet, of containers that are served.
+/// The unsupported subcommands of supported commands.
 #[rustfmt::skip]
 pub(super) static NOT_YET_WITHIN: &[&str] = &[
     "acl|deluser", "acl|dryrun", "acl|genpass", "acl|getuser", "acl|load", "acl|log", "acl|save", "acl|setuser",

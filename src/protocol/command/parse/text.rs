@@ -1,4 +1,4 @@
-//! The commands on strings.
+//! Parses the string commands into operations.
 
 use super::reader::{Asked, Misread, Read, Unit};
 use crate::protocol::command::operation::{
@@ -14,17 +14,19 @@ pub(super) fn mget<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::GetMany(it.words(1))))
 }
 
-/// What the options of SET and GETEX say of the deadline. A time is read when all options have been, and of several
-/// in the same unit the last one counts.
+/// The expiry options of `SET` and `GETEX`. The time is parsed only after all options have been read. If an option is
+/// repeated, its last value wins.
 #[derive(Default)]
 struct Deadline {
+    /// The unit of the time, and the position of its argument.
     time: Option<(Unit, usize)>,
-    /// KEEPTTL or PERSIST.
+    /// Whether `KEEPTTL` or `PERSIST` was given.
     word: bool,
 }
 
 impl Deadline {
-    /// Takes the option at an argument, unless it is none of these or contradicts another; where the next one is.
+    /// Consumes the option at argument `at`, and returns the position of the next option. Returns `None` if it is not
+    /// an expiry option, or conflicts with an earlier one.
     fn take(&mut self, it: &Asked<'_>, at: usize, word: &str) -> Option<usize> {
         if it.is(at, word) && self.time.is_none() {
             self.word = true;
@@ -36,7 +38,8 @@ impl Deadline {
         Some(at + 2)
     }
 
-    /// What they come to, with the meaning of the word and of no option.
+    /// Returns the resulting expiry: the given time, `word` for `KEEPTTL` or `PERSIST`, or `nothing` without any
+    /// option.
     fn read(self, it: &Asked<'_>, word: Expiry, nothing: Expiry) -> Result<Expiry, Misread> {
         match self.time {
             Some((unit, at)) => it.deadline(at, &unit),
@@ -157,10 +160,10 @@ pub(super) fn incrbyfloat<'a>(it: &Asked<'a>) -> Read<'a> {
     it.behind_key(Kind::Text, || Refused::NotFloat.into(), it.float(2).map(|_| sum))
 }
 
-/// How long a string Redis reads bits of, whatever there is.
+/// Redis' maximum string size. `GETBIT` accepts any offset within it, regardless of the actual length.
 const READ_BYTES_MAX: usize = 512 << 20;
 
-/// The place of a bit, which a string of so many bytes has.
+/// Parses a bit offset, which must lie within a string of `bytes_max` bytes.
 fn bit(it: &Asked<'_>, bytes_max: usize) -> Result<u64, Misread> {
     let text = "ERR bit offset is not an integer or out of range";
     let at = it.at_least(0, 2, text)?;

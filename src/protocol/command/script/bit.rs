@@ -5,7 +5,7 @@ use mlua::{Lua, Table, Variadic};
 type Unary = fn(i32) -> i32;
 type Binary = fn(i32, i32) -> i32;
 
-/// A number modulo 2³², rounded to even.
+/// Rounds a number to an integer, with ties to even, and reduces it modulo 2³².
 fn to_bits(number: f64) -> i32 {
     number.round_ties_even().rem_euclid(4_294_967_296.0) as u32 as i32
 }

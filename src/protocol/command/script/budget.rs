@@ -1,8 +1,11 @@
 //! The limits of one run of a script, and the errors that end it.
 //!
-//! *Work* is measured in the time of about one Lua instruction. Library calls and commands are charged by size.
-//! One instruction can copy or compare a long string, so instructions also weigh more once a large allocation
-//! was seen. From wire level 22, the [meter](super::meter) adds what that misses. Nothing depends on a clock.
+//! *Work* is measured in units of about one Lua instruction. Library calls and commands are charged by size. One
+//! instruction can copy or compare a long string, so instructions also weigh more once a large allocation was seen.
+//! From wire level 22, the [meter](super::meter) adds the work that this misses. Nothing depends on a clock.
+//!
+//! A *tick* is a check of the limits after a fixed number of instructions. A *trial* is a run in a reused interpreter,
+//! with lower limits (see `runtime`).
 
 use std::cell::{Cell, RefCell};
 
@@ -16,7 +19,8 @@ use crate::protocol::command::operation::{Answer, score};
 /// The work that a script may do: about half a second.
 pub(super) const WORK_MAX: u64 = 100_000_000;
 
-/// The instructions that `tables.lua` may spend on samples beside that: two for each key of a rebuilt table.
+/// The instructions that `tables.lua` may spend on sampling, in addition to `WORK_MAX`. It spends two for each key of a
+/// rebuilt table.
 const SAMPLING_MAX: u64 = 30_000_000;
 
 /// The memory that a script may use.
@@ -31,23 +35,23 @@ const COLLECT_BYTES: usize = 24 << 20;
 /// Allocating or copying this many bytes costs one unit.
 pub(super) const BYTES_PER_UNIT: usize = 16;
 
-/// An instruction weighs one more for each so many bytes of the largest allocation.
+/// Each instruction costs one more unit per this many bytes of the largest allocation.
 const WEIGHT_BYTES: usize = 32 << 10;
 
-/// A traversal passes the empty slots in so many bytes of a table for one unit.
+/// Traversing this many bytes of a table's empty slots costs one unit.
 const SCANNED_BYTES_PER_UNIT: usize = 512;
 
-/// A script needs so many instructions to empty as many slots.
+/// The instructions that a script needs to empty `SCANNED_BYTES_PER_UNIT` bytes of slots.
 const INSTRUCTIONS_PER_SCANNED_UNIT: u64 = 160;
 
 /// The work of turning a part of a reply other than a string into a Lua value.
 const REPLY_PART_WORK: u64 = 10;
 
-/// Values made from so many bytes take less than 1 MB.
+/// Lua values that are built from up to this many input bytes take less than 1 MB.
 const UNGUARDED_BYTES_MAX: usize = 4 << 10;
 
-/// What a run in a reused interpreter may use, which holds at most [`REUSED_BYTES_MAX`]. A run within these stays
-/// below every limit of a fresh interpreter and below its first collection, so both give the same result.
+/// The limits of a trial in a reused interpreter, whose heap is at most [`REUSED_BYTES_MAX`]. A run within these limits
+/// stays below every limit of a fresh interpreter and below its first garbage collection, so both give the same result.
 pub(super) const TRIAL_BYTES_MAX: usize = 512 << 10;
 pub(super) const REUSED_BYTES_MAX: usize = 8 << 20;
 const TRIAL_INSTRUCTIONS_MAX: u64 = 200_000;
@@ -74,23 +78,23 @@ pub(super) enum Abort {
         "ERR the script exceeded its limit of 64 MiB of memory; nothing was changed. Split its work into several calls"
     )]
     Memory,
-    /// No client sees this: the script starts again in an exact pass.
+    /// The meter's estimate is too high. No client sees this error, because the script restarts in an exact pass.
     #[error("ERR the script exceeded its estimate")]
     Estimate,
 }
 
-/// An error that a script can catch. Its text is shown as it is.
+/// An error that a script can catch. Its text is passed on unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", String::from_utf8_lossy(.0))]
 pub(super) struct Fault(pub(super) Vec<u8>);
 
-/// An error of a library function, with the script's position before it as Lua does.
+/// Creates a library function's error, prefixed with the script's position as in Lua.
 pub(super) fn fault(lua: &Lua, text: impl AsRef<[u8]>) -> Error {
     let position = script_line(lua).map(|line| format!("user_script:{line}: ")).unwrap_or_default();
     Error::runtime(position + &String::from_utf8_lossy(text.as_ref()))
 }
 
-/// The line of the script that is running.
+/// Returns the current line number of the running script.
 pub(super) fn script_line(lua: &Lua) -> Option<usize> {
     let line = |it: &mlua::debug::Debug<'_>| {
         it.current_line().filter(|_| it.source().source.is_some_and(|name| name == "@user_script"))
@@ -98,10 +102,10 @@ pub(super) fn script_line(lua: &Lua) -> Option<usize> {
     (0..8).map_while(|level| lua.inspect_stack(level, line)).flatten().next()
 }
 
-/// Runs `build`, which makes values from `bytes` bytes and runs no script.
+/// Runs `build`, which creates Lua values from `bytes` bytes of input and runs no script.
 ///
-/// Under a memory limit mlua guards each string and table write with a protected call, which makes more garbage than
-/// the value itself. A little input cannot take much memory, so the limit is checked once, afterwards.
+/// Under a memory limit mlua wraps each string and table write in a protected call, which creates more garbage than the
+/// value itself. A small input cannot take much memory, so for those the limit is checked only once, afterwards.
 pub(super) fn bounded<T>(
     lua: &Lua,
     bytes: usize,
@@ -119,24 +123,24 @@ pub(super) fn bounded<T>(
     }
 }
 
-/// The accounts of the current run.
+/// Tracks the work and memory of the current run.
 #[derive(Default)]
 pub(super) struct Budget {
     pass: Pass,
-    /// From wire level 23.
+    /// Whether the work inside table operations is sampled, as it is from wire level 23.
     pub(super) watches_tables: bool,
     pub(super) is_sampling: Cell<bool>,
     sampling: Cell<u64>,
-    /// Only a fresh interpreter samples it.
+    /// Tracks metatable chains. Only a fresh interpreter samples them.
     pub(super) inheritance: RefCell<Option<Inheritance>>,
     meter: RefCell<Meter>,
     pub(super) lazy: LazyLists,
-    /// The longest list of a reply.
+    /// The length of the longest list in any command's reply.
     longest_list: Cell<usize>,
     is_trial: Cell<bool>,
     instructions: Cell<u64>,
     charges: Cell<u64>,
-    /// What depends on the allocator's figures, and so counts only in a fresh interpreter.
+    /// Work that depends on the allocator's statistics, and so counts only in a fresh interpreter.
     surcharges: Cell<u64>,
     largest: Cell<usize>,
     last_used: Cell<usize>,
@@ -149,7 +153,8 @@ impl Budget {
         Self { pass, watches_tables, ..Self::default() }
     }
 
-    /// The instructions that count as one tick. Watching tables takes up to a quarter more, which the script does not pay.
+    /// Returns the number of instructions in one tick. Sampling tables adds up to a quarter, which is not charged to
+    /// the script.
     pub(super) fn tick_length(&self) -> u32 {
         TICK_INSTRUCTIONS + u32::from(self.watches_tables) * TICK_INSTRUCTIONS / 4
     }
@@ -175,18 +180,18 @@ impl Budget {
         self.aborted.set(None);
     }
 
-    /// The script's first instruction is next, in an interpreter that holds `used` bytes.
+    /// Records the baseline just before the script's first instruction. `used` is the interpreter's heap size.
     pub(super) fn launch(&self, used: usize, longest_argument: usize) {
         self.largest.set(longest_argument);
         self.last_used.set(used);
     }
 
-    /// The work so far that is the same in every interpreter.
+    /// Returns the part of the work so far that is the same in every interpreter.
     pub(super) fn work(&self) -> u64 {
         self.instructions.get().saturating_add(self.charges.get())
     }
 
-    /// How much more may be charged.
+    /// Returns how much more work may be charged.
     pub(super) fn left(&self) -> u64 {
         match self.is_trial.get() {
             true => TRIAL_CHARGES_MAX.saturating_sub(self.charges.get()),
@@ -226,13 +231,13 @@ impl Budget {
         if meter.needs_exact_pass() { Err(self.abort(Abort::Estimate)) } else { Ok(()) }
     }
 
-    /// Makes a string, and charges for its collisions.
+    /// Creates a Lua string, and charges for its hash collisions.
     pub(super) fn string(&self, lua: &Lua, bytes: &[u8]) -> mlua::Result<LuaString> {
         self.meter(|meter| meter.string(bytes))?;
         lua.create_string(bytes)
     }
 
-    /// Charges for the values that a reply is about to become.
+    /// Charges for converting a command's reply to Lua values.
     pub(super) fn note_reply(&self, answer: &Answer) -> mlua::Result<()> {
         match answer {
             _ if !self.is_metered() => Ok(()),
@@ -247,7 +252,8 @@ impl Budget {
         }
     }
 
-    /// Charges for the empty slots that a traversal may pass, if its table is the largest that the script has had.
+    /// Charges for the empty slots that a table traversal may visit, assuming the largest table that the script has
+    /// had.
     pub(super) fn scan(&self) -> mlua::Result<()> {
         if !self.is_metered() {
             return Ok(());
@@ -262,7 +268,8 @@ impl Budget {
         self.charge(0)
     }
 
-    /// Runs `build`, which makes values from `bytes` bytes, the longest string of `longest`: its tables add no weight.
+    /// Runs `build`, which creates Lua values from `bytes` bytes of input. Only their longest string, of `longest`
+    /// bytes, adds to the weight of instructions; their tables do not.
     pub(super) fn building<T>(
         &self,
         lua: &Lua,
@@ -296,7 +303,8 @@ impl Budget {
         let used = lua.used_memory();
         let grown = used.saturating_sub(self.last_used.get());
         self.largest.set(self.largest.get().max(grown));
-        // The meter charges for long strings itself, and its guards take instructions.
+        // Metered passes use a lower weight, because the meter charges for long strings itself and its guards add
+        // instructions.
         let weight_bytes = match self.pass {
             Pass::Unmetered => WEIGHT_BYTES,
             Pass::Estimated => 2 * WEIGHT_BYTES,

@@ -9,28 +9,29 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use twox_hash::XxHash3_64;
 
-/// A chain this long is normal, and costs nothing extra.
+/// A chain of up to this length is normal, and costs nothing extra.
 const FREE_LINKS: u32 = 4;
 
 /// The work of following one link, usually a cache miss.
 const LINK_WORK: u64 = 2;
 
-/// Comparing so many bytes costs one unit. Strings that differ within as many cost only the link.
+/// Comparing this many bytes costs one unit of work. Strings that differ within a prefix of this length cost only the
+/// link.
 pub(super) const COMPARED_BYTES_PER_UNIT: usize = 128;
 
 const BUCKETS_MIN: usize = 64;
 
-/// What adding a value to a table has cost.
+/// The cost of adding a value to a hash table, and whether the value was new.
 pub(super) struct Walk {
     pub(super) work: u64,
     pub(super) is_new: bool,
 }
 
-/// The strings of an interpreter.
+/// A model of an interpreter's string table.
 #[derive(Default)]
 pub(super) struct Strings {
     all: Chains<false>,
-    /// Long strings, by their hash and first bytes. A comparison between two of a chain reads on.
+    /// Long strings, chained by their hash and prefix. Comparing two strings of one such chain reads beyond the prefix.
     alike: Chains<false>,
 }
 
@@ -62,14 +63,14 @@ impl Strings {
         self.alike.remove(fingerprint);
     }
 
-    /// The work of making this string.
+    /// Returns the collision work of creating this string.
     pub(super) fn work(&self, bytes: &[u8]) -> u64 {
         let (hash, prefix) = hashes(bytes);
         let compared = prefix.map_or(0, |prefix| self.alike.links(prefix));
         LINK_WORK * self.all.links(hash) + compared * (bytes.len() / COMPARED_BYTES_PER_UNIT) as u64
     }
 
-    /// The most work of looking this string up in a table, which compares only addresses.
+    /// Returns an upper bound on the work of looking up this string in a table, which compares only addresses.
     pub(super) fn lookup_work(&self, bytes: &[u8]) -> u64 {
         self.all.links(string_hash(bytes))
     }
@@ -92,7 +93,7 @@ impl<const IS_ODD: bool> Chains<IS_ODD> {
         if IS_ODD { hash as usize % (buckets - 1) } else { hash as usize & (buckets - 1) }
     }
 
-    /// By how much the chain of `hash` is longer than normal.
+    /// Returns the number of links by which the chain of `hash` exceeds `FREE_LINKS`.
     fn links(&self, hash: u32) -> u64 {
         match self.lengths.len() {
             0 => 0,
@@ -100,7 +101,7 @@ impl<const IS_ODD: bool> Chains<IS_ODD> {
         }
     }
 
-    /// Returns whether the member is new.
+    /// Inserts a member. Returns whether it is new.
     fn insert(&mut self, fingerprint: u64, hash: u32) -> bool {
         if self.members.len() >= self.lengths.len() {
             let buckets = BUCKETS_MIN.max(2 * self.lengths.len());
@@ -125,7 +126,7 @@ impl<const IS_ODD: bool> Chains<IS_ODD> {
     }
 }
 
-/// Lua's hash of a string and, for a long one, a hash that also covers its first bytes.
+/// Returns Lua's hash of a string and, for a long string, a second hash that also covers its prefix.
 fn hashes(bytes: &[u8]) -> (u32, Option<u32>) {
     let (hash, prefix) = (string_hash(bytes), bytes.get(..COMPARED_BYTES_PER_UNIT));
     (hash, prefix.map(|prefix| hash ^ XxHash3_64::oneshot(prefix) as u32))
@@ -145,7 +146,7 @@ fn number_hash(number: f64) -> u32 {
     (bits(number) as u32).wrapping_add((bits(number) >> 32) as u32)
 }
 
-/// The sign of a NaN depends on the processor.
+/// Returns a number's bits, or 0 for a NaN, whose sign depends on the processor.
 fn bits(number: f64) -> u64 {
     if number.is_nan() { 0 } else { number.to_bits() }
 }

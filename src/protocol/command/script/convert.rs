@@ -6,13 +6,13 @@ use super::budget::{Abort, Budget, Fault, MEMORY_BYTES_MAX};
 use super::lazy;
 use crate::protocol::command::operation::{Answer, score};
 
-/// The deepest reply of a script. A deeper one could not be forwarded between nodes.
+/// The maximum nesting depth of a script's reply. A deeper reply could not be forwarded between nodes.
 const REPLY_DEPTH_MAX: usize = 16;
 
-/// The work of finding out what kind of reply a table is.
+/// The work charged for determining which kind of reply a table represents.
 const TABLE_WORK: u64 = 50;
 
-/// The number that a value is.
+/// Returns a value as an `f64`, if it is a number.
 pub(super) fn number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
@@ -21,7 +21,7 @@ pub(super) fn number(value: &Value) -> Option<f64> {
     }
 }
 
-/// A value's type, for error messages.
+/// Returns the name of a value's type, for error messages.
 pub(super) fn kind(value: &Value) -> &'static str {
     match value {
         Value::Nil => "nil",
@@ -35,7 +35,7 @@ pub(super) fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// A number as C's `%.*g` writes it.
+/// Formats a number like C's `%.*g`.
 pub(super) fn format(number: f64, digits: i32) -> String {
     if number.fract() == 0.0 && number.abs() < 1e14 || !number.is_finite() {
         return number.to_string().to_ascii_lowercase();
@@ -57,7 +57,7 @@ pub(super) fn format(number: f64, digits: i32) -> String {
     }
 }
 
-/// The text of a value that a script has raised, and whether it has its own error code.
+/// Returns the text of a value that a script has raised, and whether it has its own error code.
 pub(super) fn error_text(error: &Value) -> (Vec<u8>, bool) {
     match error {
         Value::Table(table) => match table.raw_get("err") {
@@ -72,7 +72,7 @@ pub(super) fn error_text(error: &Value) -> (Vec<u8>, bool) {
     }
 }
 
-/// Appends a string, or a number with so many digits. False for any other value.
+/// Appends a string, or a number with `digits` significant digits. Returns false for any other value.
 pub(super) fn append(value: &Value, digits: i32, bytes: &mut Vec<u8>) -> bool {
     match (value, number(value)) {
         (Value::String(text), _) => bytes.extend_from_slice(&text.as_bytes()),
@@ -82,7 +82,7 @@ pub(super) fn append(value: &Value, digits: i32, bytes: &mut Vec<u8>) -> bool {
     true
 }
 
-/// The length of the longest string in a reply.
+/// Returns the length of the longest string in a reply.
 pub(super) fn longest(answer: &Answer) -> usize {
     match answer {
         Answer::Bulk(bytes) => bytes.len(),
@@ -93,7 +93,7 @@ pub(super) fn longest(answer: &Answer) -> usize {
     }
 }
 
-/// A command's reply as the script sees it.
+/// Converts a command's reply to a Lua value.
 pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result<Value> {
     let text = |bytes: &[u8]| lua.create_string(bytes).map(Value::String);
     let tagged = |tag: &str, value: Value| lua.create_table_from([(tag, value)]).map(Value::Table);
@@ -137,12 +137,12 @@ pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result
     }
 }
 
-/// What a script returns, as a reply.
+/// Converts a script's return value to a reply.
 pub(super) fn to_answer(lua: &Lua, value: &Value, budget: &Budget) -> mlua::Result<Answer> {
     Reply { lua, budget, bytes: 0 }.of(value, 0)
 }
 
-/// Counts a reply as it is built: a table may hold another many times over.
+/// Builds a reply and limits its size, because a small table may refer to another many times.
 struct Reply<'a> {
     lua: &'a Lua,
     budget: &'a Budget,

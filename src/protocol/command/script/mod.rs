@@ -54,17 +54,17 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Store;
 
-/// The longest script.
+/// The maximum size of a script's source.
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 
 /// The most work that compiling may take beyond reading the source.
 const COMPILING_WORK_MAX: u64 = 20_000_000;
 
-/// A script that compiles.
+/// A script whose source has been checked and prepared.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Script {
     sha: String,
-    /// The prepared source, deflated: calls carry it through the log.
+    /// The prepared source. It is deflated, because calls carry it through the log.
     #[serde(with = "serde_bytes")]
     code: Vec<u8>,
     is_read_only: bool,
@@ -83,12 +83,13 @@ pub(crate) struct Invocation<'a> {
     pub(super) allows_oom: bool,
 }
 
-/// The SHA-1 digest in lowercase hexadecimal.
+/// Returns the SHA-1 digest in lowercase hexadecimal.
 pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref())
 }
 
-/// A hash of how this build runs `known.lua`. Builds with different fingerprints must not run the same scripts.
+/// Hashes the result, memory and work of `known.lua` in this build. Builds with different fingerprints must not run the
+/// same scripts.
 pub(crate) fn fingerprint() -> u64 {
     let Ok(script) = Script::compile(include_bytes!("known.lua")) else { return 0 };
     let (sha, code, keys, arguments) =
@@ -133,14 +134,14 @@ impl Script {
         &self.sha
     }
 
-    /// About how much memory it takes.
+    /// Returns the approximate memory size.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + 2 * self.sha.len() + self.code.len()
     }
 }
 
 impl<'a> Invocation<'a> {
-    /// How many keys follow in `EVAL script numkeys ...`.
+    /// Parses and checks `numkeys` in `EVAL script numkeys ...`.
     pub(crate) fn key_count(arguments: Arguments<'_>) -> Result<usize, Misread> {
         match integer(arguments.at(2)).map(usize::try_from) {
             None => Err(Misread::Text("ERR value is not an integer or out of range")),
@@ -152,7 +153,7 @@ impl<'a> Invocation<'a> {
         }
     }
 
-    /// The call that `arguments` make of `script`.
+    /// Builds a call of `script` from the arguments of `EVAL`.
     pub(super) fn new(
         script: &'a Script,
         arguments: Arguments<'a>,
@@ -170,7 +171,7 @@ impl<'a> Invocation<'a> {
         })
     }
 
-    /// Runs the script. As in Redis, its writes before an error stay; those of one that is aborted do not.
+    /// Runs the script. As in Redis, writes before an error are kept. A script that exceeds a limit writes nothing.
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
         let context = cx.context;
         cx.stage();

@@ -32,7 +32,7 @@ enum NewId {
 #[derive(Default)]
 struct Options {
     threshold: Option<Threshold>,
-    /// `~`. It trims exactly all the same, up to the limit.
+    /// Whether `~` was given. The trim is still exact, up to the limit.
     is_approximate: bool,
     limit: Option<u64>,
     must_exist: bool,
@@ -84,7 +84,7 @@ impl Options {
         }))
     }
 
-    /// `MAXLEN|MINID [=|~] threshold`. Returns the position of its last argument.
+    /// Parses `MAXLEN|MINID [=|~] threshold`. Returns the position of its last argument.
     fn parse_threshold(&mut self, it: &Asked<'_>, at: usize) -> Result<usize, Misread> {
         if self.threshold.is_some() {
             return Err(Misread::Text(
@@ -104,7 +104,7 @@ impl Options {
         Ok(last)
     }
 
-    /// Saves the stream, trimmed. Returns how many entries were removed.
+    /// Trims the stream and saves its metadata. Returns how many entries were removed.
     fn trim(&self, cx: &mut Execution<'_>, mut stream: Stream<'_>, is_changed: bool) -> usize {
         let limit = self
             .limit

@@ -1,4 +1,4 @@
-//! `XGROUP`, and how far a group has read.
+//! `XGROUP`, and the read progress of a consumer group.
 
 use super::id::Id;
 use super::layout::{Group, Meta, Stream, names_fit};
@@ -23,7 +23,7 @@ impl Progress {
         Self { meta: stream.meta, first: stream.first_id(cx) }
     }
 
-    /// The group after it was given `id`.
+    /// Returns the group's state after entry `id` was delivered to it.
     pub(super) fn advance(&self, group: Group, id: Id) -> Group {
         let counted = group
             .entries_read
@@ -32,7 +32,7 @@ impl Progress {
         Group { last_delivered: id, entries_read: counted.or_else(|| self.added_up_to(id)) }
     }
 
-    /// How many entries the group has yet to read.
+    /// Returns how many entries the group has yet to read, if that is known.
     pub(super) fn lag(&self, group: Group) -> Option<i64> {
         let counted = group
             .entries_read
@@ -50,7 +50,7 @@ impl Progress {
         length > 0 && max_deleted != Id::MIN && self.first <= max_deleted && id <= max_deleted
     }
 
-    /// How many entries were ever added up to `id`. That is known only at the ends of the stream.
+    /// Returns how many entries were ever added up to `id`. That is known only at the ends of the stream.
     fn added_up_to(&self, id: Id) -> Option<u64> {
         let Meta { length, last, max_deleted, added } = self.meta;
         if added == 0 || id == last || length == 0 && id < last {
@@ -62,7 +62,7 @@ impl Progress {
     }
 }
 
-/// `[MKSTREAM] [ENTRIESREAD count]` after the ID.
+/// Parses `[MKSTREAM] [ENTRIESREAD count]` after the ID.
 fn options(it: &Asked<'_>) -> Result<(bool, Option<u64>), Misread> {
     let (mut makes_stream, mut entries_read, mut at) = (false, None, 5);
     while at < it.len() {
@@ -86,7 +86,7 @@ fn options(it: &Asked<'_>) -> Result<(bool, Option<u64>), Misread> {
     Ok((makes_stream, entries_read))
 }
 
-/// The stream of `XGROUP subcommand key group`, if it has that group.
+/// Opens the stream of `XGROUP subcommand key group`. Fails if the stream or the group does not exist.
 fn with_group<'k>(cx: &Execution<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
     let stream = Stream::open(cx, it.word(2).0)?.ok_or(NO_KEY)?;
     stream.group(cx, &it.word(3)).map(|_| stream).ok_or_else(|| no_group(stream.key, &it.word(3)))

@@ -1,4 +1,4 @@
-//! Stream entry IDs, and how commands spell them.
+//! Stream entry IDs, and their text form in commands.
 
 use std::fmt;
 
@@ -18,12 +18,12 @@ impl Id {
     pub(super) const MIN: Self = Self(0, 0);
     pub(super) const MAX: Self = Self(u64::MAX, u64::MAX);
 
-    /// `ms-seq`, or `ms` with the sequence number 0.
+    /// Parses `ms-seq`, or `ms` with the sequence number 0.
     pub(super) fn parse(text: &[u8]) -> Result<Self, Misread> {
         Self::with_default(text, 0)
     }
 
-    /// The same, or `-` or `+`.
+    /// Parses `ms-seq`, `ms` with `default_seq`, `-` or `+`.
     pub(super) fn parse_bound(text: &[u8], default_seq: u64) -> Result<Self, Misread> {
         match text {
             b"-" => Ok(Self::MIN),
@@ -32,13 +32,13 @@ impl Id {
         }
     }
 
-    /// The first ID of a range; `(` excludes the given one.
+    /// Parses the first ID of a range. A leading `(` excludes the given ID.
     pub(super) fn parse_start(text: &[u8]) -> Result<Self, Misread> {
         let Some(text) = text.strip_prefix(b"(") else { return Self::parse_bound(text, 0) };
         Self::parse(text)?.next().ok_or(Misread::Text("ERR invalid start ID for the interval"))
     }
 
-    /// The last ID of a range.
+    /// Parses the last ID of a range. A leading `(` excludes the given ID.
     pub(super) fn parse_end(text: &[u8]) -> Result<Self, Misread> {
         let Some(text) = text.strip_prefix(b"(") else { return Self::parse_bound(text, u64::MAX) };
         let previous = Self::with_default(text, u64::MAX)?.number().checked_sub(1);
@@ -62,12 +62,12 @@ impl Id {
         u128::from(self.0) << 64 | u128::from(self.1)
     }
 
-    /// Bytes that sort as IDs do.
+    /// Encodes the ID as bytes that sort in ID order.
     pub(super) fn to_bytes(self) -> [u8; 16] {
         self.number().to_be_bytes()
     }
 
-    /// The ID that a field's name ends with.
+    /// Decodes the ID at the end of a field's name.
     pub(super) fn ending(name: &[u8]) -> Self {
         name.last_chunk().map_or(Self::MIN, |bytes| u128::from_be_bytes(*bytes).into())
     }

@@ -1,4 +1,5 @@
-//! `XINFO`. There is no radix tree here: its two figures are what Redis would have with 100 entries per node.
+//! `XINFO`. Streams use no radix tree here, so `radix-tree-keys` and `radix-tree-nodes` report the values that Redis
+//! would have with 100 entries per node.
 
 use super::groups::Progress;
 use super::id::Id;

@@ -23,7 +23,7 @@ use crate::protocol::store::Kind;
 
 const META: [u8; 2] = [STREAM, b'm'];
 
-/// What is known of a stream beside its entries.
+/// A stream's metadata.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Meta {
     pub(super) length: u64,
@@ -36,7 +36,7 @@ pub(super) struct Meta {
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Group {
     pub(super) last_delivered: Id,
-    /// How many of all entries ever added it has read, if that is known.
+    /// How many of all entries ever added the group has read, if that is known.
     pub(super) entries_read: Option<u64>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Pending {
     pub(super) deliveries: u64,
 }
 
-/// A stream that exists, or is about to.
+/// A handle on a stream that exists or is being created.
 #[derive(Clone, Copy)]
 pub(super) struct Stream<'k> {
     pub(super) key: &'k [u8],
@@ -80,7 +80,7 @@ fn decode<T: DeserializeOwned + Default>(value: &[u8]) -> T {
     msgpack::decode(value).unwrap_or_default()
 }
 
-/// `[id, [field, value, ...]]`.
+/// Builds the reply `[id, [field, value, ...]]`.
 fn entry_answer(id: Id, value: &[u8]) -> Answer {
     Answer::Array(vec![
         id.into(),
@@ -103,12 +103,12 @@ impl<'k> Stream<'k> {
         })
     }
 
-    /// Writes its [`Meta`], which creates it.
+    /// Writes the stream's [`Meta`], which creates the stream if it is new.
     pub(super) fn save(&self, cx: &mut Execution<'_>) {
         self.put(cx, &META, &self.meta);
     }
 
-    /// Prepares a key that does not exist.
+    /// Prepares an absent key for a new stream.
     pub(super) fn create(cx: &mut Execution<'_>, key: &'k [u8]) -> Self {
         cx.begin_exclusive(key);
         Self { key, meta: Meta::default() }
@@ -123,14 +123,14 @@ impl<'k> Stream<'k> {
         cx.look(self.key, |shown| shown.value(&Field::new(name)).map(read))
     }
 
-    /// Returns whether it was there.
+    /// Deletes a cell. Returns whether it existed.
     fn remove(&self, cx: &mut Execution<'_>, name: &[u8]) -> bool {
         self.get(cx, name, |_| ())
             .map(|()| cx.put(self.key, Field::new(name), Content::Tombstone))
             .is_some()
     }
 
-    /// Every name in a range, without the prefix `from`, with its value.
+    /// Returns each field name in a range, without the prefix `from`, with its decoded value.
     fn all<T: DeserializeOwned + Default>(
         &self,
         cx: &Execution<'_>,
@@ -155,7 +155,7 @@ impl<'k> Stream<'k> {
         self.get(cx, &entry_name(id), |value| entry_answer(id, value))
     }
 
-    /// Hands the IDs and values from `first` to `last` to `read`.
+    /// Calls `read` with the IDs and values of the entries from `first` to `last`.
     fn scan<T>(
         &self,
         cx: &Execution<'_>,
@@ -171,7 +171,7 @@ impl<'k> Stream<'k> {
         })
     }
 
-    /// Up to `count` entries of a range, as an array.
+    /// Returns up to `count` entries of a range, as replies.
     pub(super) fn entries(
         &self,
         cx: &Execution<'_>,
@@ -201,7 +201,7 @@ impl<'k> Stream<'k> {
         self.scan(cx, range, is_reverse, |all| all.take(count).map(|(id, _)| id).collect())
     }
 
-    /// The ID of its first entry; `0-0` if it is empty.
+    /// Returns the ID of the first entry, or `0-0` if the stream is empty.
     pub(super) fn first_id(&self, cx: &Execution<'_>) -> Id {
         self.ids(cx, (Id::MIN, Id::MAX), false, 1).pop().unwrap_or_default()
     }
@@ -228,7 +228,7 @@ impl<'k> Stream<'k> {
         self.remove(cx, &group_name(name))
     }
 
-    /// The consumers of a group, and when each was last seen.
+    /// Returns the consumers of a group, and when each was last seen.
     pub(super) fn consumers(&self, cx: &Execution<'_>, group: &[u8]) -> Vec<(Vec<u8>, u64)> {
         self.all(cx, &within_group(b'c', group, &[0]), &within_group(b'c', group, &[1]))
     }
@@ -237,7 +237,7 @@ impl<'k> Stream<'k> {
         self.get(cx, &consumer_name(group, consumer), |_| ()).is_some()
     }
 
-    /// Creates a consumer, or notes that it was seen now.
+    /// Creates a consumer, or updates its last-seen time.
     pub(super) fn see_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
         let is_new = !self.has_consumer(cx, group, consumer);
         cx.name_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
@@ -253,7 +253,7 @@ impl<'k> Stream<'k> {
         self.get(cx, &pending_name(group, id), decode)
     }
 
-    /// Up to `count` pending entries of a range that `is_wanted` accepts.
+    /// Returns up to `count` pending entries of a range that `is_wanted` accepts.
     pub(super) fn pending_in(
         &self,
         cx: &Execution<'_>,

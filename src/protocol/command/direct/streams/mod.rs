@@ -13,10 +13,10 @@ pub(in crate::protocol::command) mod reading;
 
 use crate::protocol::command::parse::Misread;
 
-/// How much of a key or group name an error repeats.
+/// The maximum length of a key or group name that is quoted in an error.
 const SHOWN_BYTES_MAX: usize = 1_024;
 
-/// An error whose `{}` are replaced by a client's names.
+/// Builds an error by replacing the two `{}` in `template` with names from the client.
 fn error_with(template: &str, names: [&[u8]; 2]) -> Misread {
     let names =
         names.map(|name| &name[..name.len().min(SHOWN_BYTES_MAX)]).into_iter().chain([&b""[..]]);

@@ -9,10 +9,10 @@ use crate::protocol::command::operation::{Answer, Argument, Execution, Refused, 
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
-/// How many pending entries `XAUTOCLAIM` looks at for each that it may claim.
+/// How many pending entries `XAUTOCLAIM` scans per entry that it may claim.
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
-/// How entries change their owner.
+/// The parameters with which `XCLAIM` and `XAUTOCLAIM` transfer entries to a consumer.
 struct Claim<'a> {
     stream: Stream<'a>,
     group: Argument<'a>,
@@ -27,7 +27,7 @@ fn integer_or(it: &Asked<'_>, at: usize, error: &'static str) -> Result<i64, Mis
     integer(&it.word(at)).ok_or(Misread::Text(error))
 }
 
-/// The stream and the group of `command key group`.
+/// Opens the stream and the group of `command key group`.
 fn with_group<'k>(cx: &Execution<'_>, it: &Asked<'k>) -> Result<(Stream<'k>, Group), Misread> {
     let (key, group) = (it.word(1), it.word(2));
     let found =
@@ -115,7 +115,7 @@ pub(in crate::protocol::command) fn xpending(cx: &mut Execution<'_>, it: &Asked<
     Ok(Answer::several(Answer::Array, listed.into_iter().map(row)))
 }
 
-/// How many pending entries each consumer has.
+/// Counts each consumer's pending entries.
 pub(super) fn by_consumer(all: &[(Id, Pending)]) -> BTreeMap<&[u8], usize> {
     let mut counts = BTreeMap::new();
     all.iter().for_each(|(_, pending)| *counts.entry(&pending.consumer[..]).or_default() += 1);

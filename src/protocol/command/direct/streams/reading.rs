@@ -21,17 +21,17 @@ struct Options<'a> {
     /// The group and the consumer.
     reader: Option<(Argument<'a>, Argument<'a>)>,
     needs_no_ack: bool,
-    /// The position of the first key, and how many there are. As many IDs follow them.
+    /// The position of the first key, and the number of keys. One ID per key follows them.
     streams: (usize, usize),
 }
 
-/// What to read from one stream.
+/// Where to read from in one stream.
 #[derive(Clone, Copy)]
 enum Position {
     After(Id),
-    /// `>`: what the group has not been given yet.
+    /// `>`: the entries that were never delivered to the group.
     Undelivered,
-    /// The consumer's pending entries after this one.
+    /// The consumer's pending entries after this ID.
     History(Id),
 }
 
@@ -116,7 +116,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// The entries for the client; `None` if the stream is left out of the reply.
+    /// Reads one stream's entries. Returns `None` if the stream is left out of the reply.
     fn read(
         &self,
         cx: &mut Execution<'_>,
