@@ -1,6 +1,8 @@
-//! When a node last saw or heard of work that a request may be waiting for.
+//! Records when the work that a request may be waiting for, such as a transfer or a long command, was last seen in
+//! progress on this node or reported by a peer.
 //!
-//! A deadline is extended only by such work. Each waiter picks the kinds that it depends on; see `view`.
+//! Only such work extends a request's deadline. Each caller picks the kinds of work that its request depends on; see
+//! `view`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -8,25 +10,28 @@ use std::time::Duration;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 
-/// How long a request may still take after the work that it waited for: its usual timeout.
+/// How long a request may still take after the work that it waited for has ended. This equals the usual request
+/// timeout.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 
-/// The most ranges that are remembered. A peer repeats its report every second.
+/// The maximum number of pending ID ranges to keep. Dropping some is harmless, because a peer repeats its report every
+/// second.
 const RANGES_MAX: usize = 16_384;
 
-/// Numbers of forwarded requests or routed batches, as inclusive ranges. Each sender counts from a random number.
+/// The IDs of forwarded requests or routed batches, as inclusive ranges. Each sender counts up from a random number.
 #[derive(Clone, PartialEq, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct RequestIds(Vec<(u64, u64)>);
 
 #[derive(Debug, Default)]
 pub(super) struct Activity {
-    /// When any bytes of a shard last moved, here or at a peer.
+    /// When any transfer of each shard last made progress, on this node or on a peer.
     pub(super) moved: BTreeMap<ShardId, Time>,
-    /// When this node last received bytes of a shard's slots or deltas.
+    /// When this node last received bytes of each shard's log slots or deltas.
     pub(super) fetched: BTreeMap<ShardId, Time>,
-    /// When a long command last held up a peer, or this node (`None`).
+    /// When a long command last blocked each peer, or this node (`None`).
     pub(super) busy: BTreeMap<Option<NodeId>, Time>,
-    /// This node's requests that were on their way, waiting at a peer or being answered. Oldest first.
+    /// The ID ranges of this node's requests that were in transit, waiting at a peer or being answered, each with the
+    /// time of that observation. Oldest first.
     pending: VecDeque<(Time, (u64, u64))>,
 }
 
@@ -66,12 +71,13 @@ impl Activity {
         while self.pending.pop_front_if(|(at, _)| now.since(*at) >= GRACE).is_some() {}
     }
 
+    /// Returns when request `id` was last recorded as pending.
     pub(super) fn pending_at(&self, id: u64) -> Option<Time> {
         let found = self.pending.iter().rfind(|(_, (first, last))| (*first..=*last).contains(&id));
         found.map(|(at, _)| *at)
     }
 
-    /// Whether anything may be extending the deadlines of a shard's requests here.
+    /// Whether any activity is recent enough to extend the deadlines of the shard's requests on this node.
     pub(super) fn is_recent(&self, shard: ShardId, now: Time) -> bool {
         self.moved.get(&shard).into_iter().chain(self.busy.values()).any(|at| now < *at + GRACE)
     }

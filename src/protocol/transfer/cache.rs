@@ -1,4 +1,5 @@
-//! The parts that a node has recently sent or received. A miss costs another transfer, and nothing else.
+//! Caches the *parts* that a node has recently sent or received. A part is a large section of a message, named by its
+//! hash. A cache miss only costs another transfer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +14,22 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::share::Share;
 use crate::protocol::model::time::Time;
 
-/// The most bytes of parts that no transfer uses: three entries of the largest size.
+/// The maximum total size of idle parts, which no transfer uses. It fits three entries of the largest size.
 const IDLE_BYTES_MAX: usize = 48 << 20;
 
-/// The same under a memory limit, unless [`IDLE_PARTS_MIN`] parts of the largest present size take more.
+/// The share of a memory limit that idle parts may use. It is raised if [`IDLE_PARTS_MIN`] parts the size of the
+/// largest idle part would not fit.
 const IDLE_SHARE: Share = Share { divisor: 16, bytes_min: 4 << 20 };
 const IDLE_PARTS_MIN: usize = 3;
 
-/// A sweep is due when this fraction of the limit has been added.
+/// A sweep is due when this fraction of the limit on idle parts has been added since the last sweep.
 const SWEEP_DIVISOR: usize = 4;
 
-/// How long a message's parts stay per byte of it, so that the other voters can get them too: as at 2 Mbit/s.
+/// How long a message's parts stay cached, per byte of the message, so that the other voters can fetch them too. This
+/// is the transfer time at 2 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(4);
 
-/// The limit of that time.
+/// The upper limit on the time computed from `TIME_PER_BYTE`.
 const TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Identifies a part. Names sort by length first.
@@ -35,12 +38,13 @@ pub(super) struct Name {
     pub(super) bytes: usize,
     /// XXH3. It finds a cached part without the cost of `hash`, and detects damage.
     checksum: u64,
-    /// BLAKE3, so that no client can make two values with one name.
+    /// BLAKE3, so that a client cannot craft two values with the same name.
     #[serde(with = "serde_bytes")]
     hash: [u8; 32],
 }
 
-/// A part stays in the cache as long as anything else refers to it.
+/// A section of a message that is transferred separately. It stays in the cache as long as anything else holds its
+/// `Arc`.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) name: Name,
@@ -50,9 +54,10 @@ pub(super) struct Part {
 #[derive(Debug)]
 pub(super) struct Cached {
     pub(super) part: Arc<Part>,
-    /// The peers that have named it, or were offered it.
+    /// The peers that have referred to the part in a message, or were offered it.
     peers: SmallVec<[NodeId; 2]>,
-    /// Whether its proposer sends it to all voters, so that nobody else should send it unasked.
+    /// Whether the part belongs to a staged log entry. The proposer sends those to all voters, so other nodes should
+    /// send the part only on request.
     pub(super) is_staged: bool,
     used: Time,
     expires: Time,
@@ -67,7 +72,8 @@ pub(super) struct Cache {
 }
 
 impl Name {
-    /// The lowest name that these bytes could have.
+    /// Returns a lookup key with the length and checksum of `bytes` and a zero hash: the lowest name that they could
+    /// have.
     pub(super) fn probe(bytes: &[u8]) -> Self {
         Self { bytes: bytes.len(), checksum: XxHash3_64::oneshot(bytes), hash: [0; 32] }
     }
@@ -83,14 +89,15 @@ impl Part {
         Arc::new(Self { name, bytes })
     }
 
-    /// A part from a peer, unless it is damaged. Members are trusted to hash correctly.
+    /// Wraps a part received from a peer, or returns `None` if its length or checksum is wrong. Members are trusted to
+    /// compute the BLAKE3 hash correctly.
     pub(super) fn received(name: Name, bytes: Bytes) -> Option<Arc<Self>> {
         name.fits(Name::probe(&bytes)).then(|| Arc::new(Self { name, bytes }))
     }
 }
 
 impl Cached {
-    /// Notes that a peer has the part, or soon will. Returns whether that is new.
+    /// Records that `peer` has the part, or soon will. Returns false if that was already known.
     pub(super) fn share_with(&mut self, peer: NodeId) -> bool {
         let is_new = !self.peers.contains(&peer);
         self.peers.extend(is_new.then_some(peer));
@@ -98,7 +105,7 @@ impl Cached {
     }
 }
 
-/// How long to keep the parts of a message of `bytes`, on a link that counts as stalled after `stall`.
+/// Returns how long to cache the parts of a message of size `bytes`, given the link's stall timeout.
 pub(super) fn lifetime(bytes: usize, stall: Duration) -> Duration {
     stall + TIME_MAX.min(TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX))
 }
@@ -113,18 +120,18 @@ impl Cache {
         self.parts.get(&name).map(|it| Arc::clone(&it.part))
     }
 
-    /// The peers that have named a part, or were offered it.
+    /// Returns the peers that have referred to a part in a message, or were offered it.
     pub(super) fn holders(&self, name: Name) -> &[NodeId] {
         self.parts.get(&name).map_or(&[], |it| &it.peers)
     }
 
-    /// A part with this length and checksum. The caller compares the bytes.
+    /// Returns a cached part with the same length and checksum. The caller must compare the bytes.
     pub(super) fn candidate(&self, probe: Name) -> Option<Arc<Part>> {
         let (_, cached) = self.parts.range(probe..).next().filter(|(name, _)| name.fits(probe))?;
         Some(Arc::clone(&cached.part))
     }
 
-    /// Adds a part, or keeps it longer.
+    /// Inserts a part, or extends its lifetime if it is already cached.
     pub(super) fn keep(&mut self, now: Time, part: &Arc<Part>, lifetime: Duration) -> &mut Cached {
         if self.added_bytes >= self.idle_bytes_max(0) / SWEEP_DIVISOR {
             self.sweep(now);
@@ -143,10 +150,11 @@ impl Cache {
         cached
     }
 
-    /// Drops the unused parts that have expired or exceed the limit, the oldest first.
+    /// Drops the idle parts that have expired, and then the least recently used ones until the rest fit the limit.
     pub(super) fn sweep(&mut self, now: Time) {
         let mut idle = Vec::new();
         self.parts.retain(|name, it| {
+            // The part is still in use, so restart its lifetime.
             if Arc::strong_count(&it.part) > 1 {
                 (it.used, it.expires) = (now, now + it.expires.since(it.used));
                 return true;
@@ -178,7 +186,7 @@ impl Cache {
 mod tests {
     use super::*;
 
-    /// The most bytes that a cache holds while parts of one size pass through it, and the bytes after a last sweep.
+    /// Passes many parts of size `bytes` through a cache. Returns its peak size, and its size after a final sweep.
     fn fill(memory_limit: Option<usize>, bytes: usize) -> (usize, usize) {
         let mut cache = Cache { memory_limit, ..Cache::default() };
         let held = |cache: &Cache| cache.parts.keys().map(|name| name.bytes).sum::<usize>();

@@ -1,14 +1,16 @@
-//! Decides by measurement whether a sender's receivers exchange stripes.
+//! Runs the *trial* in which a sender measures whether striping is faster than sending each receiver a whole copy. With
+//! striping, each receiver fetches one range of a large value and forwards it to the others; see `stripes`.
 //!
-//! 1. In a *probe*, they fetch everything from the sender until their total rate stops growing. Its mean is each link's
-//!    rate for whole copies: how they share the sender's port in so short a time is chance.
-//! 2. Then they exchange stripes, and their acknowledgements say how much has arrived from anybody.
-//! 3. If those that are still fetching do not clearly beat whole copies, they *lose*: they fetch the rest from the sender,
-//!    and get whole copies until the verdict expires.
+//! 1. During a *probe*, the receivers fetch everything from the sender until their total rate stops growing. The mean
+//!    per receiver becomes each link's rate for whole copies, because their individual shares of the sender's port are
+//!    random over so short a time.
+//! 2. Then the receivers exchange stripes, and their acknowledgements report how much has arrived from all nodes.
+//! 3. If the receivers that are still fetching are not clearly faster than with whole copies, they *fall back*: they
+//!    fetch the rest from the sender, and get whole copies until that decision expires.
 //!
-//! Receivers are judged together, since on a shared medium one gains what the others lose. Fast ones finish first, so
-//! the verdict on slow ones is their own. A probe or a lost contest can take all of a short value, so a result lasts for
-//! several values even if those are minutes apart.
+//! Receivers are evaluated together, since on a shared medium one gains what the others lose. Fast receivers finish
+//! first, so the slow ones are then evaluated on their own. A probe or a failed trial can take up the entire transfer
+//! of a short value, so a result stays valid for several values, even if they are minutes apart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,73 +20,78 @@ use crate::protocol::model::estimate::RATE_LIFETIME;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// A round of a probe lasts this long, but at least two round trips and within these bytes. The first is only a burst.
+/// The duration of a probe round. It ends sooner after `ROUND_BYTES_MAX`, but always takes at least two round trips and
+/// `ROUND_BYTES_MIN`. The first round is ignored, because it only measures a burst.
 const ROUND_TIME: Duration = Duration::from_millis(20);
 const ROUND_BYTES_MIN: u64 = 32 << 10;
 const ROUND_BYTES_MAX: u64 = 256 << 10;
 
-/// The ratios between two rounds at which the rate is steady.
+/// The rate is steady if the ratio of a round's rate to the previous round's is in this range.
 const STEADY: std::ops::Range<f32> = 0.5..1.25;
 
-/// From this total rate on, in bytes per second, the rounds of a probe outlast a striped value.
+/// At or above this total rate, in bytes per second, a probe takes longer than sending a value in stripes.
 const FAST_RATE: usize = 20_000_000;
 
 /// Stripes must be this much faster than whole copies.
 const GAIN_MIN: f32 = 1.15;
 
-/// The round trips after a probe that do not count, because receivers must first learn of its end and ask their forwarders.
+/// The number of round trips to ignore after a probe, because receivers must first learn of its end and request stripes
+/// from their forwarders.
 const SETTLING_ROUND_TRIPS: u32 = 4;
 
-/// The bytes of whole copies, per receiver, after which there is a verdict, and after which older ones count half.
+/// A decision needs a sample in which whole copies would have delivered this many bytes per receiver. A sample above
+/// `JUDGED_BYTES_MAX` is halved, so that older data counts less.
 const JUDGED_BYTES_MIN: f32 = 100e3;
 const JUDGED_BYTES_MAX: f32 = 1e6;
 
-/// A verdict also needs this much time with stripes, since the windows of new forwarders have yet to grow.
+/// A decision also needs this much striping time per receiver, since the windows of new forwarders have yet to grow.
 const JUDGED_TIME_MIN: Duration = Duration::from_millis(15);
 
-/// A probed rate and a verdict last for [`RATE_LIFETIME`], and for at least this many values.
+/// A probed rate and a fallback decision stay valid for [`RATE_LIFETIME`], and for at least this many values.
 const LIFETIME_VALUES: u8 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Contest {
-    /// When each of the last rounds of the running probe began.
+    /// The start times of the running probe's last rounds, or `None` if no probe is running.
     probe: Option<Vec<Time>>,
-    /// When the receivers should have moved from the last probe to stripes.
+    /// When the receivers should have switched to stripes after the last probe.
     settled_at: Time,
     /// Until when another node's transfer shares the network, so that the probed rates do not hold.
     shared_until: Time,
 }
 
-/// One receiver's part in the contest.
+/// The trial's measurements and result for one receiver.
 #[derive(Debug, Default)]
 pub(super) struct Score {
-    /// The receiver's last count of the bytes of this node's parts that have reached it, from anybody.
+    /// The bytes of this node's parts that have reached the receiver, directly or through forwarders, as last reported.
     arrived: u64,
-    /// How many of those bytes it has fetched from this node, in all and when the last two rounds of a probe began.
-    /// A probe cannot use `arrived`, whose first report for a value includes the forwarded end of the previous one.
+    /// How many of those bytes came directly from this node. A probe cannot use `arrived`, whose first report for a
+    /// value includes the forwarded end of the previous value.
     fetched: u64,
+    /// The value of `fetched` at the start of each of the last two probe rounds.
     marks: [u64; 2],
-    /// Its first report since it began to fetch, and the time of its last one.
+    /// While the receiver is fetching: ((time of its first report, `fetched` at that time), time of its latest report).
     fetching: Option<((Time, u64), Time)>,
-    /// The bytes per second that it got in the last probe.
+    /// The receiver's rate in the last probe, in bytes per second.
     rate: Option<f32>,
     rate_lifetime: Lifetime,
     tally: Tally,
+    /// While this is valid, the receiver gets whole copies.
     defeat: Lifetime,
 }
 
-/// The bytes that receivers have got with stripes.
+/// The bytes that receivers got during a period of striping.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     striped: f32,
-    /// Those of them that came from this node.
+    /// The portion of `striped` that came directly from this node.
     direct: f32,
-    /// What the probed rates would have brought in the same time.
+    /// The bytes that the probed rates would have delivered in the same time.
     probed: f32,
     time: Duration,
 }
 
-/// How long a result still counts. The default has expired.
+/// How long a result stays valid: until the time has passed and no values remain. The default has expired.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lifetime {
     until: Time,
@@ -116,7 +123,8 @@ impl Tally {
         Self { striped: striped / 2.0, direct: direct / 2.0, probed: probed / 2.0, time: time / 2 }
     }
 
-    /// What whole copies would have brought. A probe may have been too short, but this node can send what it has sent.
+    /// Estimates the bytes that whole copies would have delivered. A short probe may underestimate the rate, so the
+    /// bytes that this node sent directly are a lower bound.
     fn whole(self) -> f32 {
         self.probed.max(self.direct)
     }
@@ -126,7 +134,7 @@ impl Tally {
     }
 }
 
-/// Whether the tallies of some receivers suffice for a verdict, and show less than [`GAIN_MIN`].
+/// Whether the combined samples are large enough for a decision, and show a speedup below [`GAIN_MIN`].
 fn gains_too_little(tallies: impl Iterator<Item = Tally>) -> bool {
     let (count, sum) =
         tallies.fold((0, Tally::default()), |(count, sum), it| (count + 1, sum.add(it)));
@@ -140,12 +148,12 @@ impl Score {
         self.defeat.lasts(now)
     }
 
-    /// Forgets results that a dead or busy forwarder may have spoilt.
+    /// Discards the sample and any fallback decision, which a dead or busy forwarder may have distorted.
     pub(super) fn annul(&mut self) {
         (self.defeat, self.tally) = Default::default();
     }
 
-    /// Notes that the receiver has fetched a value that was long enough for stripes.
+    /// Counts a fetched value that was large enough for striping against the lifetimes of the results.
     pub(super) fn count_value(&mut self) {
         for lifetime in [&mut self.rate_lifetime, &mut self.defeat] {
             lifetime.values = lifetime.values.saturating_sub(1);
@@ -168,8 +176,9 @@ impl Contest {
         self.probe.is_some()
     }
 
-    /// Starts a probe if a forwarder's rate is unknown. On links that have
-    /// already been fast, the first probe waits for one lifetime, so that a writer of a few values never pays for it.
+    /// Starts a probe if a forwarder's rate is unknown or has expired. If all their links have recently been fast, the
+    /// recent rates replace the first probe for one lifetime, so that a writer of only a few values never pays for
+    /// probing.
     pub(super) fn enter(
         &mut self,
         now: Time,
@@ -190,7 +199,8 @@ impl Contest {
         }
     }
 
-    /// Takes a receiver's count of the bytes that have reached it. With it, the receiver has acknowledged `direct` bytes.
+    /// Handles an acknowledgement of `direct` bytes, in which a receiver reports that `arrived` bytes have reached it
+    /// in total. Advances the probe, or else updates and evaluates the sample.
     pub(super) fn report(
         &mut self,
         now: Time,
@@ -202,7 +212,7 @@ impl Contest {
         let Some(link) = links.get_mut(&from) else { return };
         let (takes_part, score) = (is_contestant(link, now), &mut link.score);
         let new = arrived.saturating_sub(score.arrived);
-        // The acknowledged bytes may belong to another node's part, which this one forwards.
+        // The acknowledged bytes may belong to another node's part, which this node only forwards.
         let direct = new.min(direct as u64);
         score.arrived += new;
         score.fetched += direct;
@@ -214,7 +224,7 @@ impl Contest {
         if self.is_probing() {
             return self.advance_probe(now, links);
         }
-        // Forwarded pieces take one more hop.
+        // Skip the first two round trips, because forwarded pieces take one more hop.
         if let Some(rate) = score.rate.filter(|_| score.rate_lifetime.lasts(now))
             && now.since(first.0.max(self.settled_at)) > 2 * link.estimate.latest_round_trip()
         {
@@ -232,7 +242,8 @@ impl Contest {
         judge(now, links);
     }
 
-    /// Notes that a receiver has all that it was offered. If that ends its probe, the others get its share of the port.
+    /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and restarts the
+    /// rounds, because the other receivers now get its share of the port.
     pub(super) fn finish(&mut self, now: Time, score: &mut Score) {
         let Some(((began, before), last)) = score.fetching.take() else { return };
         if let Some(rounds) = &mut self.probe {
@@ -241,6 +252,7 @@ impl Contest {
         }
     }
 
+    /// Once the current round is over, ends the probe if the rate is steady, and otherwise starts another round.
     fn advance_probe(&mut self, now: Time, links: &mut BTreeMap<NodeId, Sending>) {
         let Some(rounds) = &mut self.probe else { return };
         let [both, last] = [0, 1].map(|at| {
@@ -280,14 +292,14 @@ impl Contest {
     }
 }
 
-/// Lets the receivers that are still fetching lose, if stripes have gained them too little.
+/// Makes the receivers that are still fetching fall back to whole copies, if striping has gained them too little.
 fn judge(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
     if !gains_too_little(contestants(links, now).map(|it| it.score.tally)) {
         return;
     }
-    // A receiver that is catching up forwards late, which says nothing about the network.
+    // A newly linked receiver may be catching up and so forward late, which says nothing about the network.
     let is_early = contestants(links, now).any(|it| it.estimate.is_new(now));
-    // The network may have become slower since an old probe.
+    // The network may have become slower since an old probe, so probe again instead of falling back.
     let is_stale = contestants(links, now).any(|it| it.score.rate_lifetime.until <= now);
     for Sending { score, .. } in contestants(links, now) {
         score.annul();

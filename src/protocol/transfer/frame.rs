@@ -1,4 +1,7 @@
-//! The wire format of transfers: a mark, then MessagePack.
+//! The wire format of large-value transfers: a fixed prefix, then a `Frame` in MessagePack.
+//!
+//! A sender *offers* a message whose large *parts* are replaced by their names, and the receiver fetches the missing
+//! parts in *pieces*. A *mark* is a number that the receiver returns in an `Ack`, for flow control.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,13 +16,14 @@ use super::stripes::Striping;
 use crate::msgpack;
 use crate::protocol::model::id::ShardId;
 
-/// Begins a frame. MessagePack never uses the fifth byte, and a routed message has 0 as its fourth.
+/// The prefix of every frame. It cannot begin another message: MessagePack never uses its fifth byte, and a routed
+/// message has 0 as its fourth.
 const MARK: [u8; 5] = [0, 0, 0, 1, 0xc1];
 
-/// What a message is for, and so who waits while it is in transit.
+/// The purpose of a message, which determines the requests that wait while it is in transit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Kind {
-    /// A log entry ahead of its votes. The receiver only caches it.
+    /// A log entry that is sent to a voter before it is proposed. The receiver only caches it.
     Stage,
     /// A consensus message about a slot.
     Log,
@@ -33,44 +37,51 @@ pub(crate) enum Kind {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Frame {
-    /// Lost: so is its message.
+    /// Announces a message. If this frame is lost, so is the message.
     Offer(Offer),
-    /// Asks for parts, each from an offset on. Repeated after a stall.
+    /// Requests parts, each starting at an offset. Repeated after a stall.
     Want(Vec<(Name, usize)>),
-    /// Lost: the receiver asks again.
+    /// Carries bytes of a requested part. If it is lost, the receiver requests them again.
     Piece(Piece),
-    /// Answers `Want` for parts that the sender no longer has. Its messages that name them are lost.
+    /// Answers `Want` for parts that the sender no longer has. The receiver drops that sender's messages that need
+    /// them.
     Gone(Vec<Name>),
-    /// Frees a part of the window, and may cancel a part. Lost: the mark expires.
+    /// Frees the window space of `mark`, and cancels the part `unwanted`, if any. If it is lost, the mark expires.
     Ack {
         mark: u64,
         unwanted: Option<Name>,
-        /// All bytes of the peer's parts that have come over this link or from forwarders. Level 28.
+        /// The total bytes of the peer's parts that have arrived over this link or from forwarders. Since wire
+        /// level 28.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         arrived: Option<u64>,
     },
-    /// The receiver has all parts of this offer. Lost: the offer expires.
+    /// Confirms that the receiver of this offer has all its parts. If it is lost, the offer expires.
     Done(u64),
-    /// The sender's bytes for these shards are moving. Repeated while they are.
+    /// Reports that the sender's transfers for these shards are making progress. Repeated as long as they are.
     Moving(BTreeSet<ShardId>),
-    /// These requests of the receiver are waiting at the sender, or their replies are on their way. Repeated. Level 26.
+    /// Reports that these requests of the receiver are waiting at the sender, or that their replies are in transit.
+    /// Repeated periodically. Since wire level 26.
     Pending(RequestIds),
-    /// A long command holds up the sender. Repeated. Level 26.
+    /// Reports that a long command is blocking the sender. Repeated periodically. Since wire level 26.
     Busy,
-    /// The sender will not send the parts of these offers. Lost: the receiver asks for them again. Level 26.
+    /// The sender will not send the parts of these offers. If it is lost, the receiver requests them again. Since wire
+    /// level 26.
     Withdrawn(BTreeSet<u64>),
-    /// An offer whose receivers exchange its large parts. Level 27.
+    /// An offer whose receivers exchange its large parts as stripes. Since wire level 27.
     Striped(Offer, Striping),
-    /// Asks the sender of this offer for a range of a part. Repeated after a stall. Level 27.
+    /// Requests a range of a part from the sender of the offer with this ID. Repeated after a stall. Since wire
+    /// level 27.
     WantRange(u64, Name, Range<usize>),
-    /// Asks a forwarder for its stripe, or cancels that with an empty range. Lost: the stripe lags. Level 27.
+    /// Requests a stripe from its forwarder. An empty range cancels the request. If it is lost, the stripe lags and is
+    /// fetched from the source. Since wire level 27.
     Forward(Name, Range<usize>),
-    /// Asks for an `Echo` of this time, in nanoseconds on the sender's clock. Repeated. Level 27.
+    /// Requests an `Echo` of this time, in nanoseconds on the sender's clock. Sent repeatedly. Since wire level 27.
     Ping(u64),
     Echo(u64),
-    /// The share of the sender's packets that this link loses, when it has changed. Level 28.
+    /// Reports the fraction of the sender's packets that this link loses, when that has changed. Since wire level 28.
     Loss(f32),
-    /// Asks for `Padding`, under a number. Lost: the measured rate is 0. Level 28.
+    /// Requests `Padding` frames with this request number, to measure the link's rate. If it is lost, the measured rate
+    /// is 0. Since wire level 28.
     WantPadding(u8, Budget),
     Padding {
         request: u8,
@@ -80,7 +91,7 @@ pub(super) enum Frame {
     },
 }
 
-/// A message with some of its parts.
+/// A message in which each part is either included or only named.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Offer {
     /// Set if the sender keeps the parts until it gets `Done`.
@@ -95,7 +106,9 @@ pub(super) struct Offer {
 #[derive(PartialEq, Debug, Serialize, Deserialize)]
 pub(super) enum Segment {
     Inline(Bytes),
+    /// A part that the receiver takes from its cache, or else fetches.
     Named(Name),
+    /// A part whose bytes are included in the offer.
     Carried(Name, Bytes),
 }
 
@@ -105,7 +118,8 @@ pub(super) struct Piece {
     pub(super) offset: usize,
     pub(super) mark: Option<u64>,
     pub(super) bytes: Bytes,
-    /// If from the part's source: see [`Striping::is_alone`].
+    /// Whether to fetch all stripes from the source. Only meaningful in a piece from the part's source; see
+    /// [`Striping::is_alone`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_alone: bool,
 }
@@ -129,7 +143,7 @@ impl Frame {
 }
 
 impl Segment {
-    /// Its length in the restored message.
+    /// Returns the segment's length in the restored message.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Inline(bytes) => bytes.len(),

@@ -1,4 +1,5 @@
-//! Feeds and reads the estimates of a node's links.
+//! Updates and queries the estimates of each link's round trip, loss and rate. Round trips are measured with pings, and
+//! rates by requesting *padding* (filler bytes) from the peer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
 impl Transfers {
-    /// Takes the transport's readings, once per [`TICK`].
+    /// Updates the estimates from the transport's readings, once per [`TICK`]. Returns the pings, loss reports and
+    /// padding requests to send.
     pub(crate) fn read_links(&self, now: Time, readings: &[(NodeId, Reading)]) -> Vec<Packet> {
         let is_measuring = self.awaits_padding(now);
         let State { links, queue, load, is_loaded, tested_until, .. } = &mut *self.0.lock();
@@ -30,7 +32,8 @@ impl Transfers {
                 .for_each(|it| it.estimate.read(now, *reading, *is_loaded));
         }
         let mut actions = Actions::default();
-        // Transfers always fill a queue. Whether small messages do depends on the rate.
+        // A link seems slower, but this node's own traffic may be the cause. Transfers always fill a queue. Whether
+        // small messages do depends on the link's rate, so measure that.
         if rate.is_none()
             && !is_measuring
             && !queue.was_busy(now, 4 * TICK)
@@ -55,7 +58,8 @@ impl Transfers {
         actions.send
     }
 
-    /// Counts the transfers of a link test as this node's own, so that their queues on a shared medium raise no round trip.
+    /// Treats the transfers of a link test as this node's own load, so that their queues on a shared medium do not
+    /// raise the round-trip estimates.
     pub(crate) fn expect_load(&self, until: Time) {
         self.0.lock().tested_until = until;
     }
@@ -69,7 +73,7 @@ impl Transfers {
         state.links.iter().filter_map(|(peer, it)| Some((*peer, it.estimate.quality()?))).collect()
     }
 
-    /// Starts to measure the rate from a peer. Returns the request, unless the peer cannot answer it.
+    /// Starts measuring the rate from `peer`. Returns the request to send, or `None` if the peer cannot answer it.
     pub(crate) fn ask_padding(&self, now: Time, peer: NodeId, budget: Budget) -> Option<Packet> {
         let mut state = self.0.lock();
         let link = state.links.get_mut(&peer).filter(|it| it.measures())?;
@@ -78,7 +82,7 @@ impl Transfers {
         Some(Packet::control(peer, &request))
     }
 
-    /// Whether a measurement is still running. Ends those that are done.
+    /// Stores the results of finished rate measurements, and returns whether any is still running.
     pub(crate) fn awaits_padding(&self, now: Time) -> bool {
         let links = &mut self.0.lock().links;
         for link in links.values_mut() {
@@ -88,7 +92,7 @@ impl Transfers {
         links.values().any(|it| it.padding.is_awaited())
     }
 
-    /// The result of a recent measurement, in bytes per second.
+    /// Returns the recently measured rate from `peer`, in bytes per second.
     pub(crate) fn rate_from(&self, now: Time, peer: NodeId) -> Option<f32> {
         self.0.lock().links.get(&peer)?.estimate.receiving.at(now)
     }

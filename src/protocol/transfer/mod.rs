@@ -1,21 +1,25 @@
-//! Moves large values between nodes: once per receiver, and without delaying small messages. Wire level 25.
+//! Moves large values between nodes: once per receiver, and without delaying small messages. Needs wire level 25.
 //!
-//! A node has one [`Transfers`] for all of its shards, between the encoded messages and the links.
+//! A node has one [`Transfers`] for all of its shards. It sits between message encoding and the links.
 //!
-//! 1. The sender cuts a message into an [`Outline`]: small inline segments, and *parts*, which are named by their hash.
-//! 2. It *offers* the outline. A part goes along if the peer is not known to have it, it is quick to send, and the window has room.
-//! 3. The receiver parks the message, and asks one peer for each part that it lacks, however many messages name it.
-//! 4. That peer sends the part in *pieces*, within the window.
-//! 5. The receiver restores the exact bytes. To the rest of the protocol, all this is only delay or loss.
+//! 1. The sender splits a message into an [`Outline`]: small inline segments, and *parts*, which are named by their
+//!    hash.
+//! 2. The sender *offers* the outline. The offer includes a part's bytes if the peer is not known to have them, they
+//!    are quick to send, and the flow-control window has room.
+//! 3. The receiver parks the message, and requests each missing part from one peer, however many messages refer to it.
+//! 4. That peer sends the part in *pieces*, as the window allows.
+//! 5. The receiver restores the exact bytes of the message. The rest of the protocol sees only delay or loss.
 //!
-//! - `outline`, `frame`: cutting messages, and the wire format.
+//! A large log entry is *staged*: transferred to the voters' caches before it is proposed.
+//!
+//! - `outline`, `frame`: splitting messages, and the wire format.
 //! - `cache`: the parts that this node has.
 //! - `sending`, `queue`, `window`: offers, pieces and flow control on one link.
 //! - `receiving`: parked messages, and the parts that they wait for.
-//! - `stripes`, `contest`: receivers pass the pieces of a part on to each other, where that is faster.
-//! - `measuring`, `padding`: the estimates of the links.
+//! - `stripes`, `contest`: receivers forward the pieces of a part to each other, where that is faster.
+//! - `measuring`, `padding`: estimates of each link's round trip, loss and rate.
 //! - `activity`: the work that requests may be waiting for.
-//! - `view`: what one shard asks about its transfers.
+//! - `view`: one shard's interface to the transfers.
 
 mod activity;
 mod cache;
@@ -64,7 +68,7 @@ use window::{QUEUE_TIME, QueueDelay};
 /// The interval of [`Transfers::tick`].
 pub(crate) const TICK: Duration = Duration::from_millis(500);
 
-/// The long-lived stream of pieces. Votes and pushes go ahead of it.
+/// Identifies the long-lived stream that carries pieces. Votes and pushes have priority over it.
 pub(crate) const PIECES: RoundId = RoundId(u64::MAX - 16);
 
 /// A transfer has stalled after this time without a piece, plus 4 round trips.
@@ -84,10 +88,11 @@ pub(crate) struct Transfers(Arc<Mutex<State>>);
 /// What the transport knows about a link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkFacts {
-    /// That of the handshake, with which the estimate begins.
+    /// The round trip of the handshake, which is the initial estimate.
     pub(crate) round_trip: Duration,
     pub(crate) level: u8,
-    /// Whether it runs from this node's port to the peer's: not through a relay, and not within one machine.
+    /// Whether the link runs from this node's network port to the peer's: not through a relay, and not within one
+    /// machine.
     pub(crate) is_direct: bool,
 }
 
@@ -99,7 +104,7 @@ pub(crate) struct Packet {
     pub(crate) bytes: Bytes,
 }
 
-/// What the caller carries out, in this order.
+/// The actions that the caller must carry out, in field order.
 #[derive(Debug, Default)]
 pub(crate) struct Actions {
     pub(crate) send: Vec<Packet>,
@@ -126,12 +131,12 @@ struct State {
 }
 
 impl Transfers {
-    /// Notes a new link.
+    /// Registers a new link.
     pub(crate) fn link_up(&self, peer: NodeId, facts: LinkFacts) {
         self.0.lock().links.entry(peer).or_default().set_link(facts);
     }
 
-    /// Notes a link that has been up for long, as those of a simulated comparison.
+    /// Registers a link as if it had been up for a long time, as a simulated comparison assumes.
     #[cfg(any(test, feature = "cli"))]
     pub(crate) fn assume_link(&self, peer: NodeId, facts: LinkFacts) {
         self.link_up(peer, facts);
@@ -150,12 +155,13 @@ impl Transfers {
         state.receiving.link_down(peer);
     }
 
-    /// Makes the cache and the offers to slow peers follow the node's `--max-memory`.
+    /// Scales the limits on the cache and on the offers to slow peers to the node's `--max-memory`.
     pub(crate) fn limit_memory(&self, limit: Option<usize>) {
         self.0.lock().cache.memory_limit = limit;
     }
 
-    /// Names the parts of a message. Hashing happens outside the lock, and once for a part that is cached.
+    /// Builds a message's outline by naming its parts. Hashing happens outside the lock, and a cached part's hash is
+    /// reused.
     pub(crate) fn outline(&self, cutter: Cutter<'_>) -> Outline {
         cutter.finish(|bytes, own| {
             let probe = Name::probe(bytes);
@@ -164,7 +170,8 @@ impl Transfers {
         })
     }
 
-    /// The frame that offers a message to `to`, or `None` if too much waits for that peer.
+    /// Returns the frame that offers a message to `to`, and its receipt, or `None` if too much is already queued for
+    /// that peer.
     pub(crate) fn offer(
         &self,
         now: Time,
@@ -238,7 +245,8 @@ impl Transfers {
             Frame::Ping(sent) => actions.say(from, &Frame::Echo(sent)),
             Frame::Echo(sent) => {
                 let sample = now.since(Time::from_nanos(sent));
-                // An echo between two transfers counts, or a camera would hide every change of a link.
+                // An echo sent between two transfers counts as unloaded. Otherwise a steady writer of large values,
+                // such as a camera, would hide every change in a link's round trip.
                 let is_busy = *is_loaded || queue.was_busy(now, sample);
                 link.estimate.echo(sample, is_busy && !queue.is_gap(Time::from_nanos(sent)));
             }
@@ -270,7 +278,7 @@ impl Transfers {
         Ok(actions)
     }
 
-    /// Notes that a long command holds up one of this node's shards, and tells the peers.
+    /// Records that a long command is blocking one of this node's shards. Returns the frames that notify the peers.
     pub(crate) fn report_busy(&self, now: Time) -> Vec<Packet> {
         let (mut state, mut actions) = (self.0.lock(), Actions::default());
         if state.activity.busy.insert(None, now).is_none_or(|at| now.since(at) >= TICK / 2) {
@@ -280,7 +288,8 @@ impl Transfers {
         actions.send
     }
 
-    /// Retries stalled transfers, frees memory, and tells the peers which shards and replies wait for this node's bytes.
+    /// Retries stalled transfers, frees memory, and reports to the peers which shards and replies have transfers from
+    /// this node in progress. Returns the frames to send.
     pub(crate) fn tick(&self, now: Time) -> Vec<Packet> {
         let (state, mut actions) = (&mut *self.0.lock(), Actions::default());
         if state.paused_ticks > 0 {
@@ -302,7 +311,7 @@ impl Transfers {
         activity.fetched.extend(fetching.map(|(shard, _)| (shard, now)));
         let moved = &mut activity.moved;
         let sent = || links.values().flat_map(|link| link.moving(now));
-        // The first tick is silent, so a short transfer costs no broadcast.
+        // A transfer is not reported on its first tick, so a short one causes no broadcast.
         let has_lasted =
             |shard: &ShardId| moved.get(shard).is_some_and(|at| now.since(*at) <= 3 * TICK);
         let awaited = sent().filter(|(shard, kind)| *kind != Kind::Push && has_lasted(shard));
@@ -315,7 +324,7 @@ impl Transfers {
         actions.send
     }
 
-    /// Whether a peer may still ask for parts of a message.
+    /// Whether a peer may still request parts of an offered message.
     pub(crate) fn has_offers(&self) -> bool {
         self.0.lock().links.values().any(Sending::has_offers)
     }
@@ -354,7 +363,7 @@ impl State {
 }
 
 impl Packet {
-    /// A control frame, which goes ahead of bulk data.
+    /// Builds the packet for a control frame, which has priority over bulk data.
     fn control(to: NodeId, frame: &Frame) -> Self {
         Self { to, lane: Lane::Vote, bytes: frame.encode() }
     }

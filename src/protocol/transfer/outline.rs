@@ -1,7 +1,8 @@
-//! Cuts an encoded message into inline segments and parts.
+//! Splits an encoded message into inline segments and *parts*, the large sections that are cached and transferred by
+//! hash.
 //!
-//! Any cut is correct, as the receiver only joins the segments. A good one makes a client's value the same part in a
-//! request, a log entry, a push, a delta and a reply.
+//! Any split is correct, because the receiver only concatenates the segments. A good split turns a client's value into
+//! the same part in a request, a log entry, a push, a delta and a reply, so that it is sent only once.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,48 +19,49 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::wire::boundary::Lane;
 
-/// A value of this size is a part of its own. It takes 3 ms at 20 Mbit/s.
+/// A value of at least this size becomes a separate part. Sending this much takes 3 ms at 20 Mbit/s.
 pub(crate) const VALUE_BYTES_MIN: usize = 8 << 10;
 
 /// A request or message above this size is *large*: others must not wait behind it.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
 
-/// The smallest part of a log entry. Below it, a name would save no packet.
+/// The minimum size of a part of a log entry. Replacing fewer bytes with a name would not save a packet.
 const ENTRY_BYTES_MIN: usize = 768;
 
-/// What a message is about, as far as its sender must know while it waits for the link.
+/// What the sender must know about a queued message in order to report it as pending or to withdraw it.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Subject {
     #[default]
     Other,
-    /// It carries these requests, or their replies.
+    /// The message carries these requests, or their replies.
     Requests(RequestIds),
-    /// It pushes the cells with these dots.
+    /// The message pushes the cells with these dots.
     Cells(Arc<[Dot]>),
 }
 
-/// A message with named parts.
+/// A message that has been split into inline bytes and named parts.
 #[derive(Debug)]
 pub(crate) struct Outline {
     pub(super) shard: ShardId,
     pub(super) kind: Kind,
     pub(super) subject: Subject,
     pub(super) bytes: usize,
-    /// Each part after the inline bytes that precede it.
+    /// Pairs of inline bytes and the part that follows them.
     pub(super) parts: Vec<(Bytes, Arc<Part>)>,
     pub(super) tail: Bytes,
-    /// The receivers that exchange its large parts.
+    /// The receivers that exchange the message's large parts as stripes.
     pub(super) forwarders: Vec<NodeId>,
 }
 
-/// Chooses the parts of a message, from front to back. Slices must lie within the message unless stated otherwise.
+/// Chooses the parts of a message, from front to back. Slices passed to its methods must point into the message unless
+/// stated otherwise.
 pub(crate) struct Cutter<'a> {
     shard: ShardId,
     kind: Kind,
     subject: Subject,
     message: &'a Bytes,
     parts: Vec<Range<usize>>,
-    /// Everything before this offset is cut.
+    /// Everything before this offset has been processed.
     done: usize,
 }
 
@@ -68,12 +70,13 @@ impl Outline {
         self.parts.iter().map(|(_, part)| part.name)
     }
 
-    /// Lets these receivers exchange its large parts; see [`super::ShardTransfers::forwarders`].
+    /// Lets these receivers exchange the message's large parts; see [`super::ShardTransfers::forwarders`].
     pub(crate) fn striped(self, forwarders: &[NodeId]) -> Self {
         Self { forwarders: forwarders.to_vec(), ..self }
     }
 
-    /// The lane of its offer. Gossip keeps that of the `whole` message, whose stream it may end.
+    /// Returns the lane for the offer. Gossip stays on `whole`, the lane of the unsplit message, because the message
+    /// may be the one that ends its stream.
     pub(crate) fn lane(&self, whole: Lane) -> Lane {
         if matches!(self.kind, Kind::Push | Kind::Delta) { whole } else { Lane::Vote }
     }
@@ -93,7 +96,7 @@ impl<'a> Cutter<'a> {
         bytes >= ENTRY_BYTES_MIN
     }
 
-    /// Cuts a slot's batch. A run of small entries is one part.
+    /// Splits a log slot's batch. Consecutive small entries form one part.
     pub(crate) fn batch<'b>(&mut self, batch: &'b [u8], entries: impl Iterator<Item = &'b [u8]>) {
         if batch.len() >= ENTRY_BYTES_MIN {
             let start = self.offset(batch);
@@ -103,7 +106,7 @@ impl<'a> Cutter<'a> {
         }
     }
 
-    /// Cuts a log entry, in the same way wherever it appears.
+    /// Splits a log entry. The parts are the same in every message that contains the entry.
     pub(super) fn entry(&mut self, entry: &[u8]) {
         if entry.len() >= ENTRY_BYTES_MIN {
             let start = self.offset(entry);
@@ -113,17 +116,17 @@ impl<'a> Cutter<'a> {
         }
     }
 
-    /// Cuts MessagePack that holds encoded operations.
+    /// Splits MessagePack that holds encoded operations, making each large argument a part.
     pub(crate) fn requests(&mut self, bytes: &[u8]) {
         arguments(bytes).for_each(|value| self.value(value, LARGE_BYTES));
     }
 
-    /// Cuts MessagePack that holds answers.
+    /// Splits MessagePack that holds answers, making each large string a part.
     pub(crate) fn replies(&mut self, bytes: &[u8]) {
         strings(bytes).for_each(|value| self.value(value, LARGE_BYTES));
     }
 
-    /// Cuts out the next copy of `value`, which lies outside the message.
+    /// Makes the next occurrence of `value` in the message a part. `value` itself points outside the message.
     pub(crate) fn copy_of(&mut self, value: &[u8]) {
         let rest = &self.message[self.done..];
         let guess = memmem::find(rest, &value[..value.len().min(32)]);
@@ -134,18 +137,19 @@ impl<'a> Cutter<'a> {
         }
     }
 
-    /// Cuts the rest. Returns `None` if the message has no parts, and is sent as it is.
+    /// Processes the rest of the message. Returns `None` if the message has no parts, and so is sent unchanged.
     pub(crate) fn end(mut self) -> Option<Self> {
         self.cut(self.message.len(), LARGE_BYTES);
         (!self.parts.is_empty()).then_some(self)
     }
 
-    /// `name` gets each part, and a way to own its bytes.
+    /// Builds the outline. The callback creates each part from its bytes, and gets a function that returns them as
+    /// owned `Bytes`.
     pub(super) fn finish(self, name: impl Fn(&[u8], &dyn Fn() -> Bytes) -> Arc<Part>) -> Outline {
         let (Self { shard, kind, message, .. }, mut done) = (&self, 0);
         let parts = Vec::from_iter(self.parts.iter().map(|range| {
             let bytes = &message[range.clone()];
-            // A slice would keep the whole message in memory.
+            // Copy the part unless it is most of the message, because a slice keeps the whole message in memory.
             let own = || match bytes.len() > message.len() / 8 * 7 {
                 true => message.slice_ref(bytes),
                 false => Bytes::copy_from_slice(bytes),
@@ -163,13 +167,14 @@ impl<'a> Cutter<'a> {
         }
     }
 
+    /// Makes `value` a part. The unprocessed bytes before it form another if there are at least `gap_bytes_min`.
     fn value(&mut self, value: &[u8], gap_bytes_min: usize) {
         let start = self.offset(value);
         self.cut(start, gap_bytes_min);
         self.cut(start + value.len(), 1);
     }
 
-    /// Makes the bytes up to `end` a part, if there are enough.
+    /// Advances to `end`. The bytes passed become a part if there are at least `bytes_min`, and otherwise stay inline.
     fn cut(&mut self, end: usize, bytes_min: usize) {
         let range = std::mem::replace(&mut self.done, end)..end;
         self.parts.extend((range.len() >= bytes_min).then_some(range));
@@ -180,7 +185,7 @@ impl<'a> Cutter<'a> {
     }
 }
 
-/// The large arguments of the operations in MessagePack.
+/// Returns the large arguments of the encoded operations in MessagePack data.
 fn arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     strings(bytes).flat_map(|operation| {
         let plain = Operation::plain_set(operation).map(|(_, value)| value);
@@ -188,7 +193,7 @@ fn arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The large strings in MessagePack, at any depth.
+/// Returns the large strings in MessagePack data, at any depth.
 fn strings(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         while bytes.len() >= VALUE_BYTES_MIN {

@@ -1,7 +1,8 @@
-//! Measures the rate from a peer by asking it for padding. That obeys the link's window, so votes still pass. Level 28.
+//! Measures the rate from a peer by requesting *padding*: frames of filler bytes. Padding respects the link's
+//! flow-control window, so votes still get through. Needs wire level 28.
 //!
-//! The rate is all bytes of one request over all of its time. Any part of that time can beat the link, since frames wait
-//! for a lost packet and then arrive together.
+//! The rate is a request's total bytes divided by its total time. A shorter interval could show more than the link's
+//! capacity, since frames wait behind a lost packet and then arrive together.
 
 use std::time::Duration;
 
@@ -14,17 +15,17 @@ use super::window::Window;
 use crate::protocol::model::estimate::Rate;
 use crate::protocol::model::time::Time;
 
-/// Padding ends with whichever is used up first.
+/// The limits of one padding request. The peer stops sending when it reaches either.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Budget {
     pub(crate) bytes: usize,
     pub(crate) time: Duration,
 }
 
-/// Both directions of one link.
+/// The state of the rate measurements on one link, in both directions.
 #[derive(Debug, Default)]
 pub(super) struct Padding {
-    /// The number of the peer's request, the bytes to send, and until when.
+    /// The peer's open request: its number, the bytes left to send, and when to stop.
     owed: Option<(u8, usize, Time)>,
     /// The number of this node's last request.
     asked: u8,
@@ -33,14 +34,15 @@ pub(super) struct Padding {
 
 #[derive(Debug)]
 struct Awaited {
-    /// When the first byte can be here, and when the wait ends.
+    /// The earliest time at which the first byte can arrive.
     began: Time,
+    /// When the measurement times out, or when its last frame arrived.
     deadline: Time,
     bytes: u64,
 }
 
 impl Budget {
-    /// The longest that a peer may ask for.
+    /// The longest time for which a peer may request padding.
     pub(crate) const TIME_MAX: Duration = Duration::from_secs(3);
 
     /// Enough to tell a slow link from a fast one.
@@ -68,7 +70,7 @@ impl Padding {
         }
     }
 
-    /// Ends a measurement that is complete or overdue.
+    /// Ends the measurement if it is complete or overdue, and returns its rate.
     pub(super) fn take_rate(&mut self, now: Time) -> Option<Rate> {
         let it = self.awaited.take_if(|it| it.deadline <= now)?;
         Some(Rate::of(it.bytes, it.deadline.since(it.began), now))
@@ -91,7 +93,8 @@ impl Padding {
 mod tests {
     use super::*;
 
-    /// The Mbit/s that the second request measures. Each frame has 16 kB, its request, its time in ms, and `is_last`.
+    /// Returns the Mbit/s measured by the second of two requests. Each frame has 16 kB, and is given as (request
+    /// number, arrival time in ms, `is_last`).
     fn measured(frames: &[(u8, u64, bool)]) -> f32 {
         let (mut padding, at) = (Padding::default(), |ms| Time::START + Duration::from_millis(ms));
         let budget = Budget { bytes: usize::MAX, time: Duration::from_millis(700) };

@@ -1,4 +1,7 @@
-//! The ranges of parts that one peer has asked for, in the order in which they are sent.
+//! The send queue of one link: the byte ranges of message parts that the peer has requested, in sending order.
+//!
+//! A range belongs to one of this node's own parts, or is a *stripe* of another node's part that this node forwards as
+//! it arrives.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -6,28 +9,29 @@ use std::sync::Arc;
 
 use super::cache::{Name, Part};
 
-/// A part and the end of a range in it.
+/// Identifies a range by its part's name and its end offset.
 pub(super) type Key = (Name, usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// The ranges to send, the shortest part first.
     ready: BTreeMap<Key, Queued>,
-    /// Their keys by rank.
+    /// The keys of `ready`, ordered by rank.
     order: BTreeMap<(u64, u64), Key>,
     /// The stripes whose next bytes have yet to arrive here.
     waiting: BTreeMap<Key, Queued>,
-    /// Whether the last piece passed an older part.
+    /// Whether the last piece sent overtook an older range.
     has_passed: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Queued {
-    /// The number of its offer or request, or the greatest if it is forwarded; then that of its request.
+    /// The sending order, lowest first. The first number is the ID of the range's offer or request, or `u64::MAX` for a
+    /// forwarded stripe. The second is the ID of its request.
     pub(super) rank: (u64, u64),
     pub(super) next: usize,
     pub(super) is_stripe: bool,
-    /// Keeps the part in the cache. A forwarder keeps nothing for its receivers, as they can ask the source.
+    /// Pins the part in the cache. `None` for a forwarded stripe, because its receiver can fall back on the source.
     pub(super) part: Option<Arc<Part>>,
 }
 
@@ -36,7 +40,8 @@ fn keys_of(name: Name) -> RangeInclusive<Key> {
 }
 
 impl Queue {
-    /// Whether no part of this node waits. Those come before all forwarded stripes.
+    /// Whether none of this node's own parts is queued. They rank before all forwarded stripes, so checking the first
+    /// range is enough.
     pub(super) fn is_idle(&self) -> bool {
         self.order.values().next().and_then(|key| self.ready.get(key)?.part.as_ref()).is_none()
     }
@@ -49,7 +54,7 @@ impl Queue {
         self.ready.range(keys_of(name)).next().is_some()
     }
 
-    /// A range that is asked for again keeps its better rank.
+    /// Queues a range. If it is already queued, it keeps the earlier of the two ranks.
     pub(super) fn insert(&mut self, key: Key, mut queued: Queued) {
         queued.rank = self.remove(key).map_or(queued.rank, |it| it.rank.min(queued.rank));
         self.order.insert(queued.rank, key);
@@ -69,7 +74,8 @@ impl Queue {
         }
     }
 
-    /// The oldest range, or in turn with it, one of a much shorter part.
+    /// Returns the range to send from next. The oldest range alternates with a range of the shortest part, if that part
+    /// is much shorter.
     pub(super) fn front(&self) -> Option<(Key, &Queued)> {
         let (oldest, shortest) = (self.order.values().next()?, self.ready.keys().next()?);
         let passes = !self.has_passed && shortest.0.bytes <= oldest.0.bytes / 4;
@@ -77,7 +83,7 @@ impl Queue {
         Some((key, self.ready.get(&key)?))
     }
 
-    /// Notes that a range was sent up to `next`.
+    /// Records that a range was sent up to offset `next`, and removes it if it is complete.
     pub(super) fn advance(&mut self, key @ (_, end): Key, next: usize) {
         self.has_passed = self.order.values().next() != Some(&key);
         match self.ready.get_mut(&key) {
@@ -93,7 +99,7 @@ impl Queue {
         }
     }
 
-    /// Notes that more of a part has arrived. Returns whether a stripe waited for it.
+    /// Requeues the suspended stripes of a part after more of it has arrived. Returns whether there were any.
     pub(super) fn resume(&mut self, name: Name) -> bool {
         let before = self.waiting.len();
         for (key, queued) in self.waiting.extract_if(keys_of(name), |_, _| true) {
@@ -103,7 +109,8 @@ impl Queue {
         self.waiting.len() < before
     }
 
-    /// Drops the stripes that wait in vain. Those after request number `recent` may have overtaken their offer.
+    /// Drops the suspended stripes whose part is not arriving. Requests with an ID above `recent` are kept, because
+    /// they may have overtaken the source's offer to this node.
     pub(super) fn sweep(&mut self, recent: u64, is_arriving: impl Fn(Name) -> bool) {
         self.waiting.retain(|(name, _), it| it.rank.1 > recent || is_arriving(*name));
     }

@@ -1,7 +1,9 @@
-//! The receiving side: messages that are parked until their parts have arrived.
+//! The receiving side of transfers: parks each offered message until all its parts (large sections, named by hash) have
+//! arrived.
 //!
-//! Each missing part is fetched from one of the peers whose messages name it. If that peer stalls or is lost, the next
-//! one sends the rest. That peer is the part's *source*; forwarders only save it work.
+//! Each missing part is fetched from its *source*, one of the peers whose messages refer to it. If the source stalls or
+//! disconnects, the next such peer takes over and sends the rest. *Forwarders* are other receivers that pass on stripes
+//! of the part. They only reduce the source's load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,10 +23,11 @@ use crate::protocol::model::time::Time;
 /// The longest message: the largest value, with room to spare.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 
-/// The most bytes that parked messages hold or have asked for, not counting parts that they share.
+/// The maximum bytes that parked messages hold or have requested. A part that several of them share is not counted
+/// again.
 const PARKED_BYTES_MAX: usize = 2 * CLIENT_BYTES_MAX;
 
-/// How long the last pieces of a stripe may stay away before the next tick asks the source for them.
+/// How long to wait for the last pieces of a forwarded stripe before the next tick requests them from the source.
 const FORWARDER_PATIENCE: Duration = Duration::from_millis(100);
 
 /// A complete message.
@@ -37,40 +40,41 @@ pub(crate) struct Arrived {
 
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
-    /// In the order of their arrival.
+    /// The incomplete messages, keyed in order of arrival.
     parked: BTreeMap<u64, Parked>,
     parked_bytes: usize,
     last_key: u64,
     fetches: BTreeMap<Name, Fetch>,
     /// When each peer last sent a piece.
     heard: BTreeMap<NodeId, Time>,
-    /// The bytes that have come of each source's parts.
+    /// The total bytes received of each source's parts, directly or through forwarders.
     arrived: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Debug)]
 struct Parked {
     from: NodeId,
-    /// The silence after which its sender has stalled. Other peers are asked after half of it.
+    /// The time without a piece after which the sender counts as stalled. Other peers are tried after half this time.
     stall: Duration,
     knows_stripes: bool,
     lifetime: Duration,
     since: Time,
-    /// Its share of `parked_bytes`.
+    /// This message's share of `parked_bytes`.
     bytes: usize,
     offer: Offer,
     parts: BTreeMap<Name, Arc<Part>>,
     missing: BTreeSet<Name>,
 }
 
+/// The download of one missing part.
 #[derive(Debug)]
 struct Fetch {
     assembly: Assembly,
     source: NodeId,
     began: Time,
-    /// When it was last asked for, or got a piece.
+    /// When the part was last requested, or a piece of it last arrived.
     asked: Time,
-    /// The keys of the parked messages that name it.
+    /// The keys of the parked messages that need the part.
     waiters: BTreeSet<u64>,
 }
 
@@ -79,7 +83,7 @@ impl Arrived {
         self.segments.iter().map(Bytes::len).sum()
     }
 
-    /// The bytes that the sender had encoded.
+    /// Returns the message exactly as the sender encoded it.
     pub(crate) fn restore(self) -> Vec<u8> {
         self.segments.concat()
     }
@@ -120,19 +124,21 @@ impl Parked {
 }
 
 impl Fetch {
-    /// The source's offer, if ranges can be asked for under it.
+    /// Returns the ID of the source's offer for use in `WantRange`, if the part is striped and the source supports
+    /// stripes.
     fn striped_offer(&self, parked: &BTreeMap<u64, Parked>) -> Option<u64> {
         let waiters = self.waiters.iter().filter_map(|key| parked.get(key));
         let mut own = waiters.filter(|it| it.from == self.source && it.knows_stripes);
         own.find_map(|it| it.offer.id).filter(|_| self.assembly.is_striped())
     }
 
-    /// The ranges that are due from the source.
+    /// Returns the missing ranges that are expected from the source.
     fn due(&self) -> impl Iterator<Item = Range<usize>> {
         self.assembly.open().filter(|it| it.forwarder.is_none()).map(|it| it.missing.clone())
     }
 
-    /// When it began or grew, or its source last sent any piece.
+    /// Returns when the fetch began or last received bytes, or when its source last sent a piece of any part, whichever
+    /// is latest.
     fn moved(&self, heard: &BTreeMap<NodeId, Time>) -> Time {
         let grown = self.assembly.grown();
         heard.get(&self.source).map_or(grown, |at| grown.max(*at))
@@ -149,6 +155,7 @@ impl Receiving {
         self.parked.is_empty()
     }
 
+    /// Handles an offer: delivers its message if all parts are included or cached, and otherwise parks it.
     pub(super) fn offer(
         &mut self,
         now: Time,
@@ -203,11 +210,13 @@ impl Receiving {
         }
     }
 
+    /// Parks a message, and requests the missing parts that are not being fetched yet. Drops the message if too much is
+    /// parked.
     fn park(&mut self, now: Time, mut parked: Parked, routes: &Routes, actions: &mut Actions) {
         let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
         let mut others =
             fetch.into_iter().flat_map(|it| &it.waiters).filter_map(|key| self.parked.get(key));
-        // A retransmission adds nothing to the copy that waits.
+        // Drop a retransmission of a message that is already parked.
         if parked.offer.kind == Kind::Log
             && others.any(|it| it.offer.segments == parked.offer.segments)
         {
@@ -249,7 +258,8 @@ impl Receiving {
         }
     }
 
-    /// Asks a source for what is due of these parts. One that knows no stripes sends everything from the first gap on.
+    /// Requests the outstanding ranges of these parts from `source`. A source that does not support stripes sends
+    /// everything from the first gap on.
     fn ask(&self, source: NodeId, names: &[Name], actions: &mut Actions) {
         let mut whole = Vec::new();
         for (name, fetch) in names.iter().filter_map(|it| self.fetches.get_key_value(it)) {
@@ -264,7 +274,7 @@ impl Receiving {
         }
     }
 
-    /// Keeps the source busy while a forwarder lags.
+    /// Requests a lagging forwarder's stripe from the source instead, so that the source does not sit idle.
     fn dismiss_laggard(&mut self, now: Time, name: Name, actions: &mut Actions) {
         if let Some(fetch) = self.fetches.get_mut(&name)
             && let Some(offer) = fetch.striped_offer(&self.parked)
@@ -276,6 +286,8 @@ impl Receiving {
         }
     }
 
+    /// Stores and acknowledges a piece, reroutes stripes if the source says so, and delivers the messages that are now
+    /// complete.
     pub(super) fn piece(
         &mut self,
         now: Time,
@@ -315,13 +327,14 @@ impl Receiving {
         let (source, is_striped) = (fetch.source, fetch.assembly.is_striped());
         match fetch.assembly.finish(now).map(|bytes| Part::received(name, bytes)) {
             Some(Some(part)) => self.complete(now, &part, cache, actions),
+            // The part is damaged. If a forwarder may be at fault, fetch all of it from the source.
             Some(None) if is_striped => self.ask(source, &[name], actions),
             Some(None) => self.gone(now, source, &[name], actions),
             None => self.dismiss_laggard(now, name, actions),
         }
     }
 
-    /// Gives a part to the messages that wait for it.
+    /// Adds a complete part to the messages that wait for it, and delivers those that need no other.
     fn complete(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache, actions: &mut Actions) {
         for key in self.fetches.remove(&part.name).into_iter().flat_map(|it| it.waiters) {
             let Some(parked) = self.parked.get_mut(&key) else { continue };
@@ -344,7 +357,7 @@ impl Receiving {
         self.drop_where(|it| it.from == from && it.offer.id.is_some_and(|id| offers.contains(&id)));
     }
 
-    /// The source of the first part that a shard's delta waits for, the part's size, and its missing bytes.
+    /// Returns (source, size, missing bytes) of the largest part that the shard's oldest parked delta lacks.
     pub(super) fn awaited_delta(&self, shard: ShardId) -> Option<(NodeId, usize, usize)> {
         let parked = self.parked.values().find(|it| it.is_delta_of(shard))?;
         let (name, fetch) = self.fetches.get_key_value(parked.missing.last()?)?;
@@ -380,7 +393,7 @@ impl Receiving {
         });
     }
 
-    /// Asks again for the parts whose source has stalled or is lost, at the next peer that has named them.
+    /// Requests parts again if their source has stalled or disconnected, from the next peer that has offered them.
     pub(super) fn tick(&mut self, now: Time, actions: &mut Actions) {
         self.drop_where(|it| now.since(it.since) >= WAIT_MAX);
         let mut wanted = BTreeMap::<_, Vec<_>>::new();
@@ -390,7 +403,7 @@ impl Receiving {
             let silence = now.since(heard.map_or(fetch.asked, |at| fetch.asked.max(*at)));
             match waiters().find(|it| it.from == fetch.source && silence < it.stall / 2) {
                 Some(it) if now.since(fetch.asked) < 3 * it.stall => continue,
-                // Its source is sending other parts, but a request or a piece may have been lost.
+                // The source is sending other parts, but a request or a piece of this part may have been lost.
                 Some(_) => {}
                 None => {
                     let next = waiters()
@@ -411,7 +424,8 @@ impl Receiving {
         }
     }
 
-    /// The parked messages whose largest missing part comes from a peer that is sending pieces.
+    /// Returns the shard and kind of each parked message whose largest missing part comes from a peer that is sending
+    /// pieces.
     pub(super) fn moving(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
         self.parked.values().filter_map(move |parked| {
             let fetch = self.fetches.get(parked.missing.last()?)?;

@@ -1,8 +1,10 @@
-//! The sending side of one link: open offers, and the parts that the peer has asked for.
+//! The sending side of transfers on one link: the open offers, and the parts that the peer has requested. An *offer* is
+//! a message whose large *parts* may be replaced by their names, for the peer to fetch.
 //!
-//! A push whose cells have all been overwritten is withdrawn, and a gossip round brings its dots. One that has begun to
-//! travel is finished, or a key that is overwritten faster than the link carries it would never arrive. A striped push has
-//! begun for all receivers that keep up as soon as it has for one, so they skip the same versions.
+//! A push whose cells have all been overwritten is withdrawn, and a gossip round delivers its dots. A push that has
+//! started sending is always finished, because otherwise a key that is overwritten faster than the link can carry it
+//! would never arrive. Once a striped push has started for one receiver, it counts as started for all receivers that
+//! keep up, so that they skip the same versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,35 +32,38 @@ use crate::protocol::model::share::Share;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 
-/// The bytes that go along with an offer although pieces fill the window, so that small writes pass large ones.
+/// An offer may include this many bytes of parts even if pieces fill the window, so that small writes overtake large
+/// ones.
 const CARRIED_BYTES_MIN: usize = 16 << 10;
 
-/// The bytes that may go along with an offer if the window has room, although they are not quick to send.
+/// If the window has room, an offer may include this many bytes of parts, even if that exceeds `quick_bytes`.
 const CARRIED_BYTES_MAX: usize = 256 << 10;
 
-/// The most bytes that wait for a peer before messages are dropped that the protocol would repeat.
+/// Once this many bytes wait for a peer, messages that the protocol would retry are dropped.
 const OFFERED_BYTES_MAX: usize = 128 << 20;
 
-/// The same under a memory limit. The largest offer and the entries that are being staged come on top.
+/// The corresponding share of a memory limit. The largest offer and the entries that are being staged do not count
+/// against it.
 const OFFERED_SHARE: Share = Share { divisor: 8, bytes_min: 8 << 20 };
 
-/// The limit for clients' requests and replies, which nothing repeats: sixteen values of the largest size.
+/// The limit for clients' requests and replies, which are not retried. It fits sixteen values of the largest size.
 pub(super) const CLIENT_BYTES_MAX: usize = 1 << 30;
 
-/// The most open offers.
+/// The maximum number of open offers per link.
 pub(super) const OFFERS_MAX: usize = 16_384;
 
 /// How long an offer stays open on an idle link. The peer may be fetching its parts elsewhere.
 const OFFER_TIME: Duration = Duration::from_secs(30);
 
-/// A piece of a stripe may arrive twice, so it has at most this fraction of its part, or else these bytes.
+/// A piece of a stripe may arrive twice, so its size is limited to this fraction of its part or to `SHORT_PIECE_BYTES`,
+/// whichever is larger.
 const PIECE_DIVISOR: usize = 32;
 const SHORT_PIECE_BYTES: usize = 16 << 10;
 
-/// What stripes cost besides their round trips.
+/// The time that striping costs in addition to its round trips.
 const QUICK_TIME: Duration = Duration::from_millis(4);
 
-/// A receiver keeps up while it is fetching fewer striped pushes than this.
+/// A receiver counts as keeping up while it is fetching fewer striped pushes than this.
 const BEGUN_PUSHES_MAX: usize = 3;
 
 /// Says whether a peer has all parts of a staged entry.
@@ -73,19 +78,19 @@ pub(super) struct Sending {
     pub(super) estimate: Estimate,
     pub(super) score: Score,
     pub(super) padding: Padding,
-    /// The open offers whose receivers were named as each other's forwarders.
+    /// The IDs of the open offers whose receivers forward stripes to each other.
     striped: BTreeSet<u64>,
     window: Window,
     queue_delay: Duration,
     offers: BTreeMap<u64, Open>,
     offered_bytes: usize,
     queue: Queue,
-    /// The parts that only one push has named, and of which nothing was sent.
+    /// The parts that can still be withdrawn: only one push refers to them, and none of their bytes have been sent.
     untouched: BTreeSet<Name>,
-    /// Numbers offers and requests. `ticked_id` is its value at the last tick.
+    /// The last ID assigned to an offer or a request. `ticked_id` is its value at the last tick.
     last_id: u64,
     ticked_id: u64,
-    /// When the peer last acknowledged bytes, or asked for some while none were queued.
+    /// When the peer last acknowledged bytes, or requested some while none were queued.
     moved: Option<Time>,
 }
 
@@ -97,7 +102,7 @@ struct Open {
     subject: Subject,
     /// Keeps the parts in the cache.
     parts: Vec<Arc<Part>>,
-    /// The parts that the peer will probably ask for.
+    /// The parts that the peer is not known to have, and will probably request.
     new: Vec<Name>,
     sent: Time,
     receipt: Receipt,
@@ -114,7 +119,7 @@ impl Receipt {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Whether the peer may still confirm it.
+    /// Whether the offer is still open, so that the peer may yet confirm it.
     pub(crate) fn is_open(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -139,7 +144,7 @@ impl Sending {
         self.level >= LEVEL_0_9
     }
 
-    /// Whether stripes may gain time for the peer, and the contest would tell if not.
+    /// Whether striping may be faster for this peer, and the trial could detect if it is not.
     pub(super) fn suits_stripes(&self, now: Time) -> bool {
         self.measures() && self.is_direct && !self.score.has_lost(now)
     }
@@ -152,12 +157,13 @@ impl Sending {
         self.estimate.round_trip().unwrap_or_default()
     }
 
-    /// The most bytes that take so little time that stripes, or a request for them, would only add round trips.
+    /// Returns the size up to which a part is sent so quickly that striping it, or waiting for a request, would only
+    /// add round trips.
     pub(super) fn quick_bytes(&self) -> usize {
         self.window.bytes_in(QUICK_TIME + 4 * self.round_trip())
     }
 
-    /// The bytes per second that the link has lately delivered, beside whatever else this node sent.
+    /// Returns the bytes per second that the link has recently delivered, alongside this node's other traffic.
     pub(super) fn recent_rate(&self) -> usize {
         self.window.bytes_in(Duration::from_secs(1))
     }
@@ -171,7 +177,7 @@ impl Sending {
         self.queue_delay = delay;
     }
 
-    /// The silence after which a transfer on this link has stalled.
+    /// Returns the time without progress after which a transfer on this link counts as stalled.
     pub(super) fn stall(&self) -> Duration {
         STALL + 4 * (self.round_trip() + self.queue_delay)
     }
@@ -188,6 +194,8 @@ impl Sending {
         self.window.bytes()
     }
 
+    /// Builds the frame that offers a message, and tracks the offer if it needs a confirmation. Returns `None` if too
+    /// much already waits for the peer.
     pub(super) fn offer(
         &mut self,
         now: Time,
@@ -212,14 +220,14 @@ impl Sending {
         let (mut segments, mut named, mut new, mut carried) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
         let own = forwarders.iter().position(|it| *it == to && self.knows_stripes());
-        // Other receivers count on this one's stripe, so it takes no whole copy.
+        // Other receivers depend on this receiver's stripe, so do not include a whole copy of a striped part.
         let room =
             if own.is_some() && kind != Kind::Log { room.min(STRIPED_BYTES_MIN - 1) } else { room };
         for (before, part) in &outline.parts {
             let (cached, name) = (cache.keep(now, part, lifetime), part.name);
             let is_new = cached.share_with(to);
             segments.extend((!before.is_empty()).then(|| Segment::Inline(before.clone())));
-            // Another peer may be sending what a delta names.
+            // A delta's parts are never included, because another peer may already be sending them.
             let may_carry = is_stage || !cached.is_staged && kind != Kind::Delta;
             if is_new && may_carry && carried + name.bytes <= room {
                 carried += name.bytes;
@@ -258,7 +266,7 @@ impl Sending {
         Some((frame, receipt))
     }
 
-    /// Whether the offers that no request waits for take `bytes_max`, without the largest of them.
+    /// Whether the offers that no request waits for total at least `bytes_max`, not counting the largest.
     fn is_backlogged(&self, bytes_max: usize) -> bool {
         let is_awaited =
             |it: &Open| it.receipt.is_open() || matches!(it.kind, Kind::Request | Kind::Reply);
@@ -267,7 +275,8 @@ impl Sending {
             && sizes.clone().sum::<usize>() - sizes.max().unwrap_or(0) >= bytes_max
     }
 
-    /// The bytes of parts that may go along with an offer. A long one would hold up this node's requests to other senders.
+    /// Returns how many bytes of parts an offer may include. A long offer would delay this node's requests to other
+    /// senders.
     fn room(&self) -> usize {
         let (window, used) = (self.window.bytes(), self.window.in_flight());
         let most = self.quick_bytes().max(CARRIED_BYTES_MAX);
@@ -278,7 +287,8 @@ impl Sending {
         }
     }
 
-    /// Queues a range of a part, unless that is gone. A stripe takes the rank of its `offer`, ahead of later values.
+    /// Queues a requested range of a part. Returns false if the part is no longer cached or the range is invalid. A
+    /// stripe is ranked by its `offer`, so it goes ahead of later values.
     pub(super) fn want(
         &mut self,
         now: Time,
@@ -308,7 +318,7 @@ impl Sending {
         offer: Option<u64>,
         part: Option<Arc<Part>>,
     ) {
-        // Whole parts are bounded by the cache. A range that is dropped here is asked for again.
+        // Only stripes need this limit, because the cache bounds whole parts. The peer requests a dropped range again.
         if offer.is_some() && self.queue.len() >= OFFERS_MAX {
             return;
         }
@@ -321,7 +331,7 @@ impl Sending {
         self.queue.insert((name, range.end), Queued { rank, next: range.start, is_stripe, part });
     }
 
-    /// Notes that more of a part has arrived. Returns whether the peer waits for it.
+    /// Resumes forwarding a part after more of it has arrived. Returns whether the peer was waiting for it.
     pub(super) fn resume(&mut self, name: Name) -> bool {
         self.queue.resume(name)
     }
@@ -330,7 +340,7 @@ impl Sending {
         self.padding.next_frame(now, &mut self.window)
     }
 
-    /// The next piece that is here and fits the window.
+    /// Takes the next piece whose bytes are available on this node, if the window has room.
     pub(super) fn next_piece(
         &mut self,
         now: Time,
@@ -358,7 +368,7 @@ impl Sending {
             } else {
                 usize::MAX
             };
-            // Nobody passes on what a loser fetches, so it gets the full window.
+            // A receiver that has fallen back to whole copies does not forward its pieces, so it gets the full window.
             let (length, mark) = if is_stripe && !has_lost {
                 let piece = self.window.stripe_piece(self.round_trip(), bytes_max)?;
                 let length = if rest < piece + piece / 2 { rest } else { piece };
@@ -379,7 +389,7 @@ impl Sending {
         None
     }
 
-    /// Returns the acknowledged bytes.
+    /// Handles an `Ack`, and returns the number of acknowledged bytes.
     pub(super) fn acknowledge(
         &mut self,
         now: Time,
@@ -392,7 +402,7 @@ impl Sending {
         self.window.acknowledge(now, mark, &self.estimate, queue)
     }
 
-    /// Closes an offer. Returns its shard if that waits for the receipt.
+    /// Closes an offer that the peer has confirmed. For a staged entry, returns the shard that waits for the receipt.
     pub(super) fn confirm(&mut self, id: u64) -> Option<ShardId> {
         let open = self.close(id)?;
         open.receipt.0.store(true, Ordering::Release);
@@ -412,21 +422,22 @@ impl Sending {
         Some(open)
     }
 
-    /// The parts of the open striped offers that have begun to travel.
+    /// Returns the parts of open striped offers that have started sending.
     pub(super) fn begun(&self) -> impl Iterator<Item = Name> {
         let parts = self.striped.iter().filter_map(|id| self.offers.get(id)).flat_map(|it| &it.new);
         parts.copied().filter(|it| !self.untouched.contains(it))
     }
 
-    /// Keeps the striped pushes of parts that other receivers have `begun`, unless this one lags.
+    /// Protects from withdrawal the striped parts that have started sending to other receivers, unless this receiver
+    /// lags.
     pub(super) fn join(&mut self, begun: &BTreeSet<Name>) {
         if self.has_stripes() && self.begun().nth(BEGUN_PUSHES_MAX - 1).is_none() {
             self.untouched.retain(|it| !begun.contains(it));
         }
     }
 
-    /// Withdraws a shard's pushes of which no cell `is_kept`, and returns their offers. The peer must have asked for their
-    /// parts, so that the withdrawal cannot overtake the offer.
+    /// Withdraws the shard's unsent pushes in which no cell satisfies `is_kept`, and returns their offer IDs. The peer
+    /// must already have requested their parts, so that the withdrawal cannot overtake the offer.
     pub(super) fn withdraw(
         &mut self,
         shard: ShardId,
@@ -454,24 +465,24 @@ impl Sending {
         !self.untouched.is_empty()
     }
 
-    /// Whether the peer is taking bytes.
+    /// Whether the link is active: the peer has acknowledged or requested bytes within the stall timeout.
     pub(super) fn is_moving(&self, now: Time) -> bool {
         self.moved.is_some_and(|at| now.since(at) < self.stall())
     }
 
-    /// Whether the peer is taking bytes, and has yet to get this part.
+    /// Whether the link is active, and the peer has yet to receive this part.
     pub(super) fn is_moving_part(&self, now: Time, name: Name) -> bool {
         let mut offered = self.offers.values().flat_map(|it| &it.parts);
         self.is_moving(now) && (self.queue.contains(name) || offered.any(|it| it.name == name))
     }
 
-    /// The open offers, if the peer is taking bytes.
+    /// Returns the shard and kind of each open offer, or nothing if the link is not active.
     pub(super) fn moving(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
         let is_moving = self.is_moving(now);
         self.offers.values().take_while(move |_| is_moving).map(|it| (it.shard, it.kind))
     }
 
-    /// The requests that the moving offers of one kind are about.
+    /// Returns the request IDs in the open offers of one kind, or none if the link is not active.
     pub(super) fn moving_requests(&self, now: Time, kind: Kind) -> RequestIds {
         let (mut all, is_moving) = (RequestIds::default(), self.is_moving(now));
         for open in self.offers.values().take_while(|_| is_moving).filter(|it| it.kind == kind) {

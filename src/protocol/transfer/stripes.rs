@@ -1,10 +1,13 @@
-//! Lets the receivers of a large part exchange it, so that its sender's port carries one copy instead of one each.
+//! Lets the receivers of a large message part exchange it among themselves, so that the network port of its sender (the
+//! *source*) carries one copy instead of one per receiver.
 //!
-//! The part has one *stripe* per receiver. A receiver fetches its own stripe from the sender, and each other stripe from
-//! that stripe's *forwarder*, which passes on every piece as it arrives. No byte takes more than two hops.
+//! The part is divided into one *stripe* per receiver. A receiver fetches its own stripe from the source. It fetches
+//! each other stripe from that stripe's receiver, its *forwarder*, which passes on every piece as it arrives. No byte
+//! takes more than two hops.
 //!
-//! A receiver that has nothing left to fetch from the sender moves the stripe that lags most there. So a forwarder that
-//! is slow, busy, unreachable or dead costs the sender about one more copy in all, and nobody waits for a slow receiver.
+//! When a receiver has nothing left to fetch from the source, it reassigns the stripe that lags most to the source. So
+//! a forwarder that is slow, busy, unreachable or dead costs the source about one more copy in total, and no node waits
+//! for a slow receiver.
 //!
 //! The routes are those of Mutualcast (Li, Chou and Zhang, 2005), with equal shares.
 
@@ -30,22 +33,23 @@ pub(crate) const STRIPES_MAX: usize = 64;
 /// A stripe lags if more than this fraction is missing when the sender has nothing left to send.
 const LAG_DIVISOR: usize = 4;
 
-/// A probe gives the source a head start, and forwarders get twice its time to catch up. This much of it does not count:
-/// so short a probe means a fast source, which sends the rest sooner than new forwarders would.
+/// During a probe, receivers fetch only from the source, which gives it a head start. Forwarders then get twice that
+/// time to catch up, after this much is subtracted from the head start. A probe this short means a fast source, which
+/// sends the rest sooner than new forwarders would.
 const HEAD_START_IGNORED: Duration = Duration::from_millis(20);
 
-/// Who forwards which stripe of a message's large parts.
+/// Assigns a forwarder to each stripe of a message's large parts.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Striping {
     pub(super) forwarders: Vec<NodeId>,
-    /// The receiver's place among them.
+    /// The receiver's index in `forwarders`.
     pub(super) own: usize,
-    /// Whether it is to fetch all stripes from the source, until a piece says otherwise. Level 28.
+    /// Whether the receiver must fetch all stripes from the source, until a piece says otherwise. Since wire level 28.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_alone: bool,
 }
 
-/// The same without the forwarders that this node cannot fetch from. The default has no stripes.
+/// A `Striping` with `None` in place of each forwarder that this node cannot fetch from. The default has no stripes.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     forwarders: Vec<Option<NodeId>>,
@@ -53,16 +57,16 @@ pub(super) struct Routes {
     is_alone: bool,
 }
 
-/// A part that is arriving. One that is not striped has a single stripe.
+/// The reassembly buffer of an incoming part. A part that is not striped has a single stripe.
 #[derive(Debug)]
 pub(super) struct Assembly {
     length: usize,
     /// Empty until the first piece.
     bytes: Vec<u8>,
     stripes: Vec<Stripe>,
-    /// Since when all stripes come from the source, if they do.
+    /// When this node began to fetch all stripes from the source, or `None` while it may use forwarders.
     alone_since: Option<Time>,
-    /// Until when no forwarder lags, because the source has had a head start.
+    /// Until this time no forwarder counts as lagging, because the source had a head start.
     excused_until: Time,
 }
 
@@ -71,14 +75,14 @@ pub(super) struct Assembly {
 pub(super) struct Stripe {
     start: usize,
     pub(super) missing: Range<usize>,
-    /// `None` if it comes from the part's source.
+    /// The peer that the stripe is being fetched from, or `None` for the part's source.
     pub(super) forwarder: Option<NodeId>,
-    /// The forwarder that the source has named.
+    /// The forwarder that the source assigned.
     planned: Option<NodeId>,
     grown: Time,
 }
 
-/// The receivers that are to exchange a part of `bytes`. Empty if that would gain nothing.
+/// Returns the receivers that should exchange a part of size `bytes`, or none if striping would gain nothing.
 pub(super) fn forwarders(
     now: Time,
     links: &BTreeMap<NodeId, Sending>,
@@ -94,7 +98,8 @@ pub(super) fn forwarders(
     able.filter(|_| gains).map(|(peer, _)| *peer).collect()
 }
 
-/// The forwarders for a voter that has missed log entries: itself, and the peers that should still have them cached.
+/// Returns the forwarders for a voter that has missed log entries: the voter itself, and the peers that should still
+/// have the entries cached.
 pub(super) fn holders(
     now: Time,
     links: &BTreeMap<NodeId, Sending>,
@@ -125,7 +130,7 @@ impl Striping {
 }
 
 impl Assembly {
-    /// This node's own stripe comes first, as other receivers wait for it.
+    /// Divides a part into stripes. This node's own stripe comes first, because other receivers wait for it.
     pub(super) fn new(
         now: Time,
         length: usize,
@@ -155,17 +160,16 @@ impl Assembly {
         self.stripes.len() > 1
     }
 
-    /// When it began, or last got bytes.
+    /// Returns when the assembly began or last received bytes.
     pub(super) fn grown(&self) -> Time {
         self.stripes.iter().map(|it| it.grown).max().unwrap_or_default()
     }
 
-    /// The stripes that are incomplete.
     pub(super) fn open(&self) -> impl Iterator<Item = &Stripe> {
         self.stripes.iter().filter(|it| !it.missing.is_empty())
     }
 
-    /// Adds the bytes that continue a stripe, whoever has sent them. Returns their number.
+    /// Stores the bytes of a piece that continue a stripe, regardless of their sender. Returns how many were new.
     pub(super) fn add(&mut self, now: Time, offset: usize, bytes: &[u8]) -> usize {
         let (piece, mut added) = (offset..offset.saturating_add(bytes.len()), 0);
         self.bytes.resize(self.length, 0);
@@ -178,7 +182,8 @@ impl Assembly {
         added
     }
 
-    /// Moves the open stripes to the source, or to their forwarders. Returns each forwarder, and what is missing.
+    /// Reassigns the incomplete stripes to the source if `is_alone`, and otherwise to their forwarders. Returns the
+    /// forwarder and the missing range of each reassigned stripe.
     pub(super) fn set_alone(&mut self, now: Time, is_alone: bool) -> Vec<(NodeId, Range<usize>)> {
         if self.alone_since.is_some() == is_alone {
             return Vec::new();
@@ -196,14 +201,15 @@ impl Assembly {
         }))
     }
 
-    /// The bytes from `offset` on that have arrived.
+    /// Returns the received bytes that start at `offset`, within one stripe.
     pub(super) fn after(&self, offset: usize) -> Option<&[u8]> {
         let stripe =
             self.stripes.iter().find(|it| (it.start..it.missing.start).contains(&offset))?;
         self.bytes.get(offset..stripe.missing.start)
     }
 
-    /// Takes the part if it is complete. If it is then found damaged, all of it has to come from a source.
+    /// Takes the part's bytes if they are complete. The assembly is reset to a single stripe, so that a part that
+    /// proves damaged is fetched again entirely from a source.
     pub(super) fn finish(&mut self, now: Time) -> Option<Bytes> {
         let is_complete = self.open().next().is_none();
         is_complete.then(|| {
@@ -211,8 +217,8 @@ impl Assembly {
         })
     }
 
-    /// If nothing is due from the source, moves the longest stripe there that lags or has been silent for `patience`.
-    /// Returns its forwarder, and what is missing.
+    /// If nothing is outstanding from the source, reassigns one stripe to it: the one with the most missing bytes among
+    /// those that lag or have been silent for `patience`. Returns the stripe's former forwarder and its missing range.
     pub(super) fn dismiss_laggard(
         &mut self,
         now: Time,

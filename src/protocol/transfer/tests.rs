@@ -1,4 +1,4 @@
-//! Transfers between nodes without shards.
+//! Tests large-value transfers between `Transfers` instances on an in-memory network, without shards.
 
 use std::collections::VecDeque;
 
@@ -13,13 +13,16 @@ const SHARD: ShardId = ShardId(0);
 
 const NODES: usize = 5;
 
-/// A frame takes 1 ms. Node 0 gets the messages, or pushes one to all.
+/// An in-memory network that delivers one frame at a time, each in 1 ms. Node 0 either receives the messages, or pushes
+/// one to all other nodes.
 #[derive(Default)]
 struct Mesh {
     nodes: [Transfers; NODES],
     now: Time,
+    /// The frames in flight, as (sender, receiver, frame).
     frames: VecDeque<(usize, usize, Bytes)>,
     bytes: usize,
+    /// Whether the writer measures the rate of whole copies before it uses stripes.
     probes: bool,
     arrived: Vec<Vec<u8>>,
 }
@@ -34,18 +37,18 @@ impl Mesh {
         receipt
     }
 
-    /// Links all nodes, and lets the receivers exchange the message where their links allow it.
+    /// Links all nodes and pushes `message` from node 0. The receivers exchange stripes where their links allow it.
     fn push(&mut self, message: &Bytes, facts: impl Fn(usize, usize) -> LinkFacts) {
         for (one, other) in (0..NODES).flat_map(|one| (0..one).map(move |other| (other, one))) {
             self.nodes[one].link_up(NodeId(other as u128), facts(one, other));
             self.nodes[other].link_up(NodeId(one as u128), facts(one, other));
         }
         let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
-        // Stripes win against this rate, and need no probe.
+        // Preset a whole-copy rate of 0, so that stripes are always faster and no probe is needed.
         for link in writer.0.lock().links.values_mut().filter(|_| !self.probes) {
             link.score.set_rate(self.now, 0, TICK);
         }
-        // The mesh's one queue is no round trip.
+        // Time spent in the mesh's single queue must count as queueing delay, not as round-trip time.
         writer.0.lock().queue.observe(self.now, QUEUE_TIME);
         let forwarders =
             ShardTransfers::new(writer, SHARD).forwarders(self.now, &receivers, message.len());
@@ -61,7 +64,8 @@ impl Mesh {
         }
     }
 
-    /// Runs until all memory is free. `fate` gives the frames that arrive in place of one.
+    /// Runs until all nodes have freed their transfer state. `fate` maps a sender and its frame to the frames that are
+    /// delivered instead.
     fn run(&mut self, mut fate: impl FnMut(usize, Bytes) -> Vec<Bytes>) {
         let deadline = self.now + 2 * WAIT_MAX;
         while !self.nodes.iter().all(Transfers::is_idle) {
@@ -130,7 +134,7 @@ fn offers_to_a_silent_peer_follow_the_memory_limit() {
         cutter.replies(&message);
         node.offer(Time::START, NodeId(0), &node.outline(cutter.end().unwrap())).map(|it| it.1)
     };
-    // Neither an entry that is being staged nor one large value displaces the others.
+    // Neither an entry that is being staged nor the largest value counts against the limit.
     let staged = offer(Kind::Stage, 9).unwrap();
     offer(Kind::Push, 9).unwrap();
     assert_eq!((0..10).filter_map(|_| offer(Kind::Log, 1)).count(), 8);
@@ -163,6 +167,7 @@ fn an_offered_message_arrives_intact_although_other_frames_are_lost_repeated_or_
     }
 }
 
+/// Occasionally drops, duplicates or truncates a frame, unless it is an offer.
 fn mangle(frame: Bytes, rng: &mut fastrand::Rng) -> Vec<Bytes> {
     match (Frame::decode(&frame).unwrap(), rng.u8(..30)) {
         (Frame::Offer(_) | Frame::Striped(..), _) | (_, 3..) => vec![frame],
@@ -185,7 +190,8 @@ fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
     }
 }
 
-/// Node 4 is of 0.7.0, and a relay joins 1 and 2. So the writer sends a copy, three stripes, and two of them again.
+/// Node 4 runs 0.7.0, and nodes 1 and 2 are linked through a relay. So the writer sends one whole copy, three stripes,
+/// and again the two stripes that 1 and 2 cannot exchange.
 #[test]
 fn old_peers_and_relayed_links_carry_no_stripes() {
     let (mut mesh, mut sent) = (Mesh::default(), [0; NODES]);

@@ -1,4 +1,8 @@
-//! One shard's view of its node's transfers. Without any, as in a program that drives a `Shard` itself, nothing moves.
+//! One shard's interface to its node's large-value transfers. The shard uses it to stage log entries, to read link
+//! estimates, and to extend the deadlines of requests that wait for a transfer.
+//!
+//! If no `Transfers` is attached, as in a program that drives a `Shard` itself, it sends nothing and reports no
+//! activity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +23,8 @@ use crate::protocol::wire::boundary::Lane;
 /// The interval of [`ShardTransfers::report_pending`].
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a large request waits for moving bytes before it goes to another node too. A peer reports them within 1 s.
+/// How long a large request may go without transfer progress before it is also sent to another node. A peer reports
+/// progress within 1 s.
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -38,8 +43,9 @@ impl ShardTransfers {
         self.node.is_some()
     }
 
-    /// Whether a deadline has passed. `excused` is when the work that the request waits for was last seen: one of the
-    /// times below. A long command on this node excuses every request.
+    /// Whether a request's deadline, with any extension, has passed. `excused` is when the work that the request waits
+    /// for was last seen, as returned by one of the `*_at` methods below. A long command on this node extends every
+    /// deadline.
     pub(crate) fn is_overdue(&self, deadline: Time, excused: Option<Time>, now: Time) -> bool {
         let busy = || self.ask(|state, _| state.activity.busy.get(&None).copied());
         deadline <= now
@@ -47,23 +53,25 @@ impl ShardTransfers {
                 || excused.max(busy()).is_none_or(|at| at + GRACE <= now))
     }
 
-    /// When any bytes of the shard last moved, here or between other nodes. For waits that stop the whole shard.
+    /// Returns when any transfer of the shard last made progress, here or between other nodes. Used for waits that
+    /// block the whole shard.
     pub(crate) fn moved_at(&self) -> Option<Time> {
         self.ask(|state, shard| state.activity.moved.get(&shard).copied())
     }
 
-    /// When this node last received bytes of slots or deltas. For waits until it has caught up.
+    /// Returns when this node last received bytes of log slots or deltas. Used by requests that wait for the node to
+    /// catch up.
     pub(crate) fn fetched_at(&self) -> Option<Time> {
         self.ask(|state, shard| state.activity.fetched.get(&shard).copied())
     }
 
-    /// When a long command last held up a peer.
+    /// Returns when a long command last blocked `peer`.
     pub(crate) fn busy_at(&self, peer: NodeId) -> Option<Time> {
         self.ask(|state, _| state.activity.busy.get(&Some(peer)).copied())
     }
 
-    /// When a request to `peer` was last known to be on its way, waiting there, or being answered. A peer below level 26
-    /// does not say so, and any bytes of the shard count instead.
+    /// Returns when a request to `peer` was last known to be in transit, waiting there, or being answered. A peer below
+    /// wire level 26 does not report this, so progress of any of the shard's transfers counts instead.
     pub(crate) fn pending_at(&self, peer: NodeId, id: u64) -> Option<Time> {
         let (has_reports, reported) = self.ask(|state, _| {
             (
@@ -74,7 +82,7 @@ impl ShardTransfers {
         if has_reports { reported.max(self.busy_at(peer)) } else { self.moved_at() }
     }
 
-    /// Tells peers which of their requests are waiting here, if those may take longer than usual.
+    /// Reports to peers which of their requests are waiting here, if those may take longer than usual.
     pub(crate) fn report_pending(
         &mut self,
         now: Time,
@@ -92,7 +100,7 @@ impl ShardTransfers {
         }
     }
 
-    /// Withdraws the waiting pushes of which no cell `is_kept`. Returns whether others still wait.
+    /// Withdraws the unsent pushes in which no cell satisfies `is_kept`. Returns whether other unsent pushes remain.
     pub(crate) fn withdraw_pushes(&mut self, is_kept: impl Fn(Dot) -> bool) -> bool {
         let Some((transfers, shard)) = &self.node else { return false };
         let mut waits = false;
@@ -121,19 +129,19 @@ impl ShardTransfers {
         })
     }
 
-    /// Whether a message of this kind is leaving.
+    /// Whether a message of this kind is being sent.
     pub(crate) fn is_sending(&self, kind: Kind, now: Time) -> bool {
         self.ask(|state, shard| {
             state.links.values().flat_map(|it| it.moving(now)).any(|it| it == (shard, kind))
         })
     }
 
-    /// Whether a peer is taking this node's bytes.
+    /// Whether this node's transfers to `peer` are making progress.
     pub(crate) fn is_sending_to(&self, peer: NodeId, now: Time) -> bool {
         self.ask(|state, _| state.links.get(&peer).is_some_and(|it| it.is_moving(now)))
     }
 
-    /// Whether a peer is taking this node's bytes, and has yet to get a part of `outline`.
+    /// Whether transfers to `peer` are making progress, and it has yet to receive some part of `outline`.
     pub(crate) fn is_sending_parts(&self, outline: &Outline, peer: NodeId, now: Time) -> bool {
         self.ask(|state, _| {
             state
@@ -143,17 +151,17 @@ impl ShardTransfers {
         })
     }
 
-    /// What the node's transfers, of any shard, may add to a round trip now.
+    /// Returns the queueing delay that the node's transfers, for any shard, may currently add to a round trip.
     pub(crate) fn delay(&self, now: Time) -> Duration {
         self.ask(|state, _| state.queue.at(now))
     }
 
-    /// The bytes that may be in flight to a peer.
+    /// Returns how many bytes may be in flight to `peer`.
     pub(crate) fn window_bytes(&self, peer: NodeId) -> usize {
         self.ask(|state, _| state.links.get(&peer).map_or(BYTES_FIRST, |it| it.window_bytes()))
     }
 
-    /// Those of the `receivers` that should exchange a value of `bytes` among themselves, if any.
+    /// Returns the `receivers` that should exchange a value of size `bytes` among themselves, if any.
     pub(crate) fn forwarders(&self, now: Time, receivers: &[NodeId], bytes: usize) -> Vec<NodeId> {
         self.ask(|state, _| stripes::forwarders(now, &state.links, receivers, bytes))
     }
@@ -168,7 +176,7 @@ impl ShardTransfers {
         Some(outline.striped(&self.forwarders(now, voters, largest)))
     }
 
-    /// Sends an entry to a peer's memory.
+    /// Sends a log entry to a peer's cache before it is proposed. The receipt shows when the peer has all of it.
     pub(crate) fn stage(&mut self, now: Time, to: NodeId, outline: &Outline) -> Option<Receipt> {
         let (bytes, receipt) = self.node.as_ref()?.0.offer(now, to, outline)?;
         self.outbox.push(Packet { to, lane: Lane::Vote, bytes });
@@ -179,7 +187,7 @@ impl ShardTransfers {
         self.node.as_ref()?.0.round_trip(peer)
     }
 
-    /// Has the round trip to a peer measured by echoes if it may be too low or, with `too_high`, too high.
+    /// Schedules pings to `peer` if its round-trip estimate may be too low or, with `too_high`, too high.
     pub(crate) fn refine(&self, peer: NodeId, too_high: bool) {
         if let Some((transfers, _)) = &self.node
             && let Some(link) = transfers.0.lock().links.get_mut(&peer)
@@ -188,7 +196,7 @@ impl ShardTransfers {
         }
     }
 
-    /// Has the round trip to a peer echoed now and then, until it changes.
+    /// Schedules periodic pings to `peer` until its round-trip estimate changes.
     pub(crate) fn watch_for_fall(&self, peer: NodeId) {
         if let Some((transfers, _)) = &self.node
             && let Some(link) = transfers.0.lock().links.get_mut(&peer)
@@ -197,12 +205,13 @@ impl ShardTransfers {
         }
     }
 
-    /// The bytes per second that are arriving from a peer, for any shard.
+    /// Returns the bytes per second that are arriving from `peer`, for all shards.
     pub(crate) fn incoming(&self, peer: NodeId) -> f32 {
         self.ask(|state, _| state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming()))
     }
 
-    /// The rate from a peer. If it is unknown, this measures it, unless the node is measuring another link.
+    /// Returns the measured rate from `peer`. If it is unknown, starts a measurement, unless the node is already
+    /// measuring a link.
     pub(crate) fn measure(&mut self, now: Time, peer: NodeId, budget: Budget) -> Option<f32> {
         let (transfers, _) = self.node.as_ref()?;
         let (is_busy, rate) = (transfers.awaits_padding(now), transfers.rate_from(now, peer));
@@ -212,7 +221,7 @@ impl ShardTransfers {
         rate
     }
 
-    /// The source of the first part that a delta waits for, the part's size, and its missing bytes.
+    /// Returns (source, size, missing bytes) of the largest part that the oldest parked delta lacks.
     pub(crate) fn awaited_delta(&self) -> Option<(NodeId, usize, usize)> {
         self.ask(|state, shard| state.receiving.awaited_delta(shard))
     }
@@ -229,6 +238,7 @@ impl ShardTransfers {
         std::mem::take(&mut self.outbox)
     }
 
+    /// Reads the node's transfer state under its lock, or returns the default if none is attached.
     fn ask<T: Default>(&self, ask: impl FnOnce(&State, ShardId) -> T) -> T {
         self.node
             .as_ref()

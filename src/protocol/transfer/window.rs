@@ -1,7 +1,12 @@
-//! Bounds the bytes in flight to one peer, so that a vote finds only a short queue.
+//! Flow control for transfers: bounds the bytes in flight to one peer, so that votes wait only in a short network
+//! queue.
 //!
-//! QUIC's congestion control fills every queue on the path, and its priorities end at the socket. This window follows
-//! the delay instead: it is what the link delivers in a round trip and [`QUEUE_TIME`], plus a fixed share.
+//! QUIC's congestion control fills every queue on the path, and its stream priorities have no effect beyond the socket.
+//! This window is based on delay instead: its size is what the link delivers in a round trip plus [`QUEUE_TIME`], plus
+//! a fixed share.
+//!
+//! The sender attaches a *mark*, a number that the peer acknowledges, to some frames. Each mark covers a known number
+//! of sent bytes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,10 +15,11 @@ use crate::protocol::model::estimate::Estimate;
 use crate::protocol::model::slack::ROUND_TRIP_COVERED;
 use crate::protocol::model::time::Time;
 
-/// The queue to aim for. It must outlast a busy receiver's pauses, or the link would idle.
+/// The target queueing delay. It must exceed a busy receiver's pauses, or the link would idle.
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(20);
 
-/// What each link may add to that queue. Equal shares make links behind one bottleneck converge.
+/// The bytes that each link may add to the target queue. Equal shares make the rates of links behind one bottleneck
+/// converge.
 const SHARE_BYTES: usize = 16 << 10;
 
 const BYTES_MIN: usize = 32 << 10;
@@ -22,32 +28,33 @@ pub(super) const BYTES_FIRST: usize = 64 << 10;
 /// Twice QUIC's stream window.
 const BYTES_MAX: usize = 2 << 20;
 
-/// A piece of a stripe has these bytes, and what its link delivers in this time. All links of a node carry stripes at
-/// once, and a forwarder can only pass on whole pieces, so they are short. The fixed share evens out the links' rates.
+/// A piece of a stripe has this many bytes, plus what its link delivers in `PIECE_TIME`. Pieces are short because all
+/// links of a node carry stripes at once, and a forwarder can only pass on whole pieces. The fixed share evens out the
+/// links' rates.
 const PIECE_SHARE_BYTES: usize = 3 << 10;
 const PIECE_TIME: Duration = Duration::from_millis(6);
 
-/// The seconds per byte that a new link is taken to need: a tenth of a port of 20 Mbit/s.
+/// The seconds per byte assumed for a new link, which corresponds to a tenth of a 20 Mbit/s port.
 const PACE_FIRST: f32 = 4e-6;
 
-/// The bytes per second with which a link's first stripes cover its round trip.
+/// The rate assumed for the bandwidth-delay product of a link's first stripes, in bytes per second.
 const RATE_FIRST: f32 = 1e6;
 
-/// Two pieces in flight cover a round trip below this. More would only queue ahead of other links' pieces.
+/// Below this round trip, two pieces in flight keep the link busy. More would only queue ahead of other links' pieces.
 const NEAR_ROUND_TRIP: Duration = Duration::from_millis(1);
 
-/// The longest queue that timers allow for. A longer delay is more likely a peer that was suspended.
+/// The longest queueing delay that timers allow for. A longer delay more likely means that the peer was suspended.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// The queue that a node's transfers have met lately. Many links on one narrow medium exceed [`QUEUE_TIME`] even with
-/// the smallest windows, and timers that ignored this would fill the medium with retries.
+/// The queueing delay that a node's transfers have recently seen. Many links on one slow shared medium exceed
+/// [`QUEUE_TIME`] even with the smallest windows, and timers that ignored this would flood the medium with retries.
 #[derive(Debug, Default)]
 pub(super) struct QueueDelay {
     delay: Duration,
     until: Time,
     last_piece: Option<Time>,
-    /// The quickest acknowledgement on any link since the node was idle. The first met no queue, so a long time shows a
-    /// rise of the round trips before the estimates do.
+    /// The shortest acknowledgement time on any link since the node was last idle. The first piece met no queue, so a
+    /// high value reveals a rise in round trips before the estimates do.
     quickest: Option<Duration>,
 }
 
@@ -66,19 +73,20 @@ impl QueueDelay {
         }
     }
 
-    /// Records a piece from a peer. Others are then sending too, so a late acknowledgement shows no rise of a round trip.
+    /// Records a piece from a peer. Other nodes are then filling the queues too, so a late acknowledgement does not
+    /// prove that a round trip has risen.
     pub(super) fn note_received_piece(&mut self, now: Time) {
         self.note_piece(now);
         self.quickest = Some(Duration::ZERO);
     }
 
-    /// Whether a transfer had just ended at this time, and left the queues.
+    /// Whether `time` is shortly after the end of a transfer, but late enough for the queues to have drained.
     pub(super) fn is_gap(&self, time: Time) -> bool {
         self.last_piece
             .is_some_and(|it| (it + 2 * self.delay..it + 2 * super::TICK).contains(&time))
     }
 
-    /// Whether pieces have moved within this time.
+    /// Whether transfers were using the queues within the last `time`.
     pub(super) fn was_busy(&self, now: Time, time: Duration) -> bool {
         !self.delay.is_zero() && now < self.until + time
     }
@@ -103,10 +111,10 @@ pub(super) struct Window {
     /// The bytes since the last mark, and when the first of them was sent.
     unmarked: (usize, Time),
     last_mark: u64,
-    /// The smoothed seconds per byte, beside whatever else this node sends.
+    /// The link's smoothed seconds per byte, measured alongside this node's other traffic.
     pace: f32,
-    /// The bytes of stripes in flight that only cover the distance. All links queue the same amount beyond it, so near
-    /// and far ones get equal shares of a port.
+    /// The bandwidth-delay product for stripes: the bytes in flight that only cover the round trip. All links queue the
+    /// same amount beyond it, so near and far peers get equal shares of a port.
     travelling: Option<usize>,
 }
 
@@ -115,9 +123,9 @@ struct Mark {
     id: u64,
     bytes: usize,
     sent: Time,
-    /// The bytes in flight when it was sent, its own included.
+    /// The bytes in flight when the mark was sent, including its own.
     behind: usize,
-    /// Whether most of its bytes left at once, so that its time shows the link's rate.
+    /// Whether most of the mark's bytes were sent at once, so that its acknowledgement time shows the link's rate.
     is_sample: bool,
     is_stripe: bool,
 }
@@ -145,16 +153,17 @@ impl Window {
         self.marked_bytes
     }
 
-    /// What the link has lately delivered in this time.
+    /// Returns the bytes that the link delivers in `time` at its recent rate.
     pub(super) fn bytes_in(&self, time: Duration) -> usize {
         (time.as_secs_f32() / self.pace) as usize
     }
 
-    /// The size of the next piece of a stripe, up to `bytes_max`. `None` while two are in flight, besides `travelling`.
+    /// Returns the size of the next piece of a stripe, up to `bytes_max`, or `None` while two pieces are in flight in
+    /// addition to `travelling`.
     pub(super) fn stripe_piece(&mut self, round_trip: Duration, bytes_max: usize) -> Option<usize> {
         let travelling =
             *self.travelling.get_or_insert((RATE_FIRST * round_trip.as_secs_f32()) as usize);
-        // Pieces grow before their number does, since a third piece would give a link half as much again as the others.
+        // Grow the pieces before adding more, since a third piece would give this link 50 % more than the others.
         let short = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
         let piece = (short + travelling / 2).min(bytes_max);
         let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
@@ -193,7 +202,8 @@ impl Window {
         self.last_mark
     }
 
-    /// Returns the bytes that the mark stood for.
+    /// Handles the acknowledgement of a mark, and adapts the window to how long it took. Returns the bytes that the
+    /// mark covered, or 0 if it is unknown.
     pub(super) fn acknowledge(
         &mut self,
         now: Time,
@@ -206,6 +216,7 @@ impl Window {
         self.marked_bytes -= mark.bytes;
         let round_trip = estimate.round_trip().unwrap_or_default();
         let (took, goal) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
+        // Scale the bytes that were in flight to the target delay, at most doubling them.
         let fitting =
             (mark.behind as f32 * goal.div_duration_f32(took).min(2.0)) as usize + SHARE_BYTES;
         let bytes =
@@ -232,7 +243,7 @@ impl Window {
         mark.bytes
     }
 
-    /// Gives up the acknowledgements that are older than `age`.
+    /// Gives up on the marks that are older than `age`. If there are any, the window shrinks to its minimum.
     pub(super) fn expire(&mut self, now: Time, age: Duration) {
         while let Some(mark) = self.marks.pop_front_if(|mark| now.since(mark.sent) >= age) {
             self.marked_bytes -= mark.bytes;
