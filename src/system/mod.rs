@@ -1,7 +1,7 @@
 //! Everything that differs between Linux, macOS and Windows.
 //!
 //! `unix` and `windows` define the same items, and `advice` has the commands that messages suggest. Outside this module
-//! only tests depend on the operating system. `docs/design.md` lists the differences and their sources.
+//! only tests depend on the operating system. `docs/design.md` names the sources.
 
 pub(crate) mod advice;
 mod deadline;

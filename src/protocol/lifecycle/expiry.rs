@@ -1,7 +1,7 @@
 //! Decides when an expired key may be purged. Every member purges locally, without a message per key.
 //!
 //! A key past its expiry time is invisible, by the clock of the node that serves the request. Its cells remain, because
-//! a write in flight may remove or extend the TTL. The first write to an expired key begins with an *expiry marker*,
+//! a write in flight may remove or extend the TTL. The first write to an expired key begins with an *end marker*,
 //! also called an end marker. The marker supersedes the expired cells at other nodes, but not concurrent writes that
 //! also recreate the key (`store::ends`).
 //!

@@ -292,7 +292,7 @@ impl Join<'_> {
         let mut emptied = BTreeSet::new();
         for (stamp, dot, cell) in &sides.only_theirs {
             let own = self.state.store().cell(*dot);
-            // An expiry marker that the peer has not seen may have cleared the cell's value here.
+            // An end marker that the peer has not seen may have cleared the cell's value here.
             if deletes
                 && own
                     .as_ref()

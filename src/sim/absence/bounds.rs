@@ -1,7 +1,7 @@
 //! The weaker check for a key of which a replica has dropped state that an absent member needed (the member is *past
 //! the backlog*).
 //!
-//! By rule 2 of `docs/consistency.md`, a write may then survive a delete that it had not seen, or be set aside as an
+//! By rule 2 of `docs/returning.md`, a write may then survive a delete that it had not seen, or be set aside as an
 //! orphan. Three things still hold:
 //! - An item stays removed if its remover had seen it.
 //! - No write is applied twice.

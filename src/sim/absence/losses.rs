@@ -5,7 +5,7 @@
 //! key as of just after its future expiry times.
 //!
 //! Left out: keys with a request whose outcome is unknown, and expired content once a replica has dropped state that no
-//! longer fitted into the backlog. By rule 2 of `docs/consistency.md`, a write then survives an expiry that it had not
+//! longer fitted into the backlog. By rule 2 of `docs/returning.md`, a write then survives an expiry that it had not
 //! seen, and the expiry may have left no trace. A TTL or a value likewise survives a dropped `DEL`, `PERSIST` or
 //! `RENAME` that had not seen it.
 

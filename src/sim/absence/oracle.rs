@@ -271,7 +271,7 @@ impl Oracle {
         else {
             return Ok(());
         };
-        // By rule 2 of `docs/consistency.md`, a join removes the cells that a forgotten delete had seen, and writes a
+        // By rule 2 of `docs/returning.md`, a join removes the cells that a forgotten delete had seen, and writes a
         // tombstone for that. The model ignores this tombstone, so it must change nothing beyond the delete.
         let log = shard.ledger().opened.as_ref().map(|it| it.origin);
         let is_gone = |dot: &Dot| holds(shard, *dot) && shard.store().stamp(*dot).is_none();

@@ -4,7 +4,7 @@
 //! single operation reads the store and collects cells. Once [`Execution::stage`] is called, later reads also see
 //! earlier writes (`staging`).
 //!
-//! The first write to an expired key includes an *expiry marker*, a cell that supersedes the expired content
+//! The first write to an expired key includes an *end marker*, a cell that supersedes the expired content
 //! (`store::ends`).
 
 use std::borrow::Cow;
@@ -460,7 +460,7 @@ impl<'a> Execution<'a> {
 
     /// Prepares an absent or expired key for its first write, so that neither expired content nor an old TTL returns.
     ///
-    /// Voters purge expired keys at different times, but must use the same dots. So a voter that needs no expiry marker
+    /// Voters purge expired keys at different times, but must use the same dots. So a voter that needs no end marker
     /// writes a filler cell instead.
     pub(in crate::protocol::command) fn begin(&mut self, key: &[u8]) {
         // A flush hides a key until the whole key is replaced. Below wire level 25, voters replace it while any

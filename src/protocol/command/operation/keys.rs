@@ -5,7 +5,7 @@
 //! the new value has the TTL only if the `EXPIRE` wins.
 //!
 //! A key whose deadline is past at an operation's time is invisible, without any further write. The first write to it
-//! begins with an expiry marker (`store::ends`), or in strong mode possibly with a delete, so that no expired content
+//! begins with an end marker (`store::ends`), or in strong mode possibly with a delete, so that no expired content
 //! comes back.
 
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Scenario tests of key expiry and purging. The parent module explains claims and expiry markers.
+//! Scenario tests of key expiry and purging. The parent module explains claims and end markers.
 
 use std::collections::BTreeSet;
 
@@ -293,7 +293,7 @@ fn what_was_begun_after_a_deadline_outlives_a_rebuild() {
     assert!(cluster.agree());
 }
 
-/// A returning member's expiry marker does not delete data that the other nodes wrote after they purged the key.
+/// A returning member's end marker does not delete data that the other nodes wrote after they purged the key.
 #[test]
 fn who_returns_does_not_end_what_was_written_since() {
     let mut cluster = Cluster::new(3);

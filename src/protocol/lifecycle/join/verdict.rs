@@ -194,7 +194,7 @@ impl<'a> Sides<'a> {
         let is_bare_end = Role::of(&cell.field) == Role::End
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
         if tears && is_bare_end {
-            // A lone expiry marker only removes data that has expired here, so there is nothing to set aside.
+            // A lone end marker only removes data that has expired here, so there is nothing to set aside.
             return Verdict::Void;
         }
         if tears || trust.left_out.is_some_and(refuses) { Verdict::Aside } else { Verdict::Stays }
