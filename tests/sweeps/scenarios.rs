@@ -91,6 +91,12 @@ fn a_paused_machine_that_has_nearly_caught_up_grants_no_short_lock() {
     }
 }
 
+#[test]
+fn a_second_voter_does_not_confirm_the_short_lock_of_a_paused_machine() {
+    let scenario = partitioned::Scenario::named("shards-away").unwrap();
+    assert_eq!(scenario.run(42_070_304, None, None).fault, None);
+}
+
 /// Progress with large values on narrow links.
 #[test]
 fn every_scenario_with_pictures_holds_over_many_seeds() {

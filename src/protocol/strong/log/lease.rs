@@ -51,6 +51,14 @@ impl MajorityTime {
     pub(crate) fn confirms(&self, start: WallTime, age: Duration) -> bool {
         self.wall.0.saturating_sub(start.0) <= age.as_millis() as u64 + SKEW_MILLISECONDS_MAX
     }
+
+    /// Like [`Self::confirms`], for a start that another voter chose. The request may have reached that voter at any
+    /// point of a pause, so the error can be arbitrarily small. Only the skew that the clocks really show is allowed.
+    pub(crate) fn confirms_repeat(&self, start: WallTime, age: Duration) -> bool {
+        let clocks_agree = self.wall.0.saturating_sub(self.earliest.0) <= SKEW_MILLISECONDS_MAX;
+        let now = if clocks_agree { self.earliest } else { self.wall };
+        now.0.saturating_sub(start.0) <= age.as_micros().div_ceil(1_000) as u64
+    }
 }
 
 impl Log {

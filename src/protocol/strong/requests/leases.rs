@@ -70,8 +70,14 @@ impl Requests {
             });
             // A first copy's age counts from its proposal. If it counted from its arrival, a wait in the queue would
             // hide most of a pause, and the rest would pass as skew.
-            let age = now.since(if lease.is_repeat { asked } else { lease.proposed });
-            if time.is_some_and(|it| it.confirms(lease.start, age)) {
+            let is_confirmed = time.is_some_and(|it| {
+                if lease.is_repeat {
+                    it.confirms_repeat(lease.start, now.since(asked))
+                } else {
+                    it.confirms(lease.start, now.since(lease.proposed))
+                }
+            });
+            if is_confirmed {
                 self.answer(asker, reply.outcome);
                 continue;
             }
