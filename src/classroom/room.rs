@@ -27,7 +27,7 @@ const UPLOAD_BYTES_MAX: u64 = 512 << 10;
 /// The total size of a room's uploads, which needs its own limit because the log keeps overwritten values too.
 const UPLOADS_BYTES_MAX: u64 = 8 << 20;
 /// Bodies up to this size, such as comments and controls, do not count as uploads.
-const FREE_BYTES_MAX: u64 = 1 << 10;
+const UNCOUNTED_BYTES_MAX: u64 = 1 << 10;
 
 /// How long the body of a refused request is read and discarded.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ pub(super) struct Room {
     uploaded_bytes: AtomicU64,
     idle_max: Duration,
     /// When the room closes for being idle. Each request renews the deadline.
-    closes: Mutex<Deadline>,
+    idle_deadline: Mutex<Deadline>,
 }
 
 impl Room {
@@ -68,22 +68,22 @@ impl Room {
             requests: Permits::new(REQUESTS_MAX),
             uploaded_bytes: AtomicU64::new(0),
             idle_max,
-            closes: Mutex::new(Deadline::after(idle_max)),
+            idle_deadline: Mutex::new(Deadline::after(idle_max)),
         })
     }
 
     pub(super) async fn respond(&self, source: IpAddr, request: Request<Incoming>) -> Response {
-        *self.closes.lock() = Deadline::after(self.idle_max);
+        *self.idle_deadline.lock() = Deadline::after(self.idle_max);
         let Some(permit) = self.requests.try_acquire() else {
-            let why = "Too many pages of this room are open. Close some, or open another room.";
-            return message(StatusCode::TOO_MANY_REQUESTS, why);
+            let reason = "Too many pages of this room are open. Close some, or open another room.";
+            return message(StatusCode::TOO_MANY_REQUESTS, reason);
         };
-        if let Err(why) = self.admit(request.body().size_hint().exact()) {
+        if let Err(reason) = self.admit(request.body().size_hint().exact()) {
             // Closing a connection with unread data resets it, and the sender would miss the reason.
             let mut body = request.into_body();
             let drain = async { while let Some(Ok(_)) = body.frame().await {} };
             let _ = timeout(DRAIN_TIME_MAX, drain).await;
-            return message(StatusCode::PAYLOAD_TOO_LARGE, &why);
+            return message(StatusCode::PAYLOAD_TOO_LARGE, &reason);
         }
         // Capture the permit, so that a streamed response holds it until the stream ends.
         let hold = move |frame| {
@@ -100,7 +100,7 @@ impl Room {
     fn admit(&self, length: Option<u64>) -> Result<(), String> {
         let add = |bytes| move |sum: u64| Some(sum + bytes).filter(|sum| *sum <= UPLOADS_BYTES_MAX);
         match length {
-            Some(..=FREE_BYTES_MAX) => Ok(()),
+            Some(..=UNCOUNTED_BYTES_MAX) => Ok(()),
             Some(bytes @ ..=UPLOAD_BYTES_MAX) => {
                 let added = self.uploaded_bytes.fetch_update(
                     Ordering::Relaxed,
@@ -123,13 +123,13 @@ impl Room {
 
     /// Whether the room has been idle for too long. A visible page sends several requests per second.
     pub(super) fn has_expired(&self) -> bool {
-        self.closes.lock().has_passed()
+        self.idle_deadline.lock().has_passed()
     }
 
     /// Returns the room's summary for the teacher's page.
     pub(super) async fn overview(&self) -> Value {
         let mut overview = self.site.app.overview().await;
-        overview["idle_seconds"] = json!(self.closes.lock().elapsed().as_secs());
+        overview["idle_seconds"] = json!(self.idle_deadline.lock().elapsed().as_secs());
         overview
     }
 

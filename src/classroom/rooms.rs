@@ -63,15 +63,15 @@ impl Rooms {
         let _starting = self.starting.lock().await;
         let label = self.find(code).ok_or(RoomError::Closed)?.label.clone();
         let mut room = Arc::new(Room::start(label, self.limits.idle).await?);
-        if let Some(place) = self.open.lock().iter_mut().find(|it| it.label.code == code) {
-            std::mem::swap(place, &mut room);
+        if let Some(entry) = self.open.lock().iter_mut().find(|it| it.label.code == code) {
+            std::mem::swap(entry, &mut room);
         }
         task::spawn(async move { room.close().await });
         Ok(())
     }
 
-    pub(super) async fn close_if(&self, is_meant: impl Fn(&Room) -> bool) {
-        let closing: Vec<_> = self.open.lock().extract_if(.., |room| is_meant(room)).collect();
+    pub(super) async fn close_if(&self, predicate: impl Fn(&Room) -> bool) {
+        let closing: Vec<_> = self.open.lock().extract_if(.., |room| predicate(room)).collect();
         join_all(closing.iter().map(|room| room.close())).await;
     }
 

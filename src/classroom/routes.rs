@@ -25,7 +25,7 @@ use qrcode::render::svg;
 use serde_json::json;
 
 use super::rooms::{Limits, RoomError, Rooms, random_code};
-use super::site::enter;
+use super::site::strip_path_prefix;
 use crate::api::resp::settings::Password;
 use crate::facetwit::http::{self, Response, message};
 use crate::facetwit::{listener, routes, text};
@@ -89,7 +89,7 @@ impl Class {
         match (method, &path.split('/').skip(1).collect::<Vec<_>>()[..]) {
             (Method::GET, ["room", code]) => redirect(&format!("/room/{code}/")),
             (_, ["room", code, rest @ ..]) => match self.rooms.find(code) {
-                Some(room) if enter(&mut request, &format!("/room/{code}")) => {
+                Some(room) if strip_path_prefix(&mut request, &format!("/room/{code}")) => {
                     Box::pin(room.respond(source, request)).await
                 }
                 _ if rest == [""] => redirect("/?closed"),
@@ -128,8 +128,8 @@ impl Class {
             return message(StatusCode::BAD_REQUEST, "The name is far too long. Shorten it.");
         };
         let name = String::from_utf8_lossy(&body.to_bytes()).trim().to_owned();
-        if let Err(why) = text::check_name("name", &name) {
-            return message(StatusCode::BAD_REQUEST, &why);
+        if let Err(reason) = text::check_name("name", &name) {
+            return message(StatusCode::BAD_REQUEST, &reason);
         }
         let opened = self.rooms.open(name).await;
         opened.map_or_else(refusal, |code| {

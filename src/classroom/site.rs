@@ -54,7 +54,7 @@ impl Site {
     }
 
     pub(super) async fn respond(&self, source: IpAddr, mut request: Request<Incoming>) -> Response {
-        match enter(&mut request, "/cluster") {
+        match strip_path_prefix(&mut request, "/cluster") {
             true => Box::pin(self.dashboard.answer(source, request)).await,
             false => routes::respond(Arc::clone(&self.app), request).await,
         }
@@ -62,7 +62,7 @@ impl Site {
 }
 
 /// Removes `directory` from the start of the request's path. Returns false if the path is not below it.
-pub(super) fn enter<B>(request: &mut Request<B>, directory: &str) -> bool {
+pub(super) fn strip_path_prefix<B>(request: &mut Request<B>, directory: &str) -> bool {
     let rest = request.uri().path_and_query().and_then(|it| it.as_str().strip_prefix(directory));
     let uri = rest.filter(|rest| rest.starts_with('/')).and_then(|rest| rest.parse().ok());
     uri.map(|uri| *request.uri_mut() = uri).is_some()
