@@ -31,9 +31,12 @@ fn all(listen: SocketAddr) -> Vec<String> {
 
 /// Returns the default route's address, followed by the other LAN addresses that need no IPv6 zone.
 fn lan_ips() -> Vec<IpAddr> {
-    let (cards, first) = (interfaces().unwrap_or_default(), default_route_ip());
-    let lans = lan_indexes(&cards);
-    let ips = cards.into_iter().filter(|it| lans.contains(&it.index)).flat_map(|it| it.addresses);
+    let (all_interfaces, first) = (interfaces().unwrap_or_default(), default_route_ip());
+    let lans = lan_indexes(&all_interfaces);
+    let ips = all_interfaces
+        .into_iter()
+        .filter(|it| lans.contains(&it.index))
+        .flat_map(|it| it.addresses);
     let others = ips.filter(|ip| Some(*ip) != first && (ip.is_ipv4() || !is_link_local(*ip)));
     first.into_iter().chain(others).collect()
 }

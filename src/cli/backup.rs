@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use super::Exit;
-use super::client::{FetchError, HttpAddress, HttpArgs, begin};
+use super::client::{FetchError, HttpAddress, HttpArgs, open_stream};
 use super::exit::{json_text, print};
 use super::key_count::KeyCount;
 use super::settings::parse;
@@ -62,7 +62,7 @@ struct Summary {
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
-enum Failed {
+enum BackupFailure {
     #[error(transparent)]
     Fetch(#[from] FetchError),
     #[error("{0}; nothing was kept")]
@@ -71,7 +71,7 @@ enum Failed {
         "the backup broke off after {0} bytes, for example because a node stopped or a shard moved; the \
          node's log has the reason; nothing was kept"
     )]
-    BrokenOff(u64),
+    Interrupted(u64),
     #[error("cannot write {}: {source}; nothing was kept", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("wrote {}, but a power cut may lose it: cannot sync its directory: {source}", path.display())]
@@ -118,7 +118,7 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     }
     let (summary, count) = match fetch(&args).await {
         Ok(fetched) => fetched,
-        Err(Failed::Fetch(error)) => return error.report(&args.peer.http),
+        Err(BackupFailure::Fetch(error)) => return error.report(&args.peer.http),
         Err(error) => return Exit::Failed.because(error),
     };
     let BackupSummary { cells, bytes, .. } = summary;
@@ -136,21 +136,23 @@ pub async fn run(mut args: BackupArgs) -> Exit {
 
 /// Downloads, verifies and stores the backup. The key count is `None` if this release cannot decode a newer node's
 /// records; the backup is still valid.
-async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), Failed> {
+async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), BackupFailure> {
     let route = if args.local { "/backup?local" } else { "/backup" };
-    let (_connection, mut body) = begin(&args.peer.http, Method::GET, route).await?;
+    let (_connection, mut body) = open_stream(&args.peer.http, Method::GET, route).await?;
     let mut target = Target::open(&args.file)?;
     let bar = bytes_bar(None);
     let mut reader = BackupReader::new();
     let (mut summary, mut warning, mut count) = (None, None, Some(KeyCount::default()));
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Failed::BrokenOff(reader.bytes()))?;
+        let frame = frame.map_err(|_| BackupFailure::Interrupted(reader.bytes()))?;
         let Some(bytes) = frame.data_ref() else { continue };
         reader.push(bytes);
         while let Some(part) = reader.next_part()? {
             match part {
                 BackupPart::About(about) => warning = backup::warning(&about),
-                BackupPart::Records(records) => count = count.and_then(|it| it.with(&records)),
+                BackupPart::Records(records) => {
+                    count = count.and_then(|it| it.with_records(&records))
+                }
                 BackupPart::End(end) => summary = Some(end),
             }
         }
@@ -165,7 +167,7 @@ async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), F
 }
 
 impl Target {
-    fn open(path: &Path) -> Result<Self, Failed> {
+    fn open(path: &Path) -> Result<Self, BackupFailure> {
         if path == Path::new("-") {
             return Ok(Self::Stdout);
         }
@@ -174,19 +176,19 @@ impl Target {
         let temporary = PathBuf::from(temporary);
         // Restrict access, because the file holds all of the store's data.
         let file = system::create_secret(&temporary)
-            .map_err(|source| Failed::Write { path: temporary.clone(), source })?;
+            .map_err(|source| BackupFailure::Write { path: temporary.clone(), source })?;
         Ok(Self::File { file, temporary, path: path.to_owned() })
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Failed> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), BackupFailure> {
         let (written, path) = match self {
             Self::File { file, path, .. } => (file.write_all(bytes), path.clone()),
             Self::Stdout => (io::stdout().lock().write_all(bytes), "standard output".into()),
         };
-        written.map_err(|source| Failed::Write { path, source })
+        written.map_err(|source| BackupFailure::Write { path, source })
     }
 
-    fn finish(mut self) -> Result<(), Failed> {
+    fn finish(mut self) -> Result<(), BackupFailure> {
         let (finished, path) = match &mut self {
             Self::File { file, temporary, path } => {
                 let renamed =
@@ -195,13 +197,13 @@ impl Target {
                     // Sync both: Windows persists a rename with the file, and Unix with its directory.
                     system::sync_all(file)
                         .and_then(|()| system::sync_parent(path))
-                        .map_err(|source| Failed::Sync { path: path.clone(), source })?;
+                        .map_err(|source| BackupFailure::Sync { path: path.clone(), source })?;
                 }
                 (renamed, path.clone())
             }
             Self::Stdout => (io::stdout().lock().flush(), "standard output".into()),
         };
-        finished.map_err(|source| Failed::Write { path, source })
+        finished.map_err(|source| BackupFailure::Write { path, source })
     }
 }
 

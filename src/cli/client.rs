@@ -37,16 +37,16 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1";
 const ADDRESS_VARIABLE: &str = "QUORUMOR_HTTP";
 
 /// The advice to print if no node answers on another machine.
-pub(super) const REMOTE_CURE: &str = "By default a node answers only on its own machine: run this there, or start it with --http 0.0.0.0";
+pub(super) const REMOTE_ADVICE: &str = "By default a node answers only on its own machine: run this there, or start it with --http 0.0.0.0";
 
 /// The timeout for a response, on top of any time that the request asks the node to wait.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a command tries to reach a node that is starting.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The largest response body. The status of 1,000 peers takes a tenth of this.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// How many leading bytes of a password file are used. Clients of 0.1.0 send only this prefix.
 const PASSWORD_BYTES_MAX: usize = 4096;
@@ -106,10 +106,10 @@ impl Endpoint {
     }
 
     /// Returns the advice to print if nothing listens at the address. `flag` is the command's flag for that address.
-    pub(super) fn cure(&self, flag: &str) -> String {
+    pub(super) fn no_node_advice(&self, flag: &str) -> String {
         let host = &self.address.host;
         if host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
-            return REMOTE_CURE.to_owned();
+            return REMOTE_ADVICE.to_owned();
         }
         match self.instance.get() {
             Instance::FIRST => {
@@ -141,13 +141,13 @@ impl Endpoint {
     /// Prints the node's response as JSON or formatted by `text`, or reports the error.
     pub(super) fn show(
         &self,
-        answer: Result<Value, FetchError>,
+        response: Result<Value, FetchError>,
         json: bool,
         text: impl FnOnce(&Value) -> String,
     ) -> Exit {
-        match answer {
-            Ok(answer) if json => print(&format!("{answer:#}\n")),
-            Ok(answer) => print(&text(&answer)),
+        match response {
+            Ok(response) if json => print(&format!("{response:#}\n")),
+            Ok(response) => print(&text(&response)),
             Err(error) => error.report(self),
         }
     }
@@ -256,7 +256,7 @@ pub(super) enum FetchError {
     #[error("cannot reach the node: {0}; check the address and the network")]
     Unreachable(#[from] io::Error),
     #[error("the node does not answer; check its log and its --http address")]
-    Silent,
+    TimedOut,
     #[error(
         "the server does not speak HTTP or closed the connection: {0}; use the node's HTTP address"
     )]
@@ -288,7 +288,7 @@ impl FetchError {
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Password(error) => error.exit(),
-            Self::NoNode(_) | Self::Unreachable(_) | Self::Silent => Exit::Unreachable,
+            Self::NoNode(_) | Self::Unreachable(_) | Self::TimedOut => Exit::Unreachable,
             Self::Refused(StatusCode::NOT_FOUND, _) => Exit::NotFound,
             Self::Refused(StatusCode::GATEWAY_TIMEOUT, _) => Exit::NotConverged,
             Self::Refused(StatusCode::BAD_REQUEST, _) => Exit::Usage,
@@ -309,7 +309,7 @@ pub(super) struct Connection {
 impl Connection {
     /// Connects, with a timeout.
     pub(super) async fn open(to: &Endpoint) -> Result<Self, FetchError> {
-        timeout(PATIENCE, Self::connect(to)).await.unwrap_or(Err(FetchError::Silent))
+        timeout(RESPONSE_TIMEOUT, Self::connect(to)).await.unwrap_or(Err(FetchError::TimedOut))
     }
 
     async fn connect(to: &Endpoint) -> Result<Self, FetchError> {
@@ -321,7 +321,7 @@ impl Connection {
         let addresses = task::spawn_blocking(look_up).await?;
         let stream =
             TcpStream::connect(&addresses[..]).await.map_err(|error| match error.kind() {
-                io::ErrorKind::ConnectionRefused => FetchError::NoNode(to.cure("--http")),
+                io::ErrorKind::ConnectionRefused => FetchError::NoNode(to.no_node_advice("--http")),
                 _ => error.into(),
             })?;
         // The `Host` header must be the IP address, because the node rejects host names.
@@ -346,7 +346,7 @@ impl Connection {
             if matches!(probe.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
                 return Ok(probe);
             }
-            whole(probe).await?;
+            read_body(probe).await?;
             self.sender.ready().await?;
         }
         self.request(method, path, body).await
@@ -366,8 +366,8 @@ impl Connection {
             let pair = BASE64.encode(&[b"default:", password.as_slice()].concat());
             request = request.header(AUTHORIZATION, format!("Basic {pair}"));
         }
-        let nothing = || Empty::new().map_err(|never| match never {}).boxed_unsync();
-        let request = request.body(body.unwrap_or_else(nothing));
+        let empty_body = || Empty::new().map_err(|never| match never {}).boxed_unsync();
+        let request = request.body(body.unwrap_or_else(empty_body));
         let request = request.expect("a path of ours is well formed");
         self.sender.send_request(request).await.map_err(if is_change {
             FetchError::Interrupted
@@ -386,11 +386,14 @@ impl Drop for Connection {
 }
 
 /// Reads a response's whole body.
-pub(super) async fn whole(response: Response<Incoming>) -> Result<Bytes, FetchError> {
-    whole_up_to(response, ANSWER_BYTES_MAX).await
+pub(super) async fn read_body(response: Response<Incoming>) -> Result<Bytes, FetchError> {
+    read_body_up_to(response, RESPONSE_BYTES_MAX).await
 }
 
-async fn whole_up_to(response: Response<Incoming>, bytes_max: usize) -> Result<Bytes, FetchError> {
+async fn read_body_up_to(
+    response: Response<Incoming>,
+    bytes_max: usize,
+) -> Result<Bytes, FetchError> {
     let body = Limited::new(response.into_body(), bytes_max);
     Ok(body.collect().await.map_err(FetchError::Body)?.to_bytes())
 }
@@ -398,7 +401,7 @@ async fn whole_up_to(response: Response<Incoming>, bytes_max: usize) -> Result<B
 /// Converts an error response into a `FetchError` with its text.
 async fn refusal(response: Response<Incoming>) -> FetchError {
     let status = response.status();
-    match whole(response).await {
+    match read_body(response).await {
         Ok(body) => FetchError::Refused(status, String::from_utf8_lossy(&body).trim().to_owned()),
         Err(error) => error,
     }
@@ -406,18 +409,18 @@ async fn refusal(response: Response<Incoming>) -> FetchError {
 
 /// Starts a streamed download. Only the response's head has a timeout. Keep the returned connection alive while reading
 /// the body.
-pub(super) async fn begin(
+pub(super) async fn open_stream(
     address: &Endpoint,
     method: Method,
     path: &str,
 ) -> Result<(Connection, Incoming), FetchError> {
-    let asked = timeout(PATIENCE, ask(address, method, path, None)).await;
-    let (connection, response) = asked.unwrap_or(Err(FetchError::Silent))?;
+    let exchange = timeout(RESPONSE_TIMEOUT, send_request(address, method, path, None)).await;
+    let (connection, response) = exchange.unwrap_or(Err(FetchError::TimedOut))?;
     Ok((connection, response.into_body()))
 }
 
 /// Sends one request. On status 200, returns the response together with the connection that streams its body.
-async fn ask(
+async fn send_request(
     address: &Endpoint,
     method: Method,
     path: &str,
@@ -438,7 +441,7 @@ pub(super) async fn post(
     body: Bytes,
     within: Duration,
 ) -> Result<Bytes, FetchError> {
-    post_up_to(address, path, body, within, ANSWER_BYTES_MAX).await
+    post_up_to(address, path, body, within, RESPONSE_BYTES_MAX).await
 }
 
 /// Like `post`, for a response of up to `bytes_max`.
@@ -450,11 +453,11 @@ pub(super) async fn post_up_to(
     bytes_max: usize,
 ) -> Result<Bytes, FetchError> {
     let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
-    let asked = async {
-        let (_connection, response) = ask(address, Method::POST, path, Some(body)).await?;
-        whole_up_to(response, bytes_max).await
+    let exchange = async {
+        let (_connection, response) = send_request(address, Method::POST, path, Some(body)).await?;
+        read_body_up_to(response, bytes_max).await
     };
-    timeout(within + PATIENCE, asked).await.unwrap_or(Err(FetchError::Silent))
+    timeout(within + RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(FetchError::TimedOut))
 }
 
 /// Requests JSON. The timeout is `within`, the time that the node was asked to wait, plus a margin.
@@ -464,30 +467,30 @@ pub(super) async fn fetch(
     path: &str,
     within: Duration,
 ) -> Result<Value, FetchError> {
-    let asked = async {
-        let (_connection, response) = ask(address, method, path, None).await?;
-        Ok(serde_json::from_slice(&whole(response).await?)?)
+    let exchange = async {
+        let (_connection, response) = send_request(address, method, path, None).await?;
+        Ok(serde_json::from_slice(&read_body(response).await?)?)
     };
-    timeout(within + PATIENCE, asked).await.unwrap_or(Err(FetchError::Silent))
+    timeout(within + RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(FetchError::TimedOut))
 }
 
 /// Waits up to `limit` for a node that may still be starting, and returns the time that is left.
 pub(super) async fn await_node(node: &Endpoint, limit: Duration) -> Result<Duration, FetchError> {
     let began = Instant::now();
-    let left = || limit.saturating_sub(began.elapsed());
-    while let Err(error) = begin(node, Method::GET, "/health").await {
+    let remaining = || limit.saturating_sub(began.elapsed());
+    while let Err(error) = open_stream(node, Method::GET, "/health").await {
         let may_be_starting = match &error {
             FetchError::Refused(..) => break,
             // A container's port forwarder accepts connections before the node does, and closes them.
             FetchError::Http(error) => !error.is_parse(),
             error => error.exit() == Exit::Unreachable,
         };
-        if !may_be_starting || left().is_zero() {
+        if !may_be_starting || remaining().is_zero() {
             return Err(error);
         }
-        task::sleep(START_POLL_INTERVAL.min(left())).await;
+        task::sleep(START_POLL_INTERVAL.min(remaining())).await;
     }
-    Ok(left())
+    Ok(remaining())
 }
 
 #[cfg(test)]
@@ -495,7 +498,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_named_by_address_or_host() {
+    fn http_addresses_are_parsed() {
         for (text, shown) in [
             ("127.0.0.1:7402", "127.0.0.1:7402"),
             ("10.0.0.1", "10.0.0.1:7402"),

@@ -63,7 +63,7 @@ pub const RUNS_MAX: usize = 1_000;
 pub const RATE_MAX: f64 = 1_000_000.0;
 
 /// The terminal width to assume if it is unknown.
-pub(super) const COLUMNS_USUAL: usize = 80;
+pub(super) const COLUMNS_DEFAULT: usize = 80;
 
 const UNOPTIMISED: &str =
     "This build is not optimised, so its times are too long. Measure with `cargo run --release`.";
@@ -207,7 +207,7 @@ impl CompareArgs {
     /// # Errors
     /// When numbers are out of bounds or flags contradict each other: the caller's mistake.
     pub fn config(&self) -> Result<CompareConfig, CompareArgsError> {
-        let assumed = if self.quick { QUICK } else { ASSUMED };
+        let defaults = if self.quick { LOAD_QUICK } else { LOAD_DEFAULT };
         let default_strategies = || {
             vec![
                 "eager+push-pull".parse().expect("a strategy"),
@@ -218,8 +218,8 @@ impl CompareArgs {
             consistency: self.consistency.clone(),
             strategies: self.strategies.clone().unwrap_or_else(default_strategies),
             links: self.links()?,
-            writes: self.writes.unwrap_or(assumed.writes),
-            rate: self.rate.unwrap_or(assumed.rate),
+            writes: self.writes.unwrap_or(defaults.writes),
+            rate: self.rate.unwrap_or(defaults.rate),
             arrivals: if self.even { Arrivals::Even } else { Arrivals::Poisson },
             keys: self.keys,
             value_bytes: self.values,
@@ -236,28 +236,28 @@ impl CompareArgs {
     }
 
     fn links(&self) -> Result<Vec<Links>, CompareArgsError> {
-        let assumed = if self.quick { NODES_QUICK } else { NODES_ASSUMED };
+        let defaults = if self.quick { NODES_QUICK } else { NODES_ASSUMED };
         let names = self.profiles.as_deref().unwrap_or_default();
         let names: Vec<&str> = match names {
-            [] => PROFILES_ASSUMED.to_vec(),
+            [] => PROFILES_DEFAULT.to_vec(),
             names => names.iter().map(|name| name.trim()).collect(),
         };
-        distinct("--profiles", &names)?;
-        distinct("--nodes", self.nodes.as_deref().unwrap_or(assumed))?;
+        check_distinct("--profiles", &names)?;
+        check_distinct("--nodes", self.nodes.as_deref().unwrap_or(defaults))?;
         names
             .into_iter()
             .map(|name| {
                 let profile = load_profile(name)?;
-                let own = profile.nodes().map_or(assumed.to_vec(), |nodes| vec![nodes]);
-                let nodes = self.nodes.clone().unwrap_or(own);
+                let profile_sizes = profile.nodes().map_or(defaults.to_vec(), |nodes| vec![nodes]);
+                let nodes = self.nodes.clone().unwrap_or(profile_sizes);
                 Ok(Links { profile: Arc::new(profile), nodes })
             })
             .collect()
     }
 
     fn check_lists(&self, config: &CompareConfig) -> Result<(), CompareArgsError> {
-        distinct("--consistency", &config.consistency)?;
-        distinct("--strategies", &config.strategies)?;
+        check_distinct("--consistency", &config.consistency)?;
+        check_distinct("--strategies", &config.strategies)?;
         let dash = |path: &Option<PathBuf>| path.as_deref().is_some_and(is_dash);
         if dash(&self.json) && dash(&self.csv) {
             return Err(CompareArgsError::Together(
@@ -274,31 +274,31 @@ impl CompareArgs {
 }
 
 /// The default network profiles.
-const PROFILES_ASSUMED: [&str; 2] = ["loopback", "lan"];
+const PROFILES_DEFAULT: [&str; 2] = ["loopback", "lan"];
 
 /// The default load of a run.
-struct Assumed {
+struct LoadDefaults {
     writes: usize,
     rate: f64,
 }
 
 /// With these defaults, 8 configurations of 3 runs of 2.5 s take about 90 s, including set-up.
-const ASSUMED: Assumed = Assumed { writes: 500, rate: 200.0 };
+const LOAD_DEFAULT: LoadDefaults = LoadDefaults { writes: 500, rate: 200.0 };
 
 /// With `--quick`, 4 configurations of 3 runs of 1 s take about 20 s, including set-up.
-const QUICK: Assumed = Assumed { writes: 300, rate: 300.0 };
+const LOAD_QUICK: LoadDefaults = LoadDefaults { writes: 300, rate: 300.0 };
 
 fn check_numbers(config: &CompareConfig) -> Result<(), CompareArgsError> {
     let nodes_max = if config.simulate { NODES_SIMULATED_MAX } else { NODES_REAL_MAX };
     for nodes in config.links.iter().flat_map(|links| &links.nodes) {
         let kind = if config.simulate { "simulated nodes" } else { "real nodes (see --simulate)" };
-        bounds("--nodes", *nodes, 1, nodes_max, kind)?;
+        check_bounds("--nodes", *nodes, 1, nodes_max, kind)?;
     }
-    bounds("--writes", config.writes, 1, WRITES_MAX, "writes")?;
-    bounds("--keys", config.keys, 1, WRITES_MAX, "keys")?;
-    bounds("--values", config.value_bytes, 0, VALUE_BYTES_MAX, "bytes")?;
-    bounds("--runs", config.runs, 1, RUNS_MAX, "runs")?;
-    bounds("--fanout", config.fanout.unwrap_or(1), 1, nodes_max, "peers")?;
+    check_bounds("--writes", config.writes, 1, WRITES_MAX, "writes")?;
+    check_bounds("--keys", config.keys, 1, WRITES_MAX, "keys")?;
+    check_bounds("--values", config.value_bytes, 0, VALUE_BYTES_MAX, "bytes")?;
+    check_bounds("--runs", config.runs, 1, RUNS_MAX, "runs")?;
+    check_bounds("--fanout", config.fanout.unwrap_or(1), 1, nodes_max, "peers")?;
     if !(config.rate >= RATE_MIN && config.rate <= RATE_MAX) {
         let expected = format!("{RATE_MIN} to {RATE_MAX} writes per second");
         return Err(out_of_bounds("--rate", config.rate, &expected));
@@ -321,17 +321,17 @@ const INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// The longest interval or deadline: an hour, which is enough for an interactive command.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
 
-fn bounds(
+fn check_bounds(
     flag: &'static str,
     given: usize,
-    least: usize,
-    most: usize,
+    min: usize,
+    max: usize,
     unit: &str,
 ) -> Result<(), CompareArgsError> {
-    if (least..=most).contains(&given) {
+    if (min..=max).contains(&given) {
         return Ok(());
     }
-    Err(out_of_bounds(flag, given, &format!("{least} to {most} {unit}")))
+    Err(out_of_bounds(flag, given, &format!("{min} to {max} {unit}")))
 }
 
 fn out_of_bounds(flag: &'static str, given: impl ToString, expected: &str) -> CompareArgsError {
@@ -339,7 +339,7 @@ fn out_of_bounds(flag: &'static str, given: impl ToString, expected: &str) -> Co
 }
 
 /// Checks that a list is not empty and has no duplicates, which would be counted as extra runs.
-fn distinct<T: PartialEq + std::fmt::Display>(
+fn check_distinct<T: PartialEq + std::fmt::Display>(
     flag: &'static str,
     list: &[T],
 ) -> Result<(), CompareArgsError> {
@@ -354,28 +354,28 @@ fn distinct<T: PartialEq + std::fmt::Display>(
 
 /// Runs the comparison and prints its report.
 pub async fn run(args: CompareArgs) -> Exit {
-    match distinct("--consistency", &args.consistency) {
+    match check_distinct("--consistency", &args.consistency) {
         Ok(()) => run_with(args.into()).await,
         Err(error) => Exit::Usage.because(error),
     }
 }
 
 /// Like [`run`], but includes the flags that the released `CompareArgs` lacks.
-pub(super) async fn run_with(typed: Options) -> Exit {
-    typed
+pub(super) async fn run_with(given: Options) -> Exit {
+    given
         .lists
         .ambiguous
         .iter()
-        .chain(&named::hint_at_order(&typed))
+        .chain(&named::argument_order_hint(&given))
         .for_each(|it| eprintln!("{it}"));
-    if let Err(why) = attach::check(&typed) {
-        return Exit::Usage.because(why);
+    if let Err(reason) = attach::check(&given) {
+        return Exit::Usage.because(reason);
     }
-    let options = match typed.question().map(|it| named::with_defaults(it, &typed)) {
+    let options = match given.question().map(|it| named::with_defaults(it, &given)) {
         Some(Ok(options)) => options,
         Some(Err(error)) => return Exit::Usage.because(error),
-        None if typed.more.question.is_some() => return lecture::run(&typed).await,
-        None => typed,
+        None if given.more.question.is_some() => return lecture::run(&given).await,
+        None => given,
     };
     match options.more.challenge {
         _ if options.more.peak => peak::run(&options).await,
@@ -422,7 +422,7 @@ pub(super) fn same_file(one: &Path, other: &Path) -> bool {
 /// Returns the terminal's width, or `None` if `output` is not a terminal.
 pub(super) fn columns(output: impl IsTerminal) -> Option<usize> {
     let size = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
-    output.is_terminal().then(|| size().unwrap_or(COLUMNS_USUAL))
+    output.is_terminal().then(|| size().unwrap_or(COLUMNS_DEFAULT))
 }
 
 /// Prints the text report at the terminal's width, and writes the requested JSON, CSV and HTML.
@@ -481,9 +481,9 @@ mod tests {
         args: CompareArgs,
     }
 
-    fn parse(words: &str) -> CompareArgs {
-        let words = ["quorumor compare"].into_iter().chain(words.split_whitespace());
-        Compare::try_parse_from(words).unwrap().args
+    fn parse(arguments: &str) -> CompareArgs {
+        let arguments = ["quorumor compare"].into_iter().chain(arguments.split_whitespace());
+        Compare::try_parse_from(arguments).unwrap().args
     }
 
     /// The argument definitions pass clap's consistency checks.
@@ -495,7 +495,7 @@ mod tests {
     /// The command that a report prints reproduces the same configuration, for any flags.
     #[test]
     fn the_printed_command_repeats_the_comparison() {
-        for words in [
+        for arguments in [
             "",
             "--quick",
             "--quick --nodes 3 --rate 12.5",
@@ -505,7 +505,7 @@ mod tests {
             "--strategies push,eager+pull --profiles wan,netconfig/lan.toml --nodes 2,4,8 --simulate --even",
             "--interval 1s500ms --fanout 3 --runs 7 --seed 99 --deadline 1m --values 16 --keys 1",
         ] {
-            let config = parse(words).config().unwrap();
+            let config = parse(arguments).config().unwrap();
             let command = config.command_line();
             let repeated = command.strip_prefix("quorumor compare").unwrap();
             let repeated = parse(repeated).config().unwrap();
@@ -517,13 +517,13 @@ mod tests {
     #[test]
     fn quick_changes_defaults_only() {
         let config = parse("--quick --writes 7").config().unwrap();
-        assert_eq!((config.writes, config.rate), (7, QUICK.rate));
+        assert_eq!((config.writes, config.rate), (7, LOAD_QUICK.rate));
         assert_eq!(config.links[0].nodes, NODES_QUICK);
     }
 
     /// `--fail-if` accepts lists and may be repeated.
     #[test]
-    fn conditions_add_up() {
+    fn fail_if_conditions_accumulate() {
         let args = parse("--fail-if p99>500ms,lost>0 --fail-if ack.p50>2ms");
         let texts: Vec<String> = args.fail_if.iter().map(ToString::to_string).collect();
         assert_eq!(texts, ["p99>500ms", "lost>0", "ack.p50>2ms"]);
@@ -531,8 +531,8 @@ mod tests {
 
     /// Each mistake has an error that names the flag.
     #[test]
-    fn mistakes_are_named() {
-        let error = |words: &str| parse(words).config().unwrap_err().to_string();
+    fn errors_name_the_offending_flag() {
+        let error = |arguments: &str| parse(arguments).config().unwrap_err().to_string();
         assert!(error("--nodes 0").starts_with("--nodes 0 is out of bounds"));
         assert!(error("--nodes 101").contains("--simulate"));
         assert!(parse("--nodes 101 --simulate").config().is_ok());
@@ -549,10 +549,10 @@ mod tests {
 
     /// Parse errors list the accepted values.
     #[test]
-    fn unknown_words_are_refused_with_advice() {
-        let refused = |words: &[&str]| {
-            let words = ["quorumor compare"].iter().chain(words);
-            Compare::try_parse_from(words).unwrap_err().to_string()
+    fn unknown_values_are_refused_with_advice() {
+        let refused = |arguments: &[&str]| {
+            let arguments = ["quorumor compare"].iter().chain(arguments);
+            Compare::try_parse_from(arguments).unwrap_err().to_string()
         };
         assert!(refused(&["--strategies", "rumour"]).contains("eager+push-pull"));
         assert!(refused(&["--fail-if", "p98>1ms"]).contains("expected p50, p90, p99 or max"));

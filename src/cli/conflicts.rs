@@ -20,7 +20,7 @@ const SHOWN_BYTES_MAX: usize = 100;
 
 /// The time and size limits of the response: enough for the complete values of many members over a slow link.
 const TIME_MAX: Duration = Duration::from_secs(600);
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// Lists the writes that lost to a concurrent write, with their values.
 ///
@@ -50,7 +50,7 @@ pub(super) struct ConflictsArgs {
 
 /// The node's response. The response to `--clear` has only `unanswered`.
 #[derive(Deserialize)]
-struct Answer {
+struct ConflictsResponse {
     #[serde(default)]
     conflicts: Vec<Conflict>,
     #[serde(default)]
@@ -68,13 +68,13 @@ struct Unanswered {
 struct Conflict {
     database: u8,
     key: Exact,
-    winner: Side,
-    loser: Side,
+    winner: ConflictSide,
+    loser: ConflictSide,
     ago_ms: f64,
 }
 
 #[derive(Deserialize)]
-struct Side {
+struct ConflictSide {
     change: String,
     field: Option<Exact>,
     value: Option<Exact>,
@@ -86,8 +86,8 @@ struct Side {
 }
 
 pub(super) async fn run(args: ConflictsArgs) -> Exit {
-    let (json, answer) = match ask(&args).await {
-        Ok(answer) => answer,
+    let (json, response) = match fetch_conflicts(&args).await {
+        Ok(response) => response,
         Err(FetchError::Refused(hyper::StatusCode::METHOD_NOT_ALLOWED, _)) => {
             return Exit::Failed.because(format!(
                 "{}: this needs a node of release 0.7.0 or later",
@@ -96,7 +96,7 @@ pub(super) async fn run(args: ConflictsArgs) -> Exit {
         }
         Err(error) => return error.report(&args.peer.http),
     };
-    let Answer { conflicts, dropped, unanswered } = answer;
+    let ConflictsResponse { conflicts, dropped, unanswered } = response;
     let printed = match (args.json, args.clear, unanswered.is_empty()) {
         (true, ..) => print(&String::from_utf8_lossy(&json)),
         (_, true, true) => print("The records are dropped.\n"),
@@ -111,15 +111,17 @@ pub(super) async fn run(args: ConflictsArgs) -> Exit {
     }
 }
 
-async fn ask(args: &ConflictsArgs) -> Result<(bytes::Bytes, Answer), FetchError> {
+async fn fetch_conflicts(
+    args: &ConflictsArgs,
+) -> Result<(bytes::Bytes, ConflictsResponse), FetchError> {
     let key = args.key.clone().map(|key| Exact::of(key.into_encoded_bytes()));
     let body = json!({ "key": key, "database": args.database.unwrap_or(0), "shorten": !args.json });
     let path = if args.clear { "/conflicts/clear" } else { "/conflicts/list" };
     let json =
-        post_up_to(&args.peer.http, path, body.to_string().into(), TIME_MAX, ANSWER_BYTES_MAX)
+        post_up_to(&args.peer.http, path, body.to_string().into(), TIME_MAX, RESPONSE_BYTES_MAX)
             .await?;
-    let answer = serde_json::from_slice(&json)?;
-    Ok((json, answer))
+    let response = serde_json::from_slice(&json)?;
+    Ok((json, response))
 }
 
 /// Formats the conflicts with the newest last, so that it appears right above the prompt.
@@ -128,12 +130,12 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
     for Conflict { database, key, winner, loser, ago_ms } in conflicts.into_iter().rev() {
         let database =
             if database == 0 { String::new() } else { format!(" in database {database}") };
-        let why = match (winner.epoch > loser.epoch, winner.lamport == loser.lamport) {
+        let reason = match (winner.epoch > loser.epoch, winner.lamport == loser.lamport) {
             (true, _) => ", after a mode switch",
             (_, true) => ", a tie that a random number decides",
             _ => "",
         };
-        let [won, lost] = [&winner, &loser].map(Side::command);
+        let [won, lost] = [&winner, &loser].map(ConflictSide::command);
         let width = won.chars().count().max(lost.chars().count()).min(40);
         let note = match loser.change.as_str() {
             "incrby" => {
@@ -145,7 +147,7 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
         let [by_winner, by_loser] = [winner, loser].map(|it| printable(&it.stamp_text));
         let _ = writeln!(
             text,
-            "{key}{database}, {ago} ago\n  won   {won:width$}  {by_winner}{why}\n  lost  {lost:width$}  {by_loser}{note}"
+            "{key}{database}, {ago} ago\n  won   {won:width$}  {by_winner}{reason}\n  lost  {lost:width$}  {by_loser}{note}"
         );
     }
     match (count, dropped) {
@@ -159,10 +161,10 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
     }
 }
 
-impl Side {
+impl ConflictSide {
     /// Formats the write as a Redis command, without its key.
     fn command(&self) -> String {
-        let deadline = |value: &Exact| {
+        let expiry_time = |value: &Exact| {
             let Exact::Text(milliseconds) = value else { return None };
             // `humantime` cannot format a time after the year 9999.
             let milliseconds = milliseconds.parse().ok().filter(|it| *it < 250_000_000_000_000)?;
@@ -173,7 +175,7 @@ impl Side {
         match (self.omitted.as_deref(), self.change.as_str(), self.value.as_ref()) {
             (Some("expired"), ..) => return "(no longer known: its TTL has ended)".to_owned(),
             (_, "none", None) => return "(the key expired)".to_owned(),
-            (_, "expire", Some(value)) if let Some(at) = deadline(value) => {
+            (_, "expire", Some(value)) if let Some(at) = expiry_time(value) => {
                 return format!("EXPIRE at {at}");
             }
             (_, "incrby", Some(total)) => {

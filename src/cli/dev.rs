@@ -133,7 +133,7 @@ struct Peer {
 
 impl Peer {
     /// Closes or reopens the Redis listener after a stop or start.
-    async fn follow_presence(&mut self) {
+    async fn sync_resp_listener(&mut self) {
         if let Some(resp) = self.resp.take_if(|_| self.node.net().is_offline()) {
             resp.close().await;
         } else if self.resp.is_none() && !self.node.net().is_offline() {
@@ -185,7 +185,7 @@ pub async fn run(args: DevArgs) -> Exit {
         Wake::Shutdown
     });
     let announce = async {
-        shards_open(&cluster).await;
+        wait_for_shards(&cluster).await;
         // Keep running even if the banner cannot be printed.
         let redis_cli =
             tls::redis_cli(args.tls_cert_file.as_deref(), args.tls_ca_cert_file.as_deref());
@@ -200,13 +200,13 @@ pub async fn run(args: DevArgs) -> Exit {
     while is_announced && !peers.is_empty() {
         let listener = cluster.toggled();
         for peer in &mut peers {
-            peer.follow_presence().await;
+            peer.sync_resp_listener().await;
         }
         let toggled = async {
             listener.await;
             Wake::Toggled
         };
-        let left = async { Wake::Left(one_left(&peers).await) };
+        let left = async { Wake::Left(wait_for_leave(&peers).await) };
         match future::or(&mut requested, future::or(left, toggled)).await {
             Wake::Shutdown => break,
             Wake::Left(at) => peers.remove(at).close().await,
@@ -222,7 +222,7 @@ pub async fn run(args: DevArgs) -> Exit {
 }
 
 /// Waits until every node knows that all shards take requests. Returns at once without shards.
-async fn shards_open(cluster: &Cluster) {
+async fn wait_for_shards(cluster: &Cluster) {
     let mut notice_at = Some(Instant::now() + FORMING_NOTICE_TIME);
     let is_open = |node: &Node| node.layout().is_none() || node.router().table().table.is_formed();
     while !cluster.nodes().iter().all(is_open) {
@@ -234,7 +234,7 @@ async fn shards_open(cluster: &Cluster) {
 }
 
 /// Waits until a peer has left the cluster, and returns its index.
-async fn one_left(peers: &[Peer]) -> usize {
+async fn wait_for_leave(peers: &[Peer]) -> usize {
     let mut leaving: Vec<_> = peers.iter().map(|peer| Box::pin(peer.node.left())).collect();
     let has_left = |context: &mut Context<'_>| {
         let left = leaving.iter_mut().position(|left| left.as_mut().poll(context).is_ready());

@@ -36,12 +36,12 @@ pub enum Exit {
 
 impl Exit {
     /// Prints the reason to standard error and returns this code.
-    pub fn because(self, why: impl fmt::Display) -> Self {
-        self.explain(&why)
+    pub fn because(self, reason: impl fmt::Display) -> Self {
+        self.explain(&reason)
     }
 
-    fn explain(self, why: &dyn fmt::Display) -> Self {
-        let lines: Vec<_> = without_passwords(why.to_string()).lines().map(shortened).collect();
+    fn explain(self, reason: &dyn fmt::Display) -> Self {
+        let lines: Vec<_> = without_passwords(reason.to_string()).lines().map(shortened).collect();
         eprintln!("quorumor: {}", lines.join("\n"));
         self
     }

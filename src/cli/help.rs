@@ -2,7 +2,7 @@
 
 use clap::{Arg, Command};
 
-use super::compare::COLUMNS_USUAL;
+use super::compare::COLUMNS_DEFAULT;
 use crate::lab::format::wrapped;
 
 /// Where the description of a command begins.
@@ -115,7 +115,7 @@ pub(super) fn arrange(program: Command) -> Command {
     let program = program.mut_subcommands(|command| match command.get_name() {
         "node" | "doctor" => group_flags(command.mut_args(alias), &NODE_FLAGS),
         "compare" => {
-            group_flags(command.mut_args(alias), &COMPARE_FLAGS).max_term_width(COLUMNS_USUAL)
+            group_flags(command.mut_args(alias), &COMPARE_FLAGS).max_term_width(COLUMNS_DEFAULT)
         }
         _ => command.mut_args(alias),
     });
@@ -124,7 +124,7 @@ pub(super) fn arrange(program: Command) -> Command {
         text += &format!("\n{heading}:\n");
         for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            let about = wrapped(&format!("{INDENT}{about}"), INDENT, COLUMNS_USUAL);
+            let about = wrapped(&format!("{INDENT}{about}"), INDENT, COLUMNS_DEFAULT);
             text += &format!("  {:<12} {}", command.get_name(), about.trim_start());
         }
     }

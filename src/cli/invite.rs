@@ -18,7 +18,7 @@ use super::Exit;
 use super::addresses::{as_peers, reachable};
 use super::client::{Endpoint, FetchError, HttpArgs, fetch};
 use super::exit::print;
-use super::join::Guest;
+use super::join::JoiningProgram;
 use super::settings::{Interval, Settings};
 use super::stored::Stored;
 use crate::api::http::HttpListener;
@@ -30,7 +30,7 @@ use crate::task;
 use crate::text::{counted, printable};
 
 /// How long the code of `--create` is valid.
-const FIRST_LIFETIME: Duration = Duration::from_secs(600);
+const INITIAL_CODE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// How many times, and at what interval, binding the port is retried while the member closes its own invitation.
 const PORT_TRIES: usize = 40;
@@ -53,7 +53,7 @@ pub(super) struct InviteArgs {
 
 /// A member's response at `/invitation`.
 #[derive(Serialize, Deserialize)]
-struct Member {
+struct InvitingMember {
     cluster: String,
     listen: SocketAddr,
     /// The address to name with `--peer`.
@@ -71,14 +71,14 @@ struct Member {
     data: Option<String>,
     /// The program that the other machines should run.
     #[serde(default)]
-    guest: Guest,
+    guest: JoiningProgram,
     #[serde(default)]
     allows_faults: bool,
 }
 
-impl Member {
+impl InvitingMember {
     /// Describes a running node. Returns `None` if it has no secret.
-    fn of(node: &Node, settings: &Settings, guest: Guest) -> Option<Self> {
+    fn of(node: &Node, settings: &Settings, guest: JoiningProgram) -> Option<Self> {
         let (config, file) = (node.config(), settings.secret_file.clone()?);
         let merged =
             settings.data_directory().filter(|data| file == Stored::MERGING.secret_file(data));
@@ -104,8 +104,8 @@ impl Member {
 }
 
 /// Lets `quorumor invite` work for a node that has a secret.
-pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest: Guest) {
-    match Member::of(node, settings, guest).map(serde_json::to_value) {
+pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest: JoiningProgram) {
+    match InvitingMember::of(node, settings, guest).map(serde_json::to_value) {
         Some(Ok(member)) => http.offer_invitation(member),
         Some(Err(error)) => log::warn!("`quorumor invite` will not work for this node: {error}"),
         None => {}
@@ -114,17 +114,24 @@ pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest
 
 /// Serves the invitation of `--create`, which admits any number of machines. The node keeps running however the
 /// invitation ends.
-pub(super) async fn first(http: &HttpListener, node: &Node, settings: &Settings, guest: Guest) {
-    let Some(member) = Member::of(node, settings, guest) else { return };
+pub(super) async fn serve_initial(
+    http: &HttpListener,
+    node: &Node,
+    settings: &Settings,
+    guest: JoiningProgram,
+) {
+    let Some(member) = InvitingMember::of(node, settings, guest) else { return };
     let replaced = http.invitation_replaced();
     let replaced = async {
         replaced.await;
         log::info!("the code above has ended, because `quorumor invite` has printed another");
     };
     let served = async {
-        if let Ok((admitted, Some((_, why)))) = serve(&member, None, FIRST_LIFETIME, None).await {
+        if let Ok((admitted, Some((_, reason)))) =
+            serve(&member, None, INITIAL_CODE_LIFETIME, None).await
+        {
             log::info!(
-                "{why}; {} joined. `quorumor invite` prints another code",
+                "{reason}; {} joined. `quorumor invite` prints another code",
                 counted(admitted, "machine")
             );
         }
@@ -144,23 +151,23 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
     }
     let endpoint = &args.member.http;
     let answer = fetch(endpoint, Method::GET, "/invitation", Duration::ZERO).await;
-    let member =
-        answer.and_then(|it| serde_json::from_value::<Member>(it).map_err(FetchError::Json));
+    let member = answer
+        .and_then(|it| serde_json::from_value::<InvitingMember>(it).map_err(FetchError::Json));
     let member = member.map_err(|error| error.report(endpoint))?;
-    let (admitted, Some((exit, why))) =
+    let (admitted, Some((exit, reason))) =
         serve(&member, Some(machines), lifetime, Some(endpoint)).await?
     else {
         return Ok(Exit::Ok);
     };
     Err(exit.because(format!(
-        "{why}; {admitted} of {machines} joined. Run `quorumor invite` again for the rest"
+        "{reason}; {admitted} of {machines} joined. Run `quorumor invite` again for the rest"
     )))
 }
 
 /// Prints a code and admits machines. Returns the number admitted and, unless the code was used up, why it became
 /// invalid.
 async fn serve(
-    member: &Member,
+    member: &InvitingMember,
     machines: Option<usize>,
     lifetime: Duration,
     endpoint: Option<&Endpoint>,
@@ -180,13 +187,13 @@ async fn serve(
     }
     // Switch to non-blocking output, because selecting the code in a Windows console pauses the output.
     super::terminal::detach();
-    let (mut admitted, of) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
+    let (mut admitted, of_total) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
     let served =
         invitation.serve(&terms, machines.unwrap_or(usize::MAX), |(name, address)| match name {
             Some(name) => {
                 admitted += 1;
                 print(&format!(
-                    "admitted {} at {} ({admitted}{of})\n",
+                    "admitted {} at {} ({admitted}{of_total})\n",
                     printable(&name),
                     address.ip()
                 ));
@@ -232,7 +239,7 @@ async fn open(
 }
 
 /// Encodes the payload that an admitted machine receives: the secret and the shared settings.
-fn terms(member: &Member) -> Result<Vec<u8>, Exit> {
+fn terms(member: &InvitingMember) -> Result<Vec<u8>, Exit> {
     let secret = Secret::read(&member.secret_file).map_err(|error| {
         Exit::Refused.because(format!("{error}; run this as the node's account"))
     })?;
@@ -246,7 +253,7 @@ fn terms(member: &Member) -> Result<Vec<u8>, Exit> {
 }
 
 fn instructions(
-    member: &Member,
+    member: &InvitingMember,
     code: Code,
     machines: Option<usize>,
     lifetime: Duration,
@@ -254,11 +261,11 @@ fn instructions(
     let peer = if member.is_detected { as_peers(member.listen) } else { printable(&member.peer) };
     let cluster = printable(&member.cluster);
     let join = match member.guest {
-        Guest::Node => format!("quorumor node --join {code}"),
-        Guest::FaceTwit if member.allows_faults => {
+        JoiningProgram::Node => format!("quorumor node --join {code}"),
+        JoiningProgram::FaceTwit if member.allows_faults => {
             format!("quorumor facetwit --join {code} --allow-faults")
         }
-        Guest::FaceTwit => format!("quorumor facetwit --join {code}"),
+        JoiningProgram::FaceTwit => format!("quorumor facetwit --join {code}"),
     };
     let command = match member.discovery {
         true => {

@@ -23,7 +23,7 @@ pub(super) const BY_FACETWIT: &str = "# `quorumor facetwit` starts as this membe
 /// The program that joins.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Guest {
+pub(super) enum JoiningProgram {
     #[default]
     Node,
     /// FaceTwit's guided steps write keys and switch the mode, so without a flag it resumes only a cluster that
@@ -32,13 +32,13 @@ pub(super) enum Guest {
 }
 
 /// Joins with `code` unless that was done before, and completes `settings` from the data directory.
-pub(super) async fn settle(
+pub(super) async fn resolve_settings(
     settings: Settings,
     code: Option<Code>,
-    guest: Guest,
+    program: JoiningProgram,
 ) -> Result<Settings, Exit> {
     let stored = match code {
-        Some(code) => join(&settings, code, guest).await?,
+        Some(code) => join(&settings, code, program).await?,
         None => Stored::JOINED,
     };
     stored.complete(settings)
@@ -49,7 +49,7 @@ pub(super) fn is_marked(data: &Path, line: &str) -> bool {
     Stored::JOINED.has_line(data, line)
 }
 
-async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, Exit> {
+async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Result<Stored, Exit> {
     if settings.secret_file.is_some() {
         return Err(
             Exit::Usage.because("--join obtains the secret: remove --join or --secret-file")
@@ -68,12 +68,13 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, E
     // Check the directory first, so that a failure does not use up the code.
     let directory = stored::open(data)?;
     check_unused(data, settings)?;
-    let Admission { inviter, secret, settings: shared } = find(settings, code).await?;
-    let mut own = heading + if guest == Guest::FaceTwit { BY_FACETWIT } else { "" };
-    own += &stored::name_toml(settings, data);
-    let text = own + &shared;
+    let Admission { inviter, secret, settings: shared } = redeem_code(settings, code).await?;
+    let mut local_settings =
+        heading + if program == JoiningProgram::FaceTwit { BY_FACETWIT } else { "" };
+    local_settings += &stored::name_toml(settings, data);
+    let text = local_settings + &shared;
     toml::from_str::<Settings>(&text).map_err(|_| Exit::Failed.because(JoinError::Unreadable))?;
-    target.write(&directory, &secret, &text).map_err(|why| Exit::Failed.because(why))?;
+    target.write(&directory, &secret, &text).map_err(|error| Exit::Failed.because(error))?;
     match replaces {
         true => {
             eprintln!("merging through {inviter}; the former secret stays until that has worked")
@@ -99,7 +100,7 @@ fn check_unused(data: &Path, settings: &Settings) -> Result<(), Exit> {
 }
 
 /// Redeems the code at the `--peer` addresses or, without any, at this machine and every node on the LAN.
-async fn find(settings: &Settings, code: Code) -> Result<Admission, Exit> {
+async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit> {
     let name = settings.name();
     let peers: Vec<_> = settings.peer.iter().flatten().collect();
     let browses = peers.is_empty() && settings.discovery != Some(LookOnLan::Off);
@@ -118,9 +119,9 @@ async fn find(settings: &Settings, code: Code) -> Result<Admission, Exit> {
     let lan = browses.then(|| settings.listen_with(true));
     let misses = match joined::redeem(code, &name, guesses, addresses, lan).await {
         Ok(admission) => return Ok(admission),
-        Err(why @ JoinError::WrongCode) => return Err(Exit::Refused.because(why)),
-        Err(why @ JoinError::Unreadable) => return Err(Exit::Failed.because(why)),
-        Err(why @ JoinError::Denied) => return Err(Exit::Unreachable.because(why)),
+        Err(error @ JoinError::WrongCode) => return Err(Exit::Refused.because(error)),
+        Err(error @ JoinError::Unreadable) => return Err(Exit::Failed.because(error)),
+        Err(error @ JoinError::Denied) => return Err(Exit::Unreachable.because(error)),
         Err(JoinError::NoInviter(misses)) => misses,
     };
     let mut text = misses.explain("`quorumor invite`", "--peer");

@@ -23,7 +23,7 @@ pub(super) struct KeyCount {
 impl KeyCount {
     /// Adds the keys of one block of records; no key spans two blocks. Returns `None` if this release cannot decode the
     /// block.
-    pub(super) fn with(mut self, records: &[u8]) -> Option<Self> {
+    pub(super) fn with_records(mut self, records: &[u8]) -> Option<Self> {
         let (mut cells, now) = (restore::cells(records).ok()?, moment().wall);
         cells.retain(|it| !it.0.cell.key.is_internal());
         for key in cells.chunk_by(|a, b| a.0.cell.key == b.0.cell.key) {
@@ -45,13 +45,13 @@ impl KeyCount {
 
 /// A reader that counts the keys of the backup passing through it. It stops counting at the first corruption, and
 /// leaves the error to its consumer.
-pub(super) struct Counting<R> {
+pub(super) struct KeyCountingReader<R> {
     source: R,
     reader: Option<BackupReader>,
     count: Arc<Mutex<KeyCount>>,
 }
 
-impl<R> Counting<R> {
+impl<R> KeyCountingReader<R> {
     /// Wraps `source`, and also returns a handle to the running count.
     pub(super) fn new(source: R) -> (Self, Arc<Mutex<KeyCount>>) {
         let count = Arc::default();
@@ -59,7 +59,7 @@ impl<R> Counting<R> {
     }
 }
 
-impl<R: Read> Read for Counting<R> {
+impl<R: Read> Read for KeyCountingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.source.read(buffer)?;
         self.reader = self.reader.take().and_then(|mut reader| {
@@ -67,7 +67,7 @@ impl<R: Read> Read for Counting<R> {
             while let Some(part) = reader.next_part().ok()? {
                 if let BackupPart::Records(records) = part {
                     let mut count = self.count.lock();
-                    *count = count.with(&records)?;
+                    *count = count.with_records(&records)?;
                 }
             }
             Some(reader)

@@ -13,7 +13,7 @@ use super::settings::parse;
 use crate::text::printable;
 
 /// The request timeout. It exceeds the time that a node waits for members behind slow or just healed links.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(mut_args(|arg| arg.global(true)))]
@@ -112,9 +112,11 @@ pub(super) async fn run(args: LinkArgs) -> Exit {
 
 async fn send(node: &Endpoint, post: Option<(&str, Value)>) -> Result<Value, FetchError> {
     let Some((path, body)) = post else {
-        return client::fetch(node, Method::GET, "/links", PATIENCE).await;
+        return client::fetch(node, Method::GET, "/links", REQUEST_TIMEOUT).await;
     };
-    Ok(serde_json::from_slice(&client::post(node, path, body.to_string().into(), PATIENCE).await?)?)
+    Ok(serde_json::from_slice(
+        &client::post(node, path, body.to_string().into(), REQUEST_TIMEOUT).await?,
+    )?)
 }
 
 /// Parses a percentage into a fraction. The `%` sign is required, because a bare 0.5 could mean either.

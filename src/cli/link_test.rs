@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::client::Endpoint;
-use super::compare::{COLUMNS_USUAL, attach, columns};
+use super::compare::{COLUMNS_DEFAULT, attach, columns};
 use super::exit::{Exit, json_text, print};
 use crate::lab::results::network::Network;
 use crate::lab::run::link_test;
@@ -22,7 +22,7 @@ pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) ->
     let printed = print(&if json {
         json_text(&network)
     } else {
-        network.text(columns(io::stdout()).unwrap_or(COLUMNS_USUAL))
+        network.text(columns(io::stdout()).unwrap_or(COLUMNS_DEFAULT))
     });
     if let Some(path) = save {
         let (name, nodes) =

@@ -11,7 +11,7 @@ use crate::lock::Mutex;
 /// A line that repeats the previous one within this time is dropped.
 const REPEAT_TIME: Duration = Duration::from_secs(2);
 
-struct Once {
+struct DedupLogger {
     logger: env_logger::Logger,
     last: Mutex<Option<(Instant, String)>>,
 }
@@ -28,7 +28,7 @@ pub(super) fn start(default: &str, has_many_peers: bool) {
     }
     let logger = builder.build();
     log::set_max_level(logger.filter());
-    log::set_boxed_logger(Box::new(Once { logger, last: Mutex::default() }))
+    log::set_boxed_logger(Box::new(DedupLogger { logger, last: Mutex::default() }))
         .expect("the first logger");
 }
 
@@ -42,7 +42,7 @@ fn has_colours() -> bool {
             || is_capable && anstyle_query::clicolor() != Some(false))
 }
 
-impl Log for Once {
+impl Log for DedupLogger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         self.logger.enabled(metadata)
     }

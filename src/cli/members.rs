@@ -90,13 +90,13 @@ pub async fn list(mut args: MembersArgs) -> Exit {
 pub async fn leave(mut args: LeaveArgs) -> Exit {
     args.peer.select(args.address.take());
     let node = &args.peer.http;
-    let (answer, how) = match args.cancel {
+    let (answer, outcome) = match args.cancel {
         true => (fetch(node, Method::POST, "/stay", LEAVE_TIME).await, "stays"),
         false => (future::or(await_leave(node), follow_moves(node)).await, "has left"),
     };
     node.show(answer, args.json, |answer| {
         warn(answer);
-        gone(answer, how)
+        outcome_line(answer, outcome)
     })
 }
 
@@ -114,16 +114,18 @@ async fn await_leave(node: &Endpoint) -> Result<Value, FetchError> {
 /// Retires each of the members, even if some are refused.
 pub async fn retire(mut args: RetireArgs) -> Exit {
     let address = take_address(&mut args).await;
-    let words = args.words.iter().flat_map(|word| word.split(',')).filter(|it| !it.is_empty());
-    let members = words.map(|it| member(it).map_err(|why| format!("cannot retire {it:?}: {why}")));
+    let arguments =
+        args.words.iter().flat_map(|argument| argument.split(',')).filter(|it| !it.is_empty());
+    let members =
+        arguments.map(|it| member(it).map_err(|reason| format!("cannot retire {it:?}: {reason}")));
     let members = match members.collect::<Result<Vec<_>, _>>() {
         Ok(members) if members.is_empty() => return Exit::Usage.because("name a member to retire"),
         Ok(members) => members,
-        Err(why) => return Exit::Usage.because(why),
+        Err(reason) => return Exit::Usage.because(reason),
     };
     let (mut answers, mut failure, mut last) = (Vec::new(), None, Value::Null);
-    for wanted in &members {
-        let path = format!("/retire?node={wanted}");
+    for name_or_id in &members {
+        let path = format!("/retire?node={name_or_id}");
         match fetch(&args.peer.http, Method::POST, &path, Duration::ZERO).await {
             Ok(answer) => {
                 last = answer.clone();
@@ -131,13 +133,13 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
             }
             Err(error @ FetchError::Refused(..)) => {
                 failure.get_or_insert(error.report(&args.peer.http));
-                answers.push(json!({"wanted": wanted, "error": error.to_string()}));
+                answers.push(json!({"wanted": name_or_id, "error": error.to_string()}));
             }
             Err(error) => {
                 failure = Some(error.report(&args.peer.http));
-                if let Some(word) = address.filter(|word| member(word).is_ok()) {
+                if let Some(argument) = address.filter(|argument| member(argument).is_ok()) {
                     eprintln!(
-                        "quorumor: {word} was read as the node's address; if it is a member, \
+                        "quorumor: {argument} was read as the node's address; if it is a member, \
                          separate the members with commas"
                     );
                 }
@@ -156,13 +158,13 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
             if let Some(caution) = answers.iter().find_map(|it| it["caution"].as_str()) {
                 eprintln!("quorumor: {caution}");
             }
-            retired.map(|answer| gone(answer, "is retired")).collect()
+            retired.map(|answer| outcome_line(answer, "is retired")).collect()
         }
     };
-    // `is_missed` means that strong mode still has no quorum, so retiring has not helped.
-    let is_missed = last.get("is_missed").and_then(Value::as_bool) == Some(true);
+    // `lacks_quorum` means that strong mode still has no quorum, so retiring has not helped.
+    let lacks_quorum = last.get("is_missed").and_then(Value::as_bool) == Some(true);
     match print(&output) {
-        Exit::Ok => failure.unwrap_or(if is_missed { Exit::WrongMode } else { Exit::Ok }),
+        Exit::Ok => failure.unwrap_or(if lacks_quorum { Exit::WrongMode } else { Exit::Ok }),
         failed => failed,
     }
 }
@@ -178,16 +180,16 @@ async fn take_address(args: &mut RetireArgs) -> Option<String> {
     args.words.pop()
 }
 
-/// Whether a node knows `word` as a member that is not up.
-async fn is_absent(node: &Endpoint, word: &str) -> bool {
+/// Whether a node knows `argument` as a member that is not up.
+async fn is_absent(node: &Endpoint, argument: &str) -> bool {
     // The password may be meant for another node, and this route needs none.
     let node = node.without_password();
     let members = fetch(&node, Method::GET, "/members", Duration::ZERO).await.unwrap_or_default();
     // Do not mistake a port number for the prefix of a member's id.
-    let prefix = word.parse::<u16>().is_err().then(|| word.to_ascii_lowercase());
+    let prefix = argument.parse::<u16>().is_err().then(|| argument.to_ascii_lowercase());
     members.as_array().into_iter().flatten().any(|member| {
         let has_prefix = prefix.as_ref().is_some_and(|it| text(member, "node").starts_with(it));
-        text(member, "state") != "up" && (text(member, "name") == word || has_prefix)
+        text(member, "state") != "up" && (text(member, "name") == argument || has_prefix)
     })
 }
 
@@ -199,15 +201,15 @@ fn warn(answer: &Value) {
 }
 
 /// Formats the line that reports a member's new state.
-fn gone(answer: &Value, how: &str) -> String {
-    format!("{} ({}) {how}\n", text(answer, "name"), short_id(text(answer, "node")))
+fn outcome_line(answer: &Value, outcome: &str) -> String {
+    format!("{} ({}) {outcome}\n", text(answer, "name"), short_id(text(answer, "node")))
 }
 
 /// Validates a member's name, id or id prefix for use in a URL query.
 pub(super) fn member(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    match !text.is_empty() && text.bytes().all(is_fine) {
+    let is_url_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    match !text.is_empty() && text.bytes().all(is_url_safe) {
         true => Ok(text.to_owned()),
         false => Err("use the member's id from `quorumor members`".to_owned()),
     }
@@ -262,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_a_table() {
+    fn members_are_formatted_as_a_table() {
         let members = serde_json::json!([
             {"node": "ab".repeat(16), "name": "ada", "state": "up", "this": true,
              "since_seconds": 61.5, "round_trip_ms": null, "address": "127.0.0.1:1"},

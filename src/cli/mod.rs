@@ -62,7 +62,7 @@ struct Cli {
     command: Command,
 }
 
-const BEGIN: &str = "\
+const GETTING_STARTED: &str = "\
 Quorumor is a replicated key-value store for a LAN.
 
 Try it on this machine:
@@ -162,7 +162,7 @@ fn program() -> clap::Command {
 /// Parses the command line, or exits. A command that names two nodes is refused, since it might stop the wrong one.
 fn parse_command() -> Command {
     let arguments = usage::arguments();
-    let is_short = arguments.iter().any(|word| word == "-h");
+    let is_short = arguments.iter().any(|argument| argument == "-h");
     let parser = if is_short { help::shorten(program()) } else { program() };
     let matches =
         parser.try_get_matches_from(arguments).unwrap_or_else(|error| usage::exit(&error));
@@ -186,13 +186,16 @@ fn parse_command() -> Command {
 }
 
 /// Prints the getting-started text, for a run without arguments.
-fn show_how_to_begin() -> Exit {
+fn print_getting_started() -> Exit {
     let is_double_click = system::owns_console();
     // Show the program as it was invoked, because it may not be on the PATH.
-    let called = std::env::args_os().next().unwrap_or_else(|| "quorumor".into());
-    let program =
-        if is_double_click { r".\quorumor".to_owned() } else { quoted(&called.to_string_lossy()) };
-    eprintln!("{}", BEGIN.replace("PROGRAM", &program));
+    let invoked_as = std::env::args_os().next().unwrap_or_else(|| "quorumor".into());
+    let program = if is_double_click {
+        r".\quorumor".to_owned()
+    } else {
+        quoted(&invoked_as.to_string_lossy())
+    };
+    eprintln!("{}", GETTING_STARTED.replace("PROGRAM", &program));
     if is_double_click {
         eprintln!(
             "\nType these in a terminal: right-click in this folder, then \"Open in Terminal\". Enter closes this window."
@@ -206,12 +209,12 @@ fn show_how_to_begin() -> Exit {
 /// Runs the program and returns its exit code.
 pub fn main() -> ExitCode {
     if std::env::args_os().len() < 2 {
-        return show_how_to_begin().into();
+        return print_getting_started().into();
     }
     system::use_fine_timers();
     system::raise_open_files_max();
     let command = parse_command();
-    let assumed = match command {
+    let default_log_filter = match command {
         // Log only user actions and problems. Otherwise every peer would report every link.
         Command::Dev(_) => {
             "warn,quinn=error,rustls=error,quorumor::server::host::detect=error,\
@@ -226,11 +229,11 @@ pub fn main() -> ExitCode {
         // These commands may start and stop dozens of nodes, and print their own reports.
         _ => "error",
     };
-    let _last_words = terminal::FlushOnDrop;
+    let _flush_guard = terminal::FlushOnDrop;
     if matches!(command, Command::Dev(_) | Command::Facetwit(_) | Command::Node(_)) {
         terminal::detach();
     }
-    logging::start(assumed, matches!(command, Command::Dev(_) | Command::Facetwit(_)));
+    logging::start(default_log_filter, matches!(command, Command::Dev(_) | Command::Facetwit(_)));
     // One thread runs all tasks: handing work from one thread to another costs more than the work.
     let one_thread = async_global_executor::GlobalExecutorConfig::default()
         .with_min_threads(1)

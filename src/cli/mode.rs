@@ -17,10 +17,10 @@ use crate::system::advice::quoted;
 use crate::text::counted;
 
 /// The timeout of a switch request. The node itself waits about 85 s on the slowest links.
-const PATIENCE: Duration = Duration::from_secs(100);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// How often the switch's progress is polled.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Shows or switches the consistency mode of a running cluster.
 ///
@@ -123,8 +123,8 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     if args.dry_run {
         path.push_str("&dry-run");
     }
-    let switched = fetch(&args.peer.http, Method::POST, &path, PATIENCE);
-    let answer = match future::or(switched, tell_progress(&args)).await {
+    let switched = fetch(&args.peer.http, Method::POST, &path, SWITCH_TIMEOUT);
+    let answer = match future::or(switched, print_progress(&args)).await {
         Ok(answer) => answer,
         Err(error) => match failed_switch(&error) {
             Some(report) => report,
@@ -161,11 +161,11 @@ fn command_without(args: &ModeArgs, report: &Value) -> Option<String> {
     let absent = report.get("without")?.as_array().filter(|absent| !absent.is_empty())?;
     let members = absent.iter().map(|member| member.get("argument")?.as_str().map(quoted));
     let members = members.collect::<Option<Vec<_>>>()?.join(",");
-    let mut words = vec![format!("quorumor mode strong --without {members}")];
-    words.extend(args.voters.map(|Voters(count)| format!("--voters {count}")));
-    words.extend(args.dry_run.then(|| "--dry-run".to_owned()));
-    words.extend(args.peer.http.flags());
-    Some(words.join(" "))
+    let mut arguments = vec![format!("quorumor mode strong --without {members}")];
+    arguments.extend(args.voters.map(|Voters(count)| format!("--voters {count}")));
+    arguments.extend(args.dry_run.then(|| "--dry-run".to_owned()));
+    arguments.extend(args.peer.http.flags());
+    Some(arguments.join(" "))
 }
 
 /// The report in the body of an error response, if the node attempted the switch.
@@ -175,16 +175,16 @@ fn failed_switch(error: &FetchError) -> Option<Value> {
 }
 
 /// Prints to standard error which members the switch is waiting for. Never completes.
-async fn tell_progress(args: &ModeArgs) -> Result<Value, FetchError> {
-    let mut told = String::new();
+async fn print_progress(args: &ModeArgs) -> Result<Value, FetchError> {
+    let mut last_printed = String::new();
     loop {
-        task::sleep(LOOK_INTERVAL).await;
+        task::sleep(POLL_INTERVAL).await;
         let status = fetch(&args.peer.http, Method::GET, "/status", Duration::ZERO).await;
         let Ok(status) = status else { continue };
-        let Some(words) = status.get("strong").and_then(progress) else { continue };
-        if words != told {
-            eprintln!("{words}");
-            told = words;
+        let Some(message) = status.get("strong").and_then(progress) else { continue };
+        if message != last_printed {
+            eprintln!("{message}");
+            last_printed = message;
         }
     }
 }
@@ -215,15 +215,15 @@ fn names(list: Option<&Value>) -> Vec<&str> {
 pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     let text = |name: &str| strong.get(name).and_then(Value::as_str).unwrap_or("-");
     let number = |name: &str| strong.get(name).and_then(Value::as_u64).unwrap_or_default();
-    let is = |name: &str| strong.get(name).and_then(Value::as_bool) == Some(true);
-    let switching = if is("switching") { ", a switch is under way" } else { "" };
+    let is_set = |name: &str| strong.get(name).and_then(Value::as_bool) == Some(true);
+    let switching = if is_set("switching") { ", a switch is under way" } else { "" };
     let mut lines =
         vec![format!("consistency  {}, epoch {}{switching}", text("mode"), number("epoch"))];
     if let Some(waits) = strong.get("waits").and_then(Value::as_str) {
         lines.push(format!("waits for    {waits}"));
     }
     let voters = strong.get("voters").and_then(Value::as_array).cloned().unwrap_or_default();
-    if !voters.is_empty() && (text("mode") != "eventual" || is("switching")) {
+    if !voters.is_empty() && (text("mode") != "eventual" || is_set("switching")) {
         let here = match strong.get("applied").and_then(Value::as_u64) {
             Some(slots) => format!("{} applied here", counted(slots, "slot")),
             None => {
@@ -278,7 +278,7 @@ mod tests {
 
     /// The text shows the primary, and which voters are down or behind.
     #[test]
-    fn the_log_is_told_in_lines() {
+    fn strong_status_is_formatted_as_lines() {
         let strong = serde_json::json!({
             "mode": "strong", "epoch": 3, "switching": false, "primary": "aa",
             "applied": 7, "committed": 9, "written": 12, "orphans": 2, "voter": 0,
@@ -299,14 +299,17 @@ mod tests {
 
     /// A switch's progress names the members that it waits for, or else says that requests are paused.
     #[test]
-    fn a_switch_tells_how_far_it_is() {
-        let words = |posture: &str, waits_for: &[&str]| {
+    fn switch_progress_names_the_awaited_members() {
+        let progress_text = |posture: &str, waits_for: &[&str]| {
             progress(&serde_json::json!({"posture": posture, "waiting_for": waits_for}))
         };
         let names = ["ada (aa)", "bob (bb)"];
-        assert_eq!(words("held", &names).as_deref(), Some("waiting for ada (aa), bob (bb)"));
-        assert_eq!(words("direct", &names[..1]).as_deref(), Some("waiting for ada (aa)"));
-        assert_eq!(words("held", &[]).as_deref(), Some("client requests are paused"));
-        assert_eq!(words("log", &[]), None);
+        assert_eq!(
+            progress_text("held", &names).as_deref(),
+            Some("waiting for ada (aa), bob (bb)")
+        );
+        assert_eq!(progress_text("direct", &names[..1]).as_deref(), Some("waiting for ada (aa)"));
+        assert_eq!(progress_text("held", &[]).as_deref(), Some("client requests are paused"));
+        assert_eq!(progress_text("log", &[]), None);
     }
 }

@@ -18,11 +18,11 @@ use clap::Args;
 use futures_lite::{StreamExt, future};
 use serde::Serialize;
 
-use self::banner::Occasion;
+use self::banner::StartContext;
 use super::client::read_password;
 use super::defaults::DATA_DIRECTORY;
 use super::exit::{print, with_sources};
-use super::join::Guest;
+use super::join::JoiningProgram;
 use super::settings::{HttpAuth, OnOff, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
 use super::stored::{self, Stored};
@@ -67,12 +67,12 @@ pub struct NodeArgs {
 }
 
 /// A setting that prevents a start. Converting it to [`Exit`] prints the message.
-pub(super) struct Invalid {
+pub(super) struct InvalidSetting {
     exit: Exit,
     message: String,
 }
 
-impl Invalid {
+impl InvalidSetting {
     fn new(exit: Exit, message: impl fmt::Display) -> Self {
         Self { exit, message: message.to_string() }
     }
@@ -82,22 +82,22 @@ impl Invalid {
     }
 }
 
-impl From<Invalid> for Exit {
-    fn from(invalid: Invalid) -> Self {
+impl From<InvalidSetting> for Exit {
+    fn from(invalid: InvalidSetting) -> Self {
         invalid.exit.because(invalid.message)
     }
 }
 
 /// The JSON content of `--ready-file`: the bound addresses.
 #[derive(Serialize)]
-struct Ready {
+struct ReadyFile {
     listen: SocketAddr,
     resp: SocketAddr,
     http: SocketAddr,
 }
 
 /// A node with its listeners.
-struct Opened {
+struct ServingNode {
     node: Node,
     resp: RespListener,
     http: HttpListener,
@@ -106,8 +106,8 @@ struct Opened {
 
 /// Runs a node until a shutdown signal, or until it leaves the cluster or halts.
 pub async fn run(args: NodeArgs) -> Exit {
-    let (settings, occasion) = match Box::pin(settle(args)).await {
-        Ok(settled) => settled,
+    let (settings, start_context) = match Box::pin(resolve_settings(args)).await {
+        Ok(resolved) => resolved,
         Err(exit) => return exit,
     };
     let (shutdown, reloads) = match Shutdown::listen_with_reloads() {
@@ -118,10 +118,10 @@ pub async fn run(args: NodeArgs) -> Exit {
         Ok(opened) => opened,
         Err(exit) => return exit,
     };
-    purge_at_once_if_tight(opened.node.config().memory_bytes_max);
+    disable_purge_delay_if_low_memory(opened.node.config().memory_bytes_max);
     siblings::announce(&opened.node, &settings);
     // Keep running even if the banner cannot be printed.
-    print(&banner::text(&opened, &settings, &occasion, earlier::replace(&settings)));
+    print(&banner::text(&opened, &settings, &start_context, earlier::replace(&settings)));
     // Flush first, because scripts read the banner as soon as the ready file exists.
     crate::task::spawn_blocking(super::terminal::flush).await;
     if let Some(path) = &settings.ready_file
@@ -134,8 +134,11 @@ pub async fn run(args: NodeArgs) -> Exit {
         future::pending().await
     });
     let joins = Box::pin(async {
-        match occasion.invites {
-            true => invite::first(&opened.http, &opened.node, &settings, Guest::Node).await,
+        match start_context.invites {
+            true => {
+                invite::serve_initial(&opened.http, &opened.node, &settings, JoiningProgram::Node)
+                    .await
+            }
             false => stored::finish_merge(&opened.node, &settings).await,
         }
         future::pending().await
@@ -160,7 +163,7 @@ pub async fn run(args: NodeArgs) -> Exit {
 
 /// Makes the allocator return freed memory immediately if the memory limit is small. With large values, about 50 MB of
 /// freed memory would otherwise await its delayed purge, which a small limit has no room for.
-fn purge_at_once_if_tight(limit: Option<usize>) {
+fn disable_purge_delay_if_low_memory(limit: Option<usize>) {
     const TIGHT_BYTES_MAX: usize = 200 << 20;
     if limit.is_some_and(|it| it <= TIGHT_BYTES_MAX)
         && std::env::var_os("MIMALLOC_PURGE_DELAY").is_none()
@@ -170,8 +173,8 @@ fn purge_at_once_if_tight(limit: Option<usize>) {
 }
 
 /// Gathers the settings from the flags, the file and the data directory.
-async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
-    let settings = args.settings.gather(args.config.as_deref())?;
+async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Exit> {
+    let settings = args.settings.with_config_file(args.config.as_deref())?;
     check_free(&settings, args.create, args.join.is_some())?;
     let is_new = settings.data_directory().is_some_and(earlier::is_new);
     let kept = settings.data_directory().filter(|_| args.create).and_then(banner::kept_by_create);
@@ -179,16 +182,19 @@ async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
         siblings::copy_secret(&settings)?;
     }
     let invites = args.create && stored::create(&settings, "")?;
-    let settings = siblings::complete(join::settle(settings, args.join, Guest::Node).await?);
+    let settings = siblings::complete(
+        join::resolve_settings(settings, args.join, JoiningProgram::Node).await?,
+    );
     siblings::check_related(&settings)?;
     // An in-memory node with an explicit `--listen` is a throwaway node, so a missing secret only causes a warning in
     // its banner.
     let is_member = settings.data_directory().is_some() || settings.listen.is_none();
     match (stored::missing_secret(&settings).filter(|_| is_member), settings.listen) {
-        (Some(why), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
-            Err(Exit::Refused.because(format!("{why}. To run it alone, pass --listen 127.0.0.1")))
+        (Some(reason), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
+            Err(Exit::Refused
+                .because(format!("{reason}. To run it alone, pass --listen 127.0.0.1")))
         }
-        _ => Ok((settings, Occasion { is_new, invites, kept })),
+        _ => Ok((settings, StartContext { is_new, invites, kept })),
     }
 }
 
@@ -209,8 +215,8 @@ fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exi
             && problems(settings).next().is_none()
     };
     let instance = siblings::lowest_free(settings).filter(|_| is_locked);
-    let theirs = addresses(&Settings { instance, ..settings.clone() });
-    let other = instance.map(|it| (it, &theirs[..]));
+    let instance_addresses = addresses(&Settings { instance, ..settings.clone() });
+    let other = instance.map(|it| (it, &instance_addresses[..]));
     match occupied::report(data, &addresses(settings), other).filter(|_| is_valid()) {
         None => Ok(()),
         Some(report) if is_locked || (has_secret && !creates) || !settings.peer.is_empty() => Err(Exit::Failed.because(report)),
@@ -225,7 +231,7 @@ fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exi
 }
 
 /// Reads the TLS files again on each signal. Never completes.
-async fn reload_tls(mut signals: Signals, opened: &Opened, settings: &Settings) {
+async fn reload_tls(mut signals: Signals, opened: &ServingNode, settings: &Settings) {
     while signals.next().await.is_some() {
         match (&opened.tls, client_tls(settings)) {
             (Some(tls), Ok(Some(fresh))) => {
@@ -247,9 +253,9 @@ pub(super) async fn wait_for_end(node: &Node, stop: impl Future<Output = ()>) ->
         future::or(stop, node.left()).await;
         Exit::Ok
     };
-    let gave_way = async { Exit::Refused.because(node.gave_way().await) };
+    let duplicate_identity = async { Exit::Refused.because(node.gave_way().await) };
     let halted = async { Exit::Refused.because(node.halted().await) };
-    future::or(ended, future::or(gave_way, halted)).await
+    future::or(ended, future::or(duplicate_identity, halted)).await
 }
 
 /// Starts the node and dials its peers, without client listeners.
@@ -270,25 +276,25 @@ pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
     Ok(node)
 }
 
-async fn open(settings: &Settings) -> Result<Opened, Exit> {
+async fn open(settings: &Settings) -> Result<ServingNode, Exit> {
     let access = http_access(settings)?;
     let tls = client_tls(settings)?;
     let node = start(settings).await?;
     node.evictor().set_policy(settings.maxmemory_policy.unwrap_or_default());
     node.requests().set_conditional_writes(settings.conditional_writes.unwrap_or_default());
-    let taken = |flag: &str, error: &dyn fmt::Display| {
+    let bind_error = |flag: &str, error: &dyn fmt::Display| {
         Exit::Failed.because(format!("{error}; choose another address with {flag}"))
     };
-    let guard = RespSettings {
+    let resp_settings = RespSettings {
         password: access.password.clone(),
         protected: access.settings.protected,
         clients_max: settings.max_clients.map_or(CLIENTS_MAX, NonZeroUsize::get),
         ..RespSettings::default()
     };
-    let (clients_max, threads) = (guard.clients_max, settings.threads.unwrap_or(1));
+    let (clients_max, threads) = (resp_settings.clients_max, settings.threads.unwrap_or(1));
     let address = settings.resp();
-    let resp = RespListener::open_with(node.clone(), address, guard, tls.clone(), threads)
-        .map_err(|error| taken("--resp", &with_sources(&error)))?;
+    let resp = RespListener::open_with(node.clone(), address, resp_settings, tls.clone(), threads)
+        .map_err(|error| bind_error("--resp", &with_sources(&error)))?;
     match crate::system::client_files() {
         0 => {
             return Err(Exit::Failed.because(format!(
@@ -304,11 +310,11 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let address = settings.http();
     let http =
         HttpListener::open_with_access(node.clone(), address, access).await.map_err(|error| {
-            taken("--http", &format!("cannot listen for HTTP on {address}: {error}"))
+            bind_error("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
     http.offer_comparison(super::compare::dashboard::compare);
-    invite::offer(&http, &node, settings, Guest::Node);
-    Ok(Opened { node, resp, http, tls })
+    invite::offer(&http, &node, settings, JoiningProgram::Node);
+    Ok(ServingNode { node, resp, http, tls })
 }
 
 /// Whether `--salvage` can get past this error, which is so only for damaged or missing files in the data directory.
@@ -326,7 +332,7 @@ pub(super) fn salvageable(error: &StartError) -> bool {
 
 /// Returns this node's index in a network profile, found by its listen address. A profile without addresses applies
 /// only its default link, so any index works.
-fn number_in(profile: &Profile, settings: &Settings) -> Result<usize, Invalid> {
+fn index_in_profile(profile: &Profile, settings: &Settings) -> Result<usize, InvalidSetting> {
     let addresses = profile.addresses();
     if addresses.is_empty() {
         return Ok(0);
@@ -334,7 +340,9 @@ fn number_in(profile: &Profile, settings: &Settings) -> Result<usize, Invalid> {
     let number = addresses.get(&settings.listen());
     number.copied().ok_or_else(|| {
         let name = profile.name();
-        Invalid::usage(format!("profile {name:?} has [addresses], but not this node's --listen"))
+        InvalidSetting::usage(format!(
+            "profile {name:?} has [addresses], but not this node's --listen"
+        ))
     })
 }
 
@@ -362,7 +370,7 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
     config.fanout = settings.fanout.map_or(FANOUT_DEFAULT, |fanout| fanout.0);
     config.storage = storage_config(settings)?;
     // As with Redis' maxmemory, 0 is no limit.
-    config.memory_bytes_max = settings.max_memory.map(bytes).filter(|most| *most > 0);
+    config.memory_bytes_max = settings.max_memory.map(bytes).filter(|limit| *limit > 0);
     config.value_bytes_max = value_limit(settings)?.map_or(config.value_bytes_max, bytes);
     Ok(config)
 }
@@ -371,23 +379,23 @@ fn bytes(size: ByteSize) -> usize {
     usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
 }
 
-fn value_limit(settings: &Settings) -> Result<Option<ByteSize>, Invalid> {
-    let most = ByteSize::b(VALUE_BYTES_MAX as u64);
+fn value_limit(settings: &Settings) -> Result<Option<ByteSize>, InvalidSetting> {
+    let limit = ByteSize::b(VALUE_BYTES_MAX as u64);
     match settings.max_value.filter(|size| size.as_u64() > 0) {
-        Some(size) if size > most => {
-            Err(Invalid::usage(format!("--max-value {size} is too large: at most {most}")))
+        Some(size) if size > limit => {
+            Err(InvalidSetting::usage(format!("--max-value {size} is too large: at most {limit}")))
         }
         size => Ok(size),
     }
 }
 
-fn emulation(settings: &Settings) -> Result<Option<Emulation>, Invalid> {
+fn emulation(settings: &Settings) -> Result<Option<Emulation>, InvalidSetting> {
     let Some(name) = &settings.profile else { return Ok(None) };
-    let profile = net::load_profile(name).map_err(Invalid::usage)?;
+    let profile = net::load_profile(name).map_err(InvalidSetting::usage)?;
     if !profile.faults.is_empty() {
         log::warn!("only `compare` applies the profile's `down`; use `quorumor link` here");
     }
-    let number = number_in(&profile, settings)?;
+    let number = index_in_profile(&profile, settings)?;
     Ok(Some(Emulation::new(profile, number, fastrand::u64(..))))
 }
 
@@ -409,20 +417,21 @@ pub(super) fn problems(settings: &Settings) -> impl Iterator<Item = (&'static st
     checks.into_iter().filter_map(|(check, invalid)| Some((check, invalid?.message)))
 }
 
-pub(super) fn name_problem(flag: &str, name: Option<&str>) -> Option<Invalid> {
+pub(super) fn name_problem(flag: &str, name: Option<&str>) -> Option<InvalidSetting> {
     let problem = match name? {
         "" => "it is empty",
         name => net::check_name(name).err()?,
     };
-    Some(Invalid::usage(format!("{flag} cannot be used: {problem}")))
+    Some(InvalidSetting::usage(format!("{flag} cannot be used: {problem}")))
 }
 
-fn ready_file_problem(settings: &Settings) -> Option<Invalid> {
+fn ready_file_problem(settings: &Settings) -> Option<InvalidSetting> {
     let parent = settings.ready_file.as_ref()?.parent()?;
     let is_created =
         settings.data.as_deref().unwrap_or(Path::new(DATA_DIRECTORY)).starts_with(parent);
-    (!is_created && !parent.is_dir())
-        .then(|| Invalid::usage(format!("--ready-file: {} is not a directory", parent.display())))
+    (!is_created && !parent.is_dir()).then(|| {
+        InvalidSetting::usage(format!("--ready-file: {} is not a directory", parent.display()))
+    })
 }
 
 fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
@@ -441,30 +450,30 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
     })
 }
 
-fn layout(settings: &Settings) -> Result<Option<Layout>, Invalid> {
-    parse::layout(settings.shards, settings.replicas).map_err(Invalid::usage)
+fn layout(settings: &Settings) -> Result<Option<Layout>, InvalidSetting> {
+    parse::layout(settings.shards, settings.replicas).map_err(InvalidSetting::usage)
 }
 
-fn advertised(settings: &Settings) -> Result<Option<(String, u16)>, Invalid> {
+fn advertised(settings: &Settings) -> Result<Option<(String, u16)>, InvalidSetting> {
     let Some(address) = &settings.advertise else { return Ok(None) };
     let ip = address.host.parse::<IpAddr>();
     if address.port == 0 || ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
-        return Err(Invalid::usage(format!(
+        return Err(InvalidSetting::usage(format!(
             "--advertise {address} cannot be dialled: give the host and port that peers can reach"
         )));
     }
     Ok(Some((address.host.clone(), address.port)))
 }
 
-fn second_secret(settings: &Settings) -> Result<Option<Secret>, Invalid> {
+fn second_secret(settings: &Settings) -> Result<Option<Secret>, InvalidSetting> {
     let Some(path) = &settings.second_secret_file else { return Ok(None) };
     if settings.secret_file.is_none() {
-        return Err(Invalid::usage("--second-secret-file needs --secret-file FILE"));
+        return Err(InvalidSetting::usage("--second-secret-file needs --secret-file FILE"));
     }
-    Secret::read(path).map(Some).map_err(|error| Invalid::new(Exit::Refused, error))
+    Secret::read(path).map(Some).map_err(|error| InvalidSetting::new(Exit::Refused, error))
 }
 
-fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Invalid> {
+fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, InvalidSetting> {
     let durability = settings.durability.unwrap_or_default();
     if durability == Durability::None {
         let contradiction = match (&settings.data, settings.salvage) {
@@ -473,7 +482,7 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Invalid>
             (None, false) => None,
         };
         return match contradiction {
-            Some(flag) => Err(Invalid::usage(format!(
+            Some(flag) => Err(InvalidSetting::usage(format!(
                 "{flag} contradicts --durability none, which keeps nothing on disk: remove one of them"
             ))),
             None => Ok(None),
@@ -489,27 +498,27 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Invalid>
     Ok(Some(storage))
 }
 
-fn client_tls(settings: &Settings) -> Result<Option<Tls>, Invalid> {
+fn client_tls(settings: &Settings) -> Result<Option<Tls>, InvalidSetting> {
     let (certificate, key) = (settings.tls_cert_file.as_deref(), settings.tls_key_file.as_deref());
-    tls::load(certificate, key, settings.tls_ca_cert_file.as_deref()).map_err(Invalid::usage)
+    tls::load(certificate, key, settings.tls_ca_cert_file.as_deref()).map_err(InvalidSetting::usage)
 }
 
-fn http_access(settings: &Settings) -> Result<HttpAccess, Invalid> {
+fn http_access(settings: &Settings) -> Result<HttpAccess, InvalidSetting> {
     let password = settings.requirepass_file.as_deref().map(read_password).transpose();
     let password = password
-        .map_err(|error| Invalid::new(error.exit(), error))?
+        .map_err(|error| InvalidSetting::new(error.exit(), error))?
         .map(|file| Password::new(&file.decoded).or(&file.raw));
     let authenticates_local = settings.http_auth == Some(HttpAuth::Always);
     if authenticates_local && password.is_none() {
-        return Err(Invalid::usage("--http-auth always needs --requirepass-file FILE"));
+        return Err(InvalidSetting::usage("--http-auth always needs --requirepass-file FILE"));
     }
     let settings = HttpSettings { protected: settings.protected_mode != Some(YesNo::No) };
     Ok(HttpAccess { settings, password, authenticates_local })
 }
 
 /// Writes the ready file atomically.
-fn write_ready(path: &Path, opened: &Opened) -> std::io::Result<()> {
-    let ready = Ready {
+fn write_ready(path: &Path, opened: &ServingNode) -> std::io::Result<()> {
+    let ready = ReadyFile {
         listen: opened.node.address(),
         resp: opened.resp.address(),
         http: opened.http.address(),

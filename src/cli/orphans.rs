@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{FetchError, HttpAddress, HttpArgs, begin, fetch};
+use super::client::{FetchError, HttpAddress, HttpArgs, fetch, open_stream};
 use super::exit::printed;
 use crate::protocol::cell::WRITE_BYTES_MAX;
 use crate::text::counted;
@@ -85,9 +85,9 @@ async fn dismiss(args: &OrphansArgs, count: u64) -> Exit {
 /// Applies the orphans, and prints each skipped key as it arrives. A closed standard output does not stop the run.
 async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
     let path = if args.overwrite { "/orphans/apply?overwrite" } else { "/orphans/apply" };
-    let (_connection, mut body) = begin(&args.peer.http, Method::POST, path).await?;
-    let (mut read, mut written, mut has_conflicts) = (BytesMut::new(), Ok(()), false);
-    while let Some(json) = next_line(&mut body, &mut read).await? {
+    let (_connection, mut body) = open_stream(&args.peer.http, Method::POST, path).await?;
+    let (mut buffer, mut written, mut has_conflicts) = (BytesMut::new(), Ok(()), false);
+    while let Some(json) = next_line(&mut body, &mut buffer).await? {
         let line: Value = serde_json::from_slice(&json)?;
         let number = |name: &str| line.get(name).and_then(Value::as_u64);
         let text = match number("applied") {
@@ -133,10 +133,10 @@ fn skipped(line: &Value) -> String {
 /// Prints each orphan as it arrives. A failure to write to standard output ends the listing, and is returned as the
 /// inner error.
 async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
-    let (_connection, mut body) = begin(&args.peer.http, Method::GET, "/orphans").await?;
+    let (_connection, mut body) = open_stream(&args.peer.http, Method::GET, "/orphans").await?;
     let mut stdout = BufWriter::new(io::stdout());
-    let (mut read, mut count) = (BytesMut::new(), 0);
-    while let Some(json) = next_line(&mut body, &mut read).await? {
+    let (mut buffer, mut count) = (BytesMut::new(), 0);
+    while let Some(json) = next_line(&mut body, &mut buffer).await? {
         let line = if args.json { Some(json) } else { line(&json)?.map(Bytes::from) };
         let Some(line) = line else { continue };
         count += 1;
@@ -144,7 +144,7 @@ async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
             return Ok(Err(error));
         }
     }
-    let rest = match count {
+    let summary = match count {
         _ if args.json => String::new(),
         0 => "no orphans at this peer\n".to_owned(),
         _ => format!(
@@ -152,20 +152,23 @@ async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
             counted(count, "orphan")
         ),
     };
-    Ok(stdout.write_all(rest.as_bytes()).and_then(|()| stdout.flush()))
+    Ok(stdout.write_all(summary.as_bytes()).and_then(|()| stdout.flush()))
 }
 
-/// Returns the next line of the response, including its newline. `read` buffers the bytes after that line.
-async fn next_line(body: &mut Incoming, read: &mut BytesMut) -> Result<Option<Bytes>, FetchError> {
+/// Returns the next line of the response, including its newline. `buffer` buffers the bytes after that line.
+async fn next_line(
+    body: &mut Incoming,
+    buffer: &mut BytesMut,
+) -> Result<Option<Bytes>, FetchError> {
     let mut searched = 0;
-    while read.len() <= LINE_BYTES_MAX {
-        if let Some(end) = memchr::memchr(b'\n', read.get(searched..).unwrap_or_default()) {
-            return Ok(Some(read.split_to(searched + end + 1).freeze()));
+    while buffer.len() <= LINE_BYTES_MAX {
+        if let Some(end) = memchr::memchr(b'\n', buffer.get(searched..).unwrap_or_default()) {
+            return Ok(Some(buffer.split_to(searched + end + 1).freeze()));
         }
-        searched = read.len();
+        searched = buffer.len();
         let Some(frame) = body.frame().await else { return Ok(None) };
         if let Ok(bytes) = frame?.into_data() {
-            read.extend_from_slice(&bytes);
+            buffer.extend_from_slice(&bytes);
         }
     }
     Err(FetchError::Body("a line is too long".into()))
@@ -214,7 +217,7 @@ mod tests {
 
     /// An orphan's line shows the write, escapes binary data and marks truncated values.
     #[test]
-    fn an_orphan_is_a_line() {
+    fn orphans_are_formatted_with_quoted_and_truncated_values() {
         let orphan = |key: Value, value: Value| {
             let orphan = serde_json::json!({
                 "key": key, "change": "set", "field": null, "value": value, "stamp": "0.1@aa", "adopted": false,
@@ -222,17 +225,17 @@ mod tests {
             });
             line(format!("{orphan},\n").as_bytes()).unwrap().unwrap()
         };
-        let begins = "Lamport 1 at bob  not applied     set";
+        let prefix = "Lamport 1 at bob  not applied     set";
         assert_eq!(
             orphan("k".into(), "a \"b\"".into()),
-            format!("{begins} \"k\" \"a \\\"b\\\"\"\n")
+            format!("{prefix} \"k\" \"a \\\"b\\\"\"\n")
         );
         let bytes = serde_json::json!({"base64": "/wA="});
-        assert_eq!(orphan(bytes, Value::Null), format!("{begins} \"\\xff\\x00\"\n"));
+        assert_eq!(orphan(bytes, Value::Null), format!("{prefix} \"\\xff\\x00\"\n"));
         let (long, shown) = ("é".repeat(300), "é".repeat(SHOWN_CHARS_MAX));
         assert_eq!(
             orphan("k".into(), long.into()),
-            format!("{begins} \"k\" \"{shown}\"… (600 bytes)\n")
+            format!("{prefix} \"k\" \"{shown}\"… (600 bytes)\n")
         );
         for end in ["[\n", "]\n"] {
             assert_eq!(line(end.as_bytes()).unwrap(), None);

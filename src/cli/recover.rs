@@ -12,7 +12,7 @@ use super::exit::print;
 use super::mode::{ModeOrAddress, mode_or_address, select};
 
 /// The request timeout, which exceeds the longest time that the node takes to answer.
-const PATIENCE: Duration = Duration::from_secs(240);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
@@ -50,7 +50,7 @@ pub(super) async fn run(mut args: RecoverArgs) -> Exit {
     let flags = [args.dry_run.then_some("dry-run"), args.accept_loss.then_some("accept-loss")];
     let query: Vec<_> = to.as_deref().into_iter().chain(flags.into_iter().flatten()).collect();
     let path = format!("/recover?{}", query.join("&"));
-    match fetch(&args.peer.http, Method::POST, &path, PATIENCE).await {
+    match fetch(&args.peer.http, Method::POST, &path, REQUEST_TIMEOUT).await {
         Ok(report) => match report.get("text").and_then(Value::as_str) {
             Some(text) if !args.json => print(&format!("{text}\n")),
             _ => print(&format!("{report:#}\n")),

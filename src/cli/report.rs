@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::Exit;
-use super::compare::{COLUMNS_USUAL, columns, is_dash, same_file};
+use super::compare::{COLUMNS_DEFAULT, columns, is_dash, same_file};
 use super::exit::print;
 use super::settings::parse;
 use crate::lab::output::html::handout;
@@ -72,11 +72,11 @@ pub(super) fn run(args: &ReportArgs) -> Exit {
 
 /// Returns the HTML page and the text for the terminal.
 fn render(args: &ReportArgs) -> Result<(String, String), String> {
-    let columns = columns(std::io::stdout()).unwrap_or(COLUMNS_USUAL);
+    let columns = columns(std::io::stdout()).unwrap_or(COLUMNS_DEFAULT);
     let mut comparisons = Vec::new();
     for path in args.inputs() {
         let unreadable = |error| format!("cannot read {}: {error}", path.display());
-        let alone = match File::read(path).map_err(unreadable)? {
+        let single_file_report = match File::read(path).map_err(unreadable)? {
             File::Report(Saved::Load(comparison)) => {
                 let name = printable(&path.display().to_string());
                 comparisons.push(Comparison { name, ..comparison });
@@ -87,7 +87,7 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
                 (handout::lecture(&lecture, &reports), brief::lecture(&lecture, &reports, columns))
             }
         };
-        return args.second.is_none().then_some(alone).ok_or_else(|| {
+        return args.second.is_none().then_some(single_file_report).ok_or_else(|| {
             format!("{} is from --peak or lecture: give it as the only file", path.display())
         });
     }

@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Exit;
 use super::backup::bytes_bar;
-use super::client::{Body, Connection, FetchError, HttpAddress, whole};
+use super::client::{Body, Connection, FetchError, HttpAddress, read_body};
 use super::exit::{json_text, print};
 use super::import::{self, Existing};
-use super::key_count::{Counting, KeyCount};
+use super::key_count::{KeyCount, KeyCountingReader};
 use super::keys::Target;
 use super::node::occupied;
 use super::settings::parse;
@@ -31,10 +31,10 @@ use crate::task;
 use crate::text::counted;
 
 /// How many bytes are read at a time.
-const PORTION_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// How many chunks may wait to be sent.
-const PORTIONS_MAX: usize = 4;
+const QUEUED_CHUNKS_MAX: usize = 4;
 
 /// Restores a backup into a running node or a new data directory.
 ///
@@ -102,7 +102,7 @@ fn for_redis_listener(flag: clap::Arg) -> clap::Arg {
 
 /// A node's response to `POST /restore`.
 #[derive(Debug, Serialize, Deserialize)]
-struct Answer {
+struct RestoreResponse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     #[serde(flatten)]
@@ -115,7 +115,7 @@ pub async fn run(mut args: RestoreArgs) -> Exit {
         args.peer.endpoint.address = address;
     }
     match args.data.clone() {
-        Some(data) => task::spawn_blocking(move || make(&args, &data)).await,
+        Some(data) => task::spawn_blocking(move || create_directory(&args, &data)).await,
         None if args.as_new => task::spawn_blocking(move || write_as_new(&args)).await,
         None => send(args).await,
     }
@@ -163,7 +163,7 @@ fn unreadable(path: &Path, error: &io::Error) -> Exit {
 }
 
 /// Creates a data directory from the backup.
-fn make(args: &RestoreArgs, data: &Path) -> Exit {
+fn create_directory(args: &RestoreArgs, data: &Path) -> Exit {
     if let Err(exit) = occupied::check_owner(data) {
         return exit;
     }
@@ -172,16 +172,16 @@ fn make(args: &RestoreArgs, data: &Path) -> Exit {
         Err(error) => return unreadable(&args.file, &error),
     };
     let bar = bytes_bar(length);
-    let (source, count) = Counting::new(source);
-    let made = server::make_directory(data, source, |bytes| bar.set_position(bytes));
+    let (source, count) = KeyCountingReader::new(source);
+    let created = server::make_directory(data, source, |bytes| bar.set_position(bytes));
     bar.finish_and_clear();
-    match made {
-        Ok(made) if args.json => print(&json_text(&made)),
-        Ok(made) => print(&format!(
+    match created {
+        Ok(created) if args.json => print(&json_text(&created)),
+        Ok(created) => print(&format!(
             "restored {} of {} into {}: start a peer on it with\n  quorumor \
              node --data {}\n",
             counted(count.lock().keys, "key"),
-            made.about.cluster,
+            created.about.cluster,
             data.display(),
             data.display()
         )),
@@ -198,7 +198,7 @@ fn make(args: &RestoreArgs, data: &Path) -> Exit {
 /// Sends a backup to a peer.
 async fn send(args: RestoreArgs) -> Exit {
     let file = &args.file;
-    let (mut from, length) = match source(file) {
+    let (mut reader, length) = match source(file) {
         Ok(opened) => opened,
         Err(error) => return unreadable(file, &error),
     };
@@ -206,7 +206,7 @@ async fn send(args: RestoreArgs) -> Exit {
         let checked = task::spawn_blocking(move || {
             let bar = bytes_bar(length);
             bar.set_prefix("checking ");
-            let checked = server::check(from, |bytes| bar.set_position(bytes));
+            let checked = server::check(reader, |bytes| bar.set_position(bytes));
             bar.finish_and_clear();
             checked
         });
@@ -214,13 +214,13 @@ async fn send(args: RestoreArgs) -> Exit {
             let shown = file.display();
             return Exit::Failed.because(format!("{shown}: {error}; nothing was restored"));
         }
-        from = match source(file) {
-            Ok((from, _)) => from,
+        reader = match source(file) {
+            Ok((reader, _)) => reader,
             Err(error) => return unreadable(file, &error),
         };
     }
-    let (from, count) = Counting::new(from);
-    let answer = match post(&args, Box::new(from), length).await {
+    let (reader, count) = KeyCountingReader::new(reader);
+    let answer = match post(&args, Box::new(reader), length).await {
         Ok(answer) => answer,
         Err(error) => return error.report(&args.peer.endpoint),
     };
@@ -267,20 +267,20 @@ fn describe(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -
 
 async fn post(
     args: &RestoreArgs,
-    from: Box<dyn Read + Send>,
+    reader: Box<dyn Read + Send>,
     length: Option<u64>,
-) -> Result<Answer, FetchError> {
+) -> Result<RestoreResponse, FetchError> {
     let mut connection = Connection::open(&args.peer.endpoint).await?;
     let bar = bytes_bar(length);
-    let (sender, portions) = channel::bounded(PORTIONS_MAX);
-    let reading = task::spawn_blocking(move || read(from, &sender));
-    let counted = bar.clone();
-    let response = connection.send(Method::POST, "/restore", Some(body(portions, counted))).await;
+    let (sender, chunks) = channel::bounded(QUEUED_CHUNKS_MAX);
+    let reading = task::spawn_blocking(move || read(reader, &sender));
+    let progress = bar.clone();
+    let response = connection.send(Method::POST, "/restore", Some(body(chunks, progress))).await;
     bar.finish_and_clear();
     drop(reading);
     let response = response?;
     let status = response.status();
-    let bytes = whole(response).await?;
+    let bytes = read_body(response).await?;
     match serde_json::from_slice(&bytes) {
         Ok(answer) => Ok(answer),
         Err(error) if status == StatusCode::OK => Err(error.into()),
@@ -290,24 +290,24 @@ async fn post(
     }
 }
 
-fn body(portions: Receiver<io::Result<Bytes>>, bar: indicatif::ProgressBar) -> Body {
-    let frames = portions.map(move |portion| {
-        let portion = portion?;
-        bar.inc(portion.len() as u64);
-        Ok(Frame::data(portion))
+fn body(chunks: Receiver<io::Result<Bytes>>, bar: indicatif::ProgressBar) -> Body {
+    let frames = chunks.map(move |chunk| {
+        let chunk = chunk?;
+        bar.inc(chunk.len() as u64);
+        Ok(Frame::data(chunk))
     });
     StreamBody::new(frames).boxed_unsync()
 }
 
 /// Sends the input to the channel in chunks, until it ends or fails or the receiver is dropped.
-fn read(mut from: Box<dyn Read + Send>, to: &Sender<io::Result<Bytes>>) {
+fn read(mut reader: Box<dyn Read + Send>, to: &Sender<io::Result<Bytes>>) {
     loop {
-        let mut portion = vec![0; PORTION_BYTES];
-        let read = match from.read(&mut portion) {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let read = match reader.read(&mut chunk) {
             Ok(0) => return,
             Ok(count) => {
-                portion.truncate(count);
-                Ok(portion.into())
+                chunk.truncate(count);
+                Ok(chunk.into())
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => Err(error),

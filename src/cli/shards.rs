@@ -17,10 +17,10 @@ use crate::server::{NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardStat
 use crate::text::{counted, printable, with_id};
 
 /// How long one request waits for the cluster to settle, and so how often progress is printed.
-const STEP_TIME: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the node may wait for the other nodes' reports on a slow link.
-const REPORT_TIME: Duration = Duration::from_secs(15);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 
 const NOT_PARTITIONED: &str = "this cluster is not partitioned: every node holds all keys (see `quorumor \
     members`).\nTo partition the keys, start a new cluster with --shards N --replicas R and restore a backup \
@@ -48,17 +48,18 @@ pub(super) struct ShardsArgs {
 
 pub(super) async fn run(mut args: ShardsArgs) -> Exit {
     args.peer.select(args.address.take());
-    let (began, wait, mut told) = (Instant::now(), args.wait.unwrap_or_default(), String::new());
+    let (began, wait, mut last_progress) =
+        (Instant::now(), args.wait.unwrap_or_default(), String::new());
     if args.wait.is_some()
         && let Err(error) = await_node(&args.peer.http, wait).await
     {
         return error.report(&args.peer.http);
     }
     let (answer, status) = loop {
-        let step = wait.saturating_sub(began.elapsed()).min(STEP_TIME);
-        match ask(&args.peer.http, step).await {
+        let step = wait.saturating_sub(began.elapsed()).min(POLL_TIMEOUT);
+        match fetch_shards(&args.peer.http, step).await {
             Ok((_, Some(status))) if !status.is_settled() && began.elapsed() < wait => {
-                tell_progress(&status, &mut told);
+                print_progress(&status, &mut last_progress);
             }
             Ok(answer) => break answer,
             Err(error) => return error.report(&args.peer.http),
@@ -80,22 +81,22 @@ pub(super) async fn run(mut args: ShardsArgs) -> Exit {
 
 /// Prints the progress of moves to standard error; never ends.
 pub(super) async fn follow_moves<T>(node: &Endpoint) -> T {
-    let mut told = String::new();
+    let mut last_progress = String::new();
     loop {
-        async_std::task::sleep(STEP_TIME).await;
-        if let Ok((_, Some(status))) = ask(node, Duration::ZERO).await {
-            tell_progress(&status, &mut told);
+        async_std::task::sleep(POLL_TIMEOUT).await;
+        if let Ok((_, Some(status))) = fetch_shards(node, Duration::ZERO).await {
+            print_progress(&status, &mut last_progress);
         }
     }
 }
 
 /// Fetches `/shards`, as JSON and, if the cluster is partitioned, decoded.
-async fn ask(
+async fn fetch_shards(
     node: &Endpoint,
     within: Duration,
 ) -> Result<(Value, Option<ShardsStatus>), FetchError> {
     let path = format!("/shards?within={}ms", within.as_millis());
-    let answer = fetch(node, Method::GET, &path, within + REPORT_TIME).await?;
+    let answer = fetch(node, Method::GET, &path, within + REPORT_TIMEOUT).await?;
     let status = match answer.get("partitioned").and_then(Value::as_bool) {
         Some(false) => None,
         _ => Some(with_distinct_names(ShardsStatus::deserialize(&answer)?)),
@@ -113,8 +114,8 @@ fn with_distinct_names(mut status: ShardsStatus) -> ShardsStatus {
     status
 }
 
-/// Prints the moves and notices to standard error, except for the lines of the previous call, which `told` holds.
-fn tell_progress(status: &ShardsStatus, told: &mut String) {
+/// Prints the moves and notices to standard error, except for the lines of the previous call, which `last_progress` holds.
+fn print_progress(status: &ShardsStatus, last_progress: &mut String) {
     let moves = status.shards.iter().flat_map(|shard| {
         let moving = shard.replicas.iter().filter(|it| it.role != ReplicaRole::Serving);
         moving.map(|it| format!("shard {}: {}", shard.shard, replica(it, shard)))
@@ -122,10 +123,10 @@ fn tell_progress(status: &ShardsStatus, told: &mut String) {
     let moves = moves.reduce(|all, next| format!("{all}; {next}"));
     let notices = status.notices.iter().map(|notice| printable(&notice.text));
     let lines: Vec<_> = notices.chain(moves).collect();
-    for line in lines.iter().filter(|line| !told.lines().any(|old| old == line.as_str())) {
+    for line in lines.iter().filter(|line| !last_progress.lines().any(|old| old == line.as_str())) {
         eprintln!("{line}");
     }
-    *told = lines.join("\n");
+    *last_progress = lines.join("\n");
 }
 
 fn page(status: &ShardsStatus) -> String {

@@ -81,8 +81,8 @@ pub fn run(args: &SimulateArgs) -> Exit {
 
 fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     if args.list {
-        for (name, about) in AnyScenario::list() {
-            writeln!(out, "{name:<19} {about}")?;
+        for (name, description) in AnyScenario::list() {
+            writeln!(out, "{name:<19} {description}")?;
         }
         return Ok(Exit::Ok);
     }
@@ -92,20 +92,20 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
         Err(error) => return Ok(Exit::Usage.because(error)),
     };
     let nodes = args.nodes.and_then(|nodes| usize::try_from(nodes).ok());
-    let one = |more| {
-        let mut story = Story::default();
-        let (seed, trace) = (args.seed.wrapping_add(more), args.trace.then_some(&mut story));
-        let (verdict, coverage) = scenario.run(seed, nodes, trace);
-        (story, verdict, coverage)
+    let run_seed = |offset| {
+        let mut events = Story::default();
+        let (seed, trace) = (args.seed.wrapping_add(offset), args.trace.then_some(&mut events));
+        let (result, coverage) = scenario.run(seed, nodes, trace);
+        (events, result, coverage)
     };
     let progress = runs_bar(args.seeds);
-    let (mut sum, mut verdicts, mut written) = (Sum::default(), Vec::new(), Ok(()));
-    parallel::in_order(args.seeds, one, |(story, verdict, coverage)| {
-        sum.add(&verdict, coverage);
+    let (mut totals, mut results, mut written) = (SimulationTotals::default(), Vec::new(), Ok(()));
+    parallel::in_order(args.seeds, run_seed, |(events, result, coverage)| {
+        totals.add(&result, coverage);
         if args.json {
-            verdicts.push(Run { verdict: verdict.to_json(), coverage });
-        } else if args.trace || args.seeds == 1 || verdict.fault.is_some() {
-            let text = format!("{}{}", story.text(), describe(&verdict, coverage));
+            results.push(Run { verdict: result.to_json(), coverage });
+        } else if args.trace || args.seeds == 1 || result.fault.is_some() {
+            let text = format!("{}{}", events.text(), describe(&result, coverage));
             written = progress.suspend(|| out.write_all(text.as_bytes()));
         }
         progress.inc(1);
@@ -114,49 +114,49 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     progress.finish_and_clear();
     written?;
     if args.json {
-        serde_json::to_writer_pretty(&mut *out, &Report { ok: sum.failed == 0, runs: verdicts })?;
+        serde_json::to_writer_pretty(&mut *out, &Report { ok: totals.failed == 0, runs: results })?;
         writeln!(out)?;
     } else if args.seeds > 1 {
-        writeln!(out, "scenario {name}: {sum}")?;
+        writeln!(out, "scenario {name}: {totals}")?;
     }
-    Ok(if sum.failed == 0 { Exit::Ok } else { Exit::Failed })
+    Ok(if totals.failed == 0 { Exit::Ok } else { Exit::Failed })
 }
 
 /// Summarizes one run in a few lines.
-fn describe(verdict: &Verdict, coverage: Option<Coverage>) -> String {
-    let total = verdict.tally.total();
+fn describe(result: &Verdict, coverage: Option<Coverage>) -> String {
+    let total = result.tally.total();
     let mut text = format!(
         "scenario {}, seed {}, {} nodes: {} writes, {} lost updates reported, {} messages of {} bytes\n",
-        verdict.scenario,
-        verdict.seed,
-        verdict.nodes,
-        verdict.writes,
-        verdict.conflicts,
+        result.scenario,
+        result.seed,
+        result.nodes,
+        result.writes,
+        result.conflicts,
         total.messages,
         total.bytes,
     );
-    if verdict.died > 0 {
-        text += &format!("{} versions were lost with their last replica\n", verdict.died);
+    if result.died > 0 {
+        text += &format!("{} versions were lost with their last replica\n", result.died);
     }
-    if verdict.switches > 0 {
-        text += &format!("the mode was switched {} times\n", verdict.switches);
+    if result.switches > 0 {
+        text += &format!("the mode was switched {} times\n", result.switches);
     }
-    if let Some(after) = verdict.converged_after {
+    if let Some(after) = result.converged_after {
         text += &format!("converged {after:.0?} after the last fault\n");
     }
     if let Some(coverage) = coverage {
         text += &format!("{coverage}\n");
     }
-    text += &match &verdict.fault {
+    text += &match &result.fault {
         None => "ok: all invariants held\n".to_owned(),
-        Some(fault) => format!("BROKEN: {fault}\nreplay: {}\n", verdict.replay()),
+        Some(fault) => format!("BROKEN: {fault}\nreplay: {}\n", result.replay()),
     };
     text
 }
 
 /// The totals of several runs.
 #[derive(Default)]
-struct Sum {
+struct SimulationTotals {
     runs: u64,
     failed: u64,
     writes: usize,
@@ -166,21 +166,21 @@ struct Sum {
     coverage: Option<Coverage>,
 }
 
-impl Sum {
-    fn add(&mut self, verdict: &Verdict, coverage: Option<Coverage>) {
+impl SimulationTotals {
+    fn add(&mut self, result: &Verdict, coverage: Option<Coverage>) {
         self.runs += 1;
-        self.failed += u64::from(verdict.fault.is_some());
-        self.writes += verdict.writes;
-        self.conflicts += verdict.conflicts;
-        self.switches += verdict.switches;
-        self.steps += verdict.steps;
+        self.failed += u64::from(result.fault.is_some());
+        self.writes += result.writes;
+        self.conflicts += result.conflicts;
+        self.switches += result.switches;
+        self.steps += result.steps;
         if let Some(coverage) = coverage {
             *self.coverage.get_or_insert_default() += coverage;
         }
     }
 }
 
-impl fmt::Display for Sum {
+impl fmt::Display for SimulationTotals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { runs, failed, writes, conflicts, switches, steps, coverage } = self;
         write!(

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::Exit;
 use super::client::{Credentials, Endpoint, HttpAddress, await_node, fetch};
-use super::compare::COLUMNS_USUAL;
+use super::compare::COLUMNS_DEFAULT;
 use super::exit::print;
 use super::instance::InstanceFlag;
 use super::mode::strong_text;
@@ -41,7 +41,7 @@ pub struct StatusArgs {
 
     /// Waits up to this long (at most 2m) for the node to start and all live peers to converge. Exits with code 5 on
     /// timeout or if there is no live peer, and with 3 if the node never answered. Unreachable members are listed.
-    #[arg(long, value_name = "TIME", value_parser = patience)]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     wait_converged: Option<Duration>,
 }
 
@@ -86,7 +86,7 @@ pub async fn run(args: StatusArgs) -> Exit {
     Exit::Ok
 }
 
-fn patience(text: &str) -> Result<Duration, String> {
+fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse::duration(text) {
         Ok(time) if time <= WITHIN_MAX => Ok(time),
         Ok(_) => Err(format!("at most {WITHIN_MAX:?}")),
@@ -97,13 +97,13 @@ fn patience(text: &str) -> Result<Duration, String> {
 /// Formats the memory use if there is a limit, and notes that writes are refused once it is reached.
 fn memory_text(status: &Value) -> Option<String> {
     let bytes = |name: &str| status.get(name).and_then(Value::as_u64);
-    let (taken, most) = (bytes("memory_bytes")?, bytes("memory_bytes_max")?);
-    let (taken_text, most_text) = (ByteSize::b(taken), ByteSize::b(most));
-    let full = match taken >= most {
+    let (used, limit) = (bytes("memory_bytes")?, bytes("memory_bytes_max")?);
+    let (used_text, limit_text) = (ByteSize::b(used), ByteSize::b(limit));
+    let full = match used >= limit {
         true => ": writes that add data are refused with -OOM",
         false => "",
     };
-    Some(format!("memory       {taken_text} of {most_text}{full}"))
+    Some(format!("memory       {used_text} of {limit_text}{full}"))
 }
 
 fn status_text(status: &Value) -> String {
@@ -154,7 +154,7 @@ fn status_text(status: &Value) -> String {
                 field("found"),
                 field("candidates")
             ),
-            (state, Some(trouble)) => format!("discovery    {state}: {trouble}"),
+            (state, Some(failure)) => format!("discovery    {state}: {failure}"),
             (state, None) => format!("discovery    {state}"),
         });
     }
@@ -168,7 +168,7 @@ fn status_text(status: &Value) -> String {
     lines.extend(sync_text(status));
     lines.extend(collection_text(status));
     lines.extend(backlog_text(status));
-    lines.extend(set_aside_text(status));
+    lines.extend(orphans_text(status));
     if status.get("roster_full").and_then(Value::as_bool) == Some(true) {
         lines.push(
             "members      the list is full: new members are rejected; see the log".to_owned(),
@@ -178,7 +178,7 @@ fn status_text(status: &Value) -> String {
     for peer in peers {
         let text = |name: &str| peer.get(name).and_then(Value::as_str).unwrap_or("?").to_owned();
         let round_trip = peer.get("round_trip_ms").and_then(Value::as_f64).unwrap_or_default();
-        let filling = match peer.get("filling").and_then(Value::as_bool) {
+        let resyncing = match peer.get("filling").and_then(Value::as_bool) {
             Some(true) => ", resyncing",
             _ => "",
         };
@@ -193,18 +193,18 @@ fn status_text(status: &Value) -> String {
         let mut relayed = status["relayed"].as_array().into_iter().flatten();
         let relay =
             relayed.find(|it| it["node"] == peer["node"]).and_then(|it| it["through"].as_str());
-        let way = relay.map(|name| format!(" through {}", printable(name))).unwrap_or_default();
-        let place = format!("  {:<12} {:<21} ", text("name"), text("address"));
+        let via = relay.map(|name| format!(" through {}", printable(name))).unwrap_or_default();
+        let label = format!("  {:<12} {:<21} ", text("name"), text("address"));
         let loss = status["packet_loss"][text("node")].as_f64().filter(|it| *it >= 0.01);
         let loss =
             loss.map(|it| format!(", {:.0}% of packets lost", 100.0 * it)).unwrap_or_default();
-        let state = format!("round trip {round_trip:.2} ms{way}{loss}{behind}{filling}");
-        lines.push(match place.chars().count() + state.chars().count() {
-            ..=COLUMNS_USUAL => place + &state,
+        let state = format!("round trip {round_trip:.2} ms{via}{loss}{behind}{resyncing}");
+        lines.push(match label.chars().count() + state.chars().count() {
+            ..=COLUMNS_DEFAULT => label + &state,
             _ => format!(
                 "{}\n{}",
-                place.trim_end(),
-                wrapped(&format!("    {state}"), "    ", COLUMNS_USUAL).trim_end()
+                label.trim_end(),
+                wrapped(&format!("    {state}"), "    ", COLUMNS_DEFAULT).trim_end()
             ),
         });
     }
@@ -238,8 +238,8 @@ fn unlinked_text(status: &Value) -> Vec<String> {
 
 /// Formats the progress of a full sync from a peer, if one is running.
 fn sync_text(status: &Value) -> Option<String> {
-    let fill = status.get("fill")?.as_object()?;
-    let number = |name: &str| fill.get(name).and_then(Value::as_f64).unwrap_or_default();
+    let progress = status.get("fill")?.as_object()?;
+    let number = |name: &str| progress.get(name).and_then(Value::as_f64).unwrap_or_default();
     Some(format!(
         "full sync    {} %: {} of about {} entries, {:.1} of {:.1} MB, in {:.1} s, from {}",
         number("percent"),
@@ -248,7 +248,7 @@ fn sync_text(status: &Value) -> Option<String> {
         number("bytes") / 1e6,
         number("bytes_expected") / 1e6,
         number("seconds"),
-        fill.get("from").and_then(Value::as_str).unwrap_or("?")
+        progress.get("from").and_then(Value::as_str).unwrap_or("?")
     ))
 }
 
@@ -268,7 +268,7 @@ fn backlog_text(status: &Value) -> Vec<String> {
 }
 
 /// Lists the other members that have orphans. `strong_text` reports this node's own.
-fn set_aside_text(status: &Value) -> Vec<String> {
+fn orphans_text(status: &Value) -> Vec<String> {
     let members = status["set_aside"].as_array().into_iter().flatten();
     let lines = members.filter(|member| member["node"] != status["node"]).map(|member| {
         let writes = counted(member["count"].as_u64().unwrap_or_default(), "write");
@@ -312,7 +312,7 @@ fn agreement_text(agreement: &Value, members: &Value) -> String {
         format!("{} ({})", printable(name), short_id(node))
     };
     let peers = agreement.get("peers").and_then(Value::as_array).cloned().unwrap_or_default();
-    let is = |peer: &Value, name: &str| peer.get(name).and_then(Value::as_bool) == Some(true);
+    let is_true = |peer: &Value, name: &str| peer.get(name).and_then(Value::as_bool) == Some(true);
     let mut text = match agreement.get("converged").and_then(Value::as_bool) {
         Some(true) if agreement.get("layout").is_some() => {
             format!("converged: the replicas of every shard agree on {} nodes\n", peers.len() + 1)
@@ -323,10 +323,11 @@ fn agreement_text(agreement: &Value, members: &Value) -> String {
         _ if peers.is_empty() => "there is no live peer to agree with\n".to_owned(),
         _ => "not converged\n".to_owned(),
     };
-    for peer in peers.iter().filter(|peer| !is(peer, "agrees")) {
+    for peer in peers.iter().filter(|peer| !is_true(peer, "agrees")) {
         let node = name(peer["node"].as_str().unwrap_or("?"));
-        let what = if is(peer, "answered") { "has different data" } else { "did not answer" };
-        text.push_str(&format!("  {node} {what}\n"));
+        let problem =
+            if is_true(peer, "answered") { "has different data" } else { "did not answer" };
+        text.push_str(&format!("  {node} {problem}\n"));
     }
     for member in agreement.get("unreachable").and_then(Value::as_array).into_iter().flatten() {
         let field = |name: &str| member.get(name).and_then(Value::as_str).unwrap_or("?");

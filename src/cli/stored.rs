@@ -16,7 +16,7 @@ use crate::storage::{Directory, lock_holder};
 use crate::{system, task};
 
 /// How often a merging node checks whether it has linked with its new cluster.
-const MERGE_INTERVAL: Duration = Duration::from_millis(20);
+const MERGE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Stored {
     /// Fills unset `settings` from the stored secret and settings.
@@ -179,13 +179,13 @@ fn ignored_member(settings: &Settings) -> Option<String> {
 pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
     let is_merging = |data: &&Path| settings.secret_file == Some(Stored::MERGING.secret_file(data));
     let Some(data) = settings.data_directory().filter(is_merging) else { return };
-    let has_met = || {
+    let is_replicating = || {
         let guard = node.home().lock();
         let shard = guard.shard();
         shard.peers().any(|peer| shard.is_open_to(peer))
     };
-    while !has_met() {
-        task::sleep(MERGE_INTERVAL).await;
+    while !is_replicating() {
+        task::sleep(MERGE_POLL_INTERVAL).await;
     }
     let renamed = [Stored::secret_file, Stored::settings_file].into_iter().try_for_each(|file| {
         system::rename(file(Stored::MERGING, data), file(Stored::JOINED, data))

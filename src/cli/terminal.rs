@@ -18,10 +18,10 @@ use crate::text::counted;
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
 /// How long an exit waits for a blocked output.
-const FLUSH_TIME: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a panicking thread waits for its message. An abort may follow, but the thread may also go on serving.
-const PANIC_FLUSH_TIME: Duration = Duration::from_millis(100);
+const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) static STDOUT: Stream = Stream::new(|bytes| {
     let mut stdout = io::stdout().lock();
@@ -59,13 +59,13 @@ pub(super) fn detach() {
             text += &backtrace.to_string();
         }
         STDERR.push(text.as_bytes());
-        STDERR.await_written(Instant::now() + PANIC_FLUSH_TIME);
+        STDERR.await_written(Instant::now() + PANIC_FLUSH_TIMEOUT);
     }));
 }
 
 /// Waits a bounded time for the queued output.
 pub(super) fn flush() {
-    let deadline = Instant::now() + FLUSH_TIME;
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
     STDOUT.await_written(deadline);
     STDERR.await_written(deadline);
 }

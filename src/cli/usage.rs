@@ -9,29 +9,29 @@ use super::keys::WAIT_DEFAULT;
 /// a bare `set --wait`.
 pub(super) fn arguments() -> Vec<OsString> {
     let mut all: Vec<OsString> = Vec::new();
-    let mut is_data = false;
-    for word in std::env::args_os() {
-        is_data |= word == "--";
-        let is_group =
-            !is_data && word.as_encoded_bytes().iter().all(|it| it.is_ascii_digit() || *it == b'-');
+    let mut after_separator = false;
+    for argument in std::env::args_os() {
+        after_separator |= argument == "--";
+        let is_digit_group = !after_separator
+            && argument.as_encoded_bytes().iter().all(|it| it.is_ascii_digit() || *it == b'-');
         match &mut all[..] {
             [.., flag, code]
-                if is_group
+                if is_digit_group
                     && (flag == "--join" || code.as_encoded_bytes().starts_with(b"--join=")) =>
             {
-                code.push(word)
+                code.push(argument)
             }
             // A duration starts with a digit, so any other argument is not the flag's value.
             [_, command, .., flag]
-                if !is_data
+                if !after_separator
                     && command == "set"
                     && flag == "--wait"
-                    && !word.as_encoded_bytes().first().is_some_and(u8::is_ascii_digit) =>
+                    && !argument.as_encoded_bytes().first().is_some_and(u8::is_ascii_digit) =>
             {
                 flag.push(format!("={WAIT_DEFAULT}"));
-                all.push(word);
+                all.push(argument);
             }
-            _ => all.push(word),
+            _ => all.push(argument),
         }
     }
     all
@@ -39,13 +39,14 @@ pub(super) fn arguments() -> Vec<OsString> {
 
 /// Masks, in `text`, the user and password of every URL among the program's arguments.
 pub(super) fn without_passwords(mut text: String) -> String {
-    for word in std::env::args_os() {
-        let word = word.to_string_lossy();
-        let Some((before, _)) = word.rsplit_once('@').filter(|(it, _)| it.contains(':')) else {
+    for argument in std::env::args_os() {
+        let argument = argument.to_string_lossy();
+        let Some((before, _)) = argument.rsplit_once('@').filter(|(it, _)| it.contains(':')) else {
             continue;
         };
-        let start =
-            before.split_once("://").or(before.split_once('=').filter(|_| word.starts_with('-')));
+        let start = before
+            .split_once("://")
+            .or(before.split_once('=').filter(|_| argument.starts_with('-')));
         let secret = start.map_or(before, |(_, rest)| rest);
         for form in [secret.to_owned(), secret.replace('\\', r"\\").replace('"', "\\\"")] {
             text = text.replace(&format!("{form}@"), "***@");
@@ -58,10 +59,12 @@ pub(super) fn without_passwords(mut text: String) -> String {
 pub(super) fn exit(error: &clap::Error) -> ! {
     // clap reads a value such as `-hello` as `-h`. Exit with an error, so that this is not mistaken for a successful
     // write.
-    let words = arguments();
+    let args = arguments();
     let takes_data = ["set", "get", "del", "keys", "watch", "call"].map(OsString::from);
-    let is_plain = matches!(&words[..], [_, _, word] if ["-h", "--help", "-V", "--version"].iter().any(|it| word == it));
-    if error.exit_code() == 0 && !is_plain && words.get(1).is_some_and(|it| takes_data.contains(it))
+    let is_plain_help = matches!(&args[..], [_, _, argument] if ["-h", "--help", "-V", "--version"].iter().any(|it| argument == it));
+    if error.exit_code() == 0
+        && !is_plain_help
+        && args.get(1).is_some_and(|it| takes_data.contains(it))
     {
         eprintln!(
             "{error}\nquorumor: nothing was sent; put -- before a key or value that starts with -"

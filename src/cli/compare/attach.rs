@@ -26,9 +26,9 @@ impl Relay for Endpoint {
             Ok(bytes) => msgpack::decode(&bytes)
                 .ok()
                 .filter(|responses: &Responses| responses.each.len() == requests.len())
-                .ok_or_else(other_version),
+                .ok_or_else(version_mismatch),
             Err(FetchError::Refused(status, _)) if matches!(status.as_u16(), 400 | 404 | 405) => {
-                Err(other_version())
+                Err(version_mismatch())
             }
             Err(FetchError::Refused(_, why)) => Err(AttachError::Refused(why)),
             Err(error) => Err(AttachError::Unreachable(explain(self, "--attach", error))),
@@ -39,12 +39,12 @@ impl Relay for Endpoint {
 /// Formats an error. Its advice names `flag` as the way to select another node.
 fn explain(endpoint: &Endpoint, flag: &str, error: FetchError) -> String {
     match error {
-        FetchError::NoNode(_) => FetchError::NoNode(endpoint.cure(flag)).to_string(),
+        FetchError::NoNode(_) => FetchError::NoNode(endpoint.no_node_advice(flag)).to_string(),
         other => other.to_string(),
     }
 }
 
-fn other_version() -> AttachError {
+fn version_mismatch() -> AttachError {
     AttachError::Refused("this needs a node of the same Quorumor version".to_owned())
 }
 
@@ -108,15 +108,15 @@ pub(in crate::cli) async fn coordinator(
     status(endpoint, flag).await?["node"]
         .as_str()
         .and_then(|id| id.parse().ok())
-        .ok_or_else(|| failure(endpoint, &other_version()))
+        .ok_or_else(|| failure(endpoint, &version_mismatch()))
 }
 
 /// Measures the cluster of the node at `endpoint`, and sets the interval in `config` to the cluster's.
-/// Finished runs stay in `into` after an error.
+/// Finished runs stay in `measurements` after an error.
 pub(super) async fn measure(
     endpoint: &Endpoint,
     Plan { config, axes, .. }: &mut Plan,
-    into: &mut Measurements,
+    measurements: &mut Measurements,
 ) -> Result<(), (Exit, String)> {
     let coordinator = coordinator(endpoint, "--attach").await?;
     let shutdown = Shutdown::listen().map_err(|error| (Exit::Failed, error.to_string()))?;
@@ -131,10 +131,10 @@ pub(super) async fn measure(
         }
     };
     let attached = Attached { coordinator, config, axes, report: &report };
-    into.command = Some(command_line(endpoint, &attached));
-    let result = Box::pin(attached.measure(endpoint, shutdown.requested(), into)).await;
+    measurements.command = Some(command_line(endpoint, &attached));
+    let result = Box::pin(attached.measure(endpoint, shutdown.requested(), measurements)).await;
     progress.finish_and_clear();
-    if let Some(run) = into.runs.first() {
+    if let Some(run) = measurements.runs.first() {
         config.interval = Duration::from_secs_f64(run.result.interval_ms / 1e3);
     }
     result.map_err(|error| failure(endpoint, &error))

@@ -3,7 +3,7 @@
 
 use futures_lite::{StreamExt, future};
 
-use super::{Options, check_outputs, distinct, is_dash, runs_bar, write_to};
+use super::{Options, check_distinct, check_outputs, is_dash, runs_bar, write_to};
 use crate::cli::Exit;
 use crate::cli::exit::print;
 use crate::lab::output::challenge::Sheet;
@@ -51,7 +51,7 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
 
 /// Checks the flags, and returns the topology to offer.
 fn check(options: &Options) -> Result<Topology, String> {
-    distinct("--program", &options.more.program).map_err(|it| it.to_string())?;
+    check_distinct("--program", &options.more.program).map_err(|it| it.to_string())?;
     if options.outputs().filter(|path| is_dash(path)).count() > 1 {
         return Err("--json - and --csv - share standard output: give one a file".to_owned());
     }

@@ -5,7 +5,7 @@ use std::io;
 
 use futures_lite::{StreamExt, future};
 
-use super::{COLUMNS_USUAL, Options, attach, check_outputs, load, named, peak, write_outputs};
+use super::{COLUMNS_DEFAULT, Options, attach, check_outputs, load, named, peak, write_outputs};
 use crate::cli::exit::json_text;
 use crate::cli::{Exit, link_test};
 use crate::lab::output::brief;
@@ -30,7 +30,7 @@ pub(super) async fn run(options: &Options) -> Exit {
     };
     let (mut lecture, mut errors, mut has_converged) = (Lecture::new(), Vec::new(), true);
     let endpoint = options.endpoint();
-    let (mut asked, mut left_out): (Vec<_>, Vec<_>) =
+    let (mut questions, mut left_out): (Vec<_>, Vec<_>) =
         LECTURE.into_iter().partition(|it| match endpoint {
             Some(_) => matches!(it.attach, Attach::With { is_unattended: true, .. }),
             None => !(it.is_peak() && options.args.simulate),
@@ -50,8 +50,8 @@ pub(super) async fn run(options: &Options) -> Exit {
         let is_strong = attach::status(endpoint, "--attach")
             .await
             .is_ok_and(|it| it["consistency"] == "strong");
-        if is_strong && !options.lists.words.iter().any(|it| is_eventual(&it.1)) {
-            left_out.extend(asked.extract_if(.., |it| it.name == "gossip"));
+        if is_strong && !options.lists.arguments.iter().any(|it| is_eventual(&it.1)) {
+            left_out.extend(questions.extract_if(.., |it| it.name == "gossip"));
             lecture.notes.push(format!("Left out: gossip, as {}.", AttachError::NoGossip));
         }
         lecture.replays = left_out.iter().map(|it| (it.title().to_owned(), it.replay())).collect();
@@ -63,18 +63,19 @@ pub(super) async fn run(options: &Options) -> Exit {
             }),
         );
     }
-    for (at, question) in asked.iter().enumerate() {
-        eprintln!("{}/{} {}: {}", at + 1, asked.len(), question.name, question.title());
-        let answered = Box::pin(ask(question, options)).await.map(|(json, is_ok)| {
+    for (index, question) in questions.iter().enumerate() {
+        eprintln!("{}/{} {}: {}", index + 1, questions.len(), question.name, question.title());
+        let answered = Box::pin(run_question(question, options)).await.map(|(json, is_ok)| {
             lecture.add(json);
             has_converged &= is_ok;
         });
-        let open = &asked[at + usize::from(answered.is_ok())..];
-        if future::poll_once(signals.next()).await.is_some() && !open.is_empty() {
-            errors.push(format!("The lecture was interrupted. Missing: {}.", names(open)));
+        let remaining = &questions[index + usize::from(answered.is_ok())..];
+        if future::poll_once(signals.next()).await.is_some() && !remaining.is_empty() {
+            errors.push(format!("The lecture was interrupted. Missing: {}.", names(remaining)));
             break;
         }
-        errors.extend(answered.err().map(|why| format!("Missing: {}. {why}.", question.name)));
+        errors
+            .extend(answered.err().map(|reason| format!("Missing: {}. {reason}.", question.name)));
     }
     lecture.notes.extend(errors.iter().cloned());
     match write(options, &lecture) {
@@ -98,12 +99,15 @@ fn check(options: &Options) -> Result<(), String> {
 }
 
 /// Runs one question. Returns its JSON report, and whether the cluster converged.
-async fn ask(question: &Question, typed: &Options) -> Result<(String, bool), String> {
-    let mut typed = typed.clone();
+async fn run_question(question: &Question, given: &Options) -> Result<(String, bool), String> {
+    let mut given = given.clone();
     if question.name == "gossip" {
-        typed.lists.words.retain(|(flag, word)| flag != "consistency" || is_eventual(word));
+        given
+            .lists
+            .arguments
+            .retain(|(flag, argument)| flag != "consistency" || is_eventual(argument));
     }
-    let options = named::with_defaults(question, &typed)?;
+    let options = named::with_defaults(question, &given)?;
     if question.is_peak() {
         let report = peak::measure(&options).await?;
         return report.error.clone().map_or(Ok((json_text(&report), report.has_converged())), Err);
@@ -114,8 +118,8 @@ async fn ask(question: &Question, typed: &Options) -> Result<(String, bool), Str
     }
 }
 
-fn is_eventual(word: &OsStr) -> bool {
-    word.eq_ignore_ascii_case("--consistency=eventual")
+fn is_eventual(argument: &OsStr) -> bool {
+    argument.eq_ignore_ascii_case("--consistency=eventual")
 }
 
 /// Writes the reports. If no question has finished, existing files are left untouched.
@@ -126,7 +130,7 @@ fn write(options: &Options, lecture: &Lecture) -> Result<Exit, String> {
     }
     write_outputs(
         options,
-        &|columns| brief::lecture(lecture, &reports, columns.unwrap_or(COLUMNS_USUAL)),
+        &|columns| brief::lecture(lecture, &reports, columns.unwrap_or(COLUMNS_DEFAULT)),
         &|| json_text(lecture),
         &|_| Err(io::ErrorKind::Unsupported.into()),
         &|| handout::lecture(lecture, &reports),

@@ -2,7 +2,7 @@
 
 use super::runs::export_failed;
 use super::{
-    COLUMNS_USUAL, Options, Plan, UNOPTIMISED, attach, check_outputs, runs, write_outputs,
+    COLUMNS_DEFAULT, Options, Plan, UNOPTIMISED, attach, check_outputs, runs, write_outputs,
 };
 use crate::cli::Exit;
 use crate::cli::exit::with_sources;
@@ -55,7 +55,7 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
     if let Some(failure) = failed.take_if(|_| measured.runs.is_empty()) {
         return Err(failure);
     }
-    measured.command.iter_mut().for_each(|it| options.name_command(it));
+    measured.command.iter_mut().for_each(|it| options.insert_question_name(it));
     if cfg!(debug_assertions) && !args.simulate {
         measured.notes.push(UNOPTIMISED.into());
     }
@@ -72,7 +72,7 @@ fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
     let text = |columns| match columns {
         Some(columns) if !options.more.wide => report.brief(columns),
         None if options.more.short || options.more.question.is_some() && !options.more.wide => {
-            report.brief(COLUMNS_USUAL)
+            report.brief(COLUMNS_DEFAULT)
         }
         _ => report.wide(columns, options.more.wide),
     };

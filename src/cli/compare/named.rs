@@ -14,30 +14,35 @@ pub(super) fn names() -> PossibleValuesParser {
 }
 
 /// Returns the user's options, plus the question's default for each flag that was not given.
-pub(super) fn with_defaults(question: &Question, typed: &Options) -> Result<Options, String> {
-    let given = Vec::from_iter(typed.flags());
-    let is_open = |flag: &&str| flag[2..].split('=').next().is_none_or(|it| !given.contains(&it));
-    let defaults = question.defaults(typed.endpoint().is_some()).split(' ').filter(is_open);
-    let words = typed.lists.words.iter().map(|it| it.1.clone()).chain(defaults.map(Into::into));
+pub(super) fn with_defaults(
+    question: &Question,
+    user_options: &Options,
+) -> Result<Options, String> {
+    let given = Vec::from_iter(user_options.flags());
+    let is_unset = |flag: &&str| flag[2..].split('=').next().is_none_or(|it| !given.contains(&it));
+    let defaults = question.defaults(user_options.endpoint().is_some()).split(' ').filter(is_unset);
+    let arguments =
+        user_options.lists.arguments.iter().map(|it| it.1.clone()).chain(defaults.map(Into::into));
     let parser = Options::augment_args(Command::new("compare").no_binary_name(true));
-    let parsed = parser.try_get_matches_from(words).and_then(|it| Options::from_arg_matches(&it));
+    let parsed =
+        parser.try_get_matches_from(arguments).and_then(|it| Options::from_arg_matches(&it));
     let mut options = parsed.map_err(|error| {
         let text = error.to_string();
         let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-        typed.explain(cause)
+        user_options.explain(cause)
     })?;
     options.more.question = Some(question.name.to_owned());
     options.lists.has_contrast =
-        question.adds_contrast(typed.endpoint().is_some()) && !given.contains(&"strategies");
+        question.adds_contrast(user_options.endpoint().is_some()) && !given.contains(&"strategies");
     Ok(options)
 }
 
 /// Returns a hint if a question's name was parsed as the host of `--attach`. That is not an error, because a host may
 /// really have that name.
-pub(super) fn hint_at_order(options: &Options) -> Option<String> {
+pub(super) fn argument_order_hint(options: &Options) -> Option<String> {
     let mut names = LECTURE.iter().map(|it| it.name).chain([lecture::KIND]);
-    let words = &options.lists.words;
-    let name = names.find(|name| words.iter().any(|it| it.1 == *format!("--attach={name}")))?;
+    let arguments = &options.lists.arguments;
+    let name = names.find(|name| arguments.iter().any(|it| it.1 == *format!("--attach={name}")))?;
     Some(format!(
         "--attach takes {name} as a host. A question comes first: quorumor compare {name} --attach"
     ))
@@ -57,7 +62,7 @@ impl Options {
     }
 
     /// Inserts the question's name into the command that repeats a comparison.
-    pub(super) fn name_command(&self, command: &mut String) {
+    pub(super) fn insert_question_name(&self, command: &mut String) {
         if let Some(name) = &self.more.question {
             *command = command.replacen("compare", &format!("compare {name}"), 1);
         }

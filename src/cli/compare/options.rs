@@ -34,7 +34,7 @@ pub(crate) struct Options {
     pub(super) args: CompareArgs,
 
     #[command(flatten)]
-    pub(super) more: More,
+    pub(super) more: ExtraCompareFlags,
 }
 
 const CONSISTENCY_HELP: &str = "Consistency: eventual, strong, or eventual mode in which a reader waits for its \
@@ -62,9 +62,9 @@ pub(super) struct Lists {
     /// A warning for each list that could be meant as one number with a thousands separator.
     pub(super) ambiguous: Vec<String>,
     /// The ids of the flags on the command line.
-    pub(super) typed: Vec<String>,
+    pub(super) given_ids: Vec<String>,
     /// Each value on the command line, as the flag's name and a complete `--flag=value` argument.
-    pub(super) words: Vec<(String, OsString)>,
+    pub(super) arguments: Vec<(String, OsString)>,
     /// See [`Question::adds_contrast`](crate::lab::questions::Question::adds_contrast).
     pub(super) has_contrast: bool,
 }
@@ -81,7 +81,7 @@ impl FromArgMatches for Lists {
                 .filter(|_| matches.value_source(flag) != Some(ValueSource::DefaultValue));
             values.into_iter().flatten().copied().collect()
         }
-        let spelled = |flag: &str| {
+        let ambiguity_warning = |flag: &str| {
             let all: Vec<_> = matches.get_raw(flag)?.filter_map(|it| it.to_str()).collect();
             let is_ambiguous = all.len() > 1 && all[1..].iter().all(|it| it.len() == 3);
             is_ambiguous.then(|| {
@@ -91,12 +91,14 @@ impl FromArgMatches for Lists {
                 )
             })
         };
-        let ambiguous =
-            ["rate", "nodes", "missed", "fanout"].into_iter().filter_map(spelled).collect();
+        let ambiguous = ["rate", "nodes", "missed", "fanout"]
+            .into_iter()
+            .filter_map(ambiguity_warning)
+            .collect();
         let ids = matches.ids().map(ToString::to_string);
-        let typed =
+        let given_ids =
             ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine)).collect();
-        let words = typed_words(matches);
+        let arguments = given_arguments(matches);
         let axes = Axes {
             levels: matches.remove_many("consistency").into_iter().flatten().collect(),
             methods: matches.remove_many("strategies").into_iter().flatten().collect(),
@@ -105,7 +107,7 @@ impl FromArgMatches for Lists {
             rates: given(matches, "rate"),
             ..Axes::default()
         };
-        Ok(Self { axes, ambiguous, typed, words, has_contrast: false })
+        Ok(Self { axes, ambiguous, given_ids, arguments, has_contrast: false })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -113,21 +115,21 @@ impl FromArgMatches for Lists {
     }
 }
 
-fn typed_words(matches: &ArgMatches) -> Vec<(String, OsString)> {
-    let mut words = Vec::new();
+fn given_arguments(matches: &ArgMatches) -> Vec<(String, OsString)> {
+    let mut arguments = Vec::new();
     for flag in Options::augment_args(Command::new("compare")).get_arguments() {
         let id = flag.get_id().as_str();
-        let is_typed = matches.value_source(id) == Some(ValueSource::CommandLine);
-        let Some(long) = flag.get_long().filter(|_| is_typed) else { continue };
+        let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
+        let Some(long) = flag.get_long().filter(|_| is_given) else { continue };
         for value in matches.get_raw(id).into_iter().flatten() {
-            let mut word = OsString::from(format!("--{long}"));
+            let mut argument = OsString::from(format!("--{long}"));
             if flag.get_action().takes_values() {
-                word.extend(["=".as_ref(), value]);
+                argument.extend(["=".as_ref(), value]);
             }
-            words.push((long.to_owned(), word));
+            arguments.push((long.to_owned(), argument));
         }
     }
-    words
+    arguments
 }
 
 impl Args for Lists {
@@ -141,7 +143,7 @@ impl Args for Lists {
 }
 
 #[derive(Debug, Clone, Default, Args)]
-pub(super) struct More {
+pub(super) struct ExtraCompareFlags {
     /// A question to answer. Flags override its defaults.
     #[arg(value_name = "NAME", value_parser = super::named::names())]
     #[arg(conflicts_with_all = ["program", "against"])]
@@ -287,23 +289,27 @@ impl From<CompareArgs> for Options {
             Some("keys"),
             Some("values"),
         ];
-        let typed = load.into_iter().flatten().map(str::to_owned).collect();
+        let given_ids = load.into_iter().flatten().map(str::to_owned).collect();
         Self {
-            lists: Lists { axes: Axes { levels, ..Axes::default() }, typed, ..Lists::default() },
+            lists: Lists {
+                axes: Axes { levels, ..Axes::default() },
+                given_ids,
+                ..Lists::default()
+            },
             args,
-            more: More::default(),
+            more: ExtraCompareFlags::default(),
         }
     }
 }
 
 impl Options {
-    pub(super) fn is_typed(&self, id: &str) -> bool {
-        self.lists.typed.iter().any(|it| it == id)
+    pub(super) fn is_given(&self, id: &str) -> bool {
+        self.lists.given_ids.iter().any(|it| it == id)
     }
 
     /// The names of the flags on the command line.
     pub(super) fn flags(&self) -> impl Iterator<Item = &str> {
-        self.lists.words.iter().map(|it| it.0.as_str())
+        self.lists.arguments.iter().map(|it| it.0.as_str())
     }
 
     /// The node to attach to, if any.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_lite::{StreamExt, future};
 
 use super::{
-    COLUMNS_USUAL, CompareArgsError, Options, UNOPTIMISED, bounds, check_outputs, distinct,
-    runs_bar, write_outputs,
+    COLUMNS_DEFAULT, CompareArgsError, Options, UNOPTIMISED, check_bounds, check_distinct,
+    check_outputs, runs_bar, write_outputs,
 };
 use crate::cli::Exit;
 use crate::cli::exit::json_text;
@@ -73,7 +73,7 @@ pub(super) async fn run(options: &Options) -> Exit {
     }
     let written = write_outputs(
         options,
-        &|columns| report.text(columns.unwrap_or(COLUMNS_USUAL)),
+        &|columns| report.text(columns.unwrap_or(COLUMNS_DEFAULT)),
         &|| json_text(&report),
         &|to| report.write_csv(to),
         &|| html::handout::peak(&report),
@@ -90,7 +90,7 @@ pub(super) async fn run(options: &Options) -> Exit {
 pub(super) async fn measure(options: &Options) -> Result<Report, String> {
     let mut plan = Plan::of(options).map_err(|it| options.explain(&it))?;
     check_outputs(options)?;
-    options.name_command(&mut plan.command);
+    options.insert_question_name(&mut plan.command);
     let mut report = Report::new(plan.command.clone(), options.more.question.clone());
     report.notes.clone_from(&plan.notes);
     report.error = plan.measure(&mut report).await.err();
@@ -101,16 +101,16 @@ impl Plan {
     fn of(options: &Options) -> Result<Self, String> {
         let Options { args, more, lists } = options;
         check_flags(options)?;
-        let modes = or(
+        let modes = given_or_default(
             &Vec::from_iter(lists.axes.levels.iter().map(|it| it.mode)),
             &[Consistency::Eventual],
         );
-        let workloads = or(&more.workload, &[Mix::YcsbA, Mix::YcsbC]);
-        let sizes = or(
+        let workloads = given_or_default(&more.workload, &[Mix::YcsbA, Mix::YcsbC]);
+        let sizes = given_or_default(
             args.nodes.as_deref().unwrap_or_default(),
             if more.threads.len() > 1 { &[1] } else { &[1, 3, 6] },
         );
-        let mut threads = or(&more.threads, &[1]);
+        let mut threads = given_or_default(&more.threads, &[1]);
         threads.sort_unstable();
         check_values(options, &modes, &workloads, &sizes, &threads).map_err(|it| it.to_string())?;
         let layout = parse::layout(
@@ -138,14 +138,14 @@ impl Plan {
         let (keys, value_bytes, seed, deadline) =
             (args.keys, args.values, args.seed, args.deadline);
         let duration = if args.quick { DURATION_QUICK } else { DURATION };
-        let runs = if options.is_typed("runs") { args.runs } else { 1 };
+        let runs = if options.is_given("runs") { args.runs } else { 1 };
         let mut command = format!(
             "quorumor compare --peak --consistency {} --workload {} --nodes {} --threads {} --keys {keys} \
              --values {value_bytes} --runs {runs} --seed {seed} --deadline {}",
-            list(&modes),
-            list(&workloads),
-            list(&sizes),
-            list(&threads),
+            comma_separated(&modes),
+            comma_separated(&workloads),
+            comma_separated(&sizes),
+            comma_separated(&threads),
             humantime::format_duration(deadline).to_string().replace(' ', ""),
         );
         command.extend(
@@ -172,7 +172,7 @@ impl Plan {
                     let path = folder.path().to_owned();
                     let run =
                         task::spawn_blocking(move || peak::measure(setup, &load, &path)).await;
-                    report.runs.push(run.map_err(|why| format!("{setup}: {why}"))?);
+                    report.runs.push(run.map_err(|reason| format!("{setup}: {reason}"))?);
                     progress.inc(1);
                 }
             }
@@ -228,11 +228,13 @@ fn check_values(
     threads: &[usize],
 ) -> Result<(), CompareArgsError> {
     let args = super::CompareArgs { consistency: modes.to_vec(), ..options.args.clone() };
-    sizes.iter().try_for_each(|it| bounds("--nodes", *it, 1, NODES_MAX, "nodes with --peak"))?;
-    bounds("--keys", args.keys, 1, SEQUENCE_REQUESTS_MAX, "keys with --peak")?;
+    sizes
+        .iter()
+        .try_for_each(|it| check_bounds("--nodes", *it, 1, NODES_MAX, "nodes with --peak"))?;
+    check_bounds("--keys", args.keys, 1, SEQUENCE_REQUESTS_MAX, "keys with --peak")?;
     args.config()?;
-    distinct("--workload", workloads)?;
-    distinct("--threads", threads)?;
+    check_distinct("--workload", workloads)?;
+    check_distinct("--threads", threads)?;
     if sizes.iter().any(|nodes| (nodes * args.keys) as u64 * args.values as u64 > DATA_BYTES_MAX) {
         return Err(CompareArgsError::Together(
             "the nodes would hold over 1 GB together: lower --keys, --values or --nodes",
@@ -241,10 +243,10 @@ fn check_values(
     Ok(())
 }
 
-fn or<T: Clone>(given: &[T], default: &[T]) -> Vec<T> {
+fn given_or_default<T: Clone>(given: &[T], default: &[T]) -> Vec<T> {
     if given.is_empty() { default } else { given }.to_vec()
 }
 
-fn list(values: &[impl Display]) -> String {
+fn comma_separated(values: &[impl Display]) -> String {
     Vec::from_iter(values.iter().map(ToString::to_string)).join(",")
 }

@@ -10,8 +10,8 @@ use bytesize::ByteSize;
 use humantime::format_duration;
 
 use super::{
-    CompareArgs, CompareArgsError, NODES_SIMULATED_MAX, Options, WRITES_MAX, bounds, check_numbers,
-    distinct, out_of_bounds,
+    CompareArgs, CompareArgsError, NODES_SIMULATED_MAX, Options, WRITES_MAX, check_bounds,
+    check_distinct, check_numbers, out_of_bounds,
 };
 use crate::cli::settings::parse;
 use crate::lab::plan::axes::{Axes, Down};
@@ -92,7 +92,7 @@ impl Plan {
         let stores = more.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
         check_lists(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
         let mut config = config(&options.args, &axes).map_err(|error| error.to_string())?;
-        suit_links(options, &mut config);
+        apply_profile_defaults(options, &mut config);
         let mut notes = Vec::from_iter(complete_load(options, &axes, baseline, &mut config)?);
         check_programs(options, &axes, &config)?;
         add_default_lists(&mut axes, &config);
@@ -164,13 +164,13 @@ impl Plan {
 
     /// The command that repeats the comparison.
     pub(super) fn command_line(&self) -> String {
-        let is_of_load = |flag: &str| {
+        let is_load_flag = |flag: &str| {
             ["writes", "rate", "values", "runs", "seed", "deadline", "even"].contains(&flag)
         };
         let mut command =
             self.axes.command_line(&self.config, |flag| match self.stores.is_empty() {
                 true => flag != "writes" || self.axes.missed.is_empty(),
-                false => is_of_load(flag),
+                false => is_load_flag(flag),
             });
         for store in &self.stores {
             let value =
@@ -182,9 +182,9 @@ impl Plan {
 }
 
 /// Applies those defaults of a question that depend on the network profiles.
-fn suit_links(options: &Options, config: &mut CompareConfig) {
+fn apply_profile_defaults(options: &Options, config: &mut CompareConfig) {
     match options.more.question.as_deref() {
-        Some("voters") if !options.is_typed("deadline") => {
+        Some("voters") if !options.is_given("deadline") => {
             let pairs =
                 || (0..VOTERS_MAX).flat_map(|from| (0..VOTERS_MAX).map(move |to| (from, to)));
             let latencies = config
@@ -213,11 +213,11 @@ fn complete_load(
     baseline: Option<&Baseline>,
     config: &mut CompareConfig,
 ) -> Result<Option<String>, String> {
-    if !options.is_typed("writes") && axes.missed.is_empty() {
+    if !options.is_given("writes") && axes.missed.is_empty() {
         config.writes = writes_through_faults(config, axes).clamp(config.writes, WRITES_MAX);
     }
     let earlier = baseline.map_or(&[][..], Baseline::runs);
-    let flags = adopt_load(config, axes, earlier, |flag| options.is_typed(flag)).join(" ");
+    let flags = adopt_load(config, axes, earlier, |flag| options.is_given(flag)).join(" ");
     check_numbers(config).map_err(|error| format!("the baseline's {error}"))?;
     Ok((!flags.is_empty()).then(|| format!("The load is the baseline's: {flags}.")))
 }
@@ -263,7 +263,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     args.writes = args.writes.or(appends.then_some(APPEND_WRITES));
     args.rate = args.rate.or(axes.read_at.first().map(|_| READ_AT_RATE));
     args.writes = args.writes.or(axes.read_at.first().map(|_| READ_AT_WRITES));
-    args.nodes = args.nodes.or(axes.voters.iter().max().map(|most| vec![*most]));
+    args.nodes = args.nodes.or(axes.voters.iter().max().map(|voters_max| vec![*voters_max]));
     let mut config = args.config()?;
     config.strategies.truncate(if args.strategies.is_none() { 1 } else { usize::MAX });
     config.consistency.truncate(if axes.varies_gossip() || !axes.programs.is_empty() {
@@ -302,11 +302,11 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
 /// grid, as in Maelstrom, because flooding a mesh takes n² messages.
 fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
     let profiles = || config.links.iter().map(|links| &links.profile);
-    if let Some(most) = axes.voters.iter().max()
+    if let Some(voters_max) = axes.voters.iter().max()
         && axes.downs.len() + axes.read_at.len() + axes.mixes.len() == 0
         && profiles().all(|it| it.faults.is_empty())
     {
-        axes.downs = (0..=most.div_ceil(2).min(most - 1)).map(Down::Random).collect();
+        axes.downs = (0..=voters_max.div_ceil(2).min(voters_max - 1)).map(Down::Random).collect();
     }
     if !axes.programs.is_empty()
         && axes.topologies.is_empty()
@@ -319,7 +319,7 @@ fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
 fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Result<(), String> {
     let has_faults = axes.downs.len() + axes.missed.len() + axes.voters.len() > 0
         || config.links.iter().any(|it| !it.profile.faults.is_empty());
-    let why = match () {
+    let reason = match () {
         () if axes.programs.is_empty() => return Ok(()),
         () if config.simulate => "runs in real time, with timers of its own: leave out --simulate",
         () if options.endpoint().is_some() || !options.more.against.is_empty() => {
@@ -334,19 +334,19 @@ fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Res
         }
         () => return Ok(()),
     };
-    Err(format!("--program {why}"))
+    Err(format!("--program {reason}"))
 }
 
 fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), CompareArgsError> {
-    fn once<T: PartialEq + std::fmt::Display>(
+    fn check_no_duplicates<T: PartialEq + std::fmt::Display>(
         flag: &'static str,
         list: &[T],
     ) -> Result<(), CompareArgsError> {
-        if list.is_empty() { Ok(()) } else { distinct(flag, list) }
+        if list.is_empty() { Ok(()) } else { check_distinct(flag, list) }
     }
-    once("--consistency", &axes.levels)?;
-    once("--strategies", &axes.methods)?;
-    once(
+    check_no_duplicates("--consistency", &axes.levels)?;
+    check_no_duplicates("--strategies", &axes.methods)?;
+    check_no_duplicates(
         "--interval",
         &axes
             .intervals
@@ -356,21 +356,21 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
             .map(|it| it.to_string())
             .collect::<Vec<_>>(),
     )?;
-    once("--fanout", &axes.fanouts)?;
-    once("--rate", &axes.rates)?;
-    once("--loss", &axes.losses)?;
-    once("--down", &axes.downs)?;
-    once("--topology", &axes.topologies)?;
-    once("--missed", &axes.missed)?;
-    once("--clock", &axes.clocks)?;
-    once("--voters", &axes.voters)?;
-    once("--workload", &axes.mixes)?;
-    once("--read-at", &axes.read_at)?;
-    once("--program", &axes.programs)?;
-    once("--against", &stores.iter().map(|store| &store.name).collect::<Vec<_>>())?;
+    check_no_duplicates("--fanout", &axes.fanouts)?;
+    check_no_duplicates("--rate", &axes.rates)?;
+    check_no_duplicates("--loss", &axes.losses)?;
+    check_no_duplicates("--down", &axes.downs)?;
+    check_no_duplicates("--topology", &axes.topologies)?;
+    check_no_duplicates("--missed", &axes.missed)?;
+    check_no_duplicates("--clock", &axes.clocks)?;
+    check_no_duplicates("--voters", &axes.voters)?;
+    check_no_duplicates("--workload", &axes.mixes)?;
+    check_no_duplicates("--read-at", &axes.read_at)?;
+    check_no_duplicates("--program", &axes.programs)?;
+    check_no_duplicates("--against", &stores.iter().map(|store| &store.name).collect::<Vec<_>>())?;
     axes.missed
         .iter()
-        .try_for_each(|missed| bounds("--missed", *missed, 1, WRITES_MAX, "writes"))?;
+        .try_for_each(|missed| check_bounds("--missed", *missed, 1, WRITES_MAX, "writes"))?;
     let is_only_strong = axes.levels.len() + axes.voters.len() > 0
         && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
     let has_strong = axes.levels.is_empty() && !axes.varies_gossip()
@@ -422,16 +422,16 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
 fn check(point: &Point) -> Result<(), CompareArgsError> {
     let nodes = point.configuration.nodes;
     check_numbers(&point.config)?;
-    bounds("--down", point.conditions.down, 0, nodes - 1, "nodes, since one must stay up")?;
-    bounds(
+    check_bounds("--down", point.conditions.down, 0, nodes - 1, "nodes, since one must stay up")?;
+    check_bounds(
         "--voters",
         point.conditions.voters_wanted.unwrap_or(1),
         1,
         point.candidates().max(1),
         "voters, the number of nodes",
     )?;
-    let least = if point.conditions.joiner.is_some() { 3 } else { 1 };
-    bounds("--nodes", nodes, least, NODES_SIMULATED_MAX, "nodes with --missed")
+    let nodes_min = if point.conditions.joiner.is_some() { 3 } else { 1 };
+    check_bounds("--nodes", nodes, nodes_min, NODES_SIMULATED_MAX, "nodes with --missed")
 }
 
 fn check_faults(point: &Point) -> Result<(), String> {
@@ -439,7 +439,7 @@ fn check_faults(point: &Point) -> Result<(), String> {
     let failing: BTreeSet<_> =
         victims(faults.clone(), &Vec::from_iter(0..nodes)).iter().map(|it| it.0).collect();
     for fault in faults {
-        let why = if point.conditions.joiner.is_some() {
+        let reason = if point.conditions.joiner.is_some() {
             "cannot be combined with --missed: use another profile".to_owned()
         } else if fault.node >= Some(nodes) {
             format!("names no node: they are n1 to n{nodes}, or 0 to {}", nodes - 1)
@@ -450,7 +450,7 @@ fn check_faults(point: &Point) -> Result<(), String> {
         } else {
             continue;
         };
-        return Err(format!("the fault {fault:#} {why}"));
+        return Err(format!("the fault {fault:#} {reason}"));
     }
     Ok(())
 }
@@ -475,7 +475,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strong_mode_is_judged_above_256_nodes_or_a_note_says_that_it_is_not() {
+    fn above_256_nodes_strong_mode_runs_or_its_omission_is_noted() {
         for (flags, strong, has_note) in [
             ("--nodes 8", &[8][..], false),
             ("--nodes 257", &[], true),
@@ -483,9 +483,9 @@ mod tests {
             ("--nodes 8,10000 --fail-if lost>0", &[8], true),
             ("--nodes 257 --consistency eventual", &[], false),
         ] {
-            let words = format!("compare --simulate --profiles lan {flags}");
-            let matches =
-                Options::augment_args(Command::new("compare")).get_matches_from(words.split(' '));
+            let command_line = format!("compare --simulate --profiles lan {flags}");
+            let matches = Options::augment_args(Command::new("compare"))
+                .get_matches_from(command_line.split(' '));
             let plan = Plan::of(&Options::from_arg_matches(&matches).unwrap(), None).unwrap();
             let sizes =
                 plan.points.iter().filter(|it| it.is_strong()).map(|it| it.configuration.nodes);

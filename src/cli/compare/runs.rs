@@ -18,7 +18,7 @@ use crate::task;
 use crate::text::counted;
 
 /// A comparison that is expected to take at least this long prints its estimate first.
-const LONG: Duration = Duration::from_secs(60);
+const ESTIMATE_THRESHOLD: Duration = Duration::from_secs(60);
 
 const PROGRAM_UNITS: &str = "Maelstrom divides messages by broadcasts plus reads, which halves them, and its latency \
     ends at the last stale read, before the last arrival. --challenge gives its figures.";
@@ -49,7 +49,7 @@ pub(super) async fn measure(
     results.command = Some(plan.command_line());
     results.notes.extend(plan.notes.clone());
     let (runs, expected) = (plan.points.len() * plan.config.runs, plan.expected_duration());
-    if expected >= LONG && results.question.is_none() {
+    if expected >= ESTIMATE_THRESHOLD && results.question.is_none() {
         let minutes = counted(expected.as_secs().saturating_add(30) / 60, "minute");
         eprintln!("{runs} runs will take roughly {minutes}. Ctrl-C keeps the finished ones.");
     }
@@ -64,8 +64,8 @@ pub(super) async fn measure(
     let progress = runs_bar(runs as u64);
     let all = async {
         for number in 0..plan.config.runs {
-            for (at, point) in plan.points.iter().enumerate() {
-                if failures.contains_key(&at) {
+            for (index, point) in plan.points.iter().enumerate() {
+                if failures.contains_key(&index) {
                     progress.inc(1);
                     continue;
                 }
@@ -81,11 +81,13 @@ pub(super) async fn measure(
                     signals.next().await;
                     is_stopped = true;
                 };
-                let run = one(plan, aligned, number, stop).await;
-                let mut run = match run.map_err(|why| format!("{point}: {why}")) {
-                    Err(why) if point.conditions.program.is_some() && !is_stopped => {
-                        results.notes.extend(why.lines().next().map(|it| format!("Failed: {it}")));
-                        failures.insert(at, why);
+                let run = run_once(plan, aligned, number, stop).await;
+                let mut run = match run.map_err(|reason| format!("{point}: {reason}")) {
+                    Err(reason) if point.conditions.program.is_some() && !is_stopped => {
+                        results
+                            .notes
+                            .extend(reason.lines().next().map(|it| format!("Failed: {it}")));
+                        failures.insert(index, reason);
                         if failures.len() == programs {
                             return Ok(());
                         }
@@ -108,7 +110,7 @@ pub(super) async fn measure(
     errors.reduce(|all, next| format!("{all}\n{next}")).map_or(Ok(()), Err)
 }
 
-async fn one(
+async fn run_once(
     plan: &Plan,
     point: Point,
     run: usize,

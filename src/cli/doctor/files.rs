@@ -5,8 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use super::{Finding, size};
-use crate::cli::node::earlier::Earlier;
+use super::{Finding, format_size};
+use crate::cli::node::earlier::PreviousDirectory;
 use crate::cli::node::salvageable;
 use crate::cli::settings::Settings;
 use crate::net::{IdentityError, Secret};
@@ -59,7 +59,9 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
     let name = path.display();
     let examined = match examine(path) {
         Ok(examined) => examined,
-        Err(error) => return refused(path, &error).into_iter().chain(locks(path)).collect(),
+        Err(error) => {
+            return start_error_findings(path, &error).into_iter().chain(check_lock(path)).collect();
+        }
     };
     let existing = path.ancestors().find(|it| it.as_os_str().is_empty() || it.exists());
     // The empty ancestor of a relative path such as `data` is the current directory.
@@ -67,42 +69,48 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
         Some(it) if !it.as_os_str().is_empty() => it,
         _ => Path::new("."),
     };
-    let what = match examined {
+    let description = match examined {
         Examined::Absent => format!("{name} does not exist yet and can be created"),
         Examined::New => format!("{name} is empty and can be written"),
         Examined::Begun => format!("{name} holds a node's data and can be written"),
     };
     let mut findings = vec![match writable(existing) {
-        Ok(()) => Finding::ok("data", what),
+        Ok(()) => Finding::ok("data", description),
         Err(error) => {
-            let what = format!("{} cannot be written: {error}", existing.display());
+            let description = format!("{} cannot be written: {error}", existing.display());
             let fix = match examined {
                 // Do not suggest taking over the existing ancestor, which may belong to another user.
                 Examined::Absent => format!("make {name} and give it to the node's account"),
-                _ => unlock(&error, existing),
+                _ => writability_fix(&error, existing),
             };
             let fix = format!("{fix}, or choose another one with --data");
             match is_named || examined != Examined::Absent {
-                true => Finding::fail("data", what, fix),
-                false => {
-                    Finding::warn("data", format!("{name} cannot be created here: {what}"), fix)
-                }
+                true => Finding::fail("data", description, fix),
+                false => Finding::warn(
+                    "data",
+                    format!("{name} cannot be created here: {description}"),
+                    fix,
+                ),
             }
         }
     }];
     if examined != Examined::Absent {
-        findings.extend(mode(path));
-        findings.extend(locks(path));
+        findings.extend(check_permissions(path));
+        findings.extend(check_lock(path));
     }
-    findings.extend(space(existing));
+    findings.extend(check_free_space(existing));
     findings
 }
 
 /// Warns if this directory has no cluster secret, but one that this account used earlier has.
 pub(super) fn earlier(settings: &Settings) -> Option<Finding> {
-    let earlier = Earlier::find(settings).filter(|it| it.is_preferred)?;
-    let what = "an earlier node of this account has a cluster's secret in another directory";
-    Some(Finding::warn("data", what, format!("if you meant that one, run `{}`", earlier.command())))
+    let earlier = PreviousDirectory::find(settings).filter(|it| it.is_preferred)?;
+    let description = "an earlier node of this account has a cluster's secret in another directory";
+    Some(Finding::warn(
+        "data",
+        description,
+        format!("if you meant that one, run `{}`", earlier.command()),
+    ))
 }
 
 /// Checks that the data directory matches the `wanted` numbers of shards and replicas. Returns `None` if neither is
@@ -123,7 +131,7 @@ pub(super) fn layout(path: &Path, wanted: Option<Layout>) -> Option<Finding> {
 }
 
 /// Converts a start-up error into a finding with a fix.
-fn refused(path: &Path, error: &StartError) -> Vec<Finding> {
+fn start_error_findings(path: &Path, error: &StartError) -> Vec<Finding> {
     let name = path.display();
     let fix = match error {
         StartError::Storage(StorageError::Foreign { .. } | StorageError::NotDirectory { .. }) => {
@@ -135,7 +143,7 @@ fn refused(path: &Path, error: &StartError) -> Vec<Finding> {
         StartError::Storage(StorageError::NewerFormat { .. }) => {
             "run the newer program that wrote it".to_owned()
         }
-        StartError::Storage(StorageError::ReadOnly { source, .. }) => unlock(source, path),
+        StartError::Storage(StorageError::ReadOnly { source, .. }) => writability_fix(source, path),
         error if salvageable(error) => {
             "restore a backup, or run `quorumor node --salvage` to keep the readable data"
                 .to_owned()
@@ -146,7 +154,7 @@ fn refused(path: &Path, error: &StartError) -> Vec<Finding> {
 }
 
 /// Returns the advice for making `path` writable.
-fn unlock(error: &io::Error, path: &Path) -> String {
+fn writability_fix(error: &io::Error, path: &Path) -> String {
     match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => {
             format!("mount the disk of {} for writing", path.display())
@@ -162,28 +170,28 @@ fn writable(folder: &Path) -> io::Result<()> {
     fs::remove_file(&trial)
 }
 
-fn mode(path: &Path) -> Option<Finding> {
-    let mode = system::exposed_mode(&system::open_any(path).ok()?).ok()??;
-    let what = format!("{} is {}", path.display(), advice::exposure(mode));
-    Some(Finding::warn("data", what, advice::make_private(path)))
+fn check_permissions(path: &Path) -> Option<Finding> {
+    let check_permissions = system::exposed_mode(&system::open_any(path).ok()?).ok()??;
+    let description = format!("{} is {}", path.display(), advice::exposure(check_permissions));
+    Some(Finding::warn("data", description, advice::make_private(path)))
 }
 
-fn locks(path: &Path) -> Option<Finding> {
+fn check_lock(path: &Path) -> Option<Finding> {
     let process = lock_holder(path)?.map(|id| format!(" (process {id})")).unwrap_or_default();
     Some(Finding::ok("data", format!("{} is locked{process}: a node runs on it", path.display())))
 }
 
-fn space(folder: &Path) -> Option<Finding> {
+fn check_free_space(folder: &Path) -> Option<Finding> {
     let free = fs4::available_space(folder).ok()?;
-    let what = format!("{} free", size(free));
+    let description = format!("{} free", format_size(free));
     Some(if free < FREE_BYTES_MIN {
         Finding::warn(
             "data",
-            format!("only {what}; a node refuses writes when its disk is full"),
+            format!("only {description}; a node refuses writes when its disk is full"),
             "free some space, or choose another disk with --data",
         )
     } else {
-        Finding::ok("data", what)
+        Finding::ok("data", description)
     })
 }
 
@@ -199,7 +207,7 @@ mod tests {
     const EVERYWHERE: &str = "0.0.0.0:7400";
 
     #[test]
-    fn a_secret_is_needed_where_others_can_reach() {
+    fn a_secret_is_required_beyond_loopback() {
         assert_eq!(secret(None, LOOPBACK.parse().unwrap()).health, Health::Ok);
         let finding = secret(None, EVERYWHERE.parse().unwrap());
         assert_eq!(finding.health, Health::Fail);
@@ -207,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_others_can_read_fails_and_one_that_they_cannot_is_fine() {
+    fn a_secret_file_must_be_private() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
         let listen = EVERYWHERE.parse().unwrap();
@@ -221,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_is_judged_and_left_as_it_was() {
+    fn the_data_directory_is_checked_without_changing_it() {
         let folder = tempfile::tempdir().unwrap();
         let missing = folder.path().join("a").join("b");
         let findings = data(&missing, true);
@@ -249,33 +257,36 @@ mod tests {
 
     /// Each directory that a starting node would refuse fails the check, with a specific fix.
     #[test]
-    fn what_a_start_refuses_is_no_good() {
+    fn directories_refused_at_startup_fail_the_check() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
-        let judged = || {
+        let first_finding = || {
             let finding = data(&path, true).remove(0);
             (finding.health, finding.what, finding.fix.unwrap_or_default())
         };
         std::os::unix::fs::symlink(folder.path().join("gone"), &path).unwrap();
-        let (health, what, fix) = judged();
-        assert!(health == Health::Fail && what.contains("link") && fix.contains("mkdir"), "{what}");
+        let (health, description, fix) = first_finding();
+        assert!(
+            health == Health::Fail && description.contains("link") && fix.contains("mkdir"),
+            "{description}"
+        );
         fs::create_dir(folder.path().join("gone")).unwrap();
-        assert_eq!(judged().0, Health::Ok);
+        assert_eq!(first_finding().0, Health::Ok);
         fs::write(path.join("thesis.txt"), "x").unwrap();
-        let (health, what, fix) = judged();
-        assert!(health == Health::Fail && what.contains("thesis.txt"), "{what}");
+        let (health, description, fix) = first_finding();
+        assert!(health == Health::Fail && description.contains("thesis.txt"), "{description}");
         assert!(fix.contains("--data"), "{fix}");
         fs::remove_file(path.join("thesis.txt")).unwrap();
         let directory = crate::storage::Directory::open(&path).unwrap();
-        assert_eq!(judged().0, Health::Ok);
+        assert_eq!(first_finding().0, Health::Ok);
         directory.write_blob("roster", b"x").unwrap();
         drop(directory);
         fs::remove_file(path.join("journal.blob")).unwrap();
-        let (health, what, fix) = judged();
-        assert!(health == Health::Fail && what.contains("is missing"), "{what}");
+        let (health, description, fix) = first_finding();
+        assert!(health == Health::Fail && description.contains("is missing"), "{description}");
         assert!(fix.contains("--salvage"), "{fix}");
-        let sealed = io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
-        assert!(unlock(&sealed, &path).contains("mount"));
-        assert!(unlock(&io::ErrorKind::PermissionDenied.into(), &path).contains("chown"));
+        let read_only = io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
+        assert!(writability_fix(&read_only, &path).contains("mount"));
+        assert!(writability_fix(&io::ErrorKind::PermissionDenied.into(), &path).contains("chown"));
     }
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use super::network::MDNS_PORT;
-use super::{Finding, ask};
+use super::{Finding, program_output};
 use crate::system::advice::{ProgramFirewall, program_firewall};
 
 /// How deep jumps are followed.
@@ -22,15 +22,16 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     if let Some(firewall) = std::env::current_exe().ok().and_then(|it| program_firewall(&it)) {
         return vec![by_program(firewall)];
     }
-    let [nft, iptables] = match [ask("nft", &["list", "ruleset"]), ask("iptables", &["-S"])] {
-        [None, None] => {
-            return vec![Finding::skipped(
-                "firewall",
-                "reading its rules takes root, and nft or iptables",
-            )];
-        }
-        rules => rules.map(Option::unwrap_or_default),
-    };
+    let [nft, iptables] =
+        match [program_output("nft", &["list", "ruleset"]), program_output("iptables", &["-S"])] {
+            [None, None] => {
+                return vec![Finding::skipped(
+                    "firewall",
+                    "reading its rules takes root, and nft or iptables",
+                )];
+            }
+            rules => rules.map(Option::unwrap_or_default),
+        };
     if nft.trim().is_empty() && iptables.trim().is_empty() {
         return vec![Finding::ok("firewall", "no rules in this network namespace")];
     }
@@ -41,19 +42,20 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     } else {
         None
     };
-    let judge = |(protocol, port)| {
+    let check_port = |(protocol, port)| {
         let mut chains = iptables_chains(&iptables, protocol);
         let managed = !chains.is_empty();
         // Both tools list the rules that `iptables` created. Keep only its copy, so that the fix uses its syntax.
-        let own = |chain: &Chain| !(managed && chain.table == "ip filter" && chain.name == "INPUT");
-        chains.extend(nft_chains(&nft, protocol).into_iter().filter(own));
+        let is_not_duplicate =
+            |chain: &Chain| !(managed && chain.table == "ip filter" && chain.name == "INPUT");
+        chains.extend(nft_chains(&nft, protocol).into_iter().filter(is_not_duplicate));
         finding(&chains, protocol, port, manager)
     };
-    [("udp", listen.port()), ("udp", MDNS_PORT), ("tcp", listen.port())].map(judge).into()
+    [("udp", listen.port()), ("udp", MDNS_PORT), ("tcp", listen.port())].map(check_port).into()
 }
 
 fn by_program(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
-    let rules = ask(query.0, query.1).unwrap_or_default();
+    let rules = program_output(query.0, query.1).unwrap_or_default();
     match admits(&rules, &admitted) {
         true => Finding::ok("firewall", "it admits this program"),
         false => Finding::warn(
@@ -78,24 +80,26 @@ fn admits(rules: &str, program: &str) -> bool {
 
 fn finding(chains: &[Chain], protocol: &str, port: u16, manager: Option<&str>) -> Finding {
     let kind = protocol.to_uppercase();
-    let Some((chain, why)) = closed(chains, port) else {
+    let Some((chain, reason)) = find_blocking_chain(chains, port) else {
         return Finding::ok("firewall", format!("no visible rule blocks {kind} port {port}"));
     };
-    let what = match why {
-        Closed::Named(rule) => format!("{kind} port {port} is closed by `{rule}` ({chain})"),
-        Closed::Unnamed => {
+    let description = match reason {
+        Closed::ByPortRule(rule) => format!("{kind} port {port} is closed by `{rule}` ({chain})"),
+        Closed::ByDefault => {
             format!(
                 "packets from outside are dropped, and nothing lets {kind} port {port} in ({chain})"
             )
         }
     };
-    let own = match chain.table.as_str() {
+    let direct_command = match chain.table.as_str() {
         IPTABLES => format!("iptables -I {} -p KIND --dport PORT -j ACCEPT", chain.name),
         table => format!("nft insert rule {table} {} KIND dport PORT accept", chain.name),
     };
-    let command =
-        manager.unwrap_or(&own).replace("PORT", &port.to_string()).replace("KIND", protocol);
-    Finding::warn("firewall", what, format!("if peers cannot connect: `{command}`"))
+    let command = manager
+        .unwrap_or(&direct_command)
+        .replace("PORT", &port.to_string())
+        .replace("KIND", protocol);
+    Finding::warn("firewall", description, format!("if peers cannot connect: `{command}`"))
 }
 
 /// The placeholder table name of chains that come from `iptables`.
@@ -110,7 +114,7 @@ struct Chain {
     /// Whether this chain is an entry point for incoming packets.
     is_input: bool,
     /// Whether the chain's default policy is to drop.
-    drops: bool,
+    drops_by_default: bool,
     rules: Vec<Rule>,
 }
 
@@ -126,7 +130,7 @@ struct Rule {
     /// The inclusive ranges of destination ports that the rule matches, if it names any.
     ports: Option<Vec<(u16, u16)>>,
     /// Whether the rule has a condition beyond the protocol.
-    asks: bool,
+    has_condition: bool,
     verdict: Verdict,
 }
 
@@ -142,45 +146,52 @@ enum Verdict {
 #[derive(Debug, PartialEq, Eq)]
 enum Closed {
     /// This rule names the port and drops it.
-    Named(String),
+    ByPortRule(String),
     /// An unconditional rule or the default policy drops it.
-    Unnamed,
+    ByDefault,
 }
 
 /// Returns the first input chain that blocks a port, and the reason.
-fn closed(chains: &[Chain], port: u16) -> Option<(&Chain, Closed)> {
+fn find_blocking_chain(chains: &[Chain], port: u16) -> Option<(&Chain, Closed)> {
     chains.iter().filter(|chain| chain.is_input).find_map(|chain| {
-        let decided = follow(chains, chain, port, false, 0);
-        let decided = decided.unwrap_or(if chain.drops { Err(Closed::Unnamed) } else { Ok(()) });
-        decided.err().map(|why| (chain, why))
+        let decided = evaluate(chains, chain, port, false, 0);
+        let decided =
+            decided.unwrap_or(if chain.drops_by_default { Err(Closed::ByDefault) } else { Ok(()) });
+        decided.err().map(|reason| (chain, reason))
     })
 }
 
-/// Evaluates a chain for a port. Returns `None` if no rule decides. After a conditional jump (`sometimes`), only rules
+/// Evaluates a chain for a port. Returns `None` if no rule decides. After a conditional jump (`is_conditional`), only rules
 /// that name the port count.
-fn follow(
+fn evaluate(
     chains: &[Chain],
     chain: &Chain,
     port: u16,
-    sometimes: bool,
+    is_conditional: bool,
     depth: usize,
 ) -> Option<Result<(), Closed>> {
     chain.rules.iter().find_map(|rule| {
-        let named = match &rule.ports {
+        let names_port = match &rule.ports {
             Some(ports) if !ports.iter().any(|(from, to)| (*from..=*to).contains(&port)) => {
                 return None;
             }
             ports => ports.is_some(),
         };
-        let counts = named || !(rule.asks || sometimes);
+        let counts = names_port || !(rule.has_condition || is_conditional);
         match &rule.verdict {
             Verdict::Accept if counts => Some(Ok(())),
-            Verdict::Drop if named => Some(Err(Closed::Named(rule.text.clone()))),
-            Verdict::Drop if counts => Some(Err(Closed::Unnamed)),
+            Verdict::Drop if names_port => Some(Err(Closed::ByPortRule(rule.text.clone()))),
+            Verdict::Drop if counts => Some(Err(Closed::ByDefault)),
             Verdict::Jump(to) if depth < JUMPS_MAX => {
                 let mut others = chains.iter().filter(|it| it.table == chain.table);
                 let to = others.find(|it| it.name == *to)?;
-                follow(chains, to, port, sometimes || (rule.asks && !named), depth + 1)
+                evaluate(
+                    chains,
+                    to,
+                    port,
+                    is_conditional || (rule.has_condition && !names_port),
+                    depth + 1,
+                )
             }
             _ => None,
         }
@@ -188,15 +199,15 @@ fn follow(
 }
 
 /// The `nft` keywords that begin a statement, such as a counter, rather than a condition.
-const IDLE_WORDS: &[&str] = &["counter", "log", "limit", "reject"];
+const STATEMENT_KEYWORDS: &[&str] = &["counter", "log", "limit", "reject"];
 
 /// Parses the output of `nft list ruleset`.
 fn nft_chains(text: &str, protocol: &str) -> Vec<Chain> {
     let (mut chains, mut table) = (Vec::<Chain>::new(), None);
     let mut in_chain = false;
     for line in text.lines().map(str::trim) {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        match words.as_slice() {
+        let tokens: Vec<&str> = line.split_whitespace().collect();
+        match tokens.as_slice() {
             ["table", family, name, "{"] => {
                 table =
                     matches!(*family, "ip" | "ip6" | "inet").then(|| format!("{family} {name}"));
@@ -206,7 +217,13 @@ fn nft_chains(text: &str, protocol: &str) -> Vec<Chain> {
                 if let Some(table) = &table {
                     let (table, name) = (table.clone(), (*name).to_owned());
                     let rules = Vec::new();
-                    chains.push(Chain { table, name, is_input: false, drops: false, rules });
+                    chains.push(Chain {
+                        table,
+                        name,
+                        is_input: false,
+                        drops_by_default: false,
+                        rules,
+                    });
                 }
             }
             ["}"] => in_chain = false,
@@ -214,12 +231,12 @@ fn nft_chains(text: &str, protocol: &str) -> Vec<Chain> {
             ["type", ..] => {
                 if let Some(chain) = chains.last_mut() {
                     chain.is_input = line.contains("hook input");
-                    chain.drops = line.contains("policy drop");
+                    chain.drops_by_default = line.contains("policy drop");
                 }
             }
-            words => {
-                if let Some(chain) = chains.last_mut().filter(|_| !words.is_empty()) {
-                    chain.rules.push(nft_rule(line, words, protocol));
+            tokens => {
+                if let Some(chain) = chains.last_mut().filter(|_| !tokens.is_empty()) {
+                    chain.rules.push(nft_rule(line, tokens, protocol));
                 }
             }
         }
@@ -227,47 +244,47 @@ fn nft_chains(text: &str, protocol: &str) -> Vec<Chain> {
     chains
 }
 
-fn nft_rule(text: &str, words: &[&str], protocol: &str) -> Rule {
-    let after = |word: &str| {
-        let at = words.iter().position(|it| *it == word)?;
-        words.get(at + 1).map(|next| (*next).to_owned())
+fn nft_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
+    let after = |token: &str| {
+        let at = tokens.iter().position(|it| *it == token)?;
+        tokens.get(at + 1).map(|next| (*next).to_owned())
     };
     let jump = after("jump").or_else(|| after("goto"));
     let verdict = match jump {
         Some(chain) => Verdict::Jump(chain),
-        None if words.contains(&"accept") => Verdict::Accept,
-        None if words.contains(&"drop") || words.contains(&"reject") => Verdict::Drop,
+        None if tokens.contains(&"accept") => Verdict::Accept,
+        None if tokens.contains(&"drop") || tokens.contains(&"reject") => Verdict::Drop,
         None => Verdict::None,
     };
-    let speaks_of = words
+    let dport_index = tokens
         .windows(2)
         .position(|pair| matches!(pair, [kind, "dport"] if [protocol, "th"].contains(kind)));
-    let ports = speaks_of.and_then(|at| {
-        let rest = words.get(at + 2..)?;
+    let ports = dport_index.and_then(|at| {
+        let rest = tokens.get(at + 2..)?;
         let end =
             if rest.first() == Some(&"{") { rest.iter().position(|it| *it == "}")? } else { 1 };
         ranges(rest.get(..end)?)
     });
-    let first = words.first().copied().unwrap_or_default();
-    let asks = !(IDLE_WORDS.contains(&first)
+    let first = tokens.first().copied().unwrap_or_default();
+    let has_condition = !(STATEMENT_KEYWORDS.contains(&first)
         || matches!(first, "accept" | "drop" | "jump" | "goto")
-        || words.starts_with(&["meta", "l4proto", protocol])
-        || words.starts_with(&["ip", "protocol", protocol]));
+        || tokens.starts_with(&["meta", "l4proto", protocol])
+        || tokens.starts_with(&["ip", "protocol", protocol]));
     // A port that is not numeric, such as a named set, still counts as a condition.
-    Rule { text: text.to_owned(), ports, asks, verdict }
+    Rule { text: text.to_owned(), ports, has_condition, verdict }
 }
 
 /// Parses ports and port ranges in the syntax of `nft` or `iptables`. Returns `None` if there are none.
-fn ranges(words: &[&str]) -> Option<Vec<(u16, u16)>> {
-    let number = |word: &str| match word {
+fn ranges(tokens: &[&str]) -> Option<Vec<(u16, u16)>> {
+    let number = |token: &str| match token {
         "mdns" => Some(MDNS_PORT),
-        word => word.parse().ok(),
+        token => token.parse().ok(),
     };
-    let ranges: Vec<_> = words
+    let ranges: Vec<_> = tokens
         .iter()
-        .flat_map(|word| word.split(','))
-        .filter_map(|word| {
-            let (from, to) = word.split_once(['-', ':']).unwrap_or((word, word));
+        .flat_map(|token| token.split(','))
+        .filter_map(|token| {
+            let (from, to) = token.split_once(['-', ':']).unwrap_or((token, token));
             number(from).zip(number(to))
         })
         .collect();
@@ -278,18 +295,18 @@ fn ranges(words: &[&str]) -> Option<Vec<(u16, u16)>> {
 fn iptables_chains(text: &str, protocol: &str) -> Vec<Chain> {
     let mut chains: Vec<Chain> = Vec::new();
     for line in text.lines() {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        match words.as_slice() {
+        let tokens: Vec<&str> = line.split_whitespace().collect();
+        match tokens.as_slice() {
             ["-P" | "-N", name, policy @ ..] => chains.push(Chain {
                 table: IPTABLES.to_owned(),
                 name: (*name).to_owned(),
                 is_input: *name == "INPUT",
-                drops: policy.first() == Some(&"DROP"),
+                drops_by_default: policy.first() == Some(&"DROP"),
                 rules: Vec::new(),
             }),
-            ["-A", name, words @ ..] => {
+            ["-A", name, tokens @ ..] => {
                 if let Some(chain) = chains.iter_mut().find(|chain| chain.name == *name) {
-                    chain.rules.push(iptables_rule(line, words, protocol));
+                    chain.rules.push(iptables_rule(line, tokens, protocol));
                 }
             }
             _ => {}
@@ -298,10 +315,10 @@ fn iptables_chains(text: &str, protocol: &str) -> Vec<Chain> {
     chains
 }
 
-fn iptables_rule(text: &str, words: &[&str], protocol: &str) -> Rule {
+fn iptables_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
     let after = |wanted: &[&str]| {
-        let at = words.iter().position(|word| wanted.contains(word))?;
-        words.get(at + 1).copied()
+        let at = tokens.iter().position(|token| wanted.contains(token))?;
+        tokens.get(at + 1).copied()
     };
     let verdict = match after(&["-j", "-g"]) {
         Some("ACCEPT") => Verdict::Accept,
@@ -309,12 +326,12 @@ fn iptables_rule(text: &str, words: &[&str], protocol: &str) -> Rule {
         Some(chain) => Verdict::Jump(chain.to_owned()),
         None => Verdict::None,
     };
-    let is_meant = after(&["-p"]) == Some(protocol);
-    let ports = after(&["--dport", "--dports"]).filter(|_| is_meant);
+    let matches_protocol = after(&["-p"]) == Some(protocol);
+    let ports = after(&["--dport", "--dports"]).filter(|_| matches_protocol);
     let ports = ports.and_then(|ports| ranges(&[ports]));
-    let rest = if is_meant { words.get(2..).unwrap_or_default() } else { words };
-    let asks = !matches!(rest.first(), Some(&"-j" | &"-g"));
-    Rule { text: text.to_owned(), ports, asks, verdict }
+    let rest = if matches_protocol { tokens.get(2..).unwrap_or_default() } else { tokens };
+    let has_condition = !matches!(rest.first(), Some(&"-j" | &"-g"));
+    Rule { text: text.to_owned(), ports, has_condition, verdict }
 }
 
 #[cfg(test)]
@@ -335,7 +352,7 @@ mod tests {
         } else {
             nft_chains(text, "udp")
         };
-        closed(&chains, port).is_none()
+        find_blocking_chain(&chains, port).is_none()
     }
 
     #[test]
@@ -393,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_join_port_is_judged_by_the_rules_for_tcp() {
+    fn the_join_port_is_checked_against_tcp_rules() {
         let fix = |rule| finding(&nft_chains(&nft(rule, "drop"), "tcp"), "tcp", 7400, None).fix;
         assert!(fix("udp dport 7400 accept\n").unwrap().contains("tcp dport 7400 accept"));
         assert_eq!(fix("tcp dport 7400 accept\n"), None);

@@ -4,11 +4,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::{Finding, ask, size};
+use super::{Finding, format_size, program_output};
 use crate::system::{self, advice};
 
 /// 2026-01-01 in Unix time. This program was built later, so a clock that shows an earlier time is wrong.
-const MADE_AFTER: Duration = Duration::from_secs(1_767_225_600);
+const PLAUSIBLE_TIME_MIN: Duration = Duration::from_secs(1_767_225_600);
 /// Enough file descriptors for the peers, a few clients and the data files.
 const OPEN_FILES_MIN: u64 = 1024;
 /// The socket buffer size that a node requests; see `net/socket.rs`.
@@ -21,14 +21,15 @@ pub(super) fn clock() -> Vec<Finding> {
     let now = SystemTime::now();
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let shown = humantime::format_rfc3339_seconds(now);
-    if since < MADE_AFTER {
+    if since < PLAUSIBLE_TIME_MIN {
         return vec![Finding::warn(
             "clock",
             format!("it shows {shown}, which predates this release; keys would expire wrongly"),
             advice::SET_CLOCK,
         )];
     }
-    let synchronized = ask("timedatectl", &["show", "--property=NTPSynchronized", "--value"]);
+    let synchronized =
+        program_output("timedatectl", &["show", "--property=NTPSynchronized", "--value"]);
     vec![match synchronized.as_deref().map(str::trim) {
         Some("no") => Finding::warn(
             "clock",
@@ -42,41 +43,42 @@ pub(super) fn clock() -> Vec<Finding> {
 
 /// Checks the limit on open files.
 pub(super) fn open_files() -> Finding {
-    judge_open_files(system::open_files_max())
+    evaluate_open_files(system::open_files_max())
 }
 
-fn judge_open_files(most: Option<u64>) -> Finding {
-    match most {
-        Some(most) if most < OPEN_FILES_MIN => Finding::warn(
+fn evaluate_open_files(limit: Option<u64>) -> Finding {
+    match limit {
+        Some(limit) if limit < OPEN_FILES_MIN => Finding::warn(
             "open files",
-            format!("at most {most}: each client takes one"),
+            format!("at most {limit}: each client takes one"),
             format!("`ulimit -n {OPEN_FILES_MIN}` or LimitNOFILE= of the service, or more"),
         ),
-        Some(most) => Finding::ok("open files", format!("at most {most}")),
+        Some(limit) => Finding::ok("open files", format!("at most {limit}")),
         None => Finding::ok("open files", "no limit is known"),
     }
 }
 
 /// Checks that the kernel's UDP buffers can hold a burst of packets.
 pub(super) fn buffers() -> Finding {
-    judge_buffers(system::granted_buffer_bytes(BUFFER_BYTES as usize).ok().map(|it| it as u64))
+    evaluate_buffers(system::granted_buffer_bytes(BUFFER_BYTES as usize).ok().map(|it| it as u64))
 }
 
-fn judge_buffers(most: Option<u64>) -> Finding {
+fn evaluate_buffers(limit: Option<u64>) -> Finding {
     let fix = advice::raise_buffers(BUFFER_BYTES as usize);
-    match most {
-        Some(most) if most < BUFFER_BYTES_MIN => Finding::warn(
+    match limit {
+        Some(limit) if limit < BUFFER_BYTES_MIN => Finding::warn(
             "udp buffers",
-            format!("at most {}: bursts are dropped and retransmitted", size(most)),
+            format!("at most {}: bursts are dropped and retransmitted", format_size(limit)),
             fix,
         ),
-        Some(most) if most < BUFFER_BYTES => Finding::ok(
+        Some(limit) if limit < BUFFER_BYTES => Finding::ok(
             "udp buffers",
-            format!("at most {}, enough for a gigabit; for more: {fix}", size(most)),
+            format!("at most {}, enough for a gigabit; for more: {fix}", format_size(limit)),
         ),
-        Some(most) => {
-            Finding::ok("udp buffers", format!("{}, as much as a node asks for", size(most)))
-        }
+        Some(limit) => Finding::ok(
+            "udp buffers",
+            format!("{}, as much as a node asks for", format_size(limit)),
+        ),
         None => Finding::skipped("udp buffers", "the limit is not known"),
     }
 }
@@ -87,16 +89,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_judged() {
-        assert_eq!(judge_open_files(Some(256)).health, Health::Warn);
-        assert_eq!(judge_open_files(Some(1024)).health, Health::Ok);
-        assert_eq!(judge_open_files(None).health, Health::Ok);
-        assert_eq!(judge_buffers(Some(100_000)).health, Health::Warn);
-        assert_eq!(judge_buffers(Some(212_992)).health, Health::Ok);
+    fn low_limits_cause_warnings() {
+        assert_eq!(evaluate_open_files(Some(256)).health, Health::Warn);
+        assert_eq!(evaluate_open_files(Some(1024)).health, Health::Ok);
+        assert_eq!(evaluate_open_files(None).health, Health::Ok);
+        assert_eq!(evaluate_buffers(Some(100_000)).health, Health::Warn);
+        assert_eq!(evaluate_buffers(Some(212_992)).health, Health::Ok);
     }
 
     #[test]
-    fn the_clock_of_whoever_runs_this_is_later_than_the_program() {
+    fn the_current_time_is_plausible() {
         assert!(clock().iter().all(|finding| !finding.what.contains("predates")));
     }
 }

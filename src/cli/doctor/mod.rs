@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 
-use self::running::Running;
+use self::running::RunningNode;
 use super::Exit;
 use super::exit::{json_text, print};
 use super::node::problems;
@@ -38,11 +38,11 @@ use super::stored::{self, Stored};
 use crate::text::printable;
 
 /// How long an external program, such as `nft`, may run.
-const ASK_MAX: Duration = Duration::from_secs(5);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check whether the external program has exited.
-const ASK_POLL: Duration = Duration::from_millis(10);
+const PROGRAM_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The most output that is read from an external program: enough for the rules of a large firewall.
-const ANSWER_BYTES_MAX: u64 = 4 << 20;
+const OUTPUT_BYTES_MAX: u64 = 4 << 20;
 
 /// Checks whether a node can run on this machine and link with its peers, and suggests fixes.
 ///
@@ -101,8 +101,8 @@ impl Finding {
         Self { check, health: Health::Ok, what: what.into(), fix: None, checked: true }
     }
 
-    fn skipped(check: &'static str, why: impl Into<String>) -> Self {
-        Self { checked: false, ..Self::warn(check, why, "none; this check could not be made") }
+    fn skipped(check: &'static str, reason: impl Into<String>) -> Self {
+        Self { checked: false, ..Self::warn(check, reason, "none; this check could not be made") }
     }
 
     fn warn(check: &'static str, what: impl Into<String>, fix: impl Into<String>) -> Self {
@@ -135,15 +135,15 @@ struct Report {
 
 /// Runs all checks and prints the findings. The exit code says whether a node can work here.
 pub fn run(args: &DoctorArgs) -> Exit {
-    let given = match args.settings.clone().gather(args.config.as_deref()) {
+    let given = match args.settings.clone().with_config_file(args.config.as_deref()) {
         Ok(given) => given,
         Err(exit) => return exit,
     };
-    let asked = Running::ask(given.http());
-    let service = running::service(&asked, &given);
-    let running = asked.ok();
+    let queried = RunningNode::query(given.http());
+    let service = running::service(&queried, &given);
+    let running = queried.ok();
     let settings = match &running {
-        Some(node) => node.settle(given),
+        Some(node) => node.resolve_settings(given),
         None => Stored::JOINED.complete(given),
     };
     let settings = match settings {
@@ -157,7 +157,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Some(fix) => Finding::fail("secret", "none, but the data directory was used with one", fix),
         None => files::secret(settings.secret_file.as_deref(), listen),
     }];
-    findings.extend(running.as_ref().and_then(|node| node.reach(&settings)));
+    findings.extend(running.as_ref().and_then(|node| node.check_reachable(&settings)));
     findings.extend(
         problems(&settings).map(|(check, problem)| {
             Finding::fail(check, problem, "correct or remove this setting")
@@ -185,20 +185,20 @@ pub fn run(args: &DoctorArgs) -> Exit {
     }
     // Check the LAN permission even before a join, while the node would still listen on loopback.
     let needs_links =
-        !listen.ip().is_loopback() && !running.as_ref().is_some_and(Running::has_all_links);
+        !listen.ip().is_loopback() && !running.as_ref().is_some_and(RunningNode::has_all_links);
     findings.extend(network::permission(settings.listen_with(true), needs_links));
-    findings.extend(network::cards(listen));
+    findings.extend(network::check_interfaces(listen));
     findings.extend(firewall::firewall(listen));
     findings.extend(peers::handshakes(&settings, data, running.as_ref()));
-    if !running.as_ref().is_some_and(Running::has_secret) {
-        findings.extend(peers::out_of_reach(&settings));
+    if !running.as_ref().is_some_and(RunningNode::has_secret) {
+        findings.extend(peers::unjoined_lan_nodes(&settings));
     }
     findings.extend(machine::clock());
     findings.push(machine::open_files());
     findings.push(machine::buffers());
-    findings.extend(running.iter().flat_map(Running::consistency));
-    findings.extend(running.iter().flat_map(Running::holding));
-    findings.extend(running.iter().flat_map(Running::losses));
+    findings.extend(running.iter().flat_map(RunningNode::consistency));
+    findings.extend(running.iter().flat_map(RunningNode::holding));
+    findings.extend(running.iter().flat_map(RunningNode::losses));
     findings.insert(0, service);
     let verdict =
         findings.iter().filter(|it| it.checked).map(|it| it.health).max().unwrap_or(Health::Ok);
@@ -235,7 +235,7 @@ fn as_text(report: &Report) -> String {
 }
 
 /// Runs an external program and returns its standard output. Returns `None` if it is missing, fails or times out.
-fn ask(program: &str, arguments: &[&str]) -> Option<String> {
+fn program_output(program: &str, arguments: &[&str]) -> Option<String> {
     let mut child = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
@@ -247,13 +247,13 @@ fn ask(program: &str, arguments: &[&str]) -> Option<String> {
     // Read on another thread, so that the timeout also applies to a program that hangs without output.
     let reader = thread::spawn(move || {
         let mut bytes = Vec::new();
-        pipe.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
+        pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
     });
-    let deadline = Instant::now() + ASK_MAX;
+    let deadline = Instant::now() + PROGRAM_TIMEOUT;
     loop {
         match child.try_wait() {
             Ok(Some(status)) if status.success() => break,
-            Ok(None) if Instant::now() < deadline => thread::sleep(ASK_POLL),
+            Ok(None) if Instant::now() < deadline => thread::sleep(PROGRAM_POLL_INTERVAL),
             _ => {
                 // Ignore errors, because the program may have exited already.
                 let _ = child.kill();
@@ -267,7 +267,7 @@ fn ask(program: &str, arguments: &[&str]) -> Option<String> {
 }
 
 /// Formats a byte count with a binary unit.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     match bytes {
         0..1_048_576 => format!("{} KiB", bytes >> 10),
         1_048_576..1_073_741_824 => format!("{} MiB", bytes >> 20),
@@ -281,17 +281,17 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_program_is_asked_with_patience_and_not_for_ever() {
-        assert_eq!(ask("/bin/sh", &["-c", "echo yes"]).as_deref(), Some("yes\n"));
-        assert_eq!(ask("/bin/sh", &["-c", "exit 1"]), None);
-        assert_eq!(ask("no-such-program-anywhere", &[]), None);
+    fn program_output_is_none_on_failure_or_timeout() {
+        assert_eq!(program_output("/bin/sh", &["-c", "echo yes"]).as_deref(), Some("yes\n"));
+        assert_eq!(program_output("/bin/sh", &["-c", "exit 1"]), None);
+        assert_eq!(program_output("no-such-program-anywhere", &[]), None);
         let began = Instant::now();
-        assert_eq!(ask("/bin/sh", &["-c", "kill -STOP $$"]), None);
-        assert!(began.elapsed() >= ASK_MAX && began.elapsed() < ASK_MAX * 10);
+        assert_eq!(program_output("/bin/sh", &["-c", "kill -STOP $$"]), None);
+        assert!(began.elapsed() >= PROGRAM_TIMEOUT && began.elapsed() < PROGRAM_TIMEOUT * 10);
     }
 
     #[test]
-    fn a_report_names_the_fix_below_what_is_wrong() {
+    fn a_report_prints_each_fix_below_its_problem() {
         let findings = vec![Finding::ok("a", "fine"), Finding::fail("b", "broken", "mend it")];
         let text = as_text(&Report { verdict: Health::Fail, findings });
         let lines: Vec<_> = text.lines().map(str::trim).collect();

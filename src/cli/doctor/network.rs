@@ -118,10 +118,10 @@ pub(super) fn permission(listen: SocketAddr, needs_links: bool) -> Option<Findin
 }
 
 /// Checks the addresses, MTU, multicast and UDP delivery of each network interface.
-pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
+pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
     if listen.ip().is_loopback() {
-        let what = format!("only this machine can reach {listen}");
-        return vec![Finding::skipped("network", what)];
+        let description = format!("only this machine can reach {listen}");
+        return vec![Finding::skipped("network", description)];
     }
     let found = match interfaces() {
         Ok(found) => found,
@@ -135,7 +135,9 @@ pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
     };
     let found: Vec<_> = found
         .into_iter()
-        .filter(|card| listen.ip().is_unspecified() || card.addresses.contains(&listen.ip()))
+        .filter(|interface| {
+            listen.ip().is_unspecified() || interface.addresses.contains(&listen.ip())
+        })
         .collect();
     if found.is_empty() {
         return vec![Finding::fail(
@@ -147,48 +149,53 @@ pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
     let probes = Vec::from_iter(found.iter().map(multicast));
     // One working LAN is enough: every Mac has interfaces that refuse multicast.
     let lans = lan_indexes(&found);
-    let on_lan = found.iter().zip(&probes).filter(|(card, _)| lans.contains(&card.index));
+    let on_lan = found.iter().zip(&probes).filter(|(interface, _)| lans.contains(&interface.index));
     let works = on_lan.flat_map(|(_, probes)| probes).any(|it| it.health == Health::Ok);
-    let excuse = |it: Finding| match works && it.health != Health::Ok {
+    let downgrade = |it: Finding| match works && it.health != Health::Ok {
         true => Finding::ok(it.check, format!("{}; discovery uses another interface", it.what)),
         false => it,
     };
-    let findings = found.iter().zip(probes).flat_map(|(card, probes)| {
-        [vec![network(card)], probes.into_iter().map(excuse).collect(), reach(card)].concat()
+    let findings = found.iter().zip(probes).flat_map(|(interface, probes)| {
+        [
+            vec![check_mtu(interface)],
+            probes.into_iter().map(downgrade).collect(),
+            check_self_delivery(interface),
+        ]
+        .concat()
     });
     findings.collect()
 }
 
-fn network(card: &Interface) -> Finding {
-    let addresses: Vec<_> = card.addresses.iter().map(ToString::to_string).collect();
-    let what = format!("{} has {}", card.name, addresses.join(", "));
-    match system::mtu(&card.name) {
+fn check_mtu(interface: &Interface) -> Finding {
+    let addresses: Vec<_> = interface.addresses.iter().map(ToString::to_string).collect();
+    let description = format!("{} has {}", interface.name, addresses.join(", "));
+    match system::mtu(&interface.name) {
         Some(mtu) if mtu < MTU_MIN => Finding::fail(
             "network",
-            format!("{what}; MTU {mtu} is too small for QUIC"),
-            format!("`ip link set {} mtu {MTU_MIN}` or more", card.name),
+            format!("{description}; MTU {mtu} is too small for QUIC"),
+            format!("`ip link set {} mtu {MTU_MIN}` or more", interface.name),
         ),
-        Some(mtu) => Finding::ok("network", format!("{what}; MTU {mtu}")),
-        None => Finding::ok("network", what),
+        Some(mtu) => Finding::ok("network", format!("{description}; MTU {mtu}")),
+        None => Finding::ok("network", description),
     }
 }
 
 /// Checks that multicast discovery could work on this interface. One working IP version is enough.
-fn multicast(card: &Interface) -> Vec<Finding> {
-    let name = &card.name;
-    let probes = card.probe();
-    let fix = |what: &str| {
+fn multicast(interface: &Interface) -> Vec<Finding> {
+    let name = &interface.name;
+    let probes = interface.probe();
+    let fix = |description: &str| {
         format!(
-            "{what}; until then name the other peers with --peer ADDR, or stay with --discovery off"
+            "{description}; until then name the other peers with --peer ADDR, or stay with --discovery off"
         )
     };
     let worked: Vec<_> =
         probes.iter().filter(|(_, result)| matches!(result, Ok(true))).map(|(ip, _)| *ip).collect();
     if !worked.is_empty() {
-        let what = format!("{name}: multicast loopback works ({})", worked.join(", "));
-        return vec![Finding::ok("multicast", what)];
+        let description = format!("{name}: multicast loopback works ({})", worked.join(", "));
+        return vec![Finding::ok("multicast", description)];
     }
-    let judge = |(ip, result): (&str, io::Result<bool>)| match result {
+    let to_finding = |(ip, result): (&str, io::Result<bool>)| match result {
         Err(error) => Finding::warn(
             "multicast",
             format!("{name} ({ip}): {error}"),
@@ -204,13 +211,13 @@ fn multicast(card: &Interface) -> Vec<Finding> {
             fix(&format!("let UDP port {MDNS_PORT} through the firewall")),
         ),
     };
-    probes.into_iter().map(judge).collect()
+    probes.into_iter().map(to_finding).collect()
 }
 
 /// Checks that a UDP packet to this interface's own address arrives.
-fn reach(card: &Interface) -> Vec<Finding> {
+fn check_self_delivery(interface: &Interface) -> Vec<Finding> {
     // Skip link-local IPv6 addresses, which would need a zone.
-    let own = card.addresses.iter().filter(|address| match address {
+    let own = interface.addresses.iter().filter(|address| match address {
         IpAddr::V4(_) => true,
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     });
@@ -232,9 +239,9 @@ fn reach(card: &Interface) -> Vec<Finding> {
 
 fn arrives(own: IpAddr) -> io::Result<bool> {
     let socket = UdpSocket::bind((own, 0))?;
-    let word = fastrand::u64(..).to_be_bytes();
-    socket.send_to(&word, socket.local_addr()?)?;
-    comes_back(&socket, &word)
+    let payload = fastrand::u64(..).to_be_bytes();
+    socket.send_to(&payload, socket.local_addr()?)?;
+    comes_back(&socket, &payload)
 }
 
 #[cfg(test)]
@@ -244,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_is_told_with_its_holder() {
+    fn a_port_in_use_is_reported_with_its_process() {
         let taken = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = taken.local_addr().unwrap();
         let finding = udp_port(address, Some(None));

@@ -3,7 +3,7 @@
 //! A peer that is linked with the running node passes. For any other peer that `--peer` names or mDNS finds, a trial
 //! handshake shows why there is no link.
 
-use super::running::{Link, Running};
+use super::running::{Link, RunningNode};
 use crate::server::host::identity::examine_id;
 use crate::task;
 use std::collections::BTreeSet;
@@ -28,15 +28,16 @@ const CHECK: &str = "peer";
 pub(super) fn handshakes(
     settings: &Settings,
     data: Option<&Path>,
-    node: Option<&Running>,
+    node: Option<&RunningNode>,
 ) -> Vec<Finding> {
     // Other checks report the settings that cannot be used.
     let Some(trial) = trial(settings, data).map(Arc::new) else { return Vec::new() };
-    let (mut findings, mut addresses, mut strangers) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let (mut findings, mut addresses, mut foreign_nodes) =
+        (Vec::new(), BTreeSet::new(), Vec::new());
     for peer in settings.peer.iter().flatten() {
         match trial.resolve(&peer.host, peer.port) {
             Ok(found) => addresses.extend(found),
-            Err(obstacle) => findings.push(failure(peer, obstacle)),
+            Err(link_failure) => findings.push(failure(peer, link_failure)),
         }
     }
     if let Some(own) = &settings.advertise {
@@ -46,11 +47,11 @@ pub(super) fn handshakes(
     let named = addresses.clone();
     let discovers = settings.discovers();
     if discovers {
-        for (address, obstacle) in future::block_on(trial.browse()) {
-            match obstacle {
+        for (address, link_failure) in future::block_on(trial.browse()) {
+            match link_failure {
                 None => drop(addresses.insert(address)),
-                Some(obstacle) if !addresses.contains(&address) => {
-                    strangers.push((address, obstacle));
+                Some(link_failure) if !addresses.contains(&address) => {
+                    foreign_nodes.push((address, link_failure));
                 }
                 Some(_) => {}
             }
@@ -67,25 +68,27 @@ pub(super) fn handshakes(
     };
     for (address, probe) in Vec::from_iter(addresses.into_iter().map(spawn)) {
         let probe = future::block_on(probe);
-        findings.push(judge(address, named.contains(&address), probe, settings, node));
+        findings.push(evaluate_probe(address, named.contains(&address), probe, settings, node));
     }
     // Other clusters may share the LAN, so their nodes indicate a mistake only if this node has no peer.
     if findings.iter().all(|finding| finding.health != Health::Ok) {
-        findings.extend(strangers.into_iter().map(|(at, obstacle)| failure(at, obstacle)));
-    } else if !strangers.is_empty() {
-        let nodes = counted(strangers.len() as u64, "node");
+        findings
+            .extend(foreign_nodes.into_iter().map(|(at, link_failure)| failure(at, link_failure)));
+    } else if !foreign_nodes.is_empty() {
+        let nodes = counted(foreign_nodes.len() as u64, "node");
         findings.push(Finding::ok(CHECK, format!("ignoring {nodes} of other clusters on the LAN")));
     }
     if discovers && findings.is_empty() {
-        let what = "mDNS finds no other node; if one is running, name it with --peer to test it";
-        findings.push(Finding::skipped(CHECK, what));
+        let description =
+            "mDNS finds no other node; if one is running, name it with --peer to test it";
+        findings.push(Finding::skipped(CHECK, description));
     }
     findings
 }
 
 /// Warns of nodes on the LAN that this node cannot link with because it has no secret, unless it is configured to stay
 /// on loopback.
-pub(super) fn out_of_reach(settings: &Settings) -> Option<Finding> {
+pub(super) fn unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
     let listen = settings.listen_with(true);
     if settings.secret_file.is_some()
         || settings.discovery == Some(LookOnLan::Off)
@@ -104,54 +107,59 @@ pub(super) fn out_of_reach(settings: &Settings) -> Option<Finding> {
 
 /// Evaluates the trial handshake with an address at which the node has no link. A successful `probe` holds the peer's
 /// name.
-fn judge(
+fn evaluate_probe(
     address: SocketAddr,
     is_named: bool,
     probe: Result<String, Obstacle>,
     settings: &Settings,
-    node: Option<&Running>,
+    node: Option<&RunningNode>,
 ) -> Finding {
-    let about = |what: &str| format!("{address}: {what}");
-    match (probe, node, node.and_then(|it| it.obstacle_at(address))) {
+    let with_address = |description: &str| format!("{address}: {description}");
+    match (probe, node, node.and_then(|it| it.link_failure_at(address))) {
         (Ok(name), None, _) => {
-            Finding::ok(CHECK, about(&format!("'{name}' would link with this node")))
+            Finding::ok(CHECK, with_address(&format!("'{name}' would link with this node")))
         }
         (Ok(name), Some(node), _) if node.links().iter().any(|it| it.name == name) => {
-            Finding::ok(CHECK, about(&format!("'{name}' is linked at another address")))
+            Finding::ok(CHECK, with_address(&format!("'{name}' is linked at another address")))
         }
-        (Ok(name), _, obstacle) => {
-            let (cause, remedy) = obstacle.unwrap_or((
+        (Ok(name), _, link_failure) => {
+            let (cause, remedy) = link_failure.unwrap_or((
                 "it has no link yet",
                 "if that lasts, restart the node with this --peer",
             ));
             Finding::warn(
                 CHECK,
-                about(&format!("'{name}' would link, but the running node says: {cause}")),
+                with_address(&format!("'{name}' would link, but the running node says: {cause}")),
                 remedy,
             )
         }
-        (Err(obstacle), ..)
+        (Err(link_failure), ..)
             if settings.secret_file.is_none()
-                && obstacle.kind == RefusedReason::WrongSecret.to_string() =>
+                && link_failure.kind == RefusedReason::WrongSecret.to_string() =>
         {
             Finding::fail(
                 CHECK,
-                about("a node answers, but this one has not joined its cluster"),
+                with_address("a node answers, but this one has not joined its cluster"),
                 "run `quorumor invite` there, and start this node with --join CODE",
             )
         }
         // The address may be a second address of a peer that is already linked.
-        (Err(obstacle), Some(node), None) if !is_named && node.has_all_links() => Finding::warn(
-            CHECK,
-            about(&format!("the node misses no member, but a probe found: {}", obstacle.cause)),
-            obstacle.remedy,
-        ),
-        (Err(obstacle), ..) => failure(address, obstacle),
+        (Err(link_failure), Some(node), None) if !is_named && node.has_all_links() => {
+            Finding::warn(
+                CHECK,
+                with_address(&format!(
+                    "the node misses no member, but a probe found: {}",
+                    link_failure.cause
+                )),
+                link_failure.remedy,
+            )
+        }
+        (Err(link_failure), ..) => failure(address, link_failure),
     }
 }
 
-fn failure(peer: impl std::fmt::Display, obstacle: Obstacle) -> Finding {
-    Finding::fail(CHECK, format!("{peer}: {}", obstacle.cause), obstacle.remedy)
+fn failure(peer: impl std::fmt::Display, link_failure: Obstacle) -> Finding {
+    Finding::fail(CHECK, format!("{peer}: {}", link_failure.cause), link_failure.remedy)
 }
 
 /// Builds the handshake configuration that a node with these settings would use.

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::Finding;
 use crate::cli::Exit;
-use crate::cli::client::{Endpoint, FetchError, REMOTE_CURE, fetch};
+use crate::cli::client::{Endpoint, FetchError, REMOTE_ADVICE, fetch};
 use crate::cli::instance::Instance;
 use crate::cli::settings::Settings;
 use crate::cli::settings::parse::Listen;
@@ -21,7 +21,7 @@ use crate::storage::lock_holder;
 use crate::text::counted;
 
 /// A running node's responses to `/status` and `/invitation`.
-pub(super) struct Running {
+pub(super) struct RunningNode {
     status: Value,
     /// Null if the node has no secret file, or requires a password.
     invitation: Value,
@@ -35,9 +35,9 @@ pub(super) struct Link<'a> {
     pub(super) relay: Option<&'a str>,
 }
 
-impl Running {
+impl RunningNode {
     /// Queries the node at `http`.
-    pub(super) fn ask(mut http: SocketAddr) -> Result<Self, FetchError> {
+    pub(super) fn query(mut http: SocketAddr) -> Result<Self, FetchError> {
         if http.ip().is_unspecified() {
             http.set_ip(Ipv4Addr::LOCALHOST.into());
         }
@@ -48,7 +48,7 @@ impl Running {
 
     /// Completes the `given` settings from the running node and the data directory. The node takes precedence, unless
     /// the user has named a directory.
-    pub(super) fn settle(&self, mut given: Settings) -> Result<Settings, Exit> {
+    pub(super) fn resolve_settings(&self, mut given: Settings) -> Result<Settings, Exit> {
         if given.data.is_some() || given.data_directory().is_none() {
             return Stored::JOINED.complete(given).map(|it| self.complete(it));
         }
@@ -71,34 +71,35 @@ impl Running {
     fn complete(&self, settings: Settings) -> Settings {
         let text =
             |name: &str| self.invitation[name].as_str().filter(|_| settings.secret_file.is_none());
-        let theirs = Settings {
+        let from_node = Settings {
             secret_file: text("secret_file").map(Into::into),
             listen: text("listen").and_then(|it| it.parse().ok()).map(Listen::Address),
             ..text("settings").and_then(|it| toml::from_str(it).ok()).unwrap_or_default()
         };
-        settings.or(theirs)
+        settings.or(from_node)
     }
 
     /// Checks that other machines can reach the node, if `settings` intend that.
-    pub(super) fn reach(&self, settings: &Settings) -> Option<Finding> {
+    pub(super) fn check_reachable(&self, settings: &Settings) -> Option<Finding> {
         let listen: SocketAddr = self.status["listen"].as_str()?.parse().ok()?;
         let secret = if self.has_secret() { "with" } else { "without" };
         let peers = counted(self.status["peers"].as_array()?.len(), "peer");
-        let what = format!("listens on {listen}, {secret} a secret, and is linked with {peers}");
+        let description =
+            format!("listens on {listen}, {secret} a secret, and is linked with {peers}");
         Some(match listen.ip().is_loopback() && !settings.listen().ip().is_loopback() {
             true => Finding::fail(
                 "running node",
-                what,
+                description,
                 "no other machine can reach it: restart it with these settings",
             ),
             false if listen.ip().is_loopback() && self.has_secret() && self.links().is_empty() => {
                 Finding::warn(
                     "running node",
-                    what,
+                    description,
                     "no other machine can reach a loopback address: restart it without --listen",
                 )
             }
-            false => Finding::ok("running node", what),
+            false => Finding::ok("running node", description),
         })
     }
 
@@ -115,7 +116,7 @@ impl Running {
     }
 
     /// Returns the cause and remedy that the node reports for having no link to `address`.
-    pub(super) fn obstacle_at(&self, address: SocketAddr) -> Option<(&str, &str)> {
+    pub(super) fn link_failure_at(&self, address: SocketAddr) -> Option<(&str, &str)> {
         let peer = self.list("unlinked").find(|it| address_of(it) == Some(address))?;
         peer["cause"].as_str().zip(peer["remedy"].as_str())
     }
@@ -133,10 +134,12 @@ impl Running {
     pub(super) fn consistency(&self) -> Vec<Finding> {
         const CHECK: &str = "consistency";
         let text = |name: &str| self.status["strong"][name].as_str();
-        let waits = text("waits").map(|what| format!("the running node waits for {what}"));
+        let waits =
+            text("waits").map(|description| format!("the running node waits for {description}"));
         let warnings = waits.as_deref().into_iter().chain(text("warning"));
         let fix = "`quorumor status` shows the members and voters";
-        let mut findings = Vec::from_iter(warnings.map(|what| Finding::warn(CHECK, what, fix)));
+        let mut findings =
+            Vec::from_iter(warnings.map(|description| Finding::warn(CHECK, description, fix)));
         if let Some(mode) = text("mode").filter(|_| findings.is_empty()) {
             findings.push(Finding::ok(CHECK, format!("the running node is in {mode} mode")));
         }
@@ -149,14 +152,14 @@ impl Running {
             let loss = self.status["packet_loss"][peer["node"].as_str()?]
                 .as_f64()
                 .filter(|it| *it >= LOSS_NOTABLE.into())?;
-            let what = format!(
+            let description = format!(
                 "the link to {} has lately lost {:.0}% of its packets",
                 crate::text::printable(peer["name"].as_str()?),
                 100.0 * loss
             );
             let fix =
                 "check that machine's cable or Wi-Fi signal, or this one's if all peers are named";
-            Some(Finding::warn("packet loss", what, fix))
+            Some(Finding::warn("packet loss", description, fix))
         })
     }
 
@@ -174,24 +177,30 @@ fn address_of(peer: &Value) -> Option<SocketAddr> {
 }
 
 /// Checks that a node is running with these settings, and reports its own diagnosis.
-pub(super) fn service(asked: &Result<Running, FetchError>, settings: &Settings) -> Finding {
+pub(super) fn service(queried: &Result<RunningNode, FetchError>, settings: &Settings) -> Finding {
     const CHECK: &str = "service";
     let (http, holder) = (settings.http(), settings.data_directory().and_then(lock_holder));
-    let verdict = match asked {
+    let diagnosis = match queried {
         Ok(node) => &node.status["verdict"],
-        Err(FetchError::Silent) => {
-            let who = holder.flatten().map_or("a program".to_owned(), |id| format!("process {id}"));
+        Err(FetchError::TimedOut) => {
+            let process =
+                holder.flatten().map_or("a program".to_owned(), |id| format!("process {id}"));
             let fix = "if it is suspended, as by Ctrl-Z, resume it with `fg`; otherwise restart it";
-            return Finding::fail(CHECK, format!("{who} does not answer at {http}"), fix);
+            return Finding::fail(CHECK, format!("{process} does not answer at {http}"), fix);
         }
         Err(_) if holder.is_some() => {
-            let what = format!("a node has this data directory, but does not listen at {http}");
-            return Finding::warn(CHECK, what, "pass its --http address, to check that it serves");
+            let description =
+                format!("a node has this data directory, but does not listen at {http}");
+            return Finding::warn(
+                CHECK,
+                description,
+                "pass its --http address, to check that it serves",
+            );
         }
         Err(_) => {
             let fix = match settings.instance() {
                 _ if !http.ip().is_loopback() && !http.ip().is_unspecified() => {
-                    REMOTE_CURE.to_owned()
+                    REMOTE_ADVICE.to_owned()
                 }
                 Instance::FIRST => "start it with `quorumor node`".to_owned(),
                 instance => format!("start it with `quorumor node --instance {instance}`"),
@@ -199,8 +208,8 @@ pub(super) fn service(asked: &Result<Running, FetchError>, settings: &Settings) 
             return Finding::warn(CHECK, format!("no node is running at {http}"), fix);
         }
     };
-    let text = |name: &str| verdict[name].as_str().filter(|it| !it.is_empty());
-    let Some(what) = text("situation") else {
+    let text = |name: &str| diagnosis[name].as_str().filter(|it| !it.is_empty());
+    let Some(description) = text("situation") else {
         return Finding::skipped(
             CHECK,
             "a node of an earlier release is running, which gives no verdict",
@@ -208,8 +217,8 @@ pub(super) fn service(asked: &Result<Running, FetchError>, settings: &Settings) 
     };
     let fix = text("advice").unwrap_or("`quorumor status` has the details");
     match text("service") {
-        Some("normal") => Finding::ok(CHECK, what),
-        Some("blocked") => Finding::fail(CHECK, what, fix),
-        _ => Finding::warn(CHECK, what, fix),
+        Some("normal") => Finding::ok(CHECK, description),
+        Some("blocked") => Finding::fail(CHECK, description, fix),
+        _ => Finding::warn(CHECK, description, fix),
     }
 }

@@ -31,7 +31,7 @@ const SPARE: usize = 64;
 /// Runs until Ctrl-C or SIGTERM. The rooms are in memory, so nothing needs closing.
 pub(super) async fn run(args: &FaceTwitArgs) -> Result<Exit, Exit> {
     let shutdown = Shutdown::listen().map_err(|error| Exit::Failed.because(error))?;
-    let limits = Limits { rooms: fitting(args.rooms.into()), idle: args.idle };
+    let limits = Limits { rooms: rooms_within_file_limit(args.rooms.into()), idle: args.idle };
     let socket =
         bind("--page", args.page, Ipv4Addr::UNSPECIFIED, PAGE_PORT, TcpListener::bind).await?;
     let address = socket.local_addr().map_err(|error| Exit::Failed.because(error))?;
@@ -65,7 +65,7 @@ pub(super) fn idle_time(text: &str) -> Result<Duration, String> {
 }
 
 /// Caps the number of rooms by the limit on open files, and warns if that lowers it.
-fn fitting(wanted: usize) -> usize {
+fn rooms_within_file_limit(wanted: usize) -> usize {
     let per_room = CONNECTIONS_PER_ROOM + SOCKETS_PER_ROOM;
     let files =
         system::open_files_max().and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::cli::Exit;
-use crate::cli::join::{self, BY_FACETWIT, Guest};
+use crate::cli::join::{self, BY_FACETWIT, JoiningProgram};
 use crate::cli::node::occupied;
 use crate::cli::settings::Settings;
 use crate::cli::stored::{self, Stored, is_used};
@@ -27,7 +27,7 @@ pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
     let first = stored::directory_for("--create", &settings)?;
     let is_taken = |it: &Path| is_used(it) || Stored::JOINED.secret_file(it).exists();
     let created = latest(first, |it| join::is_marked(it, CREATED));
-    let data = Some(created.unwrap_or_else(|| after(first, is_taken)));
+    let data = Some(created.unwrap_or_else(|| next_free(first, is_taken)));
     let settings = Settings { data, ..settings };
     let invites = stored::create(&settings, &[CREATED, BY_FACETWIT].concat())?;
     if !invites {
@@ -39,18 +39,24 @@ pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
 }
 
 /// Joins with `code` unless that was done before, and chooses the directory for the secret.
-pub(super) async fn settle(mut settings: Settings, code: Option<Code>) -> Result<Settings, Exit> {
+pub(super) async fn resolve_settings(
+    mut settings: Settings,
+    code: Option<Code>,
+) -> Result<Settings, Exit> {
     let Some(first) = settings.data_directory().map(Path::to_owned) else { return Ok(settings) };
     let has_joined = settings.secret_file.is_none() || code.is_some();
     if has_joined {
         let mark = code.map_or(BY_FACETWIT.to_owned(), join::heading);
         let joined = latest(&first, |directory| join::is_marked(directory, &mark));
-        let Some(directory) = joined.or_else(|| code.map(|_| after(&first, is_used))) else {
+        let Some(directory) = joined.or_else(|| code.map(|_| next_free(&first, is_used))) else {
             return Ok(settings);
         };
-        settings =
-            join::settle(Settings { data: Some(directory), ..settings }, code, Guest::FaceTwit)
-                .await?;
+        settings = join::resolve_settings(
+            Settings { data: Some(directory), ..settings },
+            code,
+            JoiningProgram::FaceTwit,
+        )
+        .await?;
     }
     // An unreadable secret is reported later, when the node starts.
     let Some(Ok(secret)) = settings.secret_file.as_deref().map(Secret::read) else {
@@ -65,24 +71,27 @@ pub(super) async fn settle(mut settings: Settings, code: Option<Code>) -> Result
     };
     let is_recorded = |directory: &Path| ClusterRecord::read(directory).is_some();
     let own = settings.data.clone().filter(|it| has_joined && !(is_used(it) && is_recorded(it)));
-    let directory = latest(&first, is_ours).or(own).unwrap_or_else(|| after(&first, is_used));
+    let directory = latest(&first, is_ours).or(own).unwrap_or_else(|| next_free(&first, is_used));
     if directory != first {
         eprintln!("{} is not this group's; this one uses {}", first.display(), directory.display());
     }
     Ok(Settings { data: Some(directory), ..settings })
 }
 
-fn series(first: &Path) -> impl Iterator<Item = PathBuf> {
+fn numbered_directories(first: &Path) -> impl Iterator<Item = PathBuf> {
     [first.to_owned()].into_iter().chain(occupied::numbered(first)).take(DIRECTORIES_MAX)
 }
 
-fn latest(first: &Path, is_meant: impl Fn(&Path) -> bool) -> Option<PathBuf> {
-    series(first).filter(|directory| directory.exists() && is_meant(directory)).last()
+fn latest(first: &Path, predicate: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+    numbered_directories(first)
+        .filter(|directory| directory.exists() && predicate(directory))
+        .last()
 }
 
 /// Returns the directory after the last taken one, so that a later group has a higher number.
-fn after(first: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
+fn next_free(first: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
     let last = latest(first, is_taken);
-    let mut later = series(first).skip_while(|it| last.as_ref().is_some_and(|last| it != last));
+    let mut later =
+        numbered_directories(first).skip_while(|it| last.as_ref().is_some_and(|last| it != last));
     later.nth(last.is_some().into()).or(last.clone()).unwrap_or_default()
 }

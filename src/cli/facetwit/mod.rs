@@ -14,7 +14,7 @@ use futures_lite::future;
 
 use super::defaults::HTTP_PORT;
 use super::exit::print;
-use super::join::Guest;
+use super::join::JoiningProgram;
 use super::node::occupied;
 use super::settings::{PeerAddress, Settings, parse};
 use super::shutdown::Shutdown;
@@ -106,8 +106,8 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
     if args.class {
         return class::run(&args).await.unwrap_or_else(|exit| exit);
     }
-    let (settings, invites) = match Box::pin(settle(&args)).await {
-        Ok(settled) => settled,
+    let (settings, invites) = match Box::pin(resolve_settings(&args)).await {
+        Ok(resolved) => resolved,
         Err(exit) => return exit,
     };
     let shutdown = match Shutdown::listen() {
@@ -126,7 +126,7 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
 
 /// Resolves the settings by creating, joining or resuming a group (a cluster of students' laptops), if there is one.
 /// Also returns whether to print an invitation code.
-async fn settle(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
+async fn resolve_settings(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
     let settings = settings(args);
     let listen = [("--listen", settings.listen_with(true))];
     // Fail only if the port is taken. A directory in use is not an error by itself, because another group gets the next
@@ -139,7 +139,7 @@ async fn settle(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
     }
     match args.create {
         true => group::create(settings),
-        false => Ok((group::settle(settings, args.join).await?, false)),
+        false => Ok((group::resolve_settings(settings, args.join).await?, false)),
     }
 }
 
@@ -194,7 +194,7 @@ async fn serve(
     let open =
         |address| HttpListener::open_in(cluster, node.clone(), address, HttpAccess::default());
     let http = bind("--http", args.http, Ipv4Addr::LOCALHOST, HTTP_PORT, open).await?;
-    invite::offer(&http, node, settings, Guest::FaceTwit);
+    invite::offer(&http, node, settings, JoiningProgram::FaceTwit);
     let listener =
         bind("--page", args.page, Ipv4Addr::LOCALHOST, PAGE_PORT, TcpListener::bind).await?;
     let page = listener.local_addr().map_err(|error| Exit::Failed.because(error))?;
@@ -220,7 +220,7 @@ async fn serve(
     let joins = Box::pin(async {
         if invites {
             print("\n");
-            invite::first(&http, node, settings, Guest::FaceTwit).await;
+            invite::serve_initial(&http, node, settings, JoiningProgram::FaceTwit).await;
         }
         future::pending().await
     });

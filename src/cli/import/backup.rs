@@ -13,12 +13,12 @@ use std::time::Instant;
 use redis::{Arg, Cmd, Value, cmd};
 
 use super::Existing;
-use super::connection::{Ask, Connection, Error, Replies, Side, command};
+use super::connection::{CommandExecutor, Connection, Error, Replies, Side, command};
 use super::copy::{Copier, FieldTtls};
-use super::ledger::Ledger;
+use super::ledger::ExpectedKeys;
 use super::partial;
 use super::summary::{Job, Summary};
-use super::ttl::Frozen;
+use super::ttl::BackupTime;
 use crate::cli::Exit;
 use crate::cli::backup::{bytes_bar, warn};
 use crate::cli::keys::Target;
@@ -96,11 +96,11 @@ fn restore(
     if target.info()?.field("maxmemory_policy") == Some("noeviction") {
         summary.allow_deletes();
     }
-    let (has_conditions, shards) = (target.announce_copy()?, target.first_slots());
+    let (has_conditions, shards) = (target.identify_as_import()?, target.first_slots());
     let (seconds, micros): (u64, u64) = target.query(&cmd("TIME"))?;
     let wall = WallTime(seconds.saturating_mul(1000).saturating_add(micros / 1000));
-    let frozen = Frozen { instant: Instant::now(), wall };
-    let (mut ledger, mut visited) = (Ledger::new(), BTreeSet::new());
+    let backup_time = BackupTime { instant: Instant::now(), wall };
+    let (mut expected_keys, mut visited) = (ExpectedKeys::new(), BTreeSet::new());
     let copy = |cells: &[BackedUp]| {
         let names = names(cells, plan.prefix);
         if names.is_empty() {
@@ -119,23 +119,23 @@ fn restore(
                 existing: plan.existing,
                 field_ttls: FieldTtls::Absent,
                 is_strong,
-                has_conditions,
-                frozen: Some(frozen),
+                accepts_conditional_writes: has_conditions,
+                backup_time: Some(backup_time),
                 shards: &shards,
-                ledger: &mut ledger,
+                expected_keys: &mut expected_keys,
                 summary,
             };
             if !plan.is_dry_run && visited.insert(database) {
                 partial::discard_drafts(copier.target)?;
             }
             for names in names.chunks(BATCH_KEYS).map(<[_]>::to_vec) {
-                if plan.is_dry_run { copier.rehearse(names) } else { copier.copy_named(names) }?;
+                if plan.is_dry_run { copier.dry_run(names) } else { copier.copy_named(names) }?;
             }
         }
         Ok::<_, Error>(())
     };
     each_piece(file, |_| {}, copy)?;
-    if plan.is_dry_run { Ok(()) } else { ledger.verify(&mut target, summary) }
+    if plan.is_dry_run { Ok(()) } else { expected_keys.verify(&mut target, summary) }
 }
 
 /// Returns the non-internal keys that have a value and begin with `prefix`, by database. `cells` must be sorted by key.
@@ -189,7 +189,7 @@ impl Piece {
     }
 }
 
-impl Ask for Piece {
+impl CommandExecutor for Piece {
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
         let reply = |command| self.answer(command).map_or(Ok(Value::Nil), resp2);
         Ok(Replies::new(Side::Source, commands.iter().map(reply).collect::<Result<_, _>>()?))
@@ -209,7 +209,7 @@ fn resp2(answer: Answer) -> Result<Value, Error> {
         Answer::Array(all) | Answer::Map(all) | Answer::Pairs(all) | Answer::Set(all) => {
             Value::Array(all.into_iter().map(resp2).collect::<Result<_, _>>()?)
         }
-        Answer::Refused(why) => return Err(Error::Backup(why.to_string())),
-        Answer::Misread(why) => return Err(Error::Backup(why.escape_ascii().to_string())),
+        Answer::Refused(reason) => return Err(Error::Backup(reason.to_string())),
+        Answer::Misread(reason) => return Err(Error::Backup(reason.escape_ascii().to_string())),
     })
 }

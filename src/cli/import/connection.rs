@@ -55,7 +55,7 @@ pub(super) enum Error {
     #[error(
         "cannot keep the list of keys in a temporary file ({0}): set TMPDIR to another directory"
     )]
-    Ledger(String),
+    KeyList(String),
     /// The backup cannot be read.
     #[error("{0}")]
     Backup(String),
@@ -192,11 +192,11 @@ impl Endpoint {
             Transport::open(&self.host, self.port, self.tls.clone(), ca_flag(self.side))
                 .map_err(|cause| self.unreachable(cause))?;
         let mut connection = Connection::new(self.side, self.address(), transport);
-        let handshake_for = match &self.password {
+        let handshake = match &self.password {
             Some(password) => command("AUTH", (&self.user, password)),
             None => cmd("PING"),
         };
-        match connection.query::<Value>(&handshake_for) {
+        match connection.query::<Value>(&handshake) {
             // Show only the error code, because a server that does not know `AUTH` echoes the password.
             Err(Error::Refused { side, reply }) if self.password.is_some() => {
                 let code = reply.split(' ').next().unwrap_or_default();
@@ -220,12 +220,12 @@ impl Endpoint {
 }
 
 /// Anything that executes Redis commands, such as a server connection or a piece of a backup.
-pub(super) trait Ask {
+pub(super) trait CommandExecutor {
     /// Sends all commands, then reads their replies. Fails only if the connection does.
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error>;
 }
 
-impl dyn Ask + '_ {
+impl dyn CommandExecutor + '_ {
     /// Runs commands that must all succeed.
     pub(super) fn execute(&mut self, commands: &[Cmd]) -> Result<(), Error> {
         self.pipeline(commands)?.check(commands.len())
@@ -249,7 +249,7 @@ pub(super) struct Connection {
     transport: Transport,
 }
 
-impl Ask for Connection {
+impl CommandExecutor for Connection {
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
         self.transport.send(commands).map_err(|cause| self.unreachable(cause))?;
         let replies: Result<Vec<Value>, _> =
@@ -269,7 +269,7 @@ impl Connection {
     }
 
     pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Error> {
-        <dyn Ask>::query(self, command)
+        <dyn CommandExecutor>::query(self, command)
     }
 
     pub(super) fn is_strong(&mut self) -> Result<bool, Error> {
@@ -278,7 +278,7 @@ impl Connection {
 
     /// Identifies this connection to a Quorumor node as an import. Returns whether the node then accepts conditional
     /// writes, which releases up to 0.6.0 refuse in eventual mode.
-    pub(super) fn announce_copy(&mut self) -> Result<bool, Error> {
+    pub(super) fn identify_as_import(&mut self) -> Result<bool, Error> {
         let announce = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
         let mut replies =
             self.pipeline(&[announce, command("WATCH", UNFINISHED), cmd("UNWATCH")])?;
@@ -300,8 +300,9 @@ impl Connection {
 
     /// Returns the number of keys in each database of a Quorumor cluster. Leaves the last database selected.
     pub(super) fn database_sizes(&mut self) -> Result<Vec<u64>, Error> {
-        let ask = |database| [command("SELECT", database), cmd("DBSIZE")];
-        let mut replies = self.pipeline(&(0..=DATABASE_MAX).flat_map(ask).collect::<Vec<_>>())?;
+        let size_commands = |database| [command("SELECT", database), cmd("DBSIZE")];
+        let mut replies =
+            self.pipeline(&(0..=DATABASE_MAX).flat_map(size_commands).collect::<Vec<_>>())?;
         (0..=DATABASE_MAX).map(|_| replies.check(1).and_then(|()| replies.take())).collect()
     }
 

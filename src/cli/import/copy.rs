@@ -13,14 +13,14 @@ use std::time::Instant;
 use redis::{Cmd, cmd};
 
 use super::Existing;
-use super::connection::{Ask, Error, Replies, command};
+use super::connection::{CommandExecutor, Error, Replies, command};
 use super::key::{Key, Kind, PAGE_ELEMENTS_MAX, check_size};
-use super::ledger::Ledger;
-use super::partial::{self, Guard, Pages, UNFINISHED};
+use super::ledger::ExpectedKeys;
+use super::partial::{self, Guard, PageWriter, UNFINISHED};
 use super::stream;
 use super::summary::{Outcome, Summary};
 use super::transaction::{Transaction, WRITE_BYTES_MAX, Write, combine};
-use super::ttl::{Expiry, Frozen, NO_SUCH_KEY, Ttl};
+use super::ttl::{BackupTime, Expiry, NO_SUCH_KEY, Ttl};
 
 /// The `COUNT` of each `SCAN`.
 const SCAN_KEYS: usize = 1000;
@@ -44,19 +44,19 @@ pub(super) enum FieldTtls {
 
 /// Copies keys of one database.
 pub(super) struct Copier<'a> {
-    pub(super) source: &'a mut dyn Ask,
-    pub(super) target: &'a mut dyn Ask,
+    pub(super) source: &'a mut dyn CommandExecutor,
+    pub(super) target: &'a mut dyn CommandExecutor,
     pub(super) database: u32,
     pub(super) existing: Existing,
     pub(super) field_ttls: FieldTtls,
     pub(super) is_strong: bool,
     /// Whether the target accepts `SET NX` and `WATCH`.
-    pub(super) has_conditions: bool,
+    pub(super) accepts_conditional_writes: bool,
     /// The fixed time at which the source is read, if it is a backup.
-    pub(super) frozen: Option<Frozen>,
+    pub(super) backup_time: Option<BackupTime>,
     /// The first slot of each of the target's shards.
     pub(super) shards: &'a [u16],
-    pub(super) ledger: &'a mut Ledger,
+    pub(super) expected_keys: &'a mut ExpectedKeys,
     pub(super) summary: &'a mut Summary,
 }
 
@@ -68,7 +68,7 @@ struct Page {
 }
 
 /// The result of a paged copy that did not fail.
-enum Filled {
+enum PagedOutcome {
     /// The key was copied completely. `expiring` counts the hash fields that lost a TTL.
     Whole { ttl: Ttl, expiring: u64 },
     /// A client has written this key at the target, so it is kept.
@@ -119,7 +119,7 @@ impl Copier<'_> {
     }
 
     /// Records what [`Self::copy_named`] would do, and writes nothing.
-    pub(super) fn rehearse(&mut self, names: Vec<Vec<u8>>) -> Result<(), Error> {
+    pub(super) fn dry_run(&mut self, names: Vec<Vec<u8>>) -> Result<(), Error> {
         let names = self.select(names)?;
         let keys = self.inspect(names)?;
         let checks: Vec<_> = keys.iter().map(|key| command("EXISTS", &key.name)).collect();
@@ -133,30 +133,30 @@ impl Copier<'_> {
 
     /// Returns the instant that the source's TTL replies are relative to.
     fn source_time(&self) -> Instant {
-        self.frozen.map_or_else(Instant::now, |frozen| frozen.instant)
+        self.backup_time.map_or_else(Instant::now, |backup_time| backup_time.instant)
     }
 
     /// Returns the names to copy. Drops those that the target cannot store and, with `--existing skip`, those that it
     /// already has.
     fn select(&mut self, mut names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
         names.retain(|name| {
-            let why = match name {
+            let reason = match name {
                 _ if name.len() > KEY_BYTES_MAX => "the key is longer than 64 KiB",
                 _ if name == UNFINISHED.as_bytes() => "the import reserves this name",
                 _ => return true,
             };
-            self.summary.record(name, Err(Error::Unsupported(why.to_owned())));
+            self.summary.record(name, Err(Error::Unsupported(reason.to_owned())));
             false
         });
         if self.existing == Existing::Replace {
             return Ok(names);
         }
         let checks: Vec<_> = names.iter().map(|name| command("PTTL", name)).collect();
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let mut replies = self.target.pipeline(&checks)?;
         let mut absent = Vec::new();
         for name in names {
-            match replies.take().map(|reply| Ttl::new(reply, asked)) {
+            match replies.take().map(|reply| Ttl::new(reply, requested_at)) {
                 Ok(Ttl::Gone) => absent.push(name),
                 Ok(ttl) => self.record_held(&name, Outcome::Skipped, ttl)?,
                 Err(error) => self.summary.record(&name, Err(error)),
@@ -169,28 +169,28 @@ impl Copier<'_> {
     fn record_held(&mut self, name: &[u8], outcome: Outcome, ttl: Ttl) -> Result<(), Error> {
         self.summary.record(name, Ok(outcome));
         let expiry = if let Ttl::Until(at) = ttl { Some(at) } else { None };
-        self.ledger.add(self.database, name, outcome, expiry)
+        self.expected_keys.add(self.database, name, outcome, expiry)
     }
 
     /// Finds each key's type and size.
     fn inspect(&mut self, names: Vec<Vec<u8>>) -> Result<Vec<Key>, Error> {
-        let questions: Vec<_> = names.iter().map(|name| command("TYPE", name)).collect();
-        let mut replies = self.source.pipeline(&questions)?;
-        let (mut typed, mut questions) = (Vec::new(), Vec::new());
+        let queries: Vec<_> = names.iter().map(|name| command("TYPE", name)).collect();
+        let mut replies = self.source.pipeline(&queries)?;
+        let (mut typed, mut queries) = (Vec::new(), Vec::new());
         for name in names {
             match replies.take::<String>().and_then(|kind| Kind::parse(&kind)) {
                 Ok(Some(kind)) => {
-                    questions.push(kind.length(&name));
+                    queries.push(kind.length(&name));
                     if kind != Kind::String {
                         let usage = ("USAGE", &name, "SAMPLES", PAGE_ELEMENTS_MAX);
-                        questions.push(command("MEMORY", usage));
+                        queries.push(command("MEMORY", usage));
                     }
                     typed.push((name, kind));
                 }
                 other => self.summary.record(&name, other.map(|_| Outcome::Vanished)),
             }
         }
-        let mut replies = self.source.pipeline(&questions)?;
+        let mut replies = self.source.pipeline(&queries)?;
         let mut keys = Vec::new();
         for (name, kind) in typed {
             let length = replies.take();
@@ -217,7 +217,7 @@ impl Copier<'_> {
     fn copy_keys(&mut self, keys: &[Key]) -> Result<(), Error> {
         let (mut batch, mut reads, mut writes, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
         for key in keys {
-            if self.frozen.is_some() && key.kind != Kind::String {
+            if self.backup_time.is_some() && key.kind != Kind::String {
                 bytes += self.add_transaction(key, &mut writes)?;
             } else if let Some(read) = key.read_whole() {
                 batch.push(key);
@@ -238,7 +238,7 @@ impl Copier<'_> {
 
     /// Whether a write must fail if its key exists.
     fn is_conditional(&self) -> bool {
-        self.existing == Existing::Skip && self.has_conditions
+        self.existing == Existing::Skip && self.accepts_conditional_writes
     }
 
     /// Returns the `DEL` that precedes a collection under `--existing replace`.
@@ -259,14 +259,14 @@ impl Copier<'_> {
                     let written = replies.check(write.commands.len());
                     // A transaction continues after an error. Roll the partial key back, or the next run would skip it.
                     if written.as_ref().is_err_and(|error| !error.is_wrong_type()) {
-                        self.take_back(write.key)?;
+                        self.roll_back(write.key)?;
                     }
                     self.record_write(write, written.map(|()| true))?;
                 }
                 Ok(())
             }
             (Err(error @ Error::Unreachable { .. }), _) => Err(error),
-            (Err(error), _) if error.is_outage() => match self.frozen {
+            (Err(error), _) if error.is_outage() => match self.backup_time {
                 Some(_) => Err(error),
                 None => group.iter().try_for_each(|it| self.record_write(it, Err(error.clone()))),
             },
@@ -316,7 +316,7 @@ impl Copier<'_> {
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut transaction,
-            ledger: &mut *self.ledger,
+            expected_keys: &mut *self.expected_keys,
             summary: &mut *self.summary,
             ..*self
         };
@@ -339,19 +339,19 @@ impl Copier<'_> {
 
     /// Copies keys that are small enough to read whole. `reads` has two commands per key, for its value and its TTL.
     fn copy_batch(&mut self, keys: &[&Key], reads: &[Cmd]) -> Result<(), Error> {
-        let asked = self.source_time();
+        let requested_at = self.source_time();
         let mut replies = self.source.pipeline(reads)?;
-        let (mut values, mut questions) = (Vec::new(), Vec::new());
+        let (mut values, mut queries) = (Vec::new(), Vec::new());
         for key in keys {
-            match read_whole(key, &mut replies, asked) {
+            match read_whole(key, &mut replies, requested_at) {
                 Ok((items, ttl)) => {
-                    questions.extend(self.ask_field_ttls(key, &items));
+                    queries.extend(self.field_ttls_query(key, &items));
                     values.push((key, items, ttl));
                 }
                 Err(error) => self.summary.record(&key.name, Err(error)),
             }
         }
-        let mut replies = self.source.pipeline(&questions)?;
+        let mut replies = self.source.pipeline(&queries)?;
         let (mut strings, mut collections) = (Vec::new(), Vec::new());
         for (key, items, ttl) in values {
             let page = self.take_field_ttls(key, items, &mut replies);
@@ -379,7 +379,7 @@ impl Copier<'_> {
         items: &[Vec<u8>],
         ttl: Ttl,
     ) -> Result<Option<Vec<Cmd>>, Error> {
-        let Some(expiry) = ttl.expiry(self.frozen).filter(|_| !items.is_empty()) else {
+        let Some(expiry) = ttl.expiry(self.backup_time).filter(|_| !items.is_empty()) else {
             return Ok(None);
         };
         if key.kind == Kind::String {
@@ -397,14 +397,14 @@ impl Copier<'_> {
     }
 
     /// The command that reads the TTLs of the fields among `items`, if they can have any.
-    fn ask_field_ttls(&self, key: &Key, items: &[Vec<u8>]) -> Option<Cmd> {
+    fn field_ttls_query(&self, key: &Key, items: &[Vec<u8>]) -> Option<Cmd> {
         self.may_have_field_ttls(key, items).then(|| {
             let fields: Vec<_> = items.iter().step_by(2).collect();
             command("HPTTL", (&key.name, "FIELDS", fields.len(), fields))
         })
     }
 
-    /// Consumes the reply to [`Self::ask_field_ttls`], and removes the fields that have expired meanwhile.
+    /// Consumes the reply to [`Self::field_ttls_query`], and removes the fields that have expired meanwhile.
     fn take_field_ttls(
         &self,
         key: &Key,
@@ -429,7 +429,7 @@ impl Copier<'_> {
 
     fn guard(&self, key: &Key) -> Guard {
         match self.existing {
-            Existing::Skip if !key.is_draft() && self.has_conditions => Guard::Watch,
+            Existing::Skip if !key.is_draft() && self.accepts_conditional_writes => Guard::Watch,
             Existing::Skip if !key.is_draft() => Guard::Length,
             _ => Guard::None,
         }
@@ -437,17 +437,19 @@ impl Copier<'_> {
 
     /// Removes the partial key that a failed transaction has left. If a client has written to it since, keeps it and
     /// marks it as unfinished.
-    fn take_back(&mut self, key: &Key) -> Result<(), Error> {
+    fn roll_back(&mut self, key: &Key) -> Result<(), Error> {
         let (name, guard) = (&key.name, self.guard(key));
         self.target.execute((guard == Guard::Watch).then(|| command("WATCH", name)).as_slice())?;
-        let taken = self.target.query(&key.kind.length(name)).and_then(|held| {
-            match guard == Guard::None || partial::is_part(key, held, self.source, self.target)? {
-                true => Pages::new(&mut *self.target, key, guard, held).take_back(),
+        let rolled_back = self.target.query(&key.kind.length(name)).and_then(|target_length| {
+            match guard == Guard::None
+                || partial::is_subset(key, target_length, self.source, self.target)?
+            {
+                true => PageWriter::new(&mut *self.target, key, guard, target_length).roll_back(),
                 false => Err(Error::Changed),
             }
         });
         self.target.execute(&[cmd("UNWATCH")])?;
-        match taken {
+        match rolled_back {
             Err(error) if matches!(error, Error::Changed) || error.is_wrong_type() => {
                 partial::mark(self.target, name)
             }
@@ -458,23 +460,23 @@ impl Copier<'_> {
     /// Copies a key in pages and records the outcome. `is_marked` says whether an earlier run left it unfinished.
     fn copy_paged(&mut self, key: &Key, is_marked: bool) -> Result<(), Error> {
         let guard = self.guard(key);
-        let ended = match self.claim(key, guard, is_marked) {
-            Ok(Some(held)) => self.fill(key, guard, held)?,
+        let outcome = match self.begin_paged(key, guard, is_marked) {
+            Ok(Some(target_length)) => self.finish_paged(key, guard, target_length)?,
             Ok(None) if is_marked => {
-                partial::unmark(self.target, &key.name).map(|()| Ok(Filled::Kept))?
+                partial::unmark(self.target, &key.name).map(|()| Ok(PagedOutcome::Kept))?
             }
-            other => other.map(|_| Filled::Kept),
+            other => other.map(|_| PagedOutcome::Kept),
         };
-        if let Err(error @ Error::Unreachable { .. }) = ended {
+        if let Err(error @ Error::Unreachable { .. }) = outcome {
             return Err(error);
         }
         self.target.execute(&[cmd("UNWATCH")])?;
-        match ended {
-            Ok(Filled::Whole { ttl, expiring }) => {
+        match outcome {
+            Ok(PagedOutcome::Whole { ttl, expiring }) => {
                 self.summary.drop_field_ttls(expiring);
                 return self.record_held(&key.name, Outcome::Copied, ttl);
             }
-            Ok(Filled::Kept) => self.summary.record(&key.name, Ok(Outcome::Skipped)),
+            Ok(PagedOutcome::Kept) => self.summary.record(&key.name, Ok(Outcome::Skipped)),
             other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
         }
         Ok(())
@@ -482,8 +484,13 @@ impl Copier<'_> {
 
     /// Watches the target's key and marks it as unfinished. Returns how many of the source's elements it already has,
     /// or `None` if a client wrote the key and it must be kept.
-    fn claim(&mut self, key: &Key, guard: Guard, is_marked: bool) -> Result<Option<usize>, Error> {
-        let (name, mut held) = (key.target(), 0);
+    fn begin_paged(
+        &mut self,
+        key: &Key,
+        guard: Guard,
+        is_marked: bool,
+    ) -> Result<Option<usize>, Error> {
+        let (name, mut target_length) = (key.target(), 0);
         if guard == Guard::Watch {
             self.target.execute(&[command("WATCH", name)])?;
         }
@@ -493,58 +500,60 @@ impl Copier<'_> {
             if !is_marked || kind != key.kind {
                 return Ok(None);
             }
-            held = self.target.query(&kind.length(name))?;
-            if !partial::is_part(key, held, self.source, self.target)? {
+            target_length = self.target.query(&kind.length(name))?;
+            if !partial::is_subset(key, target_length, self.source, self.target)? {
                 // Another run may have completed the key without seeing its unfinished mark.
-                let may_be_whole = held >= key.length && kind != Kind::Stream;
+                let may_be_whole = target_length >= key.length && kind != Kind::Stream;
                 return if may_be_whole { Ok(None) } else { Err(Error::Diverged) };
             }
         }
-        partial::mark(self.target, name).map(|()| Some(held))
+        partial::mark(self.target, name).map(|()| Some(target_length))
     }
 
-    /// Completes a key that `claim` has marked, or deletes it on failure. It stays marked only if it is partial and
+    /// Completes a key that `begin_paged` has marked, or deletes it on failure. It stays marked only if it is partial and
     /// another client has written to it. The inner error fails the key, and the outer error aborts the run.
-    fn fill(
+    fn finish_paged(
         &mut self,
         key: &Key,
         guard: Guard,
-        held: usize,
-    ) -> Result<Result<Filled, Error>, Error> {
+        target_length: usize,
+    ) -> Result<Result<PagedOutcome, Error>, Error> {
         let name = key.target();
-        let mut pages = Pages::new(&mut *self.target, key, guard, held);
+        let mut pages = PageWriter::new(&mut *self.target, key, guard, target_length);
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut pages,
-            ledger: &mut *self.ledger,
+            expected_keys: &mut *self.expected_keys,
             summary: &mut *self.summary,
             ..*self
         };
-        let mut filled = copier.write_pages(key, held);
-        let deleted = match &filled {
+        let mut outcome = copier.write_pages(key, target_length);
+        let deleted = match &outcome {
             Err(error @ Error::Unreachable { .. }) => return Err(error.clone()),
-            Ok(Filled::Whole { .. }) => Ok(()),
-            _ => pages.take_back(),
+            Ok(PagedOutcome::Whole { .. }) => Ok(()),
+            _ => pages.roll_back(),
         };
         match deleted {
             Err(Error::Changed)
-                if held == 0 && !pages.has_written() && matches!(filled, Err(Error::Changed)) =>
+                if target_length == 0
+                    && !pages.has_written()
+                    && matches!(outcome, Err(Error::Changed)) =>
             {
-                filled = Ok(Filled::Kept);
+                outcome = Ok(PagedOutcome::Kept);
             }
             Err(Error::Changed) => {
                 if self.target.query(&command("EXISTS", name))? {
-                    return Ok(filled.and(Err(Error::Changed)));
+                    return Ok(outcome.and(Err(Error::Changed)));
                 }
             }
             other => other?,
         }
-        partial::unmark(self.target, name).map(|()| filled)
+        partial::unmark(self.target, name).map(|()| outcome)
     }
 
     /// Renames a draft to its real name. Returns `false` if a client has created that key meanwhile and it must be
     /// kept.
-    fn publish(&mut self, key: &Key) -> Result<bool, Error> {
+    fn rename_draft(&mut self, key: &Key) -> Result<bool, Error> {
         let names = (key.target(), &key.name);
         match self.existing {
             _ if !key.is_draft() => Ok(true),
@@ -553,28 +562,32 @@ impl Copier<'_> {
         }
     }
 
-    fn write_pages(&mut self, key: &Key, held: usize) -> Result<Filled, Error> {
-        let expiring = self.write_elements(key, held)?;
+    fn write_pages(&mut self, key: &Key, target_length: usize) -> Result<PagedOutcome, Error> {
+        let expiring = self.write_elements(key, target_length)?;
         // Compare the lengths: if the key was evicted between two pages, the later pages have recreated only part of
         // it.
         let length = self.source.query(&key.kind.length(&key.name))?;
-        let held = self.target.query(&key.kind.length(key.target()))?;
-        if held < length {
-            return Err(Error::Incomplete { held, length });
+        let target_length = self.target.query(&key.kind.length(key.target()))?;
+        if target_length < length {
+            return Err(Error::Incomplete { held: target_length, length });
         }
-        let Some(ttl) = self.write_ttl(key)? else { return Ok(Filled::Gone) };
-        Ok(if self.publish(key)? { Filled::Whole { ttl, expiring } } else { Filled::Kept })
+        let Some(ttl) = self.write_ttl(key)? else { return Ok(PagedOutcome::Gone) };
+        Ok(if self.rename_draft(key)? {
+            PagedOutcome::Whole { ttl, expiring }
+        } else {
+            PagedOutcome::Kept
+        })
     }
 
-    /// Writes the source's elements to a key that has `held` of them. Returns the number of fields that had a TTL.
-    fn write_elements(&mut self, key: &Key, held: usize) -> Result<u64, Error> {
+    /// Writes the source's elements to a key that has `target_length` of them. Returns the number of fields that had a TTL.
+    fn write_elements(&mut self, key: &Key, target_length: usize) -> Result<u64, Error> {
         // A partial stream cannot be resumed, so start over. `DEL` is safe, because streams need strong mode, where the
         // target has seen every write.
         let restart = (key.kind == Kind::Stream).then(|| command("DEL", key.target()));
         self.target.execute(self.clear(key).or(restart).as_slice())?;
         match key.kind {
             Kind::Stream => stream::copy(key, self.source, self.target, self.summary).map(|()| 0),
-            Kind::List => self.copy_list(key, held).map(|()| 0),
+            Kind::List => self.copy_list(key, target_length).map(|()| 0),
             Kind::Hash => self.copy_scanned(key, "HSCAN"),
             Kind::Set => self.copy_scanned(key, "SSCAN"),
             _ => self.copy_scanned(key, "ZSCAN"),
@@ -583,9 +596,9 @@ impl Copier<'_> {
 
     /// Copies the key's TTL and returns it, or `None` if the key is gone.
     fn write_ttl(&mut self, key: &Key) -> Result<Option<Ttl>, Error> {
-        let asked = self.source_time();
-        let ttl = Ttl::new(self.source.query(&command("PTTL", &key.name))?, asked);
-        let Some(expiry) = ttl.expiry(self.frozen) else { return Ok(None) };
+        let requested_at = self.source_time();
+        let ttl = Ttl::new(self.source.query(&command("PTTL", &key.name))?, requested_at);
+        let Some(expiry) = ttl.expiry(self.backup_time) else { return Ok(None) };
         self.target.execute(expiry.map(|it| it.command(key.target())).as_slice())?;
         Ok(Some(ttl))
     }
@@ -596,8 +609,8 @@ impl Copier<'_> {
         loop {
             let read = command(scan, (&key.name, cursor, "COUNT", key.page_elements()));
             let (next, items): (u64, Vec<Vec<u8>>) = self.source.query(&read)?;
-            let question = self.ask_field_ttls(key, &items);
-            let mut replies = self.source.pipeline(question.as_slice())?;
+            let query = self.field_ttls_query(key, &items);
+            let mut replies = self.source.pipeline(query.as_slice())?;
             let page = self.take_field_ttls(key, items, &mut replies)?;
             self.target.execute(&key.add(&page.items)?)?;
             self.summary.tick();
@@ -608,9 +621,9 @@ impl Copier<'_> {
         }
     }
 
-    fn copy_list(&mut self, key: &Key, held: usize) -> Result<(), Error> {
+    fn copy_list(&mut self, key: &Key, target_length: usize) -> Result<(), Error> {
         let page = key.page_elements();
-        for first in (held..key.length).step_by(page) {
+        for first in (target_length..key.length).step_by(page) {
             let read = command("LRANGE", (&key.name, first, first + page - 1));
             let items: Vec<Vec<u8>> = self.source.query(&read)?;
             self.target.execute(&key.add(&items)?)?;
@@ -627,12 +640,12 @@ impl Copier<'_> {
 fn read_whole(
     key: &Key,
     replies: &mut Replies,
-    asked: Instant,
+    requested_at: Instant,
 ) -> Result<(Vec<Vec<u8>>, Ttl), Error> {
     let items = match key.kind {
         Kind::String => replies.take::<Option<Vec<u8>>>().map(|value| value.into_iter().collect()),
         _ => replies.take(),
     };
-    let ttl = Ttl::new(replies.take()?, asked);
+    let ttl = Ttl::new(replies.take()?, requested_at);
     Ok((items?, ttl))
 }

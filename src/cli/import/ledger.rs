@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
-use super::connection::{Ask, Connection, Error, command};
+use super::connection::{CommandExecutor, Connection, Error, command};
 use super::summary::{Outcome, Summary};
 
 /// Beyond this size, the list moves from memory to an unnamed temporary file.
@@ -31,7 +31,7 @@ const QUIET_TRIES_MAX: usize = 15;
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The keys that were copied or skipped, in order.
-pub(super) struct Ledger {
+pub(super) struct ExpectedKeys {
     file: BufWriter<SpooledTempFile>,
     length: usize,
     started: Instant,
@@ -47,7 +47,7 @@ struct Entry {
     expiry: Option<Duration>,
 }
 
-impl Ledger {
+impl ExpectedKeys {
     pub(super) fn new() -> Self {
         let file = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX));
         Self { file, length: 0, started: Instant::now() }
@@ -64,7 +64,7 @@ impl Ledger {
         let expiry = expiry.map(|at| at.saturating_duration_since(self.started));
         let entry = Entry { database, name: name.to_vec(), outcome, expiry };
         self.length += 1;
-        self.file.write_all(&rmp_serde::to_vec(&entry).expect("plain data")).map_err(unusable)
+        self.file.write_all(&rmp_serde::to_vec(&entry).expect("plain data")).map_err(file_error)
     }
 
     /// Turns each key that the target has lost into a failure.
@@ -75,13 +75,13 @@ impl Ledger {
     ) -> Result<(), Error> {
         await_eviction(target)?;
         summary.begin_verification(self.length);
-        let mut file = self.file.into_inner().map_err(io::Error::from).map_err(unusable)?;
-        file.rewind().map_err(unusable)?;
+        let mut file = self.file.into_inner().map_err(io::Error::from).map_err(file_error)?;
+        file.rewind().map_err(file_error)?;
         let mut file = BufReader::new(file);
         for first in (0..self.length).step_by(BATCH_KEYS) {
             let batch =
                 (first..self.length).take(BATCH_KEYS).map(|_| rmp_serde::from_read(&mut file));
-            let batch: Vec<Entry> = batch.collect::<Result<_, _>>().map_err(unusable)?;
+            let batch: Vec<Entry> = batch.collect::<Result<_, _>>().map_err(file_error)?;
             for entries in batch.chunk_by(|one, other| one.database == other.database) {
                 target.query::<()>(&command("SELECT", entries[0].database))?;
                 let checks: Vec<_> = entries.iter().map(|it| command("EXISTS", &it.name)).collect();
@@ -121,6 +121,6 @@ fn await_eviction(target: &mut Connection) -> Result<(), Error> {
     Ok(())
 }
 
-fn unusable(cause: impl std::error::Error) -> Error {
-    Error::Ledger(cause.to_string())
+fn file_error(cause: impl std::error::Error) -> Error {
+    Error::KeyList(cause.to_string())
 }

@@ -3,7 +3,7 @@
 //! Both sides are ordinary Redis connections, so the import works in every mode and with any number of shards. Values
 //! are read with the commands of their type, because `DUMP` payloads are RDB.
 //!
-//! `source` finds the servers, `copy` copies their databases, and `ledger` checks that the target kept the keys.
+//! `source` finds the servers, `copy` copies their databases, and `expected_keys` checks that the target kept the keys.
 //! `summary` records everything that was not copied, and decides the exit code. `quorumor restore --as-new` is the same
 //! copy with a `backup` as its source.
 
@@ -25,7 +25,7 @@ use clap::{Args, ValueEnum};
 
 use self::connection::{Endpoint, Error, Side};
 use self::copy::{Copier, FieldTtls};
-use self::ledger::Ledger;
+use self::ledger::ExpectedKeys;
 use self::source::{SentinelOptions, Source};
 use self::summary::{Job, Summary};
 use super::Exit;
@@ -124,7 +124,8 @@ enum Feature {
 /// Runs the import. Blocks.
 pub(super) fn run(args: &ImportArgs) -> Exit {
     let prepare = || {
-        let password = args.sentinel_password_file.as_deref().map(password_in).transpose()?;
+        let password =
+            args.sentinel_password_file.as_deref().map(password_from_file).transpose()?;
         Ok((endpoints(args)?, SentinelOptions { master: args.sentinel_master.clone(), password }))
     };
     let ((source, target), sentinel) = match prepare() {
@@ -138,9 +139,9 @@ pub(super) fn run(args: &ImportArgs) -> Exit {
 }
 
 fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
-    let usage = |why: String| Exit::Usage.because(why);
+    let usage = |reason: String| Exit::Usage.because(reason);
     let source_password = match &args.source_password_file {
-        Some(path) => Some(password_in(path)?),
+        Some(path) => Some(password_from_file(path)?),
         None => std::env::var_os(SOURCE_PASSWORD_VARIABLE)
             .map(std::ffi::OsString::into_encoded_bytes)
             .filter(|password| !password.is_empty()),
@@ -160,7 +161,7 @@ fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
             format!("redis://{}", text::address(&host, port))
         }
     };
-    let password = args.password_file.as_deref().map(password_in).transpose()?;
+    let password = args.password_file.as_deref().map(password_from_file).transpose()?;
     let target =
         Endpoint::new(Side::Target, &url, password, args.ca_file.as_deref()).map_err(usage)?;
     if target.database.is_some() {
@@ -169,7 +170,7 @@ fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
     Ok((source, target))
 }
 
-fn password_in(path: &Path) -> Result<Vec<u8>, Exit> {
+fn password_from_file(path: &Path) -> Result<Vec<u8>, Exit> {
     read_password(path).map(|file| file.decoded).map_err(|error| error.exit().because(error))
 }
 
@@ -182,9 +183,9 @@ fn import(
     let mut target = target.open()?;
     let is_strong = match target.is_strong() {
         Err(error) if error.is_unknown_command() => {
-            let why =
+            let reason =
                 "the target is not a Quorumor node: give the address of a node's --resp listener";
-            return Err(Error::Usage(why.to_owned()));
+            return Err(Error::Usage(reason.to_owned()));
         }
         is_strong => is_strong?,
     };
@@ -206,8 +207,8 @@ fn import(
         );
     }
 
-    let (has_conditions, shards) = (target.announce_copy()?, target.first_slots());
-    let mut ledger = Ledger::new();
+    let (has_conditions, shards) = (target.identify_as_import()?, target.first_slots());
+    let mut expected_keys = ExpectedKeys::new();
     for server in &mut servers {
         let field_ttls = match server.has_field_ttls {
             false => FieldTtls::Absent,
@@ -227,16 +228,16 @@ fn import(
                 existing: args.existing,
                 field_ttls,
                 is_strong,
-                has_conditions,
-                frozen: None,
+                accepts_conditional_writes: has_conditions,
+                backup_time: None,
                 shards: &shards,
-                ledger: &mut ledger,
+                expected_keys: &mut expected_keys,
                 summary,
             };
             server.record_scan(database, copier.copy_database()?);
         }
     }
-    ledger.verify(&mut target, summary)?;
+    expected_keys.verify(&mut target, summary)?;
     for server in &servers {
         server.gaps()?.into_iter().for_each(|gap| summary.record_gap(gap));
     }

@@ -2,11 +2,11 @@
 //!
 //! The hash [`UNFINISHED`] lists such keys while they are being written. Clients can write to them at any time, and
 //! `--existing skip` must keep those writes. A run therefore resumes a key only if it [is a subset](is_part) of the
-//! source's key, and [`Pages`] stops writing to it once another client does.
+//! source's key, and [`PageWriter`] stops writing to it once another client does.
 
 use redis::{Arg, Cmd, Value, cmd};
 
-use super::connection::{Ask, Error, Replies, Side, command};
+use super::connection::{CommandExecutor, Error, Replies, Side, command};
 use super::key::{Key, Kind, PAGE_BYTES};
 use super::stream;
 
@@ -14,20 +14,20 @@ use super::stream;
 pub(super) const UNFINISHED: &str = "quorumor:import:unfinished";
 
 /// The names of the partly written keys.
-pub(super) fn marked(target: &mut dyn Ask) -> Result<Vec<Vec<u8>>, Error> {
+pub(super) fn marked(target: &mut dyn CommandExecutor) -> Result<Vec<Vec<u8>>, Error> {
     target.query(&command("HKEYS", UNFINISHED))
 }
 
-pub(super) fn mark(target: &mut dyn Ask, name: &[u8]) -> Result<(), Error> {
+pub(super) fn mark(target: &mut dyn CommandExecutor, name: &[u8]) -> Result<(), Error> {
     target.execute(&[command("HSET", (UNFINISHED, name, ""))])
 }
 
-pub(super) fn unmark(target: &mut dyn Ask, name: &[u8]) -> Result<(), Error> {
+pub(super) fn unmark(target: &mut dyn CommandExecutor, name: &[u8]) -> Result<(), Error> {
     target.execute(&[command("HDEL", (UNFINISHED, name))])
 }
 
 /// Deletes the [drafts](Key::drafted) that an interrupted run has left in the selected database.
-pub(super) fn discard_drafts(target: &mut dyn Ask) -> Result<(), Error> {
+pub(super) fn discard_drafts(target: &mut dyn CommandExecutor) -> Result<(), Error> {
     // Up to 0.6.0 the marker was a string with one name.
     if let Ok(Some(name)) = target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED)) {
         let convert = [command("DEL", UNFINISHED), command("HSET", (UNFINISHED, name, ""))];
@@ -40,20 +40,20 @@ pub(super) fn discard_drafts(target: &mut dyn Ask) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether all `held` elements of the target's key are also in the source's key. Both keys must have the same type.
-pub(super) fn is_part(
+/// Whether all `target_length` elements of the target's key are also in the source's key. Both keys must have the same type.
+pub(super) fn is_subset(
     key: &Key,
-    held: usize,
-    source: &mut dyn Ask,
-    target: &mut dyn Ask,
+    target_length: usize,
+    source: &mut dyn CommandExecutor,
+    target: &mut dyn CommandExecutor,
 ) -> Result<bool, Error> {
     let (name, page) = (&key.name, key.page_elements());
     let (scan, lookup, width) = match key.kind {
         Kind::String => return Ok(false),
-        Kind::Stream => return stream::is_part(name, source, target),
+        Kind::Stream => return stream::is_subset(name, source, target),
         Kind::List => {
-            for first in (0..held).step_by(page) {
-                let read = command("LRANGE", (name, first, held.min(first + page) - 1));
+            for first in (0..target_length).step_by(page) {
+                let read = command("LRANGE", (name, first, target_length.min(first + page) - 1));
                 if source.query::<Vec<Vec<u8>>>(&read)? != target.query::<Vec<Vec<u8>>>(&read)? {
                     return Ok(false);
                 }
@@ -105,20 +105,25 @@ pub(super) enum Guard {
 
 /// Wraps the target, and runs the commands for one key in guarded transactions. Once another client has written to the
 /// key, it runs no more and fails with [`Error::Changed`].
-pub(super) struct Pages<'a> {
-    target: &'a mut dyn Ask,
+pub(super) struct PageWriter<'a> {
+    target: &'a mut dyn CommandExecutor,
     key: &'a Key,
     guard: Guard,
     /// The key's length after the last transaction, or the error that forbids further transactions.
-    held: Result<usize, Error>,
+    target_length: Result<usize, Error>,
     has_written: bool,
 }
 
-impl<'a> Pages<'a> {
-    /// Creates a writer for a key that has `held` elements. With [`Guard::Watch`], the caller must have watched the key
+impl<'a> PageWriter<'a> {
+    /// Creates a writer for a key that has `target_length` elements. With [`Guard::Watch`], the caller must have watched the key
     /// since before it counted them.
-    pub(super) fn new(target: &'a mut dyn Ask, key: &'a Key, guard: Guard, held: usize) -> Self {
-        Self { target, key, guard, held: Ok(held), has_written: false }
+    pub(super) fn new(
+        target: &'a mut dyn CommandExecutor,
+        key: &'a Key,
+        guard: Guard,
+        target_length: usize,
+    ) -> Self {
+        Self { target, key, guard, target_length: Ok(target_length), has_written: false }
     }
 
     /// Whether a transaction has run.
@@ -128,13 +133,13 @@ impl<'a> Pages<'a> {
 
     /// Deletes the key. Under [`Guard::Watch`] it removes only the elements that the target holds, a page at a time,
     /// because in eventual mode `DEL` would also remove what clients have written across a network partition.
-    pub(super) fn take_back(&mut self) -> Result<(), Error> {
+    pub(super) fn roll_back(&mut self) -> Result<(), Error> {
         let (name, kind, page) = (self.key.target(), self.key.kind, self.key.page_elements());
-        let delete = |pages: &mut dyn Ask| pages.execute(&[command("DEL", name)]);
+        let delete = |pages: &mut dyn CommandExecutor| pages.execute(&[command("DEL", name)]);
         if self.guard != Guard::Watch {
             return delete(self);
         }
-        while self.held.clone()? > 0 || kind == Kind::Stream {
+        while self.target_length.clone()? > 0 || kind == Kind::Stream {
             let remove = match kind {
                 Kind::String | Kind::Stream => return delete(self),
                 Kind::List => command("LTRIM", (name, page, -1)),
@@ -152,7 +157,7 @@ impl<'a> Pages<'a> {
     }
 
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
-        let mut held = self.held.clone()?;
+        let mut target_length = self.target_length.clone()?;
         let length = self.key.kind.length(self.key.target());
         // A read after a write doubles a transaction's cost, so only streams are recounted. For other types, the length
         // is derived from the writes' replies.
@@ -167,14 +172,15 @@ impl<'a> Pages<'a> {
         let executed = replies.take_transaction(queued.len()).and_then(|results| {
             let mut results = results.ok_or(Error::Changed)?;
             self.has_written = true;
-            held = queued.iter().zip(&results).fold(held, length_after);
+            target_length = queued.iter().zip(&results).fold(target_length, length_after);
             results.truncate(commands.len());
             Ok(results)
         });
-        self.held = match (&executed, replies.check(watches).and_then(|()| replies.take())) {
-            _ if self.guard == Guard::None => Ok(held),
+        self.target_length = match (&executed, replies.check(watches).and_then(|()| replies.take()))
+        {
+            _ if self.guard == Guard::None => Ok(target_length),
             (Err(Error::Changed), _) => Err(Error::Changed),
-            (_, Ok(now)) if held == now => Ok(now),
+            (_, Ok(current_length)) if target_length == current_length => Ok(current_length),
             (_, Err(error)) if !error.is_wrong_type() => Err(error),
             _ => Err(Error::Changed),
         };
@@ -182,14 +188,14 @@ impl<'a> Pages<'a> {
     }
 }
 
-impl Ask for Pages<'_> {
+impl CommandExecutor for PageWriter<'_> {
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
         let (mut results, mut first, mut bytes) = (Vec::new(), 0, 0);
-        for (at, command) in commands.iter().enumerate() {
+        for (index, command) in commands.iter().enumerate() {
             bytes += command.get_packed_command().len();
-            if bytes >= PAGE_BYTES || at + 1 == commands.len() {
-                results.extend(self.transact(&commands[first..=at])?);
-                (first, bytes) = (at + 1, 0);
+            if bytes >= PAGE_BYTES || index + 1 == commands.len() {
+                results.extend(self.transact(&commands[first..=index])?);
+                (first, bytes) = (index + 1, 0);
             }
         }
         Ok(Replies::new(Side::Target, results))

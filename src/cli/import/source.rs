@@ -29,7 +29,7 @@ impl Source {
         let (endpoint, mut connection) = follow_sentinel(named, sentinel)?;
         let info = connection.info()?;
         if info.field("cluster_enabled") != Some("1") || is_quorumor(&info) {
-            return Ok(Self { servers: vec![Server::survey(endpoint, None)?], gaps: Vec::new() });
+            return Ok(Self { servers: vec![Server::inspect(endpoint, None)?], gaps: Vec::new() });
         }
         let masters = masters(&mut connection)?;
         let (mut servers, mut gaps) = (Vec::new(), Vec::new());
@@ -41,7 +41,7 @@ impl Source {
             ));
         }
         for ((host, port), slots) in masters {
-            match Server::survey(endpoint.at(&host, port), Some(slots)) {
+            match Server::inspect(endpoint.at(&host, port), Some(slots)) {
                 Ok(server) => servers.push(server),
                 Err(error) => gaps.push(format!("the keys in {}: {error}", counted(slots, "slot"))),
             }
@@ -62,11 +62,11 @@ pub(super) struct Server {
     pub(super) has_field_ttls: bool,
     /// In a Redis Cluster: the number of slots that `CLUSTER SLOTS` assigns to this server, and the slots that it
     /// reports itself.
-    slots: Option<(u64, Claim)>,
+    slots: Option<(u64, SlotOwnership)>,
 }
 
 impl Server {
-    fn survey(endpoint: Endpoint, slots: Option<u64>) -> Result<Self, Error> {
+    fn inspect(endpoint: Endpoint, slots: Option<u64>) -> Result<Self, Error> {
         let mut connection = endpoint.open()?;
         let info = connection.info()?;
         if info.field("loading") == Some("1") {
@@ -91,7 +91,7 @@ impl Server {
         };
         let has_functions = info.field("number_of_functions").is_some_and(|count| count != "0");
         let slots = match slots {
-            Some(slots) => Some((slots, Claim::read(&mut connection)?)),
+            Some(slots) => Some((slots, SlotOwnership::read(&mut connection)?)),
             None => None,
         };
         Ok(Self { endpoint, databases, members, has_functions, has_field_ttls, slots })
@@ -106,17 +106,18 @@ impl Server {
 
     /// Describes the keys that the scans may have missed. Call it after the last server is copied.
     pub(super) fn gaps(&self) -> Result<Vec<String>, Error> {
-        let now =
-            Self::survey(self.endpoint.clone(), self.slots.as_ref().map(|(slots, _)| *slots))?;
+        let current =
+            Self::inspect(self.endpoint.clone(), self.slots.as_ref().map(|(slots, _)| *slots))?;
         let (address, mut gaps) = (self.endpoint.address(), Vec::new());
-        let is_unsettled = |(slots, claim): &(u64, Claim)| claim.settled_slots() != Some(*slots);
-        if now.slots != self.slots || now.slots.as_ref().is_some_and(is_unsettled) {
+        let is_unsettled =
+            |(slots, ownership): &(u64, SlotOwnership)| ownership.settled_slots() != Some(*slots);
+        if current.slots != self.slots || current.slots.as_ref().is_some_and(is_unsettled) {
             gaps.push(format!(
                 "any keys that moved to or from {address}: wait until resharding or failover \
                  has ended, and run the import again"
             ));
         }
-        for (database, keys) in now.databases {
+        for (database, keys) in current.databases {
             let gained = keys.saturating_sub(self.databases.get(&database).copied().unwrap_or(0));
             if gained > 0 {
                 gaps.push(format!(
@@ -132,13 +133,13 @@ impl Server {
 
 /// A master's own line of `CLUSTER NODES`. Only that line shows its open migrations.
 #[derive(PartialEq, Eq)]
-struct Claim {
+struct SlotOwnership {
     /// The configuration epoch. It rises when the master gains a slot, so it reveals a slot that moved away and back.
     epoch: String,
     ranges: Vec<String>,
 }
 
-impl Claim {
+impl SlotOwnership {
     fn read(master: &mut Connection) -> Result<Self, Error> {
         let nodes: String = master.query(&command("CLUSTER", "NODES"))?;
         let own = nodes.lines().find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {

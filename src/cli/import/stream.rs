@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use redis::{FromRedisValue, Value};
 
-use super::connection::{Ask, Error, Side, command, parse};
+use super::connection::{CommandExecutor, Error, Side, command, parse};
 use super::key::{Key, PAGE_ELEMENTS_MAX, check_size};
 use super::summary::Summary;
 
@@ -26,11 +26,11 @@ type Pending = (String, Vec<u8>, u64, u64);
 /// Copies a stream to a key that the target does not have.
 pub(super) fn copy(
     key: &Key,
-    source: &mut dyn Ask,
-    target: &mut dyn Ask,
+    source: &mut dyn CommandExecutor,
+    target: &mut dyn CommandExecutor,
     summary: &mut Summary,
 ) -> Result<(), Error> {
-    let (name, to) = (&key.name, key.target());
+    let (name, target_name) = (&key.name, key.target());
     // Groups are read first, so none is ahead of the entries that are copied.
     let groups: Vec<Info> = source.query(&command("XINFO", ("GROUPS", name)))?;
     let info: Info = source.query(&command("XINFO", ("STREAM", name)))?;
@@ -38,8 +38,8 @@ pub(super) fn copy(
 
     // Create the empty stream through a temporary group, because no other command does so without using up an id.
     target.execute(&[
-        command("XGROUP", ("CREATE", to, "import", 0, "MKSTREAM")),
-        command("XGROUP", ("DESTROY", to, "import")),
+        command("XGROUP", ("CREATE", target_name, "import", 0, "MKSTREAM")),
+        command("XGROUP", ("DESTROY", target_name, "import")),
     ])?;
     let (mut start, mut length) = ("-".to_owned(), 0);
     // Placeholders before the first message stand for trimmed ones, the others for deleted ones.
@@ -50,7 +50,7 @@ pub(super) fn copy(
         for entry in source.query::<Vec<Value>>(&read)? {
             let (id, fields): (String, Vec<Vec<u8>>) = parse(entry)?;
             check_size(fields.iter().map(Vec::len).sum())?;
-            page.insert(order(&id)?, command("XADD", (to, &id, fields)));
+            page.insert(parse_id(&id)?, command("XADD", (target_name, &id, fields)));
             end = id;
         }
         length += page.len();
@@ -58,10 +58,10 @@ pub(super) fn copy(
         for group in &groups {
             each_pending(name, group, &start, &end, source, |pending| {
                 for (id, ..) in pending {
-                    let at = order(&id)?;
-                    if !page.contains_key(&at) && placeholders.len() < PLACEHOLDERS_MAX {
-                        page.insert(at, command("XADD", (to, &id, &PLACEHOLDER)));
-                        placeholders.push(at);
+                    let parsed_id = parse_id(&id)?;
+                    if !page.contains_key(&parsed_id) && placeholders.len() < PLACEHOLDERS_MAX {
+                        page.insert(parsed_id, command("XADD", (target_name, &id, &PLACEHOLDER)));
+                        placeholders.push(parsed_id);
                     }
                 }
                 Ok(())
@@ -79,7 +79,7 @@ pub(super) fn copy(
     let added = field::<Option<u64>>(&info, "entries-added")?.map(|it| ("ENTRIESADDED", it));
     let deleted =
         field::<Option<String>>(&info, "max-deleted-entry-id")?.map(|it| ("MAXDELETEDID", it));
-    let set_counters = command("XSETID", (to, &last, added, deleted));
+    let set_counters = command("XSETID", (target_name, &last, added, deleted));
     target.execute(std::slice::from_ref(&set_counters))?;
 
     for group in &groups {
@@ -93,19 +93,19 @@ pub(super) fn copy(
     for page in placeholders.chunks(PAGE_ELEMENTS_MAX) {
         let ids: Vec<_> =
             page.iter().map(|(time, sequence)| format!("{time}-{sequence}")).collect();
-        target.execute(&[command("XDEL", (to, ids))])?;
+        target.execute(&[command("XDEL", (target_name, ids))])?;
     }
-    target.execute(&[command("XTRIM", (to, "MAXLEN", length)), set_counters])
+    target.execute(&[command("XTRIM", (target_name, "MAXLEN", length)), set_counters])
 }
 
 /// Whether the target's stream is only a partial copy, which no client has appended to or read in a group. That holds
 /// if its last entry and its groups also exist at the source.
-pub(super) fn is_part(
+pub(super) fn is_subset(
     name: &[u8],
-    source: &mut dyn Ask,
-    target: &mut dyn Ask,
+    source: &mut dyn CommandExecutor,
+    target: &mut dyn CommandExecutor,
 ) -> Result<bool, Error> {
-    let groups = |server: &mut dyn Ask| -> Result<Vec<(Vec<u8>, String)>, Error> {
+    let groups = |server: &mut dyn CommandExecutor| -> Result<Vec<(Vec<u8>, String)>, Error> {
         let groups: Vec<Info> = server.query(&command("XINFO", ("GROUPS", name)))?;
         groups.iter().map(|it| Ok((field(it, "name")?, field(it, "last-delivered-id")?))).collect()
     };
@@ -125,21 +125,21 @@ pub(super) fn is_part(
 fn copy_group(
     key: &Key,
     info: &Info,
-    source: &mut dyn Ask,
-    target: &mut dyn Ask,
+    source: &mut dyn CommandExecutor,
+    target: &mut dyn CommandExecutor,
 ) -> Result<u64, Error> {
-    let (stream, to) = (&key.name, key.target());
+    let (stream, target_name) = (&key.name, key.target());
     let group: Vec<u8> = field(info, "name")?;
     let delivered: String = field(info, "last-delivered-id")?;
     let read = field::<Option<u64>>(info, "entries-read")?.map(|it| ("ENTRIESREAD", it));
-    target.execute(&[command("XGROUP", ("CREATE", to, &group, delivered, read))])?;
+    target.execute(&[command("XGROUP", ("CREATE", target_name, &group, delivered, read))])?;
 
     let consumers: Vec<Info> = source.query(&command("XINFO", ("CONSUMERS", stream, &group)))?;
     for page in consumers.chunks(PAGE_ELEMENTS_MAX) {
         let mut writes = Vec::new();
         for consumer in page {
             let consumer: Vec<u8> = field(consumer, "name")?;
-            writes.push(command("XGROUP", ("CREATECONSUMER", to, &group, consumer)));
+            writes.push(command("XGROUP", ("CREATECONSUMER", target_name, &group, consumer)));
         }
         target.execute(&writes)?;
     }
@@ -148,7 +148,7 @@ fn copy_group(
     each_pending(stream, info, "-", "+", source, |pending| {
         let claim = |(id, consumer, idle, deliveries): Pending| {
             let options = ("IDLE", idle, "RETRYCOUNT", deliveries, "FORCE", "JUSTID");
-            command("XCLAIM", (to, &group, consumer, 0, id, options))
+            command("XCLAIM", (target_name, &group, consumer, 0, id, options))
         };
         let claims: Vec<_> = pending.into_iter().map(claim).collect();
         let mut replies = target.pipeline(&claims)?;
@@ -166,7 +166,7 @@ fn each_pending(
     group: &Info,
     start: &str,
     end: &str,
-    source: &mut dyn Ask,
+    source: &mut dyn CommandExecutor,
     mut visit: impl FnMut(Vec<Pending>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let name: Vec<u8> = field(group, "name")?;
@@ -182,7 +182,7 @@ fn each_pending(
 }
 
 /// Parses a stream id into (time, sequence number), the order in which ids sort.
-fn order(id: &str) -> Result<(u64, u64), Error> {
+fn parse_id(id: &str) -> Result<(u64, u64), Error> {
     let numbers =
         |(time, sequence): (&str, &str)| Some((time.parse().ok()?, sequence.parse().ok()?));
     id.split_once('-').and_then(numbers).ok_or(Error::Malformed(Side::Source))

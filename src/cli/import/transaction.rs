@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use redis::{Cmd, Value};
 
-use super::connection::{Ask, Error, Replies, Side};
+use super::connection::{CommandExecutor, Error, Replies, Side};
 use super::key::Key;
 use super::ttl::Ttl;
 use crate::protocol::model::slot::slot_of;
@@ -90,7 +90,7 @@ impl Transaction {
     }
 }
 
-impl Ask for Transaction {
+impl CommandExecutor for Transaction {
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
         for command in commands {
             self.bytes += size(command, self.name_bytes);

@@ -15,7 +15,7 @@ pub(super) const NO_SUCH_KEY: i64 = -2;
 
 /// The fixed time at which a backup is read, on the local clock and on the target's.
 #[derive(Clone, Copy)]
-pub(super) struct Frozen {
+pub(super) struct BackupTime {
     pub(super) instant: Instant,
     pub(super) wall: WallTime,
 }
@@ -36,24 +36,26 @@ pub(super) enum Expiry {
 }
 
 impl Ttl {
-    /// Reads a `PTTL` reply that was requested at `asked`.
-    pub(super) fn new(reply: i64, asked: Instant) -> Self {
+    /// Reads a `PTTL` reply that was requested at `requested_at`.
+    pub(super) fn new(reply: i64, requested_at: Instant) -> Self {
         match u64::try_from(reply) {
-            Ok(ms) => asked.checked_add(Duration::from_millis(ms)).map_or(Self::None, Self::Until),
+            Ok(ms) => {
+                requested_at.checked_add(Duration::from_millis(ms)).map_or(Self::None, Self::Until)
+            }
             Err(_) if reply == NO_SUCH_KEY => Self::Gone,
             Err(_) => Self::None,
         }
     }
 
     /// The TTL to write now, if any. The outer `None` means that the key is gone.
-    pub(super) fn expiry(self, frozen: Option<Frozen>) -> Option<Option<Expiry>> {
+    pub(super) fn expiry(self, backup_time: Option<BackupTime>) -> Option<Option<Expiry>> {
         match self {
             Self::None => Some(None),
             Self::Until(at) => {
                 let since = |instant| at.saturating_duration_since(instant).as_millis();
-                let left = since(Instant::now());
-                let exact = |it: Frozen| Expiry::At(u128::from(it.wall.0) + since(it.instant));
-                (left > 0).then(|| Some(frozen.map_or(Expiry::After(left), exact)))
+                let remaining = since(Instant::now());
+                let exact = |it: BackupTime| Expiry::At(u128::from(it.wall.0) + since(it.instant));
+                (remaining > 0).then(|| Some(backup_time.map_or(Expiry::After(remaining), exact)))
             }
             Self::Gone => None,
         }

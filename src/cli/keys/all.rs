@@ -13,7 +13,7 @@ use crate::cli::client::{self, FetchError};
 use crate::text::{counted, printable};
 
 /// How long a node waits for a linked member that does not respond.
-const PATIENCE: Duration = Duration::from_secs(10);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A longer entry does not widen its column for the other lines.
 const COLUMN_CHARS_MAX: usize = 40;
@@ -43,13 +43,13 @@ struct Winner {
 
 pub(super) fn run(key: &[u8], options: &Options) -> Result<(), Exit> {
     let (node, key) = (options.target.http()?, output::json_bytes(key));
-    let ask = async {
+    let inspection = async {
         let request = json!({ "key": key }).to_string();
-        let body = client::post(node, "/inspect", request.into(), PATIENCE).await?;
+        let body = client::post(node, "/inspect", request.into(), INSPECT_TIMEOUT).await?;
         let response: Value = serde_json::from_slice(&body)?;
         Ok((Comparison::deserialize(&response)?, response))
     };
-    let (comparison, mut response) = future::block_on(ask).map_err(|error| match error {
+    let (comparison, mut response) = future::block_on(inspection).map_err(|error| match error {
         FetchError::Refused(StatusCode::METHOD_NOT_ALLOWED, _) => {
             Exit::Failed.because(format!("{node}: --all needs a node of release 0.7.0 or later"))
         }
@@ -77,22 +77,22 @@ fn lines(replicas: &[Replica]) -> Vec<String> {
         leading.any(|it| it.value() == replica.value() && it.stamp() == replica.stamp())
     };
     let row = |replica: &Replica| {
-        let mark = match replica.state.as_str() {
+        let remark = match replica.state.as_str() {
             "differs" if looks_same(replica) => "differs in its TTL or in what is not shown",
             "differs" => "differs",
             "trailing" => "is applying newer writes",
             "unsure" => "may differ in what is not shown",
             _ => replica.error.as_deref().unwrap_or_default(),
         };
-        [replica.name.as_str(), &replica.value(), replica.stamp(), mark].map(printable)
+        [replica.name.as_str(), &replica.value(), replica.stamp(), remark].map(printable)
     };
     let rows: Vec<_> = replicas.iter().map(row).collect();
     let [names, values, stamps] = [0, 1, 2].map(|column: usize| {
         let widths = rows.iter().map(|row| row[column].chars().count());
         widths.filter(|width| *width <= COLUMN_CHARS_MAX).max().unwrap_or_default()
     });
-    let line = |[name, value, stamp, mark]: &[String; 4]| {
-        format!("{name:names$}  {value:values$}  {stamp:stamps$}  {mark}").trim_end().to_owned()
+    let line = |[name, value, stamp, remark]: &[String; 4]| {
+        format!("{name:names$}  {value:values$}  {stamp:stamps$}  {remark}").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
 }

@@ -67,18 +67,18 @@ pub(in crate::cli) struct Connection {
 /// A failure that is not printed yet. Converting it to its [`Exit`] prints it.
 pub(in crate::cli) struct Failure {
     pub(super) exit: Exit,
-    pub(super) why: String,
+    pub(super) reason: String,
 }
 
 impl Failure {
-    pub(super) fn new(exit: Exit, why: impl Display) -> Self {
-        Self { exit, why: why.to_string() }
+    pub(super) fn new(exit: Exit, reason: impl Display) -> Self {
+        Self { exit, reason: reason.to_string() }
     }
 }
 
 impl From<Failure> for Exit {
     fn from(failure: Failure) -> Self {
-        failure.exit.because(failure.why)
+        failure.exit.because(failure.reason)
     }
 }
 
@@ -103,12 +103,12 @@ impl Target {
         let identity = self.cert_file.as_deref().zip(self.key_file.as_deref());
         let has_tls = has_tls || self.ca_file.is_some() || identity.is_some();
         let config = has_tls.then(|| tls::client_config(self.ca_file.as_deref(), identity));
-        let config = config.transpose().map_err(|why| Failure::new(Exit::Usage, why))?;
+        let config = config.transpose().map_err(|reason| Failure::new(Exit::Usage, reason))?;
         let address = text::address(&host, port);
-        let transport = Transport::open(&host, port, config, "--ca-file").map_err(|why| {
+        let transport = Transport::open(&host, port, config, "--ca-file").map_err(|reason| {
             Failure::new(
                 Exit::Unreachable,
-                format!("cannot reach the node's --resp at {address}: {why}"),
+                format!("cannot reach the node's --resp at {address}: {reason}"),
             )
         })?;
         let advice = match has_tls {
@@ -119,10 +119,11 @@ impl Target {
         connection.query::<()>(&password.map_or(cmd("PING"), |it| command("AUTH", it)))?;
         // Behind a tunnel or port mapping, the port may belong to another cluster.
         if let Some(node) = node {
-            let is_it = |it: &Member| it.field("this") == "1" && it.field("node") == node;
-            if !connection.members("QUORUMOR.MEMBERS")?.iter().any(is_it) {
-                let why = "this is not the node of --http: pass its Redis address with --resp";
-                return Err(connection.fail(Exit::Unreachable, why));
+            let is_expected_node =
+                |it: &Member| it.field("this") == "1" && it.field("node") == node;
+            if !connection.members("QUORUMOR.MEMBERS")?.iter().any(is_expected_node) {
+                let reason = "this is not the node of --http: pass its Redis address with --resp";
+                return Err(connection.fail(Exit::Unreachable, reason));
             }
         }
         connection.set_reply_timeout(Some(REPLY_TIMEOUT))?;
@@ -134,7 +135,7 @@ impl Target {
     pub(super) fn http(&self) -> Result<&Endpoint, Failure> {
         let host = self.endpoint.address.host();
         let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        let why = if self.resp.is_some() {
+        let reason = if self.resp.is_some() {
             "--all asks the node's HTTP API: pass its address with --http in place of --resp"
         } else if !is_local && (self.ca_file.is_some() || self.cert_file.is_some()) {
             "--all asks the node's HTTP API, which has no TLS: run this on the node's machine, or \
@@ -142,12 +143,12 @@ impl Target {
         } else {
             return Ok(&self.endpoint);
         };
-        Err(Failure::new(Exit::Usage, why))
+        Err(Failure::new(Exit::Usage, reason))
     }
 
     fn find(&self) -> Result<Listener, Failure> {
         let http = self.endpoint.without_password();
-        let fail = |why: &str| Failure::new(Exit::Unreachable, format!("{http}: {why}"));
+        let fail = |reason: &str| Failure::new(Exit::Unreachable, format!("{http}: {reason}"));
         let status = match future::block_on(fetch(&http, Method::GET, "/status", Duration::ZERO)) {
             Err(FetchError::Http(_)) => Err(fail("no HTTP here: pass a Redis address with --resp")),
             status => {
@@ -186,7 +187,7 @@ impl Connection {
     }
 
     /// Sends a command that may change data.
-    pub(super) fn change<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
+    pub(super) fn execute_write<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
         if self.send(std::slice::from_ref(command)) {
             (self.advice, self.has_written) = ("the command may have been executed", true);
         }
@@ -200,9 +201,9 @@ impl Connection {
 
     /// The next reply, which may be an error.
     pub(super) fn reply(&mut self) -> Result<Value, Failure> {
-        self.transport.receive().map_err(|why| match why {
-            why if why.is_timeout() => self.lost("timed out"),
-            why if why.is_io_error() => self.lost(why),
+        self.transport.receive().map_err(|reason| match reason {
+            reason if reason.is_timeout() => self.lost("timed out"),
+            reason if reason.is_io_error() => self.lost(reason),
             _ => self.lost("not the Redis protocol"),
         })
     }
@@ -222,20 +223,20 @@ impl Connection {
     }
 
     pub(super) fn set_reply_timeout(&self, timeout: Option<Duration>) -> Result<(), Failure> {
-        self.transport.set_reply_timeout(timeout).map_err(|why| self.lost(why))
+        self.transport.set_reply_timeout(timeout).map_err(|reason| self.lost(reason))
     }
 
     pub(super) fn malformed(&self) -> Failure {
         self.fail(Exit::Failed, "unexpected reply; use the same release as the node")
     }
 
-    fn lost(&self, why: impl Display) -> Failure {
+    fn lost(&self, reason: impl Display) -> Failure {
         let exit = if self.has_written { Exit::Failed } else { Exit::Unreachable };
-        self.fail(exit, &format!("the connection failed ({why}); {}", self.advice))
+        self.fail(exit, &format!("the connection failed ({reason}); {}", self.advice))
     }
 
-    fn fail(&self, exit: Exit, why: &str) -> Failure {
-        Failure::new(exit, format!("{}: {why}", self.address))
+    fn fail(&self, exit: Exit, reason: &str) -> Failure {
+        Failure::new(exit, format!("{}: {reason}", self.address))
     }
 }
 

@@ -152,7 +152,9 @@ pub(super) fn run(command: KeyCommand) -> Exit {
         KeyCommand::Del { keys, options } => del(&keys, &options),
         KeyCommand::Keys { selection, values, options } => list::run(&selection, values, &options),
         KeyCommand::Watch(args) => Err(watch::run(args)),
-        KeyCommand::Call { words, database, options } => call(&words, database, &options),
+        KeyCommand::Call { words: arguments, database, options } => {
+            call(&arguments, database, &options)
+        }
     };
     result.err().unwrap_or(Exit::Ok)
 }
@@ -166,7 +168,7 @@ fn set(
     let value = value.map_or_else(read_input, |value| Ok(value.into_encoded_bytes()))?;
     let mut connection = options.target.connect()?;
     let sent = Instant::now();
-    connection.change::<()>(&command("SET", (key, value)))?;
+    connection.execute_write::<()>(&command("SET", (key, value)))?;
     match wait {
         Some(limit) => wait::report(&mut connection, sent, limit, options.json),
         None if options.json => output::json_line(&json!({ "written": true })),
@@ -211,7 +213,7 @@ fn get(key: &[u8], options: &Options) -> Result<(), Exit> {
 
 fn del(keys: &[OsString], options: &Options) -> Result<(), Exit> {
     let keys: BTreeSet<_> = keys.iter().map(|key| key.as_encoded_bytes()).collect();
-    let deleted: usize = options.target.connect()?.change(&command("DEL", &keys))?;
+    let deleted: usize = options.target.connect()?.execute_write(&command("DEL", &keys))?;
     let missing = keys.len().saturating_sub(deleted);
     let printed = match options.json {
         true => output::json_line(&json!({ "deleted": deleted, "missing": missing })),
@@ -223,11 +225,13 @@ fn del(keys: &[OsString], options: &Options) -> Result<(), Exit> {
     }
 }
 
-fn call(words: &[OsString], database: Option<u8>, options: &Options) -> Result<(), Exit> {
-    let is = |at: usize, names: &[&str]| {
-        words.get(at).is_some_and(|word| names.iter().any(|it| word.eq_ignore_ascii_case(it)))
+fn call(arguments: &[OsString], database: Option<u8>, options: &Options) -> Result<(), Exit> {
+    let argument_is = |index: usize, names: &[&str]| {
+        arguments
+            .get(index)
+            .is_some_and(|argument| names.iter().any(|it| argument.eq_ignore_ascii_case(it)))
     };
-    if is(0, &PREPARING) || is(0, &["client"]) && is(1, &["reply"]) {
+    if argument_is(0, &PREPARING) || argument_is(0, &["client"]) && argument_is(1, &["reply"]) {
         return Err(Exit::Usage.because(
             "this command would have no effect, because each call has its own connection: \
              use --database, --password-file, or EVAL for a transaction",
@@ -240,17 +244,19 @@ fn call(words: &[OsString], database: Option<u8>, options: &Options) -> Result<(
     // A blocking command has its own timeout.
     connection.set_reply_timeout(None)?;
     let mut request = Cmd::new();
-    request.arg(words.iter().map(|word| word.as_encoded_bytes()).collect::<Vec<_>>());
+    request.arg(arguments.iter().map(|argument| argument.as_encoded_bytes()).collect::<Vec<_>>());
     let only_reads =
-        served(words[0].as_encoded_bytes()).is_some_and(|it| it.flags.has(Flags::READONLY));
-    let is_read = only_reads || is(0, &STREAMING) || is(0, &["ping", "info", "time", "echo"]);
+        served(arguments[0].as_encoded_bytes()).is_some_and(|it| it.flags.has(Flags::READONLY));
+    let is_read = only_reads
+        || argument_is(0, &STREAMING)
+        || argument_is(0, &["ping", "info", "time", "echo"]);
     let mut reply: Value =
-        if is_read { connection.query(&request) } else { connection.change(&request) }?;
+        if is_read { connection.query(&request) } else { connection.execute_write(&request) }?;
     loop {
         output::reply(&reply, options.json)?;
         reply = match reply {
             Value::Nil => return Err(Exit::NotFound.because("the reply is nil")),
-            _ if is(0, &STREAMING) => connection.receive()?,
+            _ if argument_is(0, &STREAMING) => connection.receive()?,
             _ => return Ok(()),
         };
     }

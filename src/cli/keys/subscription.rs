@@ -21,12 +21,12 @@ pub(super) struct Subscription {
     protocol: Protocol,
     /// The fallback command, if the query allows one. It subscribes to the 0.5.0 channel, which all watches of a prefix
     /// share.
-    shared: Option<Cmd>,
+    fallback: Option<Cmd>,
 }
 
 enum Protocol {
     /// The current protocol. Holds the command that requests the next chunk.
-    Pieces(Cmd),
+    Chunks(Cmd),
     /// The protocol of 0.5.0. Holds the expected number of the next update.
     Updates(Option<u64>),
 }
@@ -40,9 +40,9 @@ impl Subscription {
         let minor = info
             .split_once("quorumor_version:0.")
             .and_then(|(_, it)| it.split('.').next()?.parse::<u32>().ok());
-        let mut shared =
+        let mut fallback =
             query.suits_0_5().then(|| command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()));
-        let protocol = match (minor, shared.take_if(|_| minor == Some(5))) {
+        let protocol = match (minor, fallback.take_if(|_| minor == Some(5))) {
             (_, Some(subscribe)) => {
                 connection.query::<()>(&subscribe)?;
                 Protocol::Updates(None)
@@ -54,20 +54,20 @@ impl Subscription {
                 ));
             }
             _ => {
-                let own = msgpack::encode(&(
+                let channel_suffix = msgpack::encode(&(
                     getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)),
                     query,
                 ));
-                Protocol::Pieces(command("SSUBSCRIBE", [CHANNEL, &own].concat()))
+                Protocol::Chunks(command("SSUBSCRIBE", [CHANNEL, &channel_suffix].concat()))
             }
         };
-        Ok(Self { connection, protocol, shared })
+        Ok(Self { connection, protocol, fallback })
     }
 
     /// Waits for the next events; the list is empty after a heartbeat. [`Event::Gap`] and [`Event::Current`] may
     /// repeat.
     pub(super) fn next(&mut self) -> Result<Vec<Event>, Failure> {
-        match (self.receive(), self.shared.take()) {
+        match (self.receive(), self.fallback.take()) {
             // The node is at its limit of watches, so fall back to the shared channel.
             (Err(Failure { exit: Exit::Refused, .. }), Some(subscribe)) => {
                 self.protocol = Protocol::Updates(None);
@@ -80,7 +80,7 @@ impl Subscription {
     fn receive(&mut self) -> Result<Vec<Event>, Failure> {
         let (connection, mut inbox) = (&mut self.connection, Inbox::default());
         match &mut self.protocol {
-            Protocol::Pieces(request) => loop {
+            Protocol::Chunks(request) => loop {
                 connection.query::<()>(request)?;
                 if let Some(events) =
                     inbox.add(message(connection)?).map_err(|_| connection.malformed())?
@@ -90,9 +90,9 @@ impl Subscription {
             },
             Protocol::Updates(expected) => {
                 let (number, update): (u64, Update) = message(connection)?;
-                let is_skip =
+                let missed_update =
                     expected.replace(number.wrapping_add(1)).is_some_and(|it| it != number);
-                let state = match update.has_gap || is_skip {
+                let state = match update.has_gap || missed_update {
                     true => {
                         Event::Gap("too many at once, or a replica is down or syncing".to_owned())
                     }

@@ -41,7 +41,7 @@ pub(super) fn report(
     is_json: bool,
 ) -> Result<(), Exit> {
     connection.advice = "the key was written, but may not have reached other nodes";
-    let mut replicas = follow(connection, sent, limit)?;
+    let mut replicas = poll_replicas(connection, sent, limit)?;
     let time = |it: &Replica| it.arrived_ms.unwrap_or(f64::INFINITY);
     replicas.sort_by(|one, other| time(one).total_cmp(&time(other)));
     let (all, holding) = (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
@@ -66,20 +66,20 @@ pub(super) fn report(
     }
 }
 
-fn follow(
+fn poll_replicas(
     connection: &mut Connection,
     sent: Instant,
     limit: Duration,
 ) -> Result<Vec<Replica>, Exit> {
     let mut times = HashMap::new();
     loop {
-        let asked = sent.elapsed();
+        let requested_at = sent.elapsed();
         let holders = connection.members("QUORUMOR.TRACE")?;
-        let answered = sent.elapsed();
+        let answered_at = sent.elapsed();
         for holder in holders.iter().filter(|it| it.field("state") == "holds") {
             let time = |name| holder.field(name).parse().ok().map(Duration::from_micros);
-            let confirmed = asked + time("answered-after-us").unwrap_or_default();
-            let arrived = time("arrived-us-ago").map(|ago| answered.saturating_sub(ago));
+            let confirmed = requested_at + time("answered-after-us").unwrap_or_default();
+            let arrived = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
             // A replica that has not recorded the arrival, as below wire level 25, reports the time of a later query.
             // The confirmation time is an upper bound.
             let arrived = arrived.unwrap_or(confirmed).min(confirmed);
@@ -90,15 +90,16 @@ fn follow(
         let up: BTreeSet<_> = up.map(|it| it.field("node")).collect();
         let is_silent = |it: &Member| it.field("state") == "silent";
         let is_away = |it: &Member| is_silent(it) && !up.contains(it.field("node"));
-        let patience = limit.saturating_sub(sent.elapsed()).min(SLOW_LINK_TIME).as_millis() as u64;
+        let timeout_ms =
+            limit.saturating_sub(sent.elapsed()).min(SLOW_LINK_TIME).as_millis() as u64;
         let peers = holders.len().saturating_sub(1);
         // A 0.5.0 node reports no arrival times. If its only unconfirmed peers are up but slow, fall back to `WAIT`.
         if holders.iter().all(|it| it.field("arrived-us-ago").is_empty())
             && holders.iter().any(is_silent)
             && !holders.iter().any(|it| is_away(it) || it.field("state") == "lacks")
             && peers > 0
-            && patience > 0
-            && connection.query::<usize>(&command("WAIT", (peers, patience)))? >= peers
+            && timeout_ms > 0
+            && connection.query::<usize>(&command("WAIT", (peers, timeout_ms)))? >= peers
         {
             let now = sent.elapsed();
             for holder in &holders {

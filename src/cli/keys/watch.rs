@@ -54,13 +54,16 @@ struct Printer {
 pub(super) fn run(args: WatchArgs) -> Exit {
     args.selection.warn_of_pattern();
     let (limit, initial) = (args.timeout.unwrap_or(Duration::MAX), args.initial);
-    let ((ended, end), is_partial) = (mpsc::channel(), Arc::<AtomicBool>::default());
-    let (closed, printer) =
-        (ended.clone(), Printer { args, is_in_gap: None, is_partial: Arc::clone(&is_partial) });
+    let ((exit_sender, exit_receiver), is_partial) =
+        (mpsc::channel(), Arc::<AtomicBool>::default());
+    let (closed, printer) = (
+        exit_sender.clone(),
+        Printer { args, is_in_gap: None, is_partial: Arc::clone(&is_partial) },
+    );
     // Both threads block, and end with the process.
     thread::spawn(move || system::await_closed_output().then(|| closed.send(Exit::Ok)));
-    thread::spawn(move || printer.follow().map_err(|exit| ended.send(exit)));
-    match end.recv_timeout(limit) {
+    thread::spawn(move || printer.follow().map_err(|exit| exit_sender.send(exit)));
+    match exit_receiver.recv_timeout(limit) {
         Ok(Exit::Ok) if is_partial.load(Ordering::Relaxed) => Exit::Failed,
         Ok(exit) => exit,
         Err(mpsc::RecvTimeoutError::Disconnected) => Exit::Failed,
@@ -89,10 +92,10 @@ impl Printer {
                     Ok(subscription)
                 }
                 // A node that stops in the middle of an HTTP reply gives `Failed`.
-                Err(Failure { exit: Exit::Unreachable | Exit::Failed, why })
+                Err(Failure { exit: Exit::Unreachable | Exit::Failed, reason })
                     if query.is_mirror() =>
                 {
-                    self.print(Event::Gap(why))?;
+                    self.print(Event::Gap(reason))?;
                     thread::sleep(RECONNECT_PAUSE);
                     Subscription::open(&self.args.options.target, &query)
                 }
@@ -103,43 +106,45 @@ impl Printer {
 
     fn print(&mut self, event: Event) -> Result<(), Exit> {
         match event {
-            Event::Change { change, .. } => self.change(&change),
+            Event::Change { change, .. } => self.print_change(&change),
             Event::Value(key, value) => {
                 match value.and_then(|(kind, it)| Some((kind, Value::of(kind, it)?))) {
-                    Some((kind, value)) => self.line(
+                    Some((kind, value)) => self.print_line(
                         "set",
                         || output::entry(&key, kind, &value),
                         || output::json_entry(&key, kind, &value),
                     ),
                     None if self.args.once => Ok(()),
-                    None => self.change(&KeyChange { key, event: "del".to_owned(), value: None }),
+                    None => {
+                        self.print_change(&KeyChange { key, event: "del".to_owned(), value: None })
+                    }
                 }
             }
-            Event::Gap(why) if !self.enter(true) => {
-                let text = format!("changes may be missing: {}", printable(&why));
+            Event::Gap(reason) if !self.set_in_gap(true) => {
+                let text = format!("changes may be missing: {}", printable(&reason));
                 match self.args.once {
                     true => eprintln!("warning: {text}"),
                     false => self.is_partial.store(true, Ordering::Relaxed),
                 }
-                self.state("gap", &text, json!({ "reason": why }))
+                self.print_state("gap", &text, json!({ "reason": reason }))
             }
             Event::Reset => {
-                self.enter(false);
+                self.set_in_gap(false);
                 self.is_partial.store(false, Ordering::Relaxed);
-                self.state("reset", "the present keys follow", json!({}))
+                self.print_state("reset", "the present keys follow", json!({}))
             }
             Event::Current if self.args.initial => {
-                self.state("current", "changes follow", json!({}))
+                self.print_state("current", "changes follow", json!({}))
             }
-            Event::Current if self.enter(false) => {
-                self.state("resumed", "all changes are shown again", json!({}))
+            Event::Current if self.set_in_gap(false) => {
+                self.print_state("resumed", "all changes are shown again", json!({}))
             }
             Event::Gap(_) | Event::Current | Event::Lost => Ok(()),
         }
     }
 
     /// Records whether the watch is in a gap, and returns whether it was. The first call prints the heading.
-    fn enter(&mut self, is_in_gap: bool) -> bool {
+    fn set_in_gap(&mut self, is_in_gap: bool) -> bool {
         self.is_in_gap.replace(is_in_gap).unwrap_or_else(|| {
             let keys = match self.args.selection.prefix() {
                 [] => "all keys".to_owned(),
@@ -153,12 +158,12 @@ impl Printer {
         })
     }
 
-    fn change(&self, KeyChange { key, event, value }: &KeyChange) -> Result<(), Exit> {
+    fn print_change(&self, KeyChange { key, event, value }: &KeyChange) -> Result<(), Exit> {
         let text = || {
             escaped(key)
                 + &value.as_ref().map(|it| format!(" = {}", escaped(it))).unwrap_or_default()
         };
-        self.line(
+        self.print_line(
             event,
             text,
             || json!({ "key": json_bytes(key), "value": value.as_ref().map(|it| json_bytes(it)) }),
@@ -166,11 +171,15 @@ impl Printer {
     }
 
     /// Prints a change of the watch's state, unless `--once` is set, which prints only a key's event.
-    fn state(&self, event: &str, meaning: &str, fields: Json) -> Result<(), Exit> {
-        if self.args.once { Ok(()) } else { self.line(event, || format!("({meaning})"), || fields) }
+    fn print_state(&self, event: &str, meaning: &str, fields: Json) -> Result<(), Exit> {
+        if self.args.once {
+            Ok(())
+        } else {
+            self.print_line(event, || format!("({meaning})"), || fields)
+        }
     }
 
-    fn line(
+    fn print_line(
         &self,
         event: &str,
         text: impl FnOnce() -> String,

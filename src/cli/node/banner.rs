@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::Opened;
-use super::earlier::Earlier;
+use super::ServingNode;
+use super::earlier::PreviousDirectory;
 use super::siblings;
 use crate::cli::addresses::as_peers;
 use crate::cli::defaults::{DATA_DIRECTORY, HTTP_PORT, http_flag};
@@ -22,7 +22,7 @@ use crate::text::{counted, printable, short_id};
 const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` on a member, and restart this node with --join CODE";
 
 /// How a start differs from a plain restart.
-pub(super) struct Occasion {
+pub(super) struct StartContext {
     /// No node has run in the data directory before.
     pub(super) is_new: bool,
     /// An invitation follows the banner.
@@ -54,34 +54,34 @@ pub(super) fn kept_by_create(data: &Path) -> Option<String> {
 }
 
 pub(super) fn text(
-    opened: &Opened,
+    opened: &ServingNode,
     settings: &Settings,
-    occasion: &Occasion,
-    earlier: Option<Earlier>,
+    context: &StartContext,
+    previous: Option<PreviousDirectory>,
 ) -> String {
     // Suggest the previous data directory only if this start may be a mistake. A node with explicit peers is meant to
     // be a separate one.
-    let earlier = earlier.filter(|it| {
-        (occasion.is_new || it.is_preferred || settings.data.is_none())
+    let previous = previous.filter(|it| {
+        (context.is_new || it.is_preferred || settings.data.is_none())
             && settings.peer.is_empty()
             && settings.instance() == Instance::FIRST
     });
-    let next = match &earlier {
-        _ if occasion.invites => String::new(),
+    let next = match &previous {
+        _ if context.invites => String::new(),
         Some(it) if it.is_preferred && stored::missing_secret(settings).is_none() => {
             format!("\n{HOW_TO_JOIN}")
         }
         _ => next_peer(&opened.node, settings),
     };
-    let earlier = earlier.map_or_else(String::new, |it| {
+    let previous = previous.map_or_else(String::new, |it| {
         format!("\nan earlier node used another directory; if you meant that one, stop this node and run:\n  {}\n", it.command())
     });
-    let kept = occasion.kept.as_deref().unwrap_or_default();
-    format!("{}{earlier}{kept}{next}\n", summary(opened, settings, occasion.is_new))
+    let kept = context.kept.as_deref().unwrap_or_default();
+    format!("{}{previous}{kept}{next}\n", summary(opened, settings, context.is_new))
 }
 
-fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
-    let Opened { node, resp, http, .. } = opened;
+fn summary(opened: &ServingNode, settings: &Settings, is_new: bool) -> String {
+    let ServingNode { node, resp, http, .. } = opened;
     let config = node.config();
     let security = match config.secret {
         Some(_) if settings.second_secret_file.is_some() => {
@@ -94,17 +94,18 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
         true => "LAN discovery on",
         false => "LAN discovery off",
     };
-    let open = settings.protected_mode == Some(YesNo::No);
-    let guard = match (settings.requirepass_file.is_some(), resp.address().ip().is_loopback()) {
-        (true, _) => "password required",
-        (false, true) => "no password: this machine only",
-        (false, false) if open && settings.tls_ca_cert_file.is_some() => {
-            "client certificate required"
-        }
-        (false, false) if open => "NO PASSWORD: open to anyone who can connect",
-        (false, false) => "no password: clients of other machines are refused",
-    };
-    let seen = match http.address().ip().is_loopback() {
+    let is_unprotected = settings.protected_mode == Some(YesNo::No);
+    let redis_access =
+        match (settings.requirepass_file.is_some(), resp.address().ip().is_loopback()) {
+            (true, _) => "password required",
+            (false, true) => "no password: this machine only",
+            (false, false) if is_unprotected && settings.tls_ca_cert_file.is_some() => {
+                "client certificate required"
+            }
+            (false, false) if is_unprotected => "NO PASSWORD: open to anyone who can connect",
+            (false, false) => "no password: clients of other machines are refused",
+        };
+    let http_access = match http.address().ip().is_loopback() {
         _ if settings.http_auth == Some(HttpAuth::Always) => {
             "status is open; backup and admin need the password, on this machine too"
         }
@@ -115,7 +116,7 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
         false if settings.requirepass_file.is_some() => {
             "status is open; backup and admin need the password, except on this machine"
         }
-        false if open => "STATUS, BACKUP AND RESTORE are open to anyone who can connect",
+        false if is_unprotected => "STATUS, BACKUP AND RESTORE are open to anyone who can connect",
         false => "status and metrics are open to anyone who can connect",
     };
     let shards = node.layout().map_or_else(String::new, |layout| {
@@ -141,8 +142,8 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
         "quorumor {} · {} ({}) in cluster {}\n  data   {}\n{shards}  \
          peers  {}  (QUIC; {security}; {discovery})\n  \
          write  quorumor set greeting hello{flags}\n  read   quorumor get greeting{flags}\n  \
-         redis  {}  ({redis_cli} -p {}; {guard})\n  \
-         http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n",
+         redis  {}  ({redis_cli} -p {}; {redis_access})\n  \
+         http   http://{http}/status  ({http_access})\n  watch  http://{http}/  (the dashboard{faults})\n",
         env!("CARGO_PKG_VERSION"),
         config.name,
         short_id(node.id()),
@@ -160,17 +161,17 @@ fn data(node: &Node, is_new: bool) -> String {
     let Some(storage) = node.status().storage else {
         return "in memory only: unreplicated data is lost when this node stops".to_owned();
     };
-    let when = match storage.durability {
+    let durability = match storage.durability {
         Durability::Always => "durable before the reply".to_owned(),
         _ => format!("durable within {}", humantime::format_duration(storage.sync_interval)),
     };
-    let found = match storage.recovered_cells {
+    let recovered = match storage.recovered_cells {
         _ if is_new => "; a NEW directory".to_owned(),
         0 => String::new(),
         cells => format!("; {cells} entries read in {:.1} s", storage.recovered_seconds),
     };
     let path = std::path::absolute(&storage.directory).unwrap_or_else(|_| storage.directory.into());
-    format!("{}  ({when}{found})", printable(&path.to_string_lossy()))
+    format!("{}  ({durability}{recovered})", printable(&path.to_string_lossy()))
 }
 
 /// Returns advice on how to add another peer.
@@ -188,7 +189,7 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
                 "{HOW_TO_JOIN}\nto begin a new one: restart it with --create, which prints a code"
             ),
         };
-        let place = match settings.data_directory().map(|_| settings.first_directory()) {
+        let data_flag = match settings.data_directory().map(|_| settings.first_directory()) {
             None => " --durability none".to_owned(),
             Some(first) if first == Path::new(DATA_DIRECTORY) => String::new(),
             Some(first) => format!(" --data {}", printable(&quoted(&first.to_string_lossy()))),
@@ -200,7 +201,7 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
             format!(" --peer {address}")
         };
         return format!(
-            "\none more peer on this machine:\n  {command}{place} --instance {instance}{peer}\n{elsewhere}"
+            "\none more peer on this machine:\n  {command}{data_flag} --instance {instance}{peer}\n{elsewhere}"
         );
     }
     let peer = settings.advertise.as_ref().map_or_else(|| as_peers(address), ToString::to_string);

@@ -13,19 +13,19 @@ use crate::system::{self, advice::quoted};
 use crate::text::{self, SMALL_FILE_BYTES_MAX, printable};
 
 /// The previously used data directory, if it differs from the configured one.
-pub(in crate::cli) struct Earlier {
+pub(in crate::cli) struct PreviousDirectory {
     path: String,
     /// Whether the user probably meant this directory: it belongs to a cluster with a secret, while the settings have
     /// none.
     pub(in crate::cli) is_preferred: bool,
 }
 
-impl Earlier {
+impl PreviousDirectory {
     /// The recorded directory, if it still exists.
     pub(in crate::cli) fn find(settings: &Settings) -> Option<Self> {
         settings.data_directory()?;
         let own = settings.first_directory().canonicalize().ok();
-        let path = text::read(&record()?, SMALL_FILE_BYTES_MAX).ok()?;
+        let path = text::read(&record_path()?, SMALL_FILE_BYTES_MAX).ok()?;
         let other = Path::new(&path).canonicalize().ok().filter(|it| Some(it) != own.as_ref())?;
         let has_secret = Stored::JOINED.secret_file(&other).exists()
             || ClusterRecord::read(&other).is_some_and(|it| it.had_secret());
@@ -45,26 +45,26 @@ pub(super) fn is_new(data: &Path) -> bool {
 }
 
 /// Records the node's directory, unless the earlier one is preferred. Returns the earlier one.
-pub(super) fn replace(settings: &Settings) -> Option<Earlier> {
-    let earlier = Earlier::find(settings);
-    if !earlier.as_ref().is_some_and(|it| it.is_preferred) {
+pub(super) fn replace(settings: &Settings) -> Option<PreviousDirectory> {
+    let previous = PreviousDirectory::find(settings);
+    if !previous.as_ref().is_some_and(|it| it.is_preferred) {
         write(settings.data_directory().and(Some(settings.first_directory()))?);
     }
-    earlier
+    previous
 }
 
 fn write(data: &Path) -> Option<()> {
-    let (data, record) = (std::path::absolute(data).ok()?, record()?);
+    let (data, record_path) = (std::path::absolute(data).ok()?, record_path()?);
     // An experiment in the temporary folder must not replace the record of a permanent directory.
     let folders = [env::temp_dir(), env::temp_dir().canonicalize().unwrap_or(env::temp_dir())];
     let is_temporary = |path: &Path| folders.iter().any(|it| path.starts_with(it));
-    if (is_temporary(&data) && !is_temporary(&record)) || record.starts_with(&data) {
+    if (is_temporary(&data) && !is_temporary(&record_path)) || record_path.starts_with(&data) {
         return None;
     }
-    system::create_private_directory(record.parent()?).ok()?;
-    fs::write(record, data.to_str()?).ok()
+    system::create_private_directory(record_path.parent()?).ok()?;
+    fs::write(record_path, data.to_str()?).ok()
 }
 
-fn record() -> Option<PathBuf> {
+fn record_path() -> Option<PathBuf> {
     Some(system::state_directory()?.join("quorumor").join("last-directory"))
 }

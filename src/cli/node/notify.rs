@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the node waits for a missing quorum before it reports its start anyway. Running peers redial it within that
 /// time.
-const QUORUM_TIME: Duration = Duration::from_secs(10);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the node logs why the service manager is still waiting.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
@@ -25,11 +25,11 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) async fn when_started(node: &Node) {
     let Some(socket) = system::service_manager() else { return };
     if node.config().storage.is_none()
-        && let Some(lack) = await_ready(node).await
+        && let Some(missing) = await_ready(node).await
     {
-        let verdict = verdict::of(node.admin());
+        let diagnosis = verdict::of(node.admin());
         log::warn!(
-            "telling the service manager that this node has started, although {lack}. {verdict}"
+            "telling the service manager that this node has started, although {missing}. {diagnosis}"
         );
     }
     if let Err(error) = system::notify_started(&socket) {
@@ -46,7 +46,7 @@ async fn await_ready(node: &Node) -> Option<&'static str> {
         if unready.is_none() && node.waits_to_begin().is_some() {
             return Some("it has no vote, because the cluster waits for more nodes");
         } else if ready::lacks_quorum(node.admin()) {
-            if stuck_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_TIME {
+            if stuck_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_TIMEOUT {
                 return Some("a quorum is missing");
             }
         } else if let Some(why) = unready {

@@ -13,7 +13,7 @@ use crate::storage::{LOCK_FILE, lock_holder};
 use crate::system::{self, advice::quoted};
 
 /// How many alternative ports are tried before port 0 is suggested, which lets the system choose.
-const STEPS_MAX: u16 = 100;
+const PORT_ATTEMPTS_MAX: u16 = 100;
 
 /// Returns an error message if the `data` directory or any of the (flag, address) pairs is in use.
 ///
@@ -39,7 +39,8 @@ pub(in crate::cli) fn report(
     }
     let addresses = other.map_or(addresses, |(_, theirs)| theirs);
     for &(flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
-        let ports = (1..=STEPS_MAX).filter_map(|step| address.port().checked_add(step * PORT_STEP));
+        let ports =
+            (1..=PORT_ATTEMPTS_MAX).filter_map(|step| address.port().checked_add(step * PORT_STEP));
         let mut others = ports.map(|port| SocketAddr::new(address.ip(), port));
         let is_wanted = |at: &SocketAddr| {
             addresses.iter().any(|(_, it)| it.port() == at.port())
@@ -65,13 +66,13 @@ pub(in crate::cli) fn report(
 
 /// Refuses to run as root in another user's directory, because that user could not read the files that root creates.
 pub(in crate::cli) fn check_owner(data: &Path) -> Result<(), Exit> {
-    let Some((place, owner)) = system::locked_out_owner(&data.join(LOCK_FILE)) else {
+    let Some((owned_path, owner)) = system::locked_out_owner(&data.join(LOCK_FILE)) else {
         return Ok(());
     };
     Err(Exit::Refused.because(format!(
         "{} belongs to the account {owner}, whose node could not read files that root writes there. \
          Run this as that account:\n  sudo -u {} {}\nTo run the node as root, give {} to root first",
-        place.display(),
+        owned_path.display(),
         quoted(&owner),
         command_with(&[]),
         data.display()
@@ -98,17 +99,17 @@ fn is_taken(flag: &str, address: SocketAddr) -> bool {
 
 /// This process's command line, with other values for some flags.
 fn command_with(changes: &[(&str, String)]) -> String {
-    let is_changed = |word: &str| changes.iter().any(|(flag, _)| *flag == word);
+    let is_changed = |argument: &str| changes.iter().any(|(flag, _)| *flag == argument);
     let mut given = usage::arguments().into_iter().map(|it| it.to_string_lossy().into_owned());
-    let mut words = Vec::new();
-    while let Some(word) = given.next() {
-        match word.split_once('=') {
+    let mut arguments = Vec::new();
+    while let Some(argument) = given.next() {
+        match argument.split_once('=') {
             Some((flag, _)) if is_changed(flag) => {}
-            Some((flag, value)) => words.push(format!("{}={}", quoted(flag), quoted(value))),
-            None if is_changed(&word) => drop(given.next()),
-            None => words.push(quoted(&word)),
+            Some((flag, value)) => arguments.push(format!("{}={}", quoted(flag), quoted(value))),
+            None if is_changed(&argument) => drop(given.next()),
+            None => arguments.push(quoted(&argument)),
         }
     }
-    words.extend(changes.iter().map(|(flag, value)| format!("{flag} {}", quoted(value))));
-    words.join(" ")
+    arguments.extend(changes.iter().map(|(flag, value)| format!("{flag} {}", quoted(value))));
+    arguments.join(" ")
 }

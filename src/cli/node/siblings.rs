@@ -53,8 +53,8 @@ impl Record {
         let stored = Stored::JOINED.secret_file(directory);
         let name = self.secret_file.as_deref().and_then(Path::file_name);
         let in_folder = self.secret_in_folder.as_ref().map(|it| directory.with_file_name(it));
-        let places = [in_folder, Some(stored).filter(|it| it.file_name() == name)];
-        let found = places.into_iter().flatten().find(|it| it.exists());
+        let candidates = [in_folder, Some(stored).filter(|it| it.file_name() == name)];
+        let found = candidates.into_iter().flatten().find(|it| it.exists());
         Self { secret_file: found.or(self.secret_file), ..self }
     }
 }
@@ -99,8 +99,8 @@ fn siblings(settings: &Settings) -> Vec<Sibling> {
 
 /// Refuses to start if the folder has an unrelated instance, unless a secret keeps the two from linking.
 pub(super) fn check_related(settings: &Settings) -> Result<(), Exit> {
-    let is_stranger = |it: &&Sibling| !it.is_related && it.record.secret_file.is_none();
-    match (siblings(settings).iter().find(is_stranger), settings.data_directory()) {
+    let is_conflicting = |it: &&Sibling| !it.is_related && it.record.secret_file.is_none();
+    match (siblings(settings).iter().find(is_conflicting), settings.data_directory()) {
         (Some(Sibling { instance, .. }), Some(data)) if settings.secret_file.is_none() => {
             Err(Exit::Refused.because(format!(
                 "{} and instance {instance} hold separate data, and as one cluster each could overwrite the other's keys. \

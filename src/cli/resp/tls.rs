@@ -80,7 +80,7 @@ impl ServerCertVerifier for Verifier {
         match self.chains.verify_server_cert(certificate, intermediates, name, ocsp, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(cause)))
                 if matches!(cause.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) => {}
-            verdict => return verdict,
+            result => return result,
         }
         // webpki has checked the dates by now, but neither the issuer, the purpose nor the name.
         if !self.trusted.iter().any(|trusted| trusted == certificate) {

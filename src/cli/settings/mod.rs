@@ -445,7 +445,7 @@ deserialize_as_text!(PeerAddress);
 
 impl Settings {
     /// Fills unset flags from the `--config` file, and points `data` at this instance's directory.
-    pub(super) fn gather(self, config: Option<&Path>) -> Result<Self, Exit> {
+    pub(super) fn with_config_file(self, config: Option<&Path>) -> Result<Self, Exit> {
         let all = self.or(config.map(Self::read).transpose()?.unwrap_or_default());
         Ok(match all.data_directory().filter(|_| all.instance() != Instance::FIRST) {
             Some(first) => {
@@ -471,7 +471,7 @@ impl Settings {
     }
 
     /// Replaces the port of `address` with this instance's port, if it is the `default` one.
-    fn own(&self, mut address: SocketAddr, default: u16) -> SocketAddr {
+    fn with_instance_port(&self, mut address: SocketAddr, default: u16) -> SocketAddr {
         address.set_port(self.instance().port(address.port(), default));
         address
     }
@@ -497,15 +497,21 @@ impl Settings {
             Listen::Port(port) if has_secret => (Ipv4Addr::UNSPECIFIED, port).into(),
             Listen::Port(port) => (Ipv4Addr::LOCALHOST, port).into(),
         };
-        self.own(address, PEER_PORT)
+        self.with_instance_port(address, PEER_PORT)
     }
 
     pub(super) fn resp(&self) -> SocketAddr {
-        self.own(self.resp.unwrap_or((Ipv4Addr::LOCALHOST, RESP_PORT).into()), RESP_PORT)
+        self.with_instance_port(
+            self.resp.unwrap_or((Ipv4Addr::LOCALHOST, RESP_PORT).into()),
+            RESP_PORT,
+        )
     }
 
     pub(super) fn http(&self) -> SocketAddr {
-        self.own(self.http.unwrap_or((Ipv4Addr::LOCALHOST, HTTP_PORT).into()), HTTP_PORT)
+        self.with_instance_port(
+            self.http.unwrap_or((Ipv4Addr::LOCALHOST, HTTP_PORT).into()),
+            HTTP_PORT,
+        )
     }
 
     /// The data directory, unless the node runs in memory.
@@ -615,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_says_what_flags_do_not_and_unknown_names_are_refused() {
+    fn flags_override_the_file_and_invalid_entries_are_refused() {
         let file = "name = 'ada'\npeer = ['10.0.0.1', 'b:1']\ninterval = '50ms'\nfanout = 3\neager = false";
         let file: Settings = toml::from_str(file).unwrap();
         let flags = Settings { name: Some("eve".to_owned()), ..Settings::default() };

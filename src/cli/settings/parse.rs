@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_only_begins_like_the_machines_stays_on_loopback() {
+    fn the_machine_name_is_distinguished_from_similar_loopback_names() {
         for (host, machine, is_same_address, is_own) in [
             ("Ada.", "ada", false, true),
             ("ada", "ada.local", false, true),
