@@ -21,7 +21,7 @@ use super::admin::members::MemberState;
 use super::measure;
 use super::node::Node;
 use super::rpc::member::{Command, CommandResult, Done, Outcome, PeerError, Timed};
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Operation;
 use crate::protocol::stamp::Dot;
@@ -182,7 +182,7 @@ impl Cluster {
     }
 
     /// Returns the latest placement table that a node in this process has.
-    pub(crate) fn placement(&self) -> Arc<Stored> {
+    pub(crate) fn placement(&self) -> Arc<StoredTable> {
         let tables = self.nodes().iter().map(|node| node.router().table());
         tables.max_by_key(|stored| stored.table.version).unwrap_or_default()
     }

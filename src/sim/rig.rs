@@ -13,7 +13,7 @@ use super::world::World;
 use crate::protocol::boundary::Reply;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::config::Durability;
 use crate::protocol::event::Event;
 use crate::protocol::id::{NodeId, ShardId};
@@ -105,7 +105,7 @@ impl Rig {
     }
 
     /// The table that a node follows, if it runs.
-    pub(crate) fn table(&self, node: usize) -> Option<Arc<Stored>> {
+    pub(crate) fn table(&self, node: usize) -> Option<Arc<StoredTable>> {
         Some(self.world.host(node).filter(|_| self.is_up(node))?.stored())
     }
 

@@ -7,7 +7,7 @@ use super::defect::Defect;
 use super::plan::{Act, Plan, Wires, wall_at};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
@@ -39,7 +39,7 @@ pub(super) struct Setup {
     /// `None` is one shard on every node.
     pub(super) layout: Option<Layout>,
     /// A placement that never changes. Nodes then have no control shard.
-    pub(super) fixed: Option<Arc<Stored>>,
+    pub(super) fixed: Option<Arc<StoredTable>>,
     /// How many nodes start at once; the others wait for a restart.
     pub(super) founders: usize,
     /// The round trip of all links, if nodes without a roster begin with their links open.

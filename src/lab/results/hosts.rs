@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
@@ -16,7 +16,7 @@ pub(in crate::lab) trait Hosts {
     fn id(&self, node: usize) -> Option<NodeId>;
 
     /// The placement that a node of a partitioned cluster follows.
-    fn table(&self, node: usize) -> Option<Arc<Stored>>;
+    fn table(&self, node: usize) -> Option<Arc<StoredTable>>;
 
     fn look<T>(
         &self,
@@ -43,7 +43,7 @@ impl Hosts for [Node] {
         Some(self.get(node)?.id())
     }
 
-    fn table(&self, node: usize) -> Option<Arc<Stored>> {
+    fn table(&self, node: usize) -> Option<Arc<StoredTable>> {
         self.get(node).filter(|node| node.layout().is_some()).map(|node| node.router().table())
     }
 

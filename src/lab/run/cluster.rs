@@ -26,7 +26,7 @@ use crate::lab::run::observations::Notes;
 use crate::lab::run::testbed::{RunError, Testbed, value_in};
 use crate::lock::Mutex;
 use crate::net::{Emulation, NodeIdentity, Secret};
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::command::task::Task;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::event::Event;
@@ -249,7 +249,7 @@ impl Hosts for Real<'_> {
         self.node(node).as_slice().id(0)
     }
 
-    fn table(&self, node: usize) -> Option<Arc<Stored>> {
+    fn table(&self, node: usize) -> Option<Arc<StoredTable>> {
         self.node(node).as_slice().table(0)
     }
 

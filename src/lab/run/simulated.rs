@@ -24,7 +24,7 @@ use crate::lab::run::driver;
 use crate::lab::run::observations::Notes;
 use crate::lab::run::testbed::{RunError, Testbed, value_in};
 use crate::protocol::cluster::layout::Layout;
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Answer;
@@ -226,7 +226,7 @@ impl Hosts for Simulated<'_> {
         self.state.borrow().rig.is_up(node).then(|| Rig::id(node))
     }
 
-    fn table(&self, node: usize) -> Option<Arc<Stored>> {
+    fn table(&self, node: usize) -> Option<Arc<StoredTable>> {
         self.point.layout().and_then(|_| self.state.borrow().rig.table(node))
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::layout::Layout;
 use super::planner;
 use super::route::OwnReplica;
-use super::table::{NodeEntry, Placement, Proposal, Role, Stored, Table};
+use super::table::{NodeEntry, Placement, Proposal, Role, StoredTable, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5};
@@ -33,14 +33,14 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// How long a node that shut down cleanly keeps its replicas: long enough for a reboot.
-const RELIEVE_AFTER: Duration = Duration::from_secs(60);
+const REPLACE_RESTING_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a node that joins a formed cluster counts as a newcomer, which may be only temporary and so gets no shard's
 /// majority.
 const NEWCOMER_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a committed proposal proves that the table is current.
-const CURRENT_TIME: Duration = Duration::from_secs(1);
+const PROOF_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The maximum random backoff after a proposal has lost its compare-and-set.
 const BACKOFF_MILLISECONDS_MAX: u64 = 60;
@@ -51,7 +51,7 @@ pub(crate) struct Pass {
     /// The shards for which the node must create an empty replica, unless it already holds one.
     pub(super) wanted: BTreeSet<ShardId>,
     /// The table, if it is new.
-    pub(super) changed: Option<Arc<Stored>>,
+    pub(super) changed: Option<Arc<StoredTable>>,
     pub(super) draft: Draft,
 }
 
@@ -65,11 +65,11 @@ pub(crate) struct Draft {
     pub(super) incarnation: u64,
     /// How many nodes a shard may require as voters: the number that are up, but at least a majority of its replicas,
     /// and at most the cluster's size.
-    pub(super) nodes: usize,
+    pub(super) voter_candidates: usize,
     /// The shards that lack a replica and have a live node that could take it.
     pub(super) repairable: BTreeSet<ShardId>,
     /// The state of the replica that was reconciled last, for that shard's route.
-    pub(super) own: Option<OwnReplica>,
+    pub(super) own_replica: Option<OwnReplica>,
     is_current: bool,
     wants_proof: bool,
 }
@@ -79,14 +79,14 @@ pub(crate) struct Draft {
 pub(crate) struct NodeAgent {
     me: NodeId,
     layout: Layout,
-    flag: Option<Mode>,
+    consistency_flag: Option<Mode>,
     is_volatile: bool,
     level: u8,
     incarnation: u64,
     wall: WallTime,
     /// Where this node's Redis listener is bound.
     pub(crate) redis: Option<SocketAddr>,
-    stored: Arc<Stored>,
+    stored: Arc<StoredTable>,
     /// This node and its linked peers.
     up: BTreeSet<NodeId>,
     /// The members that have left or were retired.
@@ -123,12 +123,17 @@ impl Draft {
 }
 
 impl NodeAgent {
-    /// `flag` is the node's `--consistency`; `seed` is random.
-    pub(crate) fn new(me: NodeId, layout: Layout, flag: Option<Mode>, seed: u64) -> Self {
+    /// `consistency_flag` is the node's `--consistency`; `seed` is random.
+    pub(crate) fn new(
+        me: NodeId,
+        layout: Layout,
+        consistency_flag: Option<Mode>,
+        seed: u64,
+    ) -> Self {
         Self {
             me,
             layout,
-            flag,
+            consistency_flag,
             is_volatile: false,
             level: 0,
             incarnation: 0,
@@ -148,7 +153,7 @@ impl NodeAgent {
     }
 
     /// The last table that was observed.
-    pub(crate) fn stored(&self) -> &Arc<Stored> {
+    pub(crate) fn stored(&self) -> &Arc<StoredTable> {
         &self.stored
     }
 
@@ -159,7 +164,7 @@ impl NodeAgent {
     }
 
     /// Begins a pass over `stored` in place of a control shard's table, for a simulation with a fixed placement.
-    pub(crate) fn assume(&mut self, now: Time, stored: Arc<Stored>) -> Pass {
+    pub(crate) fn begin_with_table(&mut self, now: Time, stored: Arc<StoredTable>) -> Pass {
         self.stored = Arc::clone(&stored);
         Pass { wanted: self.wanted(), changed: Some(stored), draft: self.draft(now) }
     }
@@ -178,7 +183,7 @@ impl NodeAgent {
         if control.is_superseded() {
             // The cluster was recovered without this node. Use a table in which no shard is open, so that its replicas
             // keep their data but serve no requests.
-            let mut closed = Stored::default();
+            let mut closed = StoredTable::default();
             closed.table.shards.resize(self.layout.shards(), Placement::default());
             let before = std::mem::replace(&mut self.stored, Arc::new(closed));
             return before.table != self.stored.table;
@@ -186,7 +191,7 @@ impl NodeAgent {
         if self.stored.is_in(control) {
             return false;
         }
-        let Some(stored) = Stored::read(control) else { return false };
+        let Some(stored) = StoredTable::read(control) else { return false };
         if !stored.table.nodes.keys().eq(self.stored.table.nodes.keys()) {
             self.nodes_changed_at = now;
         }
@@ -208,28 +213,29 @@ impl NodeAgent {
         let table = self.stored.table.clone();
         // The proof also covers any later version, which was the latest even more recently. Otherwise two nodes would
         // keep invalidating each other's proofs.
-        let is_current = self
-            .committed
-            .is_some_and(|(version, at)| version <= table.version && now.since(at) < CURRENT_TIME);
+        let is_current = self.committed.is_some_and(|(version, at)| {
+            version <= table.version && now.since(at) < PROOF_LIFETIME
+        });
         let has_spare = |it| table.spare_nodes(it).any(|node| self.up.contains(&node));
-        let short =
+        let under_replicated =
             table.placements().filter(|(_, it)| it.lacks_copies(self.layout) && has_spare(it));
-        let repairable = short.map(|(shard, _)| shard).collect();
-        let nodes = self.up.len().max(self.layout.replicas().div_ceil(2)).min(table.nodes.len());
+        let repairable = under_replicated.map(|(shard, _)| shard).collect();
+        let voter_candidates =
+            self.up.len().max(self.layout.replicas().div_ceil(2)).min(table.nodes.len());
         Draft {
             table,
             level: self.level,
             incarnation: self.incarnation,
-            nodes,
+            voter_candidates,
             repairable,
-            own: None,
+            own_replica: None,
             is_current,
             wants_proof: false,
         }
     }
 
     /// Adds this node's own edits to the draft, and returns a proposal if one is due. The caller reports its outcome
-    /// with [`Self::proposed`].
+    /// with [`Self::on_proposal_result`].
     pub(crate) fn propose(
         &mut self,
         now: Time,
@@ -239,17 +245,17 @@ impl NodeAgent {
         let Draft { mut table, wants_proof, .. } = draft;
         let awaits_own = self
             .committed
-            .is_some_and(|(version, at)| version > table.version && now.since(at) < CURRENT_TIME);
+            .is_some_and(|(version, at)| version > table.version && now.since(at) < PROOF_LIFETIME);
         if self.is_proposing || awaits_own || now < self.propose_at || self.gone.contains(&self.me)
         {
             return None;
         }
-        self.report(&mut table, held);
+        self.register(&mut table, held);
         if self.is_planner(&table) {
-            planner::forget(&mut table, &self.gone, self.level);
+            planner::remove_departed(&mut table, &self.gone, self.level);
             planner::leave_out(&mut table, &self.away_for(now, LEAVE_OUT_AFTER), &self.up);
-            let resting = &self.away_for(now, RELIEVE_AFTER) & &self.resting;
-            planner::relieve(&mut table, self.layout, &resting, &self.up, None);
+            let resting = &self.away_for(now, REPLACE_RESTING_AFTER) & &self.resting;
+            planner::remove_resting(&mut table, self.layout, &resting, &self.up, None);
             planner::keep_copies(&mut table, self.layout);
             planner::follow_flags(&mut table, &self.resting);
             let is_settled = table.nodes.keys().eq(self.stored.table.nodes.keys())
@@ -263,7 +269,12 @@ impl NodeAgent {
         self.is_proposing.then(|| self.stored.replace(table))
     }
 
-    pub(crate) fn proposed(&mut self, now: Time, proposal: &Proposal, is_committed: bool) {
+    pub(crate) fn on_proposal_result(
+        &mut self,
+        now: Time,
+        proposal: &Proposal,
+        is_committed: bool,
+    ) {
         self.is_proposing = false;
         match is_committed {
             true => self.committed = Some((proposal.version, self.propose_at)),
@@ -289,15 +300,16 @@ impl NodeAgent {
     }
 
     /// Registers this node in the table, and corrects the roles of replicas that it is assigned but does not hold.
-    fn report(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
-        planner::note_flag(table, self.me, self.flag, &self.resting);
-        let is_late = !table.shards.is_empty() && self.level >= LEVEL_0_4;
-        let new_until =
-            is_late.then(|| WallTime(self.wall.0.saturating_add(NEWCOMER_TIME.as_millis() as u64)));
+    fn register(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
+        planner::record_flag(table, self.me, self.consistency_flag, &self.resting);
+        let joins_formed_cluster = !table.shards.is_empty() && self.level >= LEVEL_0_4;
+        let new_until = joins_formed_cluster
+            .then(|| WallTime(self.wall.0.saturating_add(NEWCOMER_TIME.as_millis() as u64)));
         let entry =
             table.nodes.entry(self.me).or_insert(NodeEntry { new_until, ..NodeEntry::default() });
         entry.new_until.take_if(|until| *until <= self.wall);
-        (entry.redis, entry.flag, entry.is_volatile) = (self.redis, self.flag, self.is_volatile);
+        (entry.redis, entry.flag, entry.is_volatile) =
+            (self.redis, self.consistency_flag, self.is_volatile);
         for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
             match placement.role(self.me).filter(|_| !held.contains(&shard)) {
                 Some(Role::Leaving) => placement.remove(self.me),
@@ -313,7 +325,7 @@ impl NodeAgent {
     /// Whether this node runs the planner, as the reachable node with the lowest id. Two planners at once are safe,
     /// because the log accepts one proposal at a time.
     fn is_planner(&self, table: &Table) -> bool {
-        let is_able = |node: &&NodeId| self.up.contains(node) && !self.gone.contains(node);
-        table.nodes.keys().find(is_able) == Some(&self.me)
+        let is_eligible = |node: &&NodeId| self.up.contains(node) && !self.gone.contains(node);
+        table.nodes.keys().find(is_eligible) == Some(&self.me)
     }
 }

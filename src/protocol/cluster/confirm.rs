@@ -15,10 +15,10 @@ use crate::protocol::shard::Shard;
 
 /// How long a check runs before it restarts. The new check no longer waits for writes that a resync or a mode switch
 /// has discarded meanwhile.
-const CHECK_TIME: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often an unconfirmed check is sent again.
-const ASK_INTERVAL: Duration = Duration::from_millis(20);
+const RESEND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Tracks a replica's check. At most one is in flight.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ struct Check {
     vector: VersionVector,
     waiting: BTreeSet<NodeId>,
     began: Time,
-    ask_at: Time,
+    send_at: Time,
 }
 
 impl Confirmation {
@@ -55,14 +55,14 @@ impl Confirmation {
     ) -> bool {
         let (subject, now) = ((version, nodes.into_iter().collect::<BTreeSet<_>>()), step.now);
         self.check
-            .take_if(|check| check.subject != subject || now.since(check.began) >= CHECK_TIME);
+            .take_if(|check| check.subject != subject || now.since(check.began) >= CHECK_TIMEOUT);
         let check = self.check.get_or_insert_with(|| {
             self.last_id += 1;
             let (epoch, vector) = (step.shard.state().epoch(), step.shard.vector().to_send());
-            Check { waiting: subject.1.clone(), subject, epoch, vector, began: now, ask_at: now }
+            Check { waiting: subject.1.clone(), subject, epoch, vector, began: now, send_at: now }
         });
-        if check.ask_at <= now {
-            check.ask_at = now + ASK_INTERVAL;
+        if check.send_at <= now {
+            check.send_at = now + RESEND_INTERVAL;
             let message = Message::Check {
                 id: self.last_id,
                 epoch: check.epoch,
@@ -80,7 +80,7 @@ impl Confirmation {
         self.check = None;
     }
 
-    pub(super) fn confirmed(&mut self, from: NodeId, id: u64) {
+    pub(super) fn on_confirmed(&mut self, from: NodeId, id: u64) {
         if let Some(check) = self.check.as_mut().filter(|_| id == self.last_id) {
             check.waiting.remove(&from);
         }
@@ -88,7 +88,7 @@ impl Confirmation {
 }
 
 /// Whether `shard` may confirm a check, once its journal is synced.
-pub(super) fn passes(shard: &Shard, epoch: Epoch, vector: &VersionVector) -> bool {
+pub(super) fn can_confirm(shard: &Shard, epoch: Epoch, vector: &VersionVector) -> bool {
     shard.state().may(Duty::Vouch)
         && shard.state().epoch() >= epoch
         && shard.state().has_all(vector)

@@ -14,24 +14,24 @@ use crate::protocol::shard::Shard;
 
 /// A drain would leave fewer nodes than a shard has replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct TooFew {
+pub(crate) struct TooFewNodes {
     pub(crate) remaining: usize,
     pub(crate) wanted: usize,
 }
 
 /// Marks this node as draining, if enough others are up to take its replicas.
-pub(crate) fn begin(table: &mut Table, overview: &Overview) -> Result<(), TooFew> {
-    let remaining = overview.takers(table).filter(|node| *node != overview.me).count();
+pub(crate) fn begin(table: &mut Table, overview: &Overview) -> Result<(), TooFewNodes> {
+    let remaining = overview.eligible_nodes(table).filter(|node| *node != overview.me).count();
     let wanted = overview.layout.replicas();
     if remaining < wanted {
-        return Err(TooFew { remaining, wanted });
+        return Err(TooFewNodes { remaining, wanted });
     }
-    mark(table, overview.me);
+    mark_draining(table, overview.me);
     Ok(())
 }
 
 /// Marks a node as draining.
-pub(crate) fn mark(table: &mut Table, node: NodeId) {
+pub(crate) fn mark_draining(table: &mut Table, node: NodeId) {
     table.nodes.entry(node).or_default().is_draining = true;
 }
 
@@ -56,10 +56,10 @@ pub(crate) fn must_evacuate(overview: &Overview, voting: &[ShardId]) -> bool {
 /// Begins an evacuation. Returns false, and changes nothing, if no other node can take replicas.
 pub(crate) fn evacuate(table: &mut Table, overview: &Overview, voting: &[ShardId]) -> bool {
     let me = overview.me;
-    if overview.takers(table).all(|node| node == me) {
+    if overview.eligible_nodes(table).all(|node| node == me) {
         return false;
     }
-    mark(table, me);
+    mark_draining(table, me);
     for shard in voting {
         if let Some(placement) = table.shards.get_mut(usize::from(shard.0))
             && placement.role(me) == Some(Role::Serving)
@@ -78,17 +78,17 @@ pub(crate) fn is_evacuating(overview: &Overview, placement: &Placement) -> bool 
 }
 
 /// Whether a shard needs this node to serve now, but will stop needing it once a new replica or voter is in place.
-/// `is_voting` returns [`holds_up_voters`] for this node's replica.
-pub(crate) fn will_be_spared(
+/// `is_vote_needed` returns [`is_needed_for_voter_change`] for this node's replica.
+pub(crate) fn is_temporarily_needed(
     overview: &Overview,
     placement: &Placement,
-    is_voting: impl FnOnce() -> bool,
+    is_vote_needed: impl FnOnce() -> bool,
 ) -> bool {
     let (table, layout) = (overview.table(), overview.layout);
     let mut others = overview.up.clone();
     others.remove(&overview.me);
     if placement.is_served_by(&others, table.mode, layout) {
-        return is_voting();
+        return is_vote_needed();
     }
     let has_room = placement.lacks_copies(layout)
         || placement.nodes().any(|node| overview.resting.contains(&node));
@@ -98,7 +98,7 @@ pub(crate) fn will_be_spared(
 }
 
 /// Whether a shard's log needs this replica until a change of its voters is complete.
-pub(crate) fn holds_up_voters(replica: &Shard, now: Time) -> bool {
+pub(crate) fn is_needed_for_voter_change(replica: &Shard, now: Time) -> bool {
     replica.is_short_of_voters() && replica.has_vote()
         || !replica.voters_missed().is_empty()
         || replica.is_changing_voters(now)

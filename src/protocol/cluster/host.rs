@@ -4,16 +4,16 @@
 //! functions here decide what happens to them, and in which order. A *pass* is one periodic reconciliation with the
 //! table (see `agent`).
 
-use super::outbound::Asker;
+use super::outbound::CallWaiter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::agent::{Draft, Pass};
 use super::message::{Decline, Message};
-use super::replica::{Event, Fate};
+use super::replica::{Event, ReplicaDisposition};
 use super::route::{Route, Routed};
-use super::table::{Stored, Table};
+use super::table::{StoredTable, Table};
 use crate::protocol::model::id::{NodeId, ShardId};
 
 use crate::protocol::model::time::Time;
@@ -28,16 +28,16 @@ pub(crate) trait Host {
     /// Starts an empty replica. If that fails, the next pass asks again.
     fn create(&mut self, shard: ShardId);
 
-    /// Runs [`ReplicaAgent::tend`](super::replica::ReplicaAgent::tend); `None` if the replica is busy.
-    fn tend(&mut self, shard: ShardId, draft: &mut Draft) -> Option<Fate>;
+    /// Runs [`ReplicaAgent::reconcile`](super::replica::ReplicaAgent::reconcile); `None` if the replica is busy.
+    fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition>;
 
     fn delete(&mut self, shard: ShardId);
 
     /// Passes an event to a replica. Returns the event if the node has no such replica.
-    fn tell(&mut self, shard: ShardId, event: Event) -> Option<Event>;
+    fn deliver(&mut self, shard: ShardId, event: Event) -> Option<Event>;
 
     /// Makes a new table the one that routes follow, and calls [`update_routes`].
-    fn publish(&mut self, stored: Arc<Stored>);
+    fn publish(&mut self, stored: Arc<StoredTable>);
 
     /// The shards to which the node has a route.
     fn routed(&self) -> Vec<ShardId>;
@@ -46,14 +46,14 @@ pub(crate) trait Host {
     fn with_route(
         &mut self,
         shard: ShardId,
-        change: impl FnOnce(&mut Route<Asker>, &mut Routed<Asker>),
+        change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
     );
 
     /// Sends a message, which may be for this node.
     fn send(&mut self, to: NodeId, shard: ShardId, message: Message);
 
     /// Asks for the next pass as soon as possible.
-    fn hurry(&mut self);
+    fn request_pass(&mut self);
 }
 
 /// Creates, reconciles and deletes replicas according to the table. Returns the draft with the replicas' edits.
@@ -63,10 +63,13 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
         host.create(shard);
     }
     for shard in host.held() {
-        let Some(fate) = host.tend(shard, &mut draft) else { continue };
-        let (now, own) = (host.now(), draft.own.take().filter(|_| fate == Fate::Keep));
-        host.with_route(shard, |route, _| route.follow_own(now, own));
-        if fate == Fate::Delete {
+        let Some(disposition) = host.reconcile(shard, &mut draft) else { continue };
+        let (now, own) = (
+            host.now(),
+            draft.own_replica.take().filter(|_| disposition == ReplicaDisposition::Keep),
+        );
+        host.with_route(shard, |route, _| route.update_own_replica(now, own));
+        if disposition == ReplicaDisposition::Delete {
             host.delete(shard);
         }
     }
@@ -84,7 +87,7 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
 }
 
 /// Notifies replicas and routes that the link to `peer` has gone up or down. `links` must already reflect the change.
-pub(crate) fn follow_link(
+pub(crate) fn on_link_change(
     host: &mut impl Host,
     table: &Table,
     links: &BTreeMap<NodeId, Duration>,
@@ -92,12 +95,15 @@ pub(crate) fn follow_link(
 ) {
     let (now, round_trip) = (host.now(), links.get(&peer));
     for shard in host.held() {
-        host.tell(shard, round_trip.map_or(Event::LinkDown(peer), |it| Event::LinkUp(peer, *it)));
+        host.deliver(
+            shard,
+            round_trip.map_or(Event::LinkDown(peer), |it| Event::LinkUp(peer, *it)),
+        );
     }
     update_routes(host, table, links);
     if round_trip.is_none() {
         for shard in host.routed() {
-            host.with_route(shard, |route, out| route.unlinked(now, peer, out));
+            host.with_route(shard, |route, out| route.on_link_down(now, peer, out));
         }
     }
 }
@@ -133,15 +139,15 @@ pub(crate) fn receive(host: &mut impl Host, from: NodeId, shard: ShardId, messag
     let now = host.now();
     match message {
         Message::Replies { batch, replies } => {
-            host.with_route(shard, |route, out| route.replied(now, from, batch, replies, out));
+            host.with_route(shard, |route, out| route.on_replies(now, from, batch, replies, out));
         }
         Message::Declined { batch, why } => {
-            host.with_route(shard, |route, out| route.declined(now, from, batch, why, out));
-            host.hurry();
+            host.with_route(shard, |route, out| route.on_declined(now, from, batch, why, out));
+            host.request_pass();
         }
         message => {
-            let untaken = host.tell(shard, Event::Message(from, message));
-            if let Some(Event::Message(_, Message::Batch(batch))) = untaken {
+            let undelivered = host.deliver(shard, Event::Message(from, message));
+            if let Some(Event::Message(_, Message::Batch(batch))) = undelivered {
                 host.send(from, shard, Message::Declined { batch: batch.id, why: Decline::Moved });
             }
         }

@@ -142,7 +142,7 @@ impl Message {
     }
 
     /// Returns the message to send instead, if any, when the journal sync that this one waited for has failed.
-    pub(crate) fn unsynced(self) -> Option<Self> {
+    pub(crate) fn after_failed_sync(self) -> Option<Self> {
         match self {
             Self::Replies { batch, mut replies } => {
                 replies.iter_mut().for_each(|(_, it)| *it = Reply::Refused(Refusal::Unknown));
@@ -169,7 +169,7 @@ mod tests {
     use crate::protocol::wire::message::{Message as Replication, RoundId};
 
     #[test]
-    fn no_replication_message_is_taken_for_one_of_these_whatever_its_checksum() {
+    fn a_replication_message_never_decodes_as_a_cluster_message() {
         let sender = Sender { shard: ShardId(1), epoch: Epoch(0), origin: Origin(1) };
         let mut frame = codec::encode(&sender.envelope(Replication::Credit { round: RoundId(1) }));
         frame[..4].copy_from_slice(&FRAME_MARK[..4]);

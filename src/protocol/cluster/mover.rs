@@ -21,7 +21,7 @@ use crate::protocol::wire::switch::SwitchOrder;
 
 /// How long a replica that has left the roster waits for confirmations before it rejoins and starts over. Peers accept
 /// no more writes from it, so a write that they have lost meanwhile would otherwise never arrive.
-const LEFT_TIME: Duration = Duration::from_secs(10);
+const LEAVE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between attempts to switch the mode, since each attempt may block the shard's clients.
 const SWITCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ enum Stage {
         since: Time,
     },
     /// The departure is confirmed too. The replica waits to lose any vote that it was given meanwhile.
-    Voting,
+    ReleasingVote,
     Done,
 }
 
@@ -59,7 +59,7 @@ impl Mover {
     }
 
     /// Cancels the hand-over, and rejoins the roster if the replica had left it.
-    pub(super) fn stay(&mut self, step: &mut Step<'_>) {
+    pub(super) fn cancel_leave(&mut self, step: &mut Step<'_>) {
         if std::mem::replace(&mut self.stage, Stage::Member) != Stage::Member {
             step.request(Request::Stay);
             self.confirmation.reset();
@@ -90,9 +90,11 @@ impl Mover {
                 self.confirmation.reset();
                 Stage::Left { since: step.now }
             }
-            Stage::Left { .. } if is_copied(step) => Stage::Voting,
-            Stage::Left { since } if step.now.since(since) >= LEFT_TIME => return self.stay(step),
-            Stage::Voting if !step.shard.has_vote() => Stage::Done,
+            Stage::Left { .. } if is_copied(step) => Stage::ReleasingVote,
+            Stage::Left { since } if step.now.since(since) >= LEAVE_CONFIRM_TIMEOUT => {
+                return self.cancel_leave(step);
+            }
+            Stage::ReleasingVote if !step.shard.has_vote() => Stage::Done,
             stage => stage,
         };
     }
@@ -114,11 +116,11 @@ impl Mover {
         self.follow_mode(step, draft);
         let placement = draft.placement(step.shard);
         let version = placement.changed_in;
-        let has_met = |node| step.shard.is_open_to(node);
-        let joining = placement.joining().find(|(node, _)| has_met(*node));
+        let has_handshake = |node| step.shard.is_open_to(node);
+        let joining = placement.joining().find(|(node, _)| has_handshake(*node));
         if !placement.is_open {
             placement.is_open = placement.is_settled
-                && placement.nodes().all(has_met)
+                && placement.nodes().all(has_handshake)
                 && self.confirmation.poll(step, version, placement.nodes(), outbox);
         } else if let Some((node, replaces)) = joining
             && self.confirmation.poll(step, version, [node], outbox)

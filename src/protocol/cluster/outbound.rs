@@ -13,13 +13,13 @@ use crate::protocol::wire::outcome::{Outcome, Token};
 /// Tasks on their way to shards. Each shard executes its own in the order in which they were added.
 #[derive(Default)]
 pub(crate) struct Outbound {
-    open: BTreeMap<ShardId, Calls<Asker>>,
-    full: Vec<(ShardId, Calls<Asker>)>,
+    open: BTreeMap<ShardId, Calls<CallWaiter>>,
+    full: Vec<(ShardId, Calls<CallWaiter>)>,
 }
 
 /// Identifies the request that waits for one call's outcome.
 #[derive(Debug)]
-pub(crate) struct Asker {
+pub(crate) struct CallWaiter {
     token: Token,
     /// If the call is one part of a multi-shard task: its index, and the collector of all parts' outcomes.
     part: Option<(usize, Arc<Mutex<Gather>>)>,
@@ -46,16 +46,18 @@ impl Outbound {
             |task: &Task<'_>| Call { operation: task.encode(false), kind, ticket: None, run: 0 };
         match split {
             Split::Refused(failure) => return Some(Outcome::failed(failure)),
-            Split::One(shard) => self.push(client, shard, call(task), Asker { token, part: None }),
+            Split::One(shard) => {
+                self.push(client, shard, call(task), CallWaiter { token, part: None })
+            }
             Split::Many(parts, gather) => {
                 let gather = Arc::new(Mutex::new(gather));
                 for (at, (shard, task)) in parts.iter().enumerate() {
-                    let asker = Asker { token, part: Some((at, Arc::clone(&gather))) };
+                    let waiter = CallWaiter { token, part: Some((at, Arc::clone(&gather))) };
                     let Some(outcome) = execute(*shard, task) else {
-                        self.push(client, *shard, call(task), asker);
+                        self.push(client, *shard, call(task), waiter);
                         continue;
                     };
-                    if let Some((_, whole)) = asker.complete(outcome) {
+                    if let Some((_, whole)) = waiter.complete(outcome) {
                         return Some(whole);
                     }
                 }
@@ -65,21 +67,21 @@ impl Outbound {
     }
 
     /// The batches, in the order in which they have to be submitted to their routes.
-    pub(crate) fn into_batches(self) -> impl Iterator<Item = (ShardId, Calls<Asker>)> {
+    pub(crate) fn into_batches(self) -> impl Iterator<Item = (ShardId, Calls<CallWaiter>)> {
         self.full.into_iter().chain(self.open)
     }
 
     #[inline]
-    fn push(&mut self, client: u64, shard: ShardId, call: Call, asker: Asker) {
+    fn push(&mut self, client: u64, shard: ShardId, call: Call, waiter: CallWaiter) {
         let calls = self.open.entry(shard).or_default();
         if calls.is_full_for(client, &call) {
             self.full.push((shard, std::mem::take(calls)));
         }
-        calls.push(client, call, asker);
+        calls.push(client, call, waiter);
     }
 }
 
-impl Asker {
+impl CallWaiter {
     /// Records one shard's outcome. Returns the outcome of the whole task once its last part has completed.
     pub(crate) fn complete(self, outcome: Outcome) -> Option<(Token, Outcome)> {
         let Some((part, gather)) = self.part else { return Some((self.token, outcome)) };

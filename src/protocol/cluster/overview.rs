@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::layout::Layout;
 use super::planner;
-use super::table::{Placement, Stored, Table};
+use super::table::{Placement, StoredTable, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::majority::majority_of;
@@ -16,7 +16,7 @@ use crate::protocol::wire::member::State;
 pub(crate) struct Overview {
     pub(crate) me: NodeId,
     pub(crate) layout: Layout,
-    stored: Arc<Stored>,
+    stored: Arc<StoredTable>,
     /// This node and its linked peers.
     pub(crate) up: BTreeSet<NodeId>,
     /// The members that have left or were retired.
@@ -30,12 +30,17 @@ pub(crate) struct Overview {
     pub(crate) resting: BTreeSet<NodeId>,
     /// The cluster's wire level.
     pub(crate) level: u8,
-    flag: Mode,
+    consistency_flag: Mode,
 }
 
 impl Overview {
-    /// `flag` is the node's `--consistency`.
-    pub(crate) fn of(control: &Shard, stored: Arc<Stored>, layout: Layout, flag: Mode) -> Self {
+    /// `consistency_flag` is the node's `--consistency`.
+    pub(crate) fn of(
+        control: &Shard,
+        stored: Arc<StoredTable>,
+        layout: Layout,
+        consistency_flag: Mode,
+    ) -> Self {
         let me = control.config().node;
         let up: BTreeSet<_> = control.peers().chain([me]).collect();
         let strong = control.strong_status();
@@ -48,7 +53,7 @@ impl Overview {
         // A node that is becoming a voter reports no working majority although the others have one. So links to a
         // majority of the voters also count as a quorum.
         let voters = strong.voters;
-        let links_most =
+        let reaches_majority =
             voters.iter().filter(|voter| voter.up).count() >= majority_of(voters.len());
         Self {
             me,
@@ -57,11 +62,12 @@ impl Overview {
             up,
             gone: gone.map(|(node, _)| node).collect(),
             names: names.chain([(me, control.config().name.clone())]).collect(),
-            has_quorum: control.has_working_majority() || links_most && !control.is_superseded(),
+            has_quorum: control.has_working_majority()
+                || reaches_majority && !control.is_superseded(),
             missing,
             resting: control.resting().collect(),
             level: control.wire_level(),
-            flag,
+            consistency_flag,
         }
     }
 
@@ -83,7 +89,7 @@ impl Overview {
 
     /// The mode of all shards; `None` during a switch.
     pub(crate) fn mode(&self) -> Option<Mode> {
-        match self.table().shards.is_empty() && self.flag == Mode::Strong {
+        match self.table().shards.is_empty() && self.consistency_flag == Mode::Strong {
             true => Some(Mode::Strong),
             false => self.table().settled_mode(),
         }
@@ -104,7 +110,7 @@ impl Overview {
     }
 
     /// The nodes of `table` that are up and can take replicas.
-    pub(crate) fn takers(&self, table: &Table) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn eligible_nodes(&self, table: &Table) -> impl Iterator<Item = NodeId> {
         let staying = table.nodes.keys().copied().filter(|node| table.takes_replicas(*node));
         staying.filter(|it| self.up.contains(it) && !self.gone.contains(it))
     }
@@ -127,7 +133,7 @@ impl Overview {
     /// Returns the table as it would be after the planner's next step, if exactly the nodes in `up` were up.
     pub(crate) fn planned(&self, up: &BTreeSet<NodeId>) -> Table {
         let mut table = self.table().clone();
-        planner::forget(&mut table, &self.gone, self.level);
+        planner::remove_departed(&mut table, &self.gone, self.level);
         planner::follow_flags(&mut table, &self.resting);
         planner::plan(&mut table, self.layout, up);
         table
@@ -135,7 +141,7 @@ impl Overview {
 
     /// Whether every node has registered, and no move or switch is running or due. A move that waits for a
     /// node that is down counts as due.
-    pub(super) fn is_still(&self) -> bool {
+    pub(super) fn is_stable(&self) -> bool {
         let (table, members) = (self.table(), self.members());
         let mut live = members.intersection(&self.up);
         table.is_at_rest()

@@ -4,7 +4,7 @@
 //! A balancing move goes from a most loaded node to a least loaded one that holds at least two replicas fewer. So no
 //! node both gives and takes, and a join moves no more replicas than it must. A node that is merely down keeps its
 //! replicas, unless it blocks a mode switch ([`leave_out`]) or is *resting*, which means that it shut down cleanly
-//! ([`relieve`]).
+//! ([`remove_resting`]).
 //!
 //! A *visitor* is a node that joined recently and may be temporary. The planner avoids giving visitors a shard's
 //! majority.
@@ -25,7 +25,7 @@ const JOINS_PER_NODE_MAX: usize = 2;
 
 /// Removes nodes that have left or were retired. A shard's last serving replicas stay if they are on disk, as they
 /// may return. A shard that is left without any replica starts empty, from wire `level` 22.
-pub(crate) fn forget(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
+pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
     let can_empty = level >= LEVEL_0_3;
     let is_volatile =
         |node: &NodeId| can_empty && table.nodes.get(node).is_some_and(|it| it.is_volatile);
@@ -55,7 +55,7 @@ pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTree
 
 /// Removes `resting` nodes from the shards that can create a replacement replica on a node that is `up`. If `stopping`
 /// is given, this applies only to shards that cannot serve without that node, so that it gets no new replica itself.
-pub(crate) fn relieve(
+pub(crate) fn remove_resting(
     table: &mut Table,
     layout: Layout,
     resting: &BTreeSet<NodeId>,
@@ -101,14 +101,15 @@ pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
 /// applied. Before the cluster has formed, one node's `strong` is enough. `resting` nodes need not be counted.
 pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let asks = |node: &NodeId| table.nodes[node].flag == Some(mode);
-        let is_asked = if table.shards.is_empty() {
-            table.nodes.keys().any(asks) && table.flag != Some(Mode::Strong)
+        let requests_mode = |node: &NodeId| table.nodes[node].flag == Some(mode);
+        let is_requested = if table.shards.is_empty() {
+            table.nodes.keys().any(requests_mode) && table.flag != Some(Mode::Strong)
         } else {
-            Tally::of(table.nodes.keys(), |node| resting.contains(node), asks).switches_mode()
+            Tally::of(table.nodes.keys(), |node| resting.contains(node), requests_mode)
+                .switches_mode()
                 && table.flag != Some(mode)
         };
-        if is_asked && table.switch_to(mode) {
+        if is_requested && table.switch_to(mode) {
             table.flag = Some(mode);
         }
     }
@@ -116,7 +117,7 @@ pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
 
 /// Records a registered node's `--consistency` flag. A restart can bring back the flag that the cluster applied last.
 /// If most nodes have run without that flag since, it counts as a new request.
-pub(crate) fn note_flag(
+pub(crate) fn record_flag(
     table: &mut Table,
     node: NodeId,
     flag: Option<Mode>,
@@ -125,9 +126,9 @@ pub(crate) fn note_flag(
     if table.nodes.get(&node).is_none_or(|entry| entry.flag == flag) {
         return;
     }
-    let has_it = |node: &NodeId| table.nodes[node].flag == flag;
+    let has_flag = |node: &NodeId| table.nodes[node].flag == flag;
     if table.flag == flag
-        && !Tally::of(table.nodes.keys(), |node| resting.contains(node), has_it).switches_mode()
+        && !Tally::of(table.nodes.keys(), |node| resting.contains(node), has_flag).switches_mode()
     {
         table.flag = None;
     }
@@ -142,15 +143,15 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
     if table.shards.is_empty() && planner.loads.len() >= layout.replicas() {
         table.shards.resize(layout.shards(), Placement::default());
     }
-    let mut has_backlog = false;
+    let mut has_waiting_repairs = false;
     for (at, placement) in table.shards.iter_mut().enumerate() {
         if placement.members.is_empty() && !placement.is_open {
             planner.assign(at, placement);
         } else if placement.is_at_rest() || placement.lacks_copies(layout) {
-            has_backlog |= !planner.repair(at, placement);
+            has_waiting_repairs |= !planner.repair(at, placement);
         }
     }
-    while !has_backlog && planner.balance(&mut table.shards) {}
+    while !has_waiting_repairs && planner.balance(&mut table.shards) {}
     if table.shards.iter().all(|placement| !placement.is_moving()) {
         while spread_primaries(&mut table.shards) {}
     }
@@ -180,7 +181,7 @@ impl<'a> Planner<'a> {
         let mut planner =
             Self { replicas: layout.replicas(), up, draining, visitors: table.visitors(), loads };
         for placement in &table.shards {
-            placement.serving().for_each(|node| planner.count(Some(node), None));
+            placement.serving().for_each(|node| planner.adjust_loads(Some(node), None));
             for (node, replaces) in placement.joining() {
                 planner.count_join(node, replaces);
             }
@@ -188,7 +189,7 @@ impl<'a> Planner<'a> {
         planner
     }
 
-    fn count(&mut self, gains: Option<NodeId>, loses: Option<NodeId>) {
+    fn adjust_loads(&mut self, gains: Option<NodeId>, loses: Option<NodeId>) {
         if let Some(load) = gains.and_then(|node| self.loads.get_mut(&node)) {
             load.replicas += 1;
         }
@@ -198,7 +199,7 @@ impl<'a> Planner<'a> {
     }
 
     fn count_join(&mut self, node: NodeId, replaces: Option<NodeId>) {
-        self.count(Some(node), replaces);
+        self.adjust_loads(Some(node), replaces);
         self.loads.entry(node).and_modify(|load| load.joins += 1);
     }
 
@@ -208,7 +209,12 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether a shard would depend on visitors if `node` got a replica, in place of the one on `replaces`.
-    fn is_risky(&self, placement: &Placement, node: NodeId, replaces: Option<NodeId>) -> bool {
+    fn would_depend_on_visitors(
+        &self,
+        placement: &Placement,
+        node: NodeId,
+        replaces: Option<NodeId>,
+    ) -> bool {
         let others =
             placement.nodes().filter(|it| Some(*it) != replaces && self.visitors.contains(it));
         // With fewer than three replicas, a shard depends on every one.
@@ -217,26 +223,27 @@ impl<'a> Planner<'a> {
 
     /// Returns the least loaded node without a replica of the shard, avoiding any that would make it depend on
     /// visitors. A hash breaks ties, so that the replicas of a lost node are copied from many others.
-    fn emptiest(
+    fn least_loaded(
         &self,
         shard: usize,
         placement: &Placement,
         replaces: Option<NodeId>,
     ) -> Option<(NodeId, Load)> {
-        let scatter = |node: NodeId| XxHash3_64::oneshot_with_seed(shard as u64, &node.to_bytes());
+        let tie_breaker =
+            |node: NodeId| XxHash3_64::oneshot_with_seed(shard as u64, &node.to_bytes());
         let others = self.loads.iter().filter(|(node, _)| placement.role(**node).is_none());
         others.map(|(node, load)| (*node, *load)).min_by_key(|(node, load)| {
-            (self.is_risky(placement, *node, replaces), *load, scatter(*node))
+            (self.would_depend_on_visitors(placement, *node, replaces), *load, tie_breaker(*node))
         })
     }
 
     /// Chooses the replicas of a new shard.
     fn assign(&mut self, shard: usize, placement: &mut Placement) {
         while placement.members.len() < self.replicas
-            && let Some((node, _)) = self.emptiest(shard, placement, None)
+            && let Some((node, _)) = self.least_loaded(shard, placement, None)
         {
             placement.set_role(node, Role::Serving);
-            self.count(Some(node), None);
+            self.adjust_loads(Some(node), None);
         }
     }
 
@@ -251,7 +258,7 @@ impl<'a> Planner<'a> {
                 && self.are_up(placement)
             {
                 placement.set_role(node, Role::Leaving);
-                self.count(None, Some(node));
+                self.adjust_loads(None, Some(node));
             }
             return true;
         }
@@ -262,7 +269,7 @@ impl<'a> Planner<'a> {
             Some(node) if self.are_up(placement) => Some(node),
             _ => return true,
         };
-        match self.emptiest(shard, placement, replaces) {
+        match self.least_loaded(shard, placement, replaces) {
             Some((_, load)) if load.joins >= JOINS_PER_NODE_MAX => return false,
             Some((node, _)) => self.join(placement, node, replaces),
             None => {}
@@ -272,11 +279,14 @@ impl<'a> Planner<'a> {
 
     /// Begins one balancing move. Returns whether there was one.
     fn balance(&mut self, shards: &mut [Placement]) -> bool {
-        let Some(most) = self.loads.values().map(|load| load.replicas).max() else { return false };
-        let is_fullest = |node: &NodeId| self.loads.get(node).is_some_and(|it| it.replicas == most);
+        let Some(load_max) = self.loads.values().map(|load| load.replicas).max() else {
+            return false;
+        };
+        let is_fullest =
+            |node: &NodeId| self.loads.get(node).is_some_and(|it| it.replicas == load_max);
         let source = |placement: &Placement, to: NodeId| {
             let fullest = placement.serving().filter(is_fullest);
-            fullest.filter(|from| !self.is_risky(placement, to, Some(*from))).last()
+            fullest.filter(|from| !self.would_depend_on_visitors(placement, to, Some(*from))).last()
         };
         let can_take = |node: NodeId| {
             !self.visitors.contains(&node)
@@ -284,13 +294,15 @@ impl<'a> Planner<'a> {
         };
         let counts =
             self.loads.iter().filter(|(node, _)| can_take(**node)).map(|(_, it)| it.replicas);
-        let Some(least) = counts.min().filter(|least| most >= least + 2) else { return false };
+        let Some(load_min) = counts.min().filter(|load_min| load_max >= load_min + 2) else {
+            return false;
+        };
         let mut movable =
             shards.iter_mut().enumerate().filter(|(_, it)| it.is_at_rest() && self.are_up(it));
         let found = movable.find_map(|(at, placement)| {
             let (to, from) = placement.serving().filter(is_fullest).find_map(|from| {
-                let (to, load) = self.emptiest(at, placement, Some(from))?;
-                let is_due = load.replicas == least && load.joins < JOINS_PER_NODE_MAX;
+                let (to, load) = self.least_loaded(at, placement, Some(from))?;
+                let is_due = load.replicas == load_min && load.joins < JOINS_PER_NODE_MAX;
                 Some((to, source(placement, to).filter(|_| is_due)?))
             })?;
             Some((placement, to, from))
@@ -306,15 +318,18 @@ impl<'a> Planner<'a> {
 /// Moves one primary role from a node to another that has at least two fewer, along a chain of shared shards found by
 /// breadth-first search. Returns whether there was such a chain.
 fn spread_primaries(shards: &mut [Placement]) -> bool {
-    let mut led: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    let mut shards_by_primary: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (at, placement) in shards.iter().enumerate() {
-        placement.nodes().take(1).for_each(|primary| led.entry(primary).or_default().push(at));
+        placement
+            .nodes()
+            .take(1)
+            .for_each(|primary| shards_by_primary.entry(primary).or_default().push(at));
     }
-    let of = |node: NodeId| led.get(&node).map_or(&[][..], Vec::as_slice);
-    for start in led.keys().copied().filter(|node| of(*node).len() > 1) {
+    let led_by = |node: NodeId| shards_by_primary.get(&node).map_or(&[][..], Vec::as_slice);
+    for start in shards_by_primary.keys().copied().filter(|node| led_by(*node).len() > 1) {
         let (mut queue, mut reached_by) = (VecDeque::from([start]), BTreeMap::new());
         while let Some(mut node) = queue.pop_front() {
-            if of(node).len() + 2 <= of(start).len() {
+            if led_by(node).len() + 2 <= led_by(start).len() {
                 while let Some(&(at, from)) = reached_by.get(&node) {
                     let placement: &mut Placement = &mut shards[at];
                     placement.members.sort_by_key(|(member, _)| *member != node);
@@ -322,7 +337,7 @@ fn spread_primaries(shards: &mut [Placement]) -> bool {
                 }
                 return true;
             }
-            for &at in of(node) {
+            for &at in led_by(node) {
                 for next in shards[at].nodes().filter(|next| *next != start) {
                     reached_by.entry(next).or_insert_with(|| {
                         queue.push_back(next);

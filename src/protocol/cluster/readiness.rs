@@ -30,11 +30,11 @@ pub(crate) enum Readiness {
 
 /// Checks a node's readiness by its control shard. A node that only waits for more nodes to start is ready.
 pub(crate) fn node(overview: &Overview, control: &Shard, now: Time) -> Readiness {
-    let counts = |why: &Unready| expects_quorum(overview) || *why != Unready::NotVoting;
+    let is_relevant = |reason: &Unready| expects_quorum(overview) || *reason != Unready::NotVoting;
     if overview.is_draining(overview.me) {
         Readiness::Unready("is leaving the cluster".to_owned())
-    } else if let Some(why) = control.unready(now).filter(counts) {
-        Readiness::Unready(why.to_string())
+    } else if let Some(reason) = control.unready(now).filter(is_relevant) {
+        Readiness::Unready(reason.to_string())
     } else if overview.is_formed() {
         Readiness::Undecided
     } else if overview.missing == 0 {
@@ -54,8 +54,8 @@ pub(crate) fn expects_quorum(overview: &Overview) -> bool {
 pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) -> Option<String> {
     let shard = replica.config().shard;
     overview.table().placement(shard).filter(|it| it.members.len() > 1)?;
-    let why = replica.unready(now)?.to_string();
-    Some(format!("shard {}: {}", shard.0, why.trim_start_matches("starting: ")))
+    let reason = replica.unready(now)?.to_string();
+    Some(format!("shard {}: {}", shard.0, reason.trim_start_matches("starting: ")))
 }
 
 /// Describes the control shard vote or the table change that a starting node is waiting for, if any.
@@ -77,14 +77,14 @@ pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<
 /// Whether a serving replica can answer requests now. If it is undecided, a linearizable read decides.
 pub(crate) fn replica(replica: &Shard) -> Readiness {
     let is_placed = replica.launched().is_some_and(|launch| launch.is_placed);
-    let why = match replica.halted() {
-        Some(why) => why,
+    let reason = match replica.halted() {
+        Some(reason) => reason,
         None if replica.replica_state().is_behind() => "catching up with a peer",
         None if replica.is_local() => return Readiness::Ready,
         None if is_placed && replica.is_short_of_voters() => "not all its replicas vote yet",
         None => return Readiness::Undecided,
     };
-    Readiness::Unready(why.to_owned())
+    Readiness::Unready(reason.to_owned())
 }
 
 /// Whether the control shard needs this node's vote to survive a failure, and lacks it.
@@ -102,10 +102,10 @@ fn awaited_change(overview: &Overview) -> Option<String> {
         return Some("registering with the cluster".to_owned());
     }
     let planned = overview.planned(&overview.up);
-    let mut able = planned.placements().filter(|(_, placement)| {
+    let mut reachable = planned.placements().filter(|(_, placement)| {
         overview.are_up(placement) && placement.serving().next().is_some()
     });
-    able.find_map(|(shard, placement)| {
+    reachable.find_map(|(shard, placement)| {
         let is_short = placement.serving().count() < overview.layout.replicas();
         if matches!(placement.role(overview.me), Some(Role::Joining { .. })) {
             Some(format!("copying shard {} to this node", shard.0))

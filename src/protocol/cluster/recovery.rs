@@ -80,16 +80,16 @@ impl Action {
 }
 
 impl Survey {
-    /// Returns a plan for each shard that needs recovery. The shards in `known` are treated as having lost their
+    /// Returns a plan for each shard that needs recovery. The shards in `known_lost` are treated as having lost their
     /// majority.
     pub(crate) fn plan(
         &self,
         table: &Table,
-        known: &BTreeSet<ShardId>,
+        known_lost: &BTreeSet<ShardId>,
     ) -> Result<BTreeMap<ShardId, ShardPlan>, Undecided> {
         let mut plans = BTreeMap::new();
         for (shard, placement) in table.placements() {
-            let plan = self.plan_shard(shard, placement, known.contains(&shard));
+            let plan = self.plan_shard(shard, placement, known_lost.contains(&shard));
             plans.extend(plan.map_err(|why| Undecided(shard, why))?.map(|plan| (shard, plan)));
         }
         Ok(plans)
@@ -113,7 +113,7 @@ impl Survey {
         &self,
         shard: ShardId,
         placement: &Placement,
-        is_known: bool,
+        is_known_lost: bool,
     ) -> Result<Option<ShardPlan>, String> {
         let holders = |has_role: fn(Option<Role>) -> bool| -> Vec<(NodeId, &ReplicaState)> {
             let all = self.nodes.iter().filter_map(|(node, held)| Some((*node, held.get(&shard)?)));
@@ -126,11 +126,12 @@ impl Survey {
             Ok(Some(ShardPlan { action, nodes, keys }))
         };
         let serving = holders(|role| role == Some(Role::Serving));
-        let any_says = |majority| serving.iter().any(|(_, replica)| replica.majority == majority);
+        let any_reports =
+            |majority| serving.iter().any(|(_, replica)| replica.majority == majority);
         match serving.first().map(|(_, replica)| &replica.majority) {
-            Some(_) if is_known => return plan(Action::Recover, serving),
-            Some(_) if any_says(Majority::Intact) => return Ok(None),
-            Some(Majority::Unknown(why)) if !any_says(Majority::Lost) => return Err(why.clone()),
+            Some(_) if is_known_lost => return plan(Action::Recover, serving),
+            Some(_) if any_reports(Majority::Intact) => return Ok(None),
+            Some(Majority::Unknown(why)) if !any_reports(Majority::Lost) => return Err(why.clone()),
             Some(_) => return plan(Action::Recover, serving),
             // The shard was never opened and has no data. The planner assigns it again.
             None if !placement.is_open => return Ok(None),

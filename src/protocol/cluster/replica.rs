@@ -2,7 +2,7 @@
 //! out moves.
 //!
 //! The caller keeps a [`ReplicaAgent`] beside the shard. It passes links and messages to the agent, calls
-//! [`ReplicaAgent::tend`] regularly, and ends each output with [`ReplicaAgent::finish`].
+//! [`ReplicaAgent::reconcile`] regularly, and ends each output with [`ReplicaAgent::finish`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub(crate) enum Event {
 
 /// Whether the node should keep or delete a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum ReplicaDisposition {
     Keep,
     /// It has handed everything over, or holds nothing that can be used.
     Delete,
@@ -117,11 +117,11 @@ impl ReplicaAgent {
         self.service.is_serving
     }
 
-    /// Whether the node's clients may use the shard without a batch, if their [route](super::route::Route::leads_here)
+    /// Whether the node's clients may use the shard without a batch, if their [route](super::route::Route::is_local)
     /// agrees.
     #[inline]
     pub(crate) fn serves_directly(&self, shard: &Shard) -> bool {
-        shard.is_local() && self.service.obstacle(shard, shard.config().node, None).is_none()
+        shard.is_local() && self.service.decline_reason(shard, shard.config().node, None).is_none()
     }
 
     pub(crate) fn handle(&mut self, step: &mut Step<'_>, event: Event) {
@@ -145,28 +145,32 @@ impl ReplicaAgent {
                 self.service.receive(step, from, batch, &mut self.outbox)
             }
             Event::Message(to, Message::Check { id, epoch, vector }) => {
-                if confirm::passes(step.shard, epoch, &vector) {
+                if confirm::can_confirm(step.shard, epoch, &vector) {
                     self.outbox.push(Outgoing { to, message: Message::Confirmed { id } });
                 }
             }
             Event::Message(from, Message::Confirmed { id }) => {
-                self.mover.confirmation.confirmed(from, id)
+                self.mover.confirmation.on_confirmed(from, id)
             }
             Event::Message(_, Message::Replies { .. } | Message::Declined { .. }) => {}
         }
     }
 
     /// Reconciles the replica with the table, and records its progress in `draft`.
-    pub(crate) fn tend(&mut self, step: &mut Step<'_>, draft: &mut Draft) -> Fate {
+    pub(crate) fn reconcile(
+        &mut self,
+        step: &mut Step<'_>,
+        draft: &mut Draft,
+    ) -> ReplicaDisposition {
         let me = step.shard.config().node;
         step.shard.raise_level(draft.level);
         // Require one voter fewer than configured. The count is odd, so a majority still has the same size.
-        let voters = step.shard.config().voters.saturating_sub(1).min(draft.nodes);
+        let voters = step.shard.config().voters.saturating_sub(1).min(draft.voter_candidates);
         step.shard.feed(step.now, StrongInput::RequireVoters(voters), step.output);
         let placement = draft.table.placement(step.shard.config().shard);
-        draft.own =
+        draft.own_replica =
             placement.and_then(|it| own_replica(step.shard, it)).filter(|_| !self.mover.is_done());
-        let Some(placement) = placement else { return Fate::Keep };
+        let Some(placement) = placement else { return ReplicaDisposition::Keep };
         let (role, is_volatile) = (placement.role(me), !step.shard.state().keeps_records());
         // The shard restarted empty after this replica was created, which only happens to an in-memory node that was
         // retired by mistake. The two logs cannot be merged.
@@ -176,14 +180,14 @@ impl ReplicaAgent {
         {
             let text = "started empty while this node was retired: its old keys are discarded";
             step.shard.notify(Notice::Warning(text.to_owned()));
-            return Fate::Delete;
+            return ReplicaDisposition::Delete;
         }
         self.service.is_serving = placement.is_open && role == Some(Role::Serving);
         let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
         // If the table has dropped this replica, keep its peers until the outcomes of its accepted requests have
         // arrived.
         if role.is_some() || self.service.is_idle() {
-            self.link(step, peers(step.shard, placement, driver));
+            self.set_peers(step, peers(step.shard, placement, driver));
         }
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
         step.shard.set_abstaining(step.now, abstaining, step.output);
@@ -193,7 +197,7 @@ impl ReplicaAgent {
             None | Some(Role::Leaving) if self.mover.is_done() => {
                 // Orphans exist nowhere else: the replica stays, unlinked, until they are dismissed.
                 if step.shard.orphans().next().is_none() {
-                    return Fate::Delete;
+                    return ReplicaDisposition::Delete;
                 }
                 draft.placement(step.shard).remove(me);
             }
@@ -205,20 +209,22 @@ impl ReplicaAgent {
             None | Some(Role::Leaving) => {}
             // The shard was recovered without this replica. It holds only copied data, and an empty replacement can
             // join the new generation.
-            Some(Role::Joining { .. }) if step.shard.is_superseded() => return Fate::Delete,
+            Some(Role::Joining { .. }) if step.shard.is_superseded() => {
+                return ReplicaDisposition::Delete;
+            }
             // No serving replica is left to copy from, so the shard starts empty.
             Some(Role::Joining { .. }) if is_volatile && placement.serving().next().is_none() => {
                 draft.placement(step.shard).remove(me);
-                return Fate::Delete;
+                return ReplicaDisposition::Delete;
             }
             Some(Role::Serving | Role::Joining { .. }) => {
-                self.mover.stay(step);
+                self.mover.cancel_leave(step);
                 if driver == Some(me) {
                     self.mover.drive(step, draft, &mut self.outbox);
                 }
             }
         }
-        Fate::Keep
+        ReplicaDisposition::Keep
     }
 
     /// Completes the shard's output, in place of [`Shard::finish`], and returns the messages to send.
@@ -229,7 +235,7 @@ impl ReplicaAgent {
         std::mem::take(&mut self.outbox)
     }
 
-    fn link(&mut self, step: &mut Step<'_>, members: BTreeSet<NodeId>) {
+    fn set_peers(&mut self, step: &mut Step<'_>, members: BTreeSet<NodeId>) {
         for peer in members.symmetric_difference(&self.members) {
             match self.links.get(peer) {
                 Some(round_trip) if members.contains(peer) => {
@@ -246,17 +252,17 @@ impl ReplicaAgent {
 /// Returns the state that the node's route needs about its local replica, or `None` if that holds no usable writes.
 fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
     // The table may be stale too, so only a handshake proves that the replica has missed no mode switch.
-    let has_met =
+    let has_handshake =
         |node| shard.gossip().peers().live(node).is_some_and(|link| link.takes || link.gives);
     let is_returning = placement.role(shard.config().node) != Some(Role::Serving)
         && !shard.roster().is_leaving()
-        && !placement.serving().any(has_met);
-    let is_unsure = is_returning
+        && !placement.serving().any(has_handshake);
+    let is_epoch_uncertain = is_returning
         || shard.service() == ServiceState::Wait(Wait::UnknownMode)
         || shard.standing().has_late_writes;
     let has_writes = shard.store().has_data() && !shard.is_superseded();
     has_writes.then(|| OwnReplica {
-        epoch: (!is_unsure).then(|| shard.state().epoch()),
+        epoch: (!is_epoch_uncertain).then(|| shard.state().epoch()),
         released: shard.take_released(),
     })
 }

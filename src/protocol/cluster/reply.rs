@@ -56,7 +56,7 @@ impl Reply {
         if let Self::Executed { answer, .. } = self { 64 + answer.bytes() } else { 16 }
     }
 
-    pub(super) fn open(self, shard: ShardId) -> Outcome {
+    pub(super) fn into_outcome(self, shard: ShardId) -> Outcome {
         match self {
             Self::Executed { answer, written } => Relayed::Executed { answer, written }.open(shard),
             Self::Refused(why) => Outcome::failed(why),
@@ -82,7 +82,7 @@ mod tests {
             assert_eq!(msgpack::encode(&Reply::new(outcome, 23)), released);
         }
         assert_eq!(
-            Reply::new(waited, 24).open(shard).answer,
+            Reply::new(waited, 24).into_outcome(shard).answer,
             Err(Failure::ShardWaited(refusal, wait, shard))
         );
     }

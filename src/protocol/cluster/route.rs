@@ -61,7 +61,7 @@ const PENDING_BYTES_MAX: usize = 256 << 20;
 #[derive(Debug)]
 pub(crate) struct Calls<T> {
     calls: Vec<Call>,
-    askers: Vec<Option<T>>,
+    requesters: Vec<Option<T>>,
     bytes: usize,
     /// The last client's id, the index of its first call, and whether any of its calls writes.
     client: Option<(u64, usize, bool)>,
@@ -132,11 +132,11 @@ struct RecentWrite {
 #[derive(Debug)]
 struct Pending<T> {
     calls: Arc<Vec<Call>>,
-    askers: Vec<Option<T>>,
+    requesters: Vec<Option<T>>,
     unanswered: usize,
     bytes: usize,
     /// When the calls reached this node, and since when they may have been executed.
-    asked: Time,
+    received_at: Time,
     sent: Time,
     /// When the batch began to look for a replica, or was sent to `target`.
     began: Time,
@@ -144,7 +144,7 @@ struct Pending<T> {
     after: Vec<Dot>,
     first_ticket: Option<Ticket>,
     /// Whether the batch has been sent to another node.
-    has_left: bool,
+    was_forwarded: bool,
     /// Whether a lost replica may have proposed the calls that have tickets.
     is_in_doubt: bool,
     /// How many calls have come back with their tickets unused.
@@ -157,16 +157,16 @@ struct Pending<T> {
     /// has answered.
     readers: BTreeMap<u32, (NodeId, u32)>,
     /// The replicas that have refused the whole batch for lack of a quorum or of space, or cannot tell its outcome.
-    isolated: Vec<NodeId>,
+    refused_by: Vec<NodeId>,
     /// Whether a replica has declined the batch because it is still catching up.
     awaits_copy: bool,
     /// When the work that the batch waits for last made progress. Progress extends the batch's timeouts.
-    excused: Option<Time>,
+    progress_at: Option<Time>,
 }
 
 impl<T> Default for Calls<T> {
     fn default() -> Self {
-        Self { calls: Vec::new(), askers: Vec::new(), bytes: 0, client: None }
+        Self { calls: Vec::new(), requesters: Vec::new(), bytes: 0, client: None }
     }
 }
 
@@ -185,7 +185,7 @@ impl<T> Calls<T> {
 
     /// Adds a call. The calls of one client must be added consecutively.
     #[inline]
-    pub(crate) fn push(&mut self, client: u64, mut call: Call, asker: T) {
+    pub(crate) fn push(&mut self, client: u64, mut call: Call, requester: T) {
         let current = self.client.filter(|(last, ..)| *last == client);
         let (_, first, had_write) = current.unwrap_or((client, self.calls.len(), false));
         let is_write = call.kind == CallKind::Write;
@@ -197,33 +197,33 @@ impl<T> Calls<T> {
         self.client = Some((client, first, had_write || is_write));
         self.bytes += call.bytes();
         self.calls.push(Call { run: first as u32, ..call });
-        self.askers.push(Some(asker));
+        self.requesters.push(Some(requester));
     }
 }
 
 impl<T> Pending<T> {
-    fn new(now: Time, Calls { calls, askers, bytes, .. }: Calls<T>) -> Self {
+    fn new(now: Time, Calls { calls, requesters, bytes, .. }: Calls<T>) -> Self {
         Self {
             unanswered: calls.len(),
             first_ticket: first_ticket(&calls),
             calls: Arc::new(calls),
-            askers,
+            requesters,
             bytes,
-            asked: now,
+            received_at: now,
             sent: now,
             began: now,
             target: None,
             after: Vec::new(),
-            has_left: false,
+            was_forwarded: false,
             is_in_doubt: false,
             returned: 0,
             term: None,
             void: BTreeSet::new(),
             hedge: Hedge::default(),
             readers: BTreeMap::new(),
-            isolated: Vec::new(),
+            refused_by: Vec::new(),
             awaits_copy: false,
-            excused: None,
+            progress_at: None,
         }
     }
 
@@ -279,12 +279,12 @@ impl<T> Route<T> {
 
     /// Whether requests go to the node's own replica, and that replica has all of the node's recent writes. Callers may
     /// then bypass the route, but must report each write to [`Self::wrote_directly`] before they acknowledge it.
-    pub(crate) fn leads_here(&self, now: Time) -> bool {
+    pub(crate) fn is_local(&self, now: Time) -> bool {
         self.target(now) == Some(self.me) && self.recent.iter().all(|it| it.holder == self.me)
     }
 
     pub(crate) fn wrote_directly(&mut self, now: Time, (stamp, dot): (Stamp, Dot)) {
-        self.remember(now, self.me, stamp.epoch, dot);
+        self.record_write(now, self.me, stamp.epoch, dot);
     }
 
     /// Returns the replicas that may get requests now, the best first.
@@ -341,9 +341,9 @@ impl<T> Route<T> {
     }
 
     /// Updates the route's view of the node's own replica.
-    pub(super) fn follow_own(&mut self, now: Time, own: Option<OwnReplica>) {
+    pub(super) fn update_own_replica(&mut self, now: Time, own: Option<OwnReplica>) {
         if let Some(OwnReplica { epoch: Some(epoch), released }) = &own {
-            released.iter().for_each(|dot| self.remember(now, self.me, *epoch, *dot));
+            released.iter().for_each(|dot| self.record_write(now, self.me, *epoch, *dot));
         }
         self.own = own;
     }
@@ -351,8 +351,11 @@ impl<T> Route<T> {
     /// Sends new calls as one batch, or refuses them if too many bytes are in flight.
     pub(crate) fn submit(&mut self, now: Time, calls: Calls<T>, out: &mut Routed<T>) {
         if self.pending_bytes > PENDING_BYTES_MAX {
-            let refused =
-                calls.askers.into_iter().flatten().map(|it| (it, Outcome::failed(Refusal::Busy)));
+            let refused = calls
+                .requesters
+                .into_iter()
+                .flatten()
+                .map(|it| (it, Outcome::failed(Refusal::Busy)));
             return out.replies.extend(refused);
         }
         self.begin(now, Pending { term: self.term, ..Pending::new(now, calls) }, out);
@@ -387,7 +390,7 @@ impl<T> Route<T> {
     }
 
     /// Handles a replica's replies to a batch.
-    pub(crate) fn replied(
+    pub(crate) fn on_replies(
         &mut self,
         now: Time,
         from: NodeId,
@@ -407,9 +410,9 @@ impl<T> Route<T> {
         if is_whole && (all_are(Refusal::NoQuorum) || stays_in_doubt) {
             // Another replica may have a quorum, a vote, or the reply that this one has lost in a restart.
             pending.is_in_doubt |= stays_in_doubt;
-            pending.isolated.push(from);
-            let has_untried = self.replicas.iter().any(|it| !pending.isolated.contains(it));
-            if has_untried && self.hopeless(now, &pending).is_none() {
+            pending.refused_by.push(from);
+            let has_untried = self.replicas.iter().any(|it| !pending.refused_by.contains(it));
+            if has_untried && self.search_failure(now, &pending).is_none() {
                 self.paused.insert(from, now + DECLINE_PAUSE);
                 if let Some(pending) = self.end_attempt(now, from, batch, pending, out) {
                     self.send(now, pending, out);
@@ -420,12 +423,12 @@ impl<T> Route<T> {
         for write in self.recent.iter_mut().filter(|write| pending.after.contains(&write.dot)) {
             write.holder = from;
         }
-        self.note_reply(now, from, &pending, &replies);
+        self.record_reply(now, from, &pending, &replies);
         out.replies.reserve(replies.len());
-        let is_last_word = is_whole && pending.hedge.second.is_none();
+        let is_final_reply = is_whole && pending.hedge.second.is_none();
         for (index, reply) in replies {
             if let Reply::Void(term) = reply
-                && pending.askers.get(index as usize).is_some_and(Option::is_some)
+                && pending.requesters.get(index as usize).is_some_and(Option::is_some)
             {
                 self.term = self.term.max(Some(term));
                 pending.returned += usize::from(pending.void.insert(index));
@@ -433,8 +436,8 @@ impl<T> Route<T> {
             if pending.void.contains(&index) {
                 continue;
             }
-            let reply = if is_last_word { reply } else { pending.keep_order(from, index, reply) };
-            let Some(mut reply) = pending.settling(from, index, reply) else { continue };
+            let reply = if is_final_reply { reply } else { pending.keep_order(from, index, reply) };
+            let Some(mut reply) = pending.final_reply(from, index, reply) else { continue };
             if !reply.is_executed() && pending.calls[index as usize].ticket.is_some() {
                 if pending.is_in_doubt && reply != Reply::TicketExpired {
                     reply = Reply::Refused(Refusal::Unknown);
@@ -443,19 +446,20 @@ impl<T> Route<T> {
                     continue;
                 }
             }
-            let Some(asker) = pending.askers.get_mut(index as usize).and_then(Option::take) else {
+            let Some(requester) = pending.requesters.get_mut(index as usize).and_then(Option::take)
+            else {
                 continue;
             };
             pending.unanswered -= 1;
             if reply == Reply::Refused(Refusal::Unknown) {
-                self.give_up(pending.term);
+                self.end_term(pending.term);
             }
-            let outcome = reply.open(self.shard);
+            let outcome = reply.into_outcome(self.shard);
             outcome
                 .last_write()
                 .into_iter()
-                .for_each(|(stamp, dot)| self.remember(now, from, stamp.epoch, dot));
-            out.replies.push((asker, outcome));
+                .for_each(|(stamp, dot)| self.record_write(now, from, stamp.epoch, dot));
+            out.replies.push((requester, outcome));
         }
         match pending.unanswered {
             0 => self.pending_bytes -= pending.bytes,
@@ -463,7 +467,7 @@ impl<T> Route<T> {
                 Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
                 if !pending.void.is_empty() {
                     // No copy can be applied any more, so the calls start afresh.
-                    (pending.term, pending.has_left, pending.is_in_doubt) =
+                    (pending.term, pending.was_forwarded, pending.is_in_doubt) =
                         (self.term, false, false);
                 }
                 self.repeat_only(now, pending, |_| true, Refusal::Busy.into(), out);
@@ -473,7 +477,7 @@ impl<T> Route<T> {
     }
 
     /// Tries another replica for a batch that was not executed.
-    pub(crate) fn declined(
+    pub(crate) fn on_declined(
         &mut self,
         now: Time,
         from: NodeId,
@@ -492,15 +496,15 @@ impl<T> Route<T> {
             Decline::Unwritable(why) => {
                 self.avoided.insert(from, now);
                 self.pinned.take_if(|pinned| *pinned == from);
-                pending.isolated.push(from);
+                pending.refused_by.push(from);
                 let grows = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
                 // A replica that has declined other batches may only be short of space, and then still accepts deletes.
-                let is_hopeless = if grows {
+                let has_no_replica_left = if grows {
                     self.writable().next().is_none()
                 } else {
-                    self.replicas.iter().all(|it| pending.isolated.contains(it))
+                    self.replicas.iter().all(|it| pending.refused_by.contains(it))
                 };
-                if is_hopeless {
+                if has_no_replica_left {
                     // Retry the deletes without the other writes, unless they could overtake a write that is in doubt.
                     let is_repeated: fn(&Call) -> bool = if grows && !pending.is_in_doubt {
                         |call| !Task::needs_space(&call.operation)
@@ -518,11 +522,11 @@ impl<T> Route<T> {
     }
 
     /// Retries or fails the calls at a replica whose link has closed. Call [`Self::update`] first.
-    pub(crate) fn unlinked(&mut self, now: Time, peer: NodeId, out: &mut Routed<T>) {
+    pub(crate) fn on_link_down(&mut self, now: Time, peer: NodeId, out: &mut Routed<T>) {
         // Writes that the peer had not replicated may never arrive, so stop waiting for them.
         self.recent.retain(|write| write.holder != peer);
-        let is_there = |_: &u64, it: &mut Pending<T>| it.is_at(peer);
-        let lost: Vec<_> = self.pending.extract_if(.., is_there).collect();
+        let is_at_peer = |_: &u64, it: &mut Pending<T>| it.is_at(peer);
+        let lost: Vec<_> = self.pending.extract_if(.., is_at_peer).collect();
         for (batch, mut pending) in lost {
             pending.is_in_doubt = true;
             let Some(pending) = self.end_attempt(now, peer, batch, pending, out) else { continue };
@@ -539,11 +543,12 @@ impl<T> Route<T> {
             self.replicas.iter().filter_map(|it| Some((self.transfers.round_trip(*it)?, *it)));
         let shortest = trips.clone().min().map(|it| it.0).unwrap_or_default();
         self.far = trips.filter(|it| is_clearly_longer(it.0, shortest)).map(|it| it.1).collect();
-        self.note_excuses(now);
-        self.give_up_writes(now, out);
+        self.record_progress(now);
+        self.fail_overdue_writes(now, out);
         let is_due = |(_, it): &(&u64, &Pending<T>)| {
-            it.target
-                .is_none_or(|(_, at)| self.transfers.is_overdue(at + REPLY_TIME, it.excused, now))
+            it.target.is_none_or(|(_, at)| {
+                self.transfers.is_overdue(at + REPLY_TIME, it.progress_at, now)
+            })
         };
         // Remove one batch at a time, because a new ticket invalidates all tickets that are older than the oldest
         // pending one.
@@ -559,17 +564,19 @@ impl<T> Route<T> {
 
     /// Fails the writes that have been in doubt for too long with `UNKNOWN`. Writes that went only to the node's own
     /// replica are timed out there.
-    fn give_up_writes(&mut self, now: Time, out: &mut Routed<T>) {
+    fn fail_overdue_writes(&mut self, now: Time, out: &mut Routed<T>) {
         let is_overdue = |(_, it): &(&u64, &Pending<T>)| {
-            let Some(deadline) = doubt::deadline(it.asked, it.sent).filter(|at| *at <= now) else {
+            let Some(deadline) = doubt::deadline(it.received_at, it.sent).filter(|at| *at <= now)
+            else {
                 return false;
             };
             let trips = self.replicas.iter().filter_map(|node| self.transfers.round_trip(*node));
             let slack = ROUND_TRIPS_MAX * slack::of(trips.max().unwrap_or_default());
-            let mut open = it.calls.iter().zip(&it.askers).filter(|(_, asker)| asker.is_some());
+            let mut open =
+                it.calls.iter().zip(&it.requesters).filter(|(_, requester)| requester.is_some());
             (it.is_in_doubt || it.target.is_some_and(|(to, _)| to != self.me))
                 && open.any(|(call, _)| call.kind == CallKind::Write)
-                && self.transfers.is_overdue(deadline + slack, it.excused, now)
+                && self.transfers.is_overdue(deadline + slack, it.progress_at, now)
         };
         for id in Vec::from_iter(self.pending.iter().filter(is_overdue).map(|(id, _)| *id)) {
             let Some(pending) = self.pending.remove(&id) else { continue };
@@ -579,11 +586,12 @@ impl<T> Route<T> {
 
     /// Records the progress of the work that old batches wait for: their execution at a peer, or data that a replica
     /// needs before it accepts them.
-    fn note_excuses(&mut self, now: Time) {
+    fn record_progress(&mut self, now: Time) {
         let may_have_late = self.may_have_late_writes();
-        let old = self.pending.iter_mut().filter(|(_, it)| now.since(it.asked) >= SEARCH_TIME / 2);
+        let old =
+            self.pending.iter_mut().filter(|(_, it)| now.since(it.received_at) >= SEARCH_TIME / 2);
         for (id, pending) in old {
-            pending.excused = pending.excused.max(match pending.target {
+            pending.progress_at = pending.progress_at.max(match pending.target {
                 // The replica holds the batch during the switch, and refuses it if the switch takes too long.
                 Some((_, at)) if self.is_switching && now < at + HELD_PATIENCE => Some(now),
                 Some((to, _)) if to != self.me => {
@@ -598,7 +606,7 @@ impl<T> Route<T> {
     }
 
     fn untried(&self, now: Time, pending: &Pending<T>) -> Option<NodeId> {
-        self.usable(now).find(|node| !pending.isolated.contains(node))
+        self.usable(now).find(|node| !pending.refused_by.contains(node))
     }
 
     fn writable(&self) -> impl Iterator<Item = &NodeId> {
@@ -616,36 +624,44 @@ impl<T> Route<T> {
     ) {
         self.pending_bytes -= pending.bytes;
         let (mut repeated, first_reply) = (Calls::default(), out.replies.len());
-        for ((index, call), asker) in (0..).zip(pending.calls.iter()).zip(pending.askers) {
-            match asker {
+        for ((index, call), requester) in (0..).zip(pending.calls.iter()).zip(pending.requesters) {
+            match requester {
                 // A retry would see a newer state than a later read of the same client has already seen.
-                Some(asker) if pending.readers.get(&call.run).is_some_and(|it| it.1 > index) => {
-                    out.replies.push((asker, Outcome::failed(Refusal::NoQuorum)))
+                Some(requester)
+                    if pending.readers.get(&call.run).is_some_and(|it| it.1 > index) =>
+                {
+                    out.replies.push((requester, Outcome::failed(Refusal::NoQuorum)))
                 }
-                Some(asker) if is_repeated(call) => {
+                Some(requester) if is_repeated(call) => {
                     repeated.bytes += call.bytes();
                     repeated.calls.push(call.clone());
-                    repeated.askers.push(Some(asker));
+                    repeated.requesters.push(Some(requester));
                 }
-                Some(asker) if pending.is_in_doubt && call.ticket.is_some() => {
-                    out.replies.push((asker, Outcome::failed(Refusal::Unknown)))
+                Some(requester) if pending.is_in_doubt && call.ticket.is_some() => {
+                    out.replies.push((requester, Outcome::failed(Refusal::Unknown)))
                 }
-                asker => out.replies.extend(asker.map(|it| (it, Outcome::failed(failure.clone())))),
+                requester => {
+                    out.replies.extend(requester.map(|it| (it, Outcome::failed(failure.clone()))))
+                }
             }
         }
         if out.replies[first_reply..].iter().any(|(_, it)| it.may_have_written()) {
-            self.give_up(pending.term);
+            self.end_term(pending.term);
         }
         if !repeated.calls.is_empty() {
-            let Pending { asked, sent, has_left, is_in_doubt, term, .. } = pending;
+            let Pending { received_at, sent, was_forwarded, is_in_doubt, term, .. } = pending;
             let fresh = Pending::new(now, repeated);
-            self.begin(now, Pending { asked, sent, has_left, is_in_doubt, term, ..fresh }, out);
+            self.begin(
+                now,
+                Pending { received_at, sent, was_forwarded, is_in_doubt, term, ..fresh },
+                out,
+            );
         }
     }
 
     /// Ends the term of a call that has failed with `UNKNOWN`. The next request then makes the log reject that term's
     /// writes.
-    fn give_up(&mut self, sent_in: Option<Term>) {
+    fn end_term(&mut self, sent_in: Option<Term>) {
         if let Some((term, sent_in)) = self.term.as_mut().zip(sent_in) {
             term.give_up(sent_in);
         }
@@ -657,14 +673,14 @@ impl<T> Route<T> {
     }
 
     fn send(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
-        if let Some(failure) = self.hopeless(now, &pending) {
+        if let Some(failure) = self.search_failure(now, &pending) {
             return self.fail(now, pending, failure, out);
         }
         self.next_id += 1;
         pending.target =
             self.untried(now, &pending).or_else(|| self.target(now)).map(|to| (to, now));
         if let Some((to, _)) = pending.target {
-            if to != self.me && !std::mem::replace(&mut pending.has_left, true) {
+            if to != self.me && !std::mem::replace(&mut pending.was_forwarded, true) {
                 self.issue_tickets(&mut pending);
             }
             if !pending.is_in_doubt {
@@ -686,14 +702,18 @@ impl<T> Route<T> {
             epoch,
             calls: Arc::clone(&pending.calls),
             term: pending.term,
-            age: pending.term.filter(|_| self.level >= LEVEL_0_10 && now > pending.asked).map(
-                |_| now.since(pending.asked) + self.transfers.round_trip(to).unwrap_or_default(),
-            ),
+            age: pending
+                .term
+                .filter(|_| self.level >= LEVEL_0_10 && now > pending.received_at)
+                .map(|_| {
+                    now.since(pending.received_at)
+                        + self.transfers.round_trip(to).unwrap_or_default()
+                }),
         }
     }
 
     /// Returns the failure to report if the search for a replica has timed out.
-    fn hopeless(&self, now: Time, pending: &Pending<T>) -> Option<Failure> {
+    fn search_failure(&self, now: Time, pending: &Pending<T>) -> Option<Failure> {
         if self.is_open && self.replicas.is_empty() && now.since(self.replicas_since) >= OUTAGE_TIME
         {
             return Some(Failure::ShardDown(self.shard));
@@ -701,7 +721,7 @@ impl<T> Route<T> {
         let failure =
             if self.is_open { Failure::ShardBusy(self.shard) } else { Failure::NotFormed };
         self.transfers
-            .is_overdue(pending.began + SEARCH_TIME, pending.excused, now)
+            .is_overdue(pending.began + SEARCH_TIME, pending.progress_at, now)
             .then_some(failure)
     }
 
@@ -709,7 +729,7 @@ impl<T> Route<T> {
         self.repeat_only(now, pending, |_| false, failure, out);
     }
 
-    fn remember(&mut self, now: Time, holder: NodeId, epoch: Epoch, dot: Dot) {
+    fn record_write(&mut self, now: Time, holder: NodeId, epoch: Epoch, dot: Dot) {
         let new = RecentWrite { dot, epoch, holder, at: now };
         match self.recent.iter_mut().find(|write| write.dot.origin == dot.origin) {
             Some(write) if write.dot.seq > dot.seq => {}

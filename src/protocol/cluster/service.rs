@@ -141,7 +141,7 @@ impl Service {
         outbox: &mut Vec<Outgoing>,
     ) {
         match self
-            .obstacle(step.shard, node, Some(&batch))
+            .decline_reason(step.shard, node, Some(&batch))
             .or_else(|| unwritable(step, node, &batch))
         {
             None => self.execute(step, node, &batch, outbox),
@@ -157,7 +157,7 @@ impl Service {
 
     /// Returns the reason why `batch` cannot be executed now. Without a batch, returns a reason that applies to every
     /// batch of the node `from`.
-    pub(super) fn obstacle(
+    pub(super) fn decline_reason(
         &self,
         shard: &Shard,
         from: NodeId,
@@ -251,7 +251,7 @@ impl Service {
         outbox: &mut Vec<Outgoing>,
     ) {
         if caller.is_scan {
-            split::publish_cursor(self.layout, shard.config().shard, &mut outcome);
+            split::to_cluster_cursor(self.layout, shard.config().shard, &mut outcome);
         }
         let written = outcome.written.clone();
         let mut outcome = Reply::new(outcome, shard.wire_level());

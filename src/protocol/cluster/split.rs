@@ -70,7 +70,7 @@ pub(crate) fn is_scan(task: &Task<'_>) -> bool {
 }
 
 /// Turns a shard's cursor in the outcome of a `SCAN` into one for the whole cluster.
-pub(crate) fn publish_cursor(layout: Layout, shard: ShardId, outcome: &mut Outcome) {
+pub(crate) fn to_cluster_cursor(layout: Layout, shard: ShardId, outcome: &mut Outcome) {
     let Ok(Answer::Array(parts)) = &mut outcome.answer else { return };
     let Some(Answer::Bulk(text)) = parts.first_mut() else { return };
     let id = u64::from(shard.0);
@@ -217,7 +217,7 @@ mod tests {
         Layout::new(12, 3).unwrap()
     }
 
-    fn words<'a>(keys: &[&'a str]) -> Vec<Argument<'a>> {
+    fn arguments<'a>(keys: &[&'a str]) -> Vec<Argument<'a>> {
         keys.iter().map(|key| Argument::from(*key)).collect()
     }
 
@@ -225,7 +225,7 @@ mod tests {
     fn mget_keeps_the_order_of_its_keys_whichever_shard_answers_first() {
         let keys = ["a", "b", "c", "a", "{a}x", "d"];
         let Split::Many(parts, mut gather) =
-            split(layout(), &Operation::Text(Text::GetMany(words(&keys))).into(), 0)
+            split(layout(), &Operation::Text(Text::GetMany(arguments(&keys))).into(), 0)
         else {
             panic!("these keys are in several shards");
         };
@@ -253,7 +253,7 @@ mod tests {
         for refusals in
             [[Refusal::Unknown, Refusal::NoQuorum], [Refusal::NoQuorum, Refusal::Unknown]]
         {
-            let delete = Operation::Keys(Keys::Delete(words(&["a", "b"])));
+            let delete = Operation::Keys(Keys::Delete(arguments(&["a", "b"])));
             let Split::Many(_, mut gather) = split(layout(), &delete.into(), 0) else {
                 panic!("two shards")
             };
@@ -269,7 +269,7 @@ mod tests {
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(1), origin };
         let write = Written { shard: ShardId(0), stamp, dot: Dot { origin, seq: 1 } };
         for written in [None, Some(write)] {
-            let delete = Operation::Keys(Keys::Delete(words(&["a", "b"])));
+            let delete = Operation::Keys(Keys::Delete(arguments(&["a", "b"])));
             let Split::Many(_, mut gather) = split(layout(), &delete.into(), 0) else {
                 panic!("two shards")
             };

@@ -64,7 +64,7 @@ pub(crate) fn begin(table: &mut Table, order: &SwitchOrder, level: u8) -> Option
     if !table.switch_to(order.to) {
         return Some(Switched::Underway);
     }
-    planner::forget(table, &order.without.iter().copied().collect(), level);
+    planner::remove_departed(table, &order.without.iter().copied().collect(), level);
     None
 }
 

@@ -99,9 +99,9 @@ impl Table {
     /// Returns the new nodes, which may leave again soon and so must not hold any shard's majority. If at least half of
     /// the nodes are new, the cluster was scaled out, and the result is empty.
     pub(crate) fn visitors(&self) -> BTreeSet<NodeId> {
-        let takers = self.nodes.keys().filter(|node| self.takes_replicas(**node));
+        let eligible = self.nodes.keys().filter(|node| self.takes_replicas(**node));
         let (new, old): (BTreeSet<NodeId>, _) =
-            takers.partition(|node| self.nodes[*node].new_until.is_some());
+            eligible.partition(|node| self.nodes[*node].new_until.is_some());
         if new.len() < old.len() { new } else { BTreeSet::new() }
     }
 
@@ -201,9 +201,9 @@ impl Placement {
 
 /// The table as one node's copy of the control shard has it, which may be out of date.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stored {
+pub(crate) struct StoredTable {
     pub(crate) table: Table,
-    cells: Version,
+    key_version: Version,
 }
 
 /// A new table, to be written only if the old one is still current.
@@ -214,7 +214,7 @@ pub(crate) struct Proposal {
     bytes: Vec<u8>,
 }
 
-impl Stored {
+impl StoredTable {
     /// Reads the table. Returns `None` while the control shard resyncs, or if the table cannot be decoded.
     pub(crate) fn read(control: &Shard) -> Option<Self> {
         let reader = control.store().reader();
@@ -225,12 +225,12 @@ impl Stored {
         let table = reader
             .string(KEY, WallTime(0), decode)
             .filter(|_| control.state().may(Duty::Export))?;
-        Some(Self { table, cells: reader.version(KEY, WallTime(0)) })
+        Some(Self { table, key_version: reader.version(KEY, WallTime(0)) })
     }
 
     /// Whether the control shard still has this table.
     pub(crate) fn is_in(&self, control: &Shard) -> bool {
-        control.store().reader().version(KEY, WallTime(0)) == self.cells
+        control.store().reader().version(KEY, WallTime(0)) == self.key_version
     }
 
     /// Whether this is the table that was proposed.
@@ -247,7 +247,7 @@ impl Stored {
             }
         }
         let bytes = rmp_serde::to_vec_named(&draft).expect("a table in memory can be encoded");
-        Proposal { version: draft.version, replaces: self.cells, bytes }
+        Proposal { version: draft.version, replaces: self.key_version, bytes }
     }
 }
 

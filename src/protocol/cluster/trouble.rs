@@ -34,11 +34,11 @@ pub(crate) enum Trouble {
     /// The given node's serving replica is catching up or has halted.
     Loading(NodeId),
     /// The shard has too few copies.
-    Short,
+    UnderReplicated,
     /// The shard is in eventual mode with all replicas up, but its log has no quorum.
     LostVoters,
     /// A replica is becoming a voter.
-    Unseated,
+    AwaitingVoter,
 }
 
 /// Returns each current trouble with the shards that have it.
@@ -50,14 +50,15 @@ pub(crate) fn troubles(overview: &Overview, reports: &Reports) -> BTreeMap<Troub
         }
     }
     all.extend(
-        Some((Trouble::Unseated, reports.awaiting_voters(overview))).filter(|it| !it.1.is_empty()),
+        Some((Trouble::AwaitingVoter, reports.awaiting_voters(overview)))
+            .filter(|it| !it.1.is_empty()),
     );
     all
 }
 
 /// Whether no move or switch is running or due, every live node follows the table, and no shard has a trouble.
 pub(crate) fn is_at_rest(overview: &Overview, reports: &Reports) -> bool {
-    overview.is_still()
+    overview.is_stable()
         && overview.members().intersection(&overview.up).all(|it| follows(overview, reports, *it))
         && troubles(overview, reports).is_empty()
 }
@@ -90,7 +91,7 @@ fn of_shard(
         ),
         (Trouble::NoQuorum, reports.lacks_quorum(shard, placement)),
         (Trouble::QuorumInDoubt, is_in_doubt),
-        (Trouble::Short, (1..overview.layout.replicas()).contains(&copies)),
+        (Trouble::UnderReplicated, (1..overview.layout.replicas()).contains(&copies)),
         (Trouble::LostVoters, has_lost_voters),
     ];
     let mut all: Vec<_> =

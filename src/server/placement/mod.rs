@@ -14,7 +14,7 @@ use std::time::Duration;
 use self::partition::Partition;
 use super::replica::Replica;
 use super::replica::list::Replicas;
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::Mode;
@@ -44,7 +44,7 @@ pub(crate) trait Router: Send + Sync {
     fn state(&self) -> ReplicaState;
 
     /// Returns the placement table as this node last saw it.
-    fn table(&self) -> Arc<Stored> {
+    fn table(&self) -> Arc<StoredTable> {
         Arc::default()
     }
 

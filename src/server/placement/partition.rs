@@ -5,7 +5,7 @@
 //! Each shard has its own two locks, the replica's and the route's. A route's lock is never held while a replica is
 //! locked or a message is sent. The lock of `links` is taken before either.
 
-use crate::protocol::cluster::outbound::{Asker, Outbound};
+use crate::protocol::cluster::outbound::{CallWaiter, Outbound};
 use crate::protocol::wire::outcome::Written;
 use crate::server::replica::Replica;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,9 +27,9 @@ use crate::protocol::cluster::host;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::message::{Decline, Message};
 use crate::protocol::cluster::overview::Overview;
-use crate::protocol::cluster::replica::{Event, Fate};
+use crate::protocol::cluster::replica::{Event, ReplicaDisposition};
 use crate::protocol::cluster::route::{Route, Routed};
-use crate::protocol::cluster::table::{Role, Stored};
+use crate::protocol::cluster::table::{Role, StoredTable};
 use crate::protocol::cluster::template::Template;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::replica_state::ReplicaState;
@@ -45,14 +45,14 @@ pub(crate) struct Partition {
     pub(crate) replicas: Arc<Replicas>,
     pub(super) host: Arc<Host>,
     /// By shard id.
-    routes: Box<[Mutex<Route<Asker>>]>,
+    routes: Box<[Mutex<Route<CallWaiter>>]>,
     /// The linked peers with their round trips. It stays locked while replicas are notified of a change, so that a new
     /// replica misses none.
     pub(super) links: Mutex<BTreeMap<NodeId, Duration>>,
     pub(super) unsent: Mutex<Unsent>,
     pub(super) agent: Mutex<NodeAgent>,
     /// The table that the routes follow.
-    pub(super) stored: RwLock<Arc<Stored>>,
+    pub(super) stored: RwLock<Arc<StoredTable>>,
     pub(super) is_eventual: AtomicBool,
     /// Triggers the next pass over the table early.
     pub(super) hurry: Signal,
@@ -100,10 +100,10 @@ impl Partition {
         }
     }
 
-    /// Returns the node's replica of a shard, if clients may [bypass its route](Route::leads_here).
+    /// Returns the node's replica of a shard, if clients may [bypass its route](Route::is_local).
     pub(crate) fn direct_replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
         let replica = self.replicas.get(shard).filter(|it| it.serves_directly())?;
-        self.routes[usize::from(shard.0)].lock().leads_here(self.host.now()).then_some(replica)
+        self.routes[usize::from(shard.0)].lock().is_local(self.host.now()).then_some(replica)
     }
 
     /// Reports a write that has bypassed its route.
@@ -121,7 +121,7 @@ impl Partition {
     fn with_route(
         &self,
         shard: ShardId,
-        change: impl FnOnce(&mut Route<Asker>, &mut Routed<Asker>),
+        change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
     ) {
         let Some(route) = self.routes.get(usize::from(shard.0)) else { return };
         let mut out = Routed::default();
@@ -200,7 +200,7 @@ impl Router for Partition {
         ReplicaState::LOCAL
     }
 
-    fn table(&self) -> Arc<Stored> {
+    fn table(&self) -> Arc<StoredTable> {
         Arc::clone(&self.stored.read())
     }
 
@@ -210,7 +210,7 @@ impl Router for Partition {
             Some(round_trip) => links.insert(peer, round_trip),
             None => links.remove(&peer),
         };
-        host::follow_link(&mut Driven(self), &self.table().table, &links, peer);
+        host::on_link_change(&mut Driven(self), &self.table().table, &links, peer);
     }
 
     fn take_frame(&self, peer: NodeId, frame: &[u8]) -> bool {
@@ -250,7 +250,7 @@ impl host::Host for Driven<'_> {
         }
     }
 
-    fn tend(&mut self, shard: ShardId, draft: &mut Draft) -> Option<Fate> {
+    fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition> {
         self.0.replicas.get(shard)?.tend(draft)
     }
 
@@ -259,7 +259,7 @@ impl host::Host for Driven<'_> {
         self.0.replicas.remove(shard);
     }
 
-    fn tell(&mut self, shard: ShardId, event: Event) -> Option<Event> {
+    fn deliver(&mut self, shard: ShardId, event: Event) -> Option<Event> {
         let Some(replica) = self.0.replicas.get(shard).filter(|it| it.is_placed) else {
             return Some(event);
         };
@@ -267,7 +267,7 @@ impl host::Host for Driven<'_> {
         None
     }
 
-    fn publish(&mut self, stored: Arc<Stored>) {
+    fn publish(&mut self, stored: Arc<StoredTable>) {
         self.0.publish(stored);
     }
 
@@ -278,7 +278,7 @@ impl host::Host for Driven<'_> {
     fn with_route(
         &mut self,
         shard: ShardId,
-        change: impl FnOnce(&mut Route<Asker>, &mut Routed<Asker>),
+        change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
     ) {
         self.0.with_route(shard, change);
     }
@@ -287,7 +287,7 @@ impl host::Host for Driven<'_> {
         self.0.send(to, shard, message);
     }
 
-    fn hurry(&mut self) {
+    fn request_pass(&mut self) {
         self.0.hurry.notify(1);
     }
 }

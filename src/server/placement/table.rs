@@ -16,7 +16,7 @@ use super::partition::{Driven, Partition};
 use crate::protocol::boundary::Output;
 use crate::protocol::cluster::agent::PASS_INTERVAL_MIN;
 use crate::protocol::cluster::host::{self, Host as _};
-use crate::protocol::cluster::table::{Proposal, Role, Stored, Table};
+use crate::protocol::cluster::table::{Proposal, Role, StoredTable, Table};
 use crate::protocol::cluster::template::empty_shard;
 use crate::protocol::id::ShardId;
 use crate::protocol::operation::Mode;
@@ -74,7 +74,7 @@ impl Partition {
         // An attempt whose voter failed before it answered. A compare-and-set is safe to repeat.
         let mut in_doubt = None;
         while Instant::now() < deadline {
-            let stored = Stored::read(control.lock().shard());
+            let stored = StoredTable::read(control.lock().shard());
             if let Some(stored) = stored {
                 if let Some((result, _)) = in_doubt.take_if(|(_, it)| stored.is_result_of(it)) {
                     return Ok((result, stored.table.version));
@@ -120,7 +120,7 @@ impl Partition {
     }
 
     /// Updates the routes from a new table.
-    pub(super) fn publish(&self, stored: Arc<Stored>) {
+    pub(super) fn publish(&self, stored: Arc<StoredTable>) {
         let is_eventual =
             !stored.table.shards.is_empty() && stored.table.settled_mode() == Some(Mode::Eventual);
         self.is_eventual.store(is_eventual, Ordering::Relaxed);
@@ -216,7 +216,7 @@ async fn keep_placed(weak: Weak<Partition>) {
 async fn propose(partition: Arc<Partition>, proposal: Proposal) {
     let outcome = partition.replicas.home.execute(proposal.operation()).await;
     let is_committed = Proposal::is_committed(&outcome);
-    partition.agent.lock().proposed(partition.host.now(), &proposal, is_committed);
+    partition.agent.lock().on_proposal_result(partition.host.now(), &proposal, is_committed);
     if is_committed {
         partition.hurry.notify(1);
     }

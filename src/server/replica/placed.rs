@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::{Guarded, Replica};
 use crate::protocol::cluster::agent::Draft;
 use crate::protocol::cluster::message::{Message, Outgoing};
-use crate::protocol::cluster::replica::{Event, Fate, ReplicaAgent, Step};
+use crate::protocol::cluster::replica::{Event, ReplicaAgent, ReplicaDisposition, Step};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
@@ -48,12 +48,12 @@ impl Placed {
 impl Replica {
     /// Reconciles the replica with the placement table. Returns whether to keep or delete it, or `None` if its lock is
     /// busy.
-    pub(crate) fn tend(&self, draft: &mut Draft) -> Option<Fate> {
+    pub(crate) fn tend(&self, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let mut guard = self.try_lock_briefly()?;
         let (data, now) = (&mut *guard.data, self.host.now());
-        let fate = self.with_agent(data, now, |agent, step| agent.tend(step, draft))?;
+        let fate = self.with_agent(data, now, |agent, step| agent.reconcile(step, draft))?;
         self.flush(data, now);
-        if let Some(placed) = data.placed.as_mut().filter(|_| fate == Fate::Delete) {
+        if let Some(placed) = data.placed.as_mut().filter(|_| fate == ReplicaDisposition::Delete) {
             placed.is_deleted = true;
             self.serves_directly.store(false, Ordering::Release);
             self.durable.iter().for_each(|durable| durable.detach(self.id));
@@ -111,7 +111,7 @@ impl Replica {
             };
             let outbox = placed.outbox.clone();
             self.once_durable(position, move |replica, is_durable| {
-                let message = if is_durable { Some(message) } else { message.unsynced() };
+                let message = if is_durable { Some(message) } else { message.after_failed_sync() };
                 if let Some((outbox, message)) = outbox.upgrade().zip(message) {
                     outbox.send(to, replica.id, message);
                 }

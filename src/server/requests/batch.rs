@@ -179,7 +179,9 @@ impl<'a> Batch<'a> {
             _ => None,
         };
         match &mut outcome {
-            Some(outcome) if split::is_scan(task) => split::publish_cursor(layout, shard, outcome),
+            Some(outcome) if split::is_scan(task) => {
+                split::to_cluster_cursor(layout, shard, outcome)
+            }
             Some(outcome) => self.replicas.note(own, outcome),
             None => own.route(),
         }

@@ -17,10 +17,10 @@ use crate::protocol::cluster::agent::{Draft, NodeAgent, PASS_INTERVAL_MIN};
 use crate::protocol::cluster::host::{self, Host as _};
 use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::cluster::message::{Message, Outgoing};
-use crate::protocol::cluster::outbound::{Asker, Outbound};
-use crate::protocol::cluster::replica::{Event, Fate};
+use crate::protocol::cluster::outbound::{CallWaiter, Outbound};
+use crate::protocol::cluster::replica::{Event, ReplicaDisposition};
 use crate::protocol::cluster::route::{Route, Routed};
-use crate::protocol::cluster::table::{Proposal, Stored, Table};
+use crate::protocol::cluster::table::{Proposal, StoredTable, Table};
 use crate::protocol::cluster::template::Template;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Moment;
@@ -40,23 +40,23 @@ pub(super) struct Partition {
     /// The last token given to a proposal.
     tokens: u64,
     /// The table that the routes follow.
-    stored: Arc<Stored>,
+    stored: Arc<StoredTable>,
     pub(super) links: BTreeMap<NodeId, Duration>,
     /// Each is created at its first use, which keeps large clusters small in memory.
-    routes: BTreeMap<ShardId, Route<Asker>>,
+    routes: BTreeMap<ShardId, Route<CallWaiter>>,
     /// The incarnation and wire level for tickets as of the last pass, for routes that are created later.
     tickets: Option<(u64, u8)>,
 }
 
 /// A placement event for the checkers: a node has adopted a table or deleted a replica.
 pub(in crate::sim) enum Report {
-    Table(Arc<Stored>),
+    Table(Arc<StoredTable>),
     Deleted(Box<Shard>),
 }
 
 impl Host {
     /// The table that this node follows; empty without a layout.
-    pub(in crate::sim) fn stored(&self) -> Arc<Stored> {
+    pub(in crate::sim) fn stored(&self) -> Arc<StoredTable> {
         self.partition.as_ref().map(|partition| Arc::clone(&partition.stored)).unwrap_or_default()
     }
 
@@ -68,7 +68,7 @@ impl Host {
 impl Running<'_> {
     /// Tries once to commit an operator's edit of the table.
     pub(in crate::sim) fn edit(&mut self, edit: impl FnOnce(&mut Table)) {
-        let Some(stored) = self.host.shard(CONTROL).and_then(Stored::read) else { return };
+        let Some(stored) = self.host.shard(CONTROL).and_then(StoredTable::read) else { return };
         let mut draft = stored.table.clone();
         edit(&mut draft);
         if draft != stored.table && !self.setup.has(Defect::DropsEdits) {
@@ -103,7 +103,7 @@ impl Running<'_> {
         let (now, setup) = (self.now, self.setup);
         let Host { partition: Some(partition), replicas, .. } = &mut *self.host else { return };
         let pass = match (&setup.fixed, replicas.last()) {
-            (Some(stored), _) => partition.agent.assume(now, Arc::clone(stored)),
+            (Some(stored), _) => partition.agent.begin_with_table(now, Arc::clone(stored)),
             (None, Some(control)) => partition.agent.begin(now, &control.shard),
             (None, None) => return,
         };
@@ -128,9 +128,9 @@ impl Running<'_> {
             return;
         };
         let is_committed = Proposal::is_committed(outcome);
-        partition.agent.proposed(now, &proposal, is_committed);
+        partition.agent.on_proposal_result(now, &proposal, is_committed);
         if is_committed {
-            self.hurry();
+            self.request_pass();
         }
     }
 
@@ -139,7 +139,7 @@ impl Running<'_> {
         partition.links.remove(&peer);
         partition.links.extend(round_trip.map(|round_trip| (peer, round_trip)));
         let (stored, links) = (Arc::clone(&partition.stored), partition.links.clone());
-        host::follow_link(self, &stored.table, &links, peer);
+        host::on_link_change(self, &stored.table, &links, peer);
     }
 
     /// Executes a task at the node's own replica if it `may_bypass` the route, or else adds it to `outbound`. Returns
@@ -188,7 +188,7 @@ impl Running<'_> {
         dice: u64,
     ) -> bool {
         let (now, layout, mut leads_here) = (self.now, self.partition().layout, false);
-        self.with_route(shard, |route, _| leads_here = route.leads_here(now));
+        self.with_route(shard, |route, _| leads_here = route.is_local(now));
         let wall = self.setup.wall(self.host.number, now);
         let Some(replica) = self.host.replica(shard).filter(|_| leads_here) else { return false };
         if replica.with_agent(now, self.setup, |agent, step| agent.serves_directly(step.shard))
@@ -255,13 +255,14 @@ impl host::Host for Running<'_> {
         self.input(shard, Input::Wake(self.setup.wall(self.host.number, self.now)));
     }
 
-    fn tend(&mut self, shard: ShardId, draft: &mut Draft) -> Option<Fate> {
+    fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let replica = self.host.replica(shard)?;
         if self.setup.has(Defect::DiscardsOrphans) {
             let count = replica.shard.orphans().count();
             replica.shard.dismiss_orphans(count, &mut replica.output);
         }
-        let fate = replica.with_agent(self.now, self.setup, |agent, step| agent.tend(step, draft));
+        let fate =
+            replica.with_agent(self.now, self.setup, |agent, step| agent.reconcile(step, draft));
         self.carry_out(shard);
         fate.filter(|_| !self.setup.has(Defect::KeepsReplicas))
     }
@@ -274,7 +275,7 @@ impl host::Host for Running<'_> {
         self.effects.reports.push(Report::Deleted(Box::new(replica.shard)));
     }
 
-    fn tell(&mut self, shard: ShardId, mut event: Event) -> Option<Event> {
+    fn deliver(&mut self, shard: ShardId, mut event: Event) -> Option<Event> {
         if self.host.shard(shard).is_none() {
             return Some(event);
         }
@@ -289,7 +290,7 @@ impl host::Host for Running<'_> {
         None
     }
 
-    fn publish(&mut self, stored: Arc<Stored>) {
+    fn publish(&mut self, stored: Arc<StoredTable>) {
         self.partition().stored = Arc::clone(&stored);
         let links = self.partition().links.clone();
         host::update_routes(self, &stored.table, &links);
@@ -303,7 +304,7 @@ impl host::Host for Running<'_> {
     fn with_route(
         &mut self,
         shard: ShardId,
-        change: impl FnOnce(&mut Route<Asker>, &mut Routed<Asker>),
+        change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
     ) {
         let Host { partition: Some(partition), rng, number, transfers, .. } = &mut *self.host
         else {
@@ -335,7 +336,7 @@ impl host::Host for Running<'_> {
         self.host.waiting.push((0, shard, Deferred::Send(Outgoing { to, message })));
     }
 
-    fn hurry(&mut self) {
+    fn request_pass(&mut self) {
         let (now, partition) = (self.now, self.partition());
         partition.pass_at = Some(now.max(partition.passed_at + PASS_INTERVAL_MIN));
     }

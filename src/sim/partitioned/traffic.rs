@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::script::Script;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::planner;
-use crate::protocol::cluster::table::{NodeEntry, Stored};
+use crate::protocol::cluster::table::{NodeEntry, StoredTable};
 use crate::protocol::profile::Link;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::plan::id_of;
@@ -100,9 +100,9 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
 }
 
 /// The table of a cluster that has formed with these nodes.
-fn place(nodes: usize, layout: Layout) -> Stored {
+fn place(nodes: usize, layout: Layout) -> StoredTable {
     let up: BTreeSet<_> = (0..nodes).map(id_of).collect();
-    let mut stored = Stored::default();
+    let mut stored = StoredTable::default();
     stored.table.nodes.extend(up.iter().map(|node| (*node, NodeEntry::default())));
     planner::plan(&mut stored.table, layout, &up);
     for placement in &mut stored.table.shards {

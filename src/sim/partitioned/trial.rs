@@ -14,7 +14,7 @@ use super::clients::{Clients, DOOMED, FIXED, PRELOADED_KEYS, Request};
 use super::operator::Operator;
 use super::script::{Order, Script};
 use crate::protocol::cluster::layout::CONTROL;
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::config::Durability;
 use crate::protocol::event::Event;
 use crate::protocol::id::ShardId;
@@ -63,7 +63,7 @@ struct Partitioned<'a> {
     served: BTreeMap<usize, u32>,
     operator: Operator,
     /// The newest table that any node has seen.
-    latest: Arc<Stored>,
+    latest: Arc<StoredTable>,
     /// Whether clients are busy and faults may happen.
     is_loaded: bool,
     watch: Watch,
@@ -367,7 +367,7 @@ impl Trial<'_, Partitioned<'_>> {
     }
 
     /// Records a placement table if it is new, and may schedule a crash at a node of a shard that the table moves.
-    fn follow(&mut self, stored: Arc<Stored>) -> Result<(), Violation> {
+    fn follow(&mut self, stored: Arc<StoredTable>) -> Result<(), Violation> {
         if stored.table.version <= self.judge.latest.table.version {
             return Ok(());
         }

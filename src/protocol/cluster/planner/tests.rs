@@ -71,7 +71,7 @@ proptest! {
 
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn visitors_get_no_majority_until_they_have_stayed(shards in 1..40usize, replicas in 3..6usize, spare in 0..4usize) {
+    fn visitors_get_no_majority_until_their_newcomer_time_expires(shards in 1..40usize, replicas in 3..6usize, spare in 0..4usize) {
         let (layout, nodes) = (Layout::new(shards, replicas).unwrap(), replicas + spare);
         let mut table = formed(layout, nodes);
         for visitor in nodes..2 * nodes - 1 {
@@ -95,7 +95,7 @@ proptest! {
         let layout = Layout::new(shards, replicas).unwrap();
         let mut table = formed(layout, replicas + spare);
         match is_retired {
-            true => forget(&mut table, &[NodeId(0)].into(), LEVEL_0_3),
+            true => remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_0_3),
             false => table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true,
         }
         settle(&mut table, layout);
@@ -127,11 +127,11 @@ fn nothing_forms_without_enough_nodes_and_a_node_that_is_down_moves_nothing() {
 }
 
 #[test]
-fn the_last_copy_of_a_shard_is_never_forgotten() {
+fn the_last_replica_of_a_shard_stays_in_the_table() {
     let layout = Layout::new(4, 1).unwrap();
     let mut table = formed(layout, 2);
     let before = table.shards.clone();
-    forget(&mut table, &[NodeId(0)].into(), LEVEL_0_3);
+    remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_0_3);
     settle(&mut table, layout);
     assert_eq!(table.shards, before);
 }
@@ -150,7 +150,7 @@ fn a_changed_flag_switches_once_and_only_with_a_majority() {
     follow_flags(&mut table, &BTreeSet::new());
     assert_eq!(table.mode, Mode::Eventual, "a later command wins over the flag");
     let mut restart = |node, flag| {
-        note_flag(&mut table, NodeId(node), flag, &BTreeSet::new());
+        record_flag(&mut table, NodeId(node), flag, &BTreeSet::new());
         follow_flags(&mut table, &BTreeSet::new());
         table.mode
     };
@@ -175,14 +175,14 @@ fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
         let layout = Layout::new(1, 3).unwrap();
         keep_copies(&mut table, layout);
         assert_eq!(table.shards[0], shard);
-        forget(&mut table, &[lost].into(), LEVEL_0_3);
+        remove_departed(&mut table, &[lost].into(), LEVEL_0_3);
         keep_copies(&mut table, layout);
         assert_eq!(table.shards[0].role(kept), Some(Role::Joining { replaces: None }));
     }
 }
 
 #[test]
-fn no_copy_on_disk_moves_to_a_node_without_one() {
+fn durable_replicas_never_move_to_an_in_memory_node() {
     let layout = Layout::new(6, 1).unwrap();
     let mut table = formed(layout, 1);
     table.nodes.insert(NodeId(1), NodeEntry { is_volatile: true, ..NodeEntry::default() });
@@ -193,14 +193,14 @@ fn no_copy_on_disk_moves_to_a_node_without_one() {
 
 /// Resting nodes lose their replicas only where the shard can serve and another node can take a copy.
 #[test]
-fn resting_nodes_are_relieved_as_far_as_that_is_safe() {
+fn resting_nodes_lose_replicas_only_where_that_is_safe() {
     let layout = Layout::new(12, 3).unwrap();
     let ids = |nodes: std::ops::Range<u128>| nodes.map(NodeId).collect::<BTreeSet<_>>();
     for (nodes, mode) in [(3, Mode::Eventual), (5, Mode::Eventual), (5, Mode::Strong)] {
         let before = Table { mode, ..formed(layout, nodes) };
         let (resting, up) = (ids(0..2), ids(2..nodes as u128));
         let mut table = before.clone();
-        (0..3).for_each(|_| relieve(&mut table, layout, &resting, &up, None));
+        (0..3).for_each(|_| remove_resting(&mut table, layout, &resting, &up, None));
         for (old, new) in before.shards.iter().zip(&table.shards) {
             let staying: Vec<_> = old.nodes().filter(|node| up.contains(node)).collect();
             match nodes == 3 || mode == Mode::Strong && staying.len() == 1 {
@@ -232,12 +232,12 @@ fn a_switch_leaves_out_absent_nodes() {
 }
 
 #[test]
-fn a_stopping_node_frees_no_replica_that_it_could_be_given() {
+fn a_stopping_node_removes_resting_replicas_only_from_its_own_shards() {
     let layout = Layout::new(12, 3).unwrap();
     let before = Table { mode: Mode::Strong, ..formed(layout, 5) };
     let (resting, stopping) = (BTreeSet::from([NodeId(0)]), NodeId(1));
     let mut table = before.clone();
-    relieve(&mut table, layout, &resting, &(1..5).map(NodeId).collect(), Some(stopping));
+    remove_resting(&mut table, layout, &resting, &(1..5).map(NodeId).collect(), Some(stopping));
     assert_ne!(table, before);
     for (before, after) in before.shards.iter().zip(&table.shards) {
         let has_both = before.role(NodeId(0)).is_some() && before.role(stopping).is_some();
@@ -253,7 +253,7 @@ fn only_a_shard_whose_last_copy_was_in_memory_starts_empty() {
         register(&mut table, 1..2);
         table.nodes.values_mut().for_each(|entry| entry.is_volatile = is_volatile);
         role.into_iter().for_each(|role| table.shards[0].set_role(other, role));
-        forget(&mut table, &[lost].into(), level);
+        remove_departed(&mut table, &[lost].into(), level);
         (table.shards[0].is_open, table.shards[0].serving().collect::<Vec<_>>())
     };
     assert_eq!(after(true, LEVEL_0_3, None), (false, vec![]));

@@ -22,7 +22,7 @@ const SILENT_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Hedge {
     /// Whether hedging was already attempted. A batch is hedged at most once.
-    pub(super) is_spent: bool,
+    pub(super) was_attempted: bool,
     /// The replica that has the batch besides its target.
     pub(super) second: Option<NodeId>,
     /// The calls that only one of the two replicas has refused, by index.
@@ -35,8 +35,8 @@ impl<T> Pending<T> {
     }
 
     /// Returns the reply if it is final for its call. The first refusal of a hedged call is only recorded.
-    pub(super) fn settling(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<Reply> {
-        self.askers.get(index as usize)?.as_ref()?;
+    pub(super) fn final_reply(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<Reply> {
+        self.requesters.get(index as usize)?.as_ref()?;
         if reply.is_executed() || self.hedge.second.is_none() {
             return Some(reply);
         }
@@ -58,7 +58,7 @@ impl<T> Route<T> {
         let limit = self.silence.limit(self.transfers.delay(now));
         let is_silent = |it: &Pending<T>, limit| {
             self.epoch.is_strong()
-                && !it.hedge.is_spent
+                && !it.hedge.was_attempted
                 && (it.unanswered, it.returned) == (it.calls.len(), 0)
                 && it.target.is_some_and(|(to, at)| {
                     to != self.me
@@ -69,7 +69,7 @@ impl<T> Route<T> {
         let due = Vec::from_iter(self.pending.extract_if(.., |_, it| is_silent(it, limit)));
         self.hedges_soon = self.pending.values().any(|it| is_silent(it, limit / 2));
         for (id, mut pending) in due {
-            pending.hedge.is_spent = true;
+            pending.hedge.was_attempted = true;
             let other = self.usable(now).find(|node| !pending.is_at(*node));
             if let Some(to) =
                 other.filter(|_| pending.calls.iter().all(|it| is_repeatable(it) && !blocks(it)))
@@ -85,7 +85,7 @@ impl<T> Route<T> {
     }
 
     /// Records how long writes take, and pauses the first replica if the second has answered instead.
-    pub(super) fn note_reply(
+    pub(super) fn record_reply(
         &mut self,
         now: Time,
         from: NodeId,
@@ -122,7 +122,7 @@ impl<T> Route<T> {
         pending.target = Some((other, sent));
         self.pending.insert(id, pending);
         if !refusals.is_empty() {
-            self.replied(now, other, id, refusals, out);
+            self.on_replies(now, other, id, refusals, out);
         }
         None
     }

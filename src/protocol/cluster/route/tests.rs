@@ -13,14 +13,14 @@ const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 
 /// A route and its accumulated output.
-struct Story(Route<usize>, Routed<usize>);
+struct RouteHarness(Route<usize>, Routed<usize>);
 
-impl Story {
+impl RouteHarness {
     fn new() -> Self {
-        let mut story =
+        let mut harness =
             Self(Route::new(NodeId(0), ShardId(3), 7, &Transfers::default()), Routed::default());
-        story.place(&[A, B], &[A, B]);
-        story
+        harness.place(&[A, B], &[A, B]);
+        harness
     }
 
     fn place(&mut self, serving: &[NodeId], linked: &[NodeId]) {
@@ -54,141 +54,141 @@ impl Story {
 
 #[test]
 fn a_declined_batch_goes_to_the_next_replica_and_the_old_id_is_dead() {
-    let mut story = Story::new();
-    story.submit(&[(1, CallKind::Write)]);
-    let (to, first) = story.sent();
-    story.0.declined(NOW, to, first.id, Decline::Moved, &mut story.1);
-    assert_eq!((to, story.sent().0), (A, B));
-    story.0.declined(NOW, to, first.id, Decline::Moved, &mut story.1);
-    assert!(story.1.send.is_empty() && story.1.replies.is_empty());
+    let mut harness = RouteHarness::new();
+    harness.submit(&[(1, CallKind::Write)]);
+    let (to, first) = harness.sent();
+    harness.0.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.1);
+    assert_eq!((to, harness.sent().0), (A, B));
+    harness.0.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.1);
+    assert!(harness.1.send.is_empty() && harness.1.replies.is_empty());
 }
 
 #[test]
 fn after_a_lost_link_only_independent_reads_are_repeated() {
-    let mut story = Story::new();
-    story.submit(&[(1, CallKind::Read), (1, CallKind::Write), (2, CallKind::Read)]);
-    story.sent();
-    story.place(&[A, B], &[B]);
-    story.0.unlinked(NOW, A, &mut story.1);
+    let mut harness = RouteHarness::new();
+    harness.submit(&[(1, CallKind::Read), (1, CallKind::Write), (2, CallKind::Read)]);
+    harness.sent();
+    harness.place(&[A, B], &[B]);
+    harness.0.on_link_down(NOW, A, &mut harness.1);
     let unknown = Outcome::failed(Refusal::Unknown);
-    assert_eq!(story.1.replies, [(0, unknown.clone()), (1, unknown)]);
-    let (to, batch) = story.sent();
+    assert_eq!(harness.1.replies, [(0, unknown.clone()), (1, unknown)]);
+    let (to, batch) = harness.sent();
     assert_eq!((to, batch.calls.len()), (B, 1));
 }
 
 #[test]
 fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
-    let mut story = Story::new();
+    let mut harness = RouteHarness::new();
     let dot = Dot { origin: Origin(9), seq: 4 };
     let written = Some((Stamp { epoch: Epoch(0), lamport: Lamport(4), origin: dot.origin }, dot));
-    story.submit(&[(1, CallKind::Write)]);
-    let id = story.sent().1.id;
-    story.0.replied(
+    harness.submit(&[(1, CallKind::Write)]);
+    let id = harness.sent().1.id;
+    harness.0.on_replies(
         NOW,
         A,
         id,
         vec![(0, Reply::Executed { answer: Answer::Ok, written })],
-        &mut story.1,
+        &mut harness.1,
     );
-    story.place(&[B, A], &[A, B]);
-    story.submit(&[(1, CallKind::Read)]);
-    let (to, batch) = story.sent();
+    harness.place(&[B, A], &[A, B]);
+    harness.submit(&[(1, CallKind::Read)]);
+    let (to, batch) = harness.sent();
     assert_eq!((to, &batch.after[..]), (B, &[dot][..]));
-    story.0.declined(NOW, B, batch.id, Decline::Behind, &mut story.1);
-    assert!(story.sent().1.after.is_empty());
-    assert_eq!(story.0.target(NOW + DECLINE_PAUSE), Some(A));
+    harness.0.on_declined(NOW, B, batch.id, Decline::Behind, &mut harness.1);
+    assert!(harness.sent().1.after.is_empty());
+    assert_eq!(harness.0.target(NOW + DECLINE_PAUSE), Some(A));
 }
 
 #[test]
 fn a_shard_without_a_live_replica_is_an_error() {
-    let mut story = Story::new();
-    story.place(&[A, B], &[]);
-    story.submit(&[(1, CallKind::Read)]);
-    assert!(story.0.is_searching() && story.1.replies.is_empty());
-    story.0.tick(NOW + OUTAGE_TIME, &mut story.1);
-    assert_eq!(story.1.replies, [(0, Outcome::failed(Failure::ShardDown(ShardId(3))))]);
-    assert_eq!(story.0.pending_bytes, 0);
+    let mut harness = RouteHarness::new();
+    harness.place(&[A, B], &[]);
+    harness.submit(&[(1, CallKind::Read)]);
+    assert!(harness.0.is_searching() && harness.1.replies.is_empty());
+    harness.0.tick(NOW + OUTAGE_TIME, &mut harness.1);
+    assert_eq!(harness.1.replies, [(0, Outcome::failed(Failure::ShardDown(ShardId(3))))]);
+    assert_eq!(harness.0.pending_bytes, 0);
 }
 
-fn strong_story() -> (Story, Batch) {
-    let mut story = Story::new();
-    story.0.epoch = Epoch(1);
-    story.0.use_tickets(5, LEVEL_0_9);
-    story.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
-    let (_, batch) = story.sent();
-    (story, batch)
+fn strong_harness() -> (RouteHarness, Batch) {
+    let mut harness = RouteHarness::new();
+    harness.0.epoch = Epoch(1);
+    harness.0.use_tickets(5, LEVEL_0_9);
+    harness.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
+    let (_, batch) = harness.sent();
+    (harness, batch)
 }
 
 #[test]
-fn a_strong_write_goes_on_with_its_ticket_and_is_never_reported_as_not_done() {
-    let (mut story, first) = strong_story();
-    story.place(&[A, B], &[B]);
-    story.0.unlinked(NOW, A, &mut story.1);
-    let (to, second) = story.sent();
+fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
+    let (mut harness, first) = strong_harness();
+    harness.place(&[A, B], &[B]);
+    harness.0.on_link_down(NOW, A, &mut harness.1);
+    let (to, second) = harness.sent();
     assert!(
         to == B
             && second.calls[1].ticket.is_some()
             && second.calls[1].ticket == first.calls[1].ticket
     );
     let replies = vec![(0, DONE), (1, Reply::Waited(Refusal::Switching, Wait::LateWrites))];
-    story.0.replied(NOW, B, second.id, replies, &mut story.1);
+    harness.0.on_replies(NOW, B, second.id, replies, &mut harness.1);
     assert_eq!(
-        story.1.replies,
+        harness.1.replies,
         [(0, Outcome::answered(Answer::Ok)), (1, Outcome::failed(Refusal::Unknown))]
     );
 }
 
 #[test]
-fn a_write_whose_ticket_is_unused_goes_again_behind_the_one_before() {
-    let (mut story, first) = strong_story();
-    story.0.replied(NOW, A, first.id, vec![(1, Reply::TicketUnused)], &mut story.1);
-    assert!(story.1.send.is_empty());
-    story.0.replied(NOW, A, first.id, vec![(0, DONE)], &mut story.1);
-    assert!(matches!(story.sent().1.calls[..], [Call { ticket: None, .. }]));
-    assert_eq!(story.1.replies.len(), 1);
+fn write_with_an_unused_ticket_is_retried_after_earlier_writes() {
+    let (mut harness, first) = strong_harness();
+    harness.0.on_replies(NOW, A, first.id, vec![(1, Reply::TicketUnused)], &mut harness.1);
+    assert!(harness.1.send.is_empty());
+    harness.0.on_replies(NOW, A, first.id, vec![(0, DONE)], &mut harness.1);
+    assert!(matches!(harness.sent().1.calls[..], [Call { ticket: None, .. }]));
+    assert_eq!(harness.1.replies.len(), 1);
 }
 
 #[test]
-fn a_ticket_is_of_the_epoch_in_which_its_write_leaves_the_node() {
+fn ticket_has_the_epoch_at_forwarding_time() {
     for first in [&[NodeId(0), A][..], &[]] {
-        let mut story = Story::new();
-        story.0.epoch = Epoch(1);
-        story.0.use_tickets(5, LEVEL_0_9);
-        story.place(first, first);
-        story.submit(&[(1, CallKind::Write)]);
-        story.0.epoch = Epoch(3);
-        story.place(&[A, B], &[A, B]);
+        let mut harness = RouteHarness::new();
+        harness.0.epoch = Epoch(1);
+        harness.0.use_tickets(5, LEVEL_0_9);
+        harness.place(first, first);
+        harness.submit(&[(1, CallKind::Write)]);
+        harness.0.epoch = Epoch(3);
+        harness.place(&[A, B], &[A, B]);
         if !first.is_empty() {
-            let (own, batch) = story.sent();
-            story.0.declined(NOW, own, batch.id, Decline::Moved, &mut story.1);
+            let (own, batch) = harness.sent();
+            harness.0.on_declined(NOW, own, batch.id, Decline::Moved, &mut harness.1);
         }
-        assert_eq!(story.sent().1.calls[0].ticket.as_ref().map(|it| it.epoch), Some(Epoch(3)));
+        assert_eq!(harness.sent().1.calls[0].ticket.as_ref().map(|it| it.epoch), Some(Epoch(3)));
     }
 }
 
 /// Covers every pair of outcomes of the two attempts, in either order.
 #[test]
 fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
-    const ENDS: [&str; 5] = ["done", "refused", "unknown", "declined", "lost"];
+    const OUTCOMES: [&str; 5] = ["done", "refused", "unknown", "declined", "lost"];
     let later = NOW + Duration::from_millis(100);
-    for (ends, order) in
-        (0..50).map(|it| ([ENDS[it % 5], ENDS[it / 5 % 5]], [[A, B], [B, A]][it / 25]))
+    for (outcomes, order) in
+        (0..50).map(|it| ([OUTCOMES[it % 5], OUTCOMES[it / 5 % 5]], [[A, B], [B, A]][it / 25]))
     {
-        let (mut story, first) = strong_story();
-        story.0.tick(later, &mut story.1);
-        let (to, second) = story.sent();
+        let (mut harness, first) = strong_harness();
+        harness.0.tick(later, &mut harness.1);
+        let (to, second) = harness.sent();
         assert_eq!((to, &second.calls[0].ticket), (B, &first.calls[0].ticket));
-        let Story(route, out) = &mut story;
-        for (end, node) in ends.into_iter().zip(order) {
+        let RouteHarness(route, out) = &mut harness;
+        for (outcome, node) in outcomes.into_iter().zip(order) {
             let mut reply = |it: Reply| {
-                route.replied(later, node, first.id, vec![(0, it.clone()), (1, it)], out)
+                route.on_replies(later, node, first.id, vec![(0, it.clone()), (1, it)], out)
             };
-            match end {
+            match outcome {
                 "done" => reply(DONE),
                 "refused" => reply(Reply::Refused(Refusal::NoQuorum)),
                 "unknown" => reply(Reply::Refused(Refusal::Unknown)),
-                "declined" => route.declined(later, node, first.id, Decline::Loading, out),
-                _ => route.unlinked(later, node, out),
+                "declined" => route.on_declined(later, node, first.id, Decline::Loading, out),
+                _ => route.on_link_down(later, node, out),
             }
         }
         // Further attempts find no quorum.
@@ -196,17 +196,19 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
             route.tick(now, out);
             for Outgoing { to, message } in std::mem::take(&mut out.send) {
                 let Message::Batch(batch) = message else { panic!("{message:?}") };
-                assert!(!ends.contains(&"done") && batch.calls[0].ticket == first.calls[0].ticket);
+                assert!(
+                    !outcomes.contains(&"done") && batch.calls[0].ticket == first.calls[0].ticket
+                );
                 let refusals = [0, 1].map(|it| (it, Reply::Refused(Refusal::NoQuorum)));
-                route.replied(now, to, batch.id, refusals.into(), out);
+                route.on_replies(now, to, batch.id, refusals.into(), out);
             }
         }
-        let expected = match ENDS.map(|end| ends.contains(&end)) {
+        let expected = match OUTCOMES.map(|outcome| outcomes.contains(&outcome)) {
             [true, ..] => Outcome::answered(Answer::Ok),
             [_, _, true, ..] | [.., true] => Outcome::failed(Refusal::Unknown),
             _ => Outcome::failed(Refusal::NoQuorum),
         };
-        assert_eq!(out.replies, [(0, expected.clone()), (1, expected)], "{ends:?}");
+        assert_eq!(out.replies, [(0, expected.clone()), (1, expected)], "{outcomes:?}");
     }
 }
 
@@ -214,38 +216,40 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
 #[test]
 fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
     for (answered, repeated, failed) in [(0, 2, &[][..]), (1, 1, &[0])] {
-        let mut story = Story::new();
-        story.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
-        let (to, batch) = story.sent();
-        story.0.replied(NOW, to, batch.id, vec![(answered, DONE)], &mut story.1);
-        story.place(&[A, B], &[B]);
-        story.0.unlinked(NOW, A, &mut story.1);
-        assert_eq!(story.sent().1.calls.len(), repeated);
-        let errors = story.1.replies.iter().filter(|(_, it)| it.answer.is_err());
-        assert_eq!(Vec::from_iter(errors.map(|(asker, _)| *asker)), failed);
+        let mut harness = RouteHarness::new();
+        harness.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
+        let (to, batch) = harness.sent();
+        harness.0.on_replies(NOW, to, batch.id, vec![(answered, DONE)], &mut harness.1);
+        harness.place(&[A, B], &[B]);
+        harness.0.on_link_down(NOW, A, &mut harness.1);
+        assert_eq!(harness.sent().1.calls.len(), repeated);
+        let errors = harness.1.replies.iter().filter(|(_, it)| it.answer.is_err());
+        assert_eq!(Vec::from_iter(errors.map(|(requester, _)| *requester)), failed);
     }
 }
 
 #[test]
 fn two_replicas_never_share_the_reads_of_one_client() {
-    let mut story = Story::new();
-    story.0.epoch = Epoch(1);
-    story.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
-    let (_, batch) = story.sent();
+    let mut harness = RouteHarness::new();
+    harness.0.epoch = Epoch(1);
+    harness.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
+    let (_, batch) = harness.sent();
     let later = NOW + Duration::from_secs(3);
-    story.0.tick(later, &mut story.1);
-    assert_eq!(story.sent().0, B);
+    harness.0.tick(later, &mut harness.1);
+    assert_eq!(harness.sent().0, B);
     let mut settled = |from, indexes: &[u32]| {
         let replies = indexes.iter().map(|it| (*it, DONE)).collect();
-        story.0.replied(later, from, batch.id, replies, &mut story.1);
-        Vec::from_iter(story.1.replies.drain(..).map(|(asker, it)| (asker, it.answer.is_ok())))
+        harness.0.on_replies(later, from, batch.id, replies, &mut harness.1);
+        Vec::from_iter(
+            harness.1.replies.drain(..).map(|(requester, it)| (requester, it.answer.is_ok())),
+        )
     };
     assert_eq!(settled(B, &[0]), [(0, true)]);
     assert_eq!(settled(A, &[0, 1, 2]), [(2, true)]);
     assert_eq!(settled(B, &[1, 2]), [(1, true)]);
 }
 
-impl Story {
+impl RouteHarness {
     /// Submits a `SET` for each `true`, and a write that adds no data for each `false`.
     fn submit_writes(&mut self, grows: &[bool]) {
         let mut all = Calls::default();
@@ -260,38 +264,47 @@ impl Story {
     /// Declines the only sent batch for lack of disk space. Returns the replica that declined it.
     fn decline_for_space(&mut self, now: Time) -> NodeId {
         let (to, batch) = self.sent();
-        self.0.declined(now, to, batch.id, Decline::Unwritable("no space".to_owned()), &mut self.1);
+        self.0.on_declined(
+            now,
+            to,
+            batch.id,
+            Decline::Unwritable("no space".to_owned()),
+            &mut self.1,
+        );
         to
     }
 }
 
 #[test]
 fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
-    let mut story = Story::new();
-    story.submit_writes(&[true]);
-    story.decline_for_space(NOW);
-    story.decline_for_space(NOW);
-    assert_eq!(std::mem::take(&mut story.1.replies).len(), 1);
+    let mut harness = RouteHarness::new();
+    harness.submit_writes(&[true]);
+    harness.decline_for_space(NOW);
+    harness.decline_for_space(NOW);
+    assert_eq!(std::mem::take(&mut harness.1.replies).len(), 1);
 
     let later = NOW + DECLINE_PAUSE;
-    story.submit_writes(&[false]);
-    let first = story.decline_for_space(later);
-    assert_eq!(story.1.replies, []);
-    assert_ne!(story.decline_for_space(later), first);
-    assert_eq!(story.1.replies, [(0, Outcome::failed(Failure::Unwritable("no space".to_owned())))]);
+    harness.submit_writes(&[false]);
+    let first = harness.decline_for_space(later);
+    assert_eq!(harness.1.replies, []);
+    assert_ne!(harness.decline_for_space(later), first);
+    assert_eq!(
+        harness.1.replies,
+        [(0, Outcome::failed(Failure::Unwritable("no space".to_owned())))]
+    );
 }
 
 #[test]
 fn a_delete_does_not_overtake_a_write_in_doubt() {
-    let mut story = Story::new();
-    story.0.epoch = Epoch(1);
-    story.0.use_tickets(5, LEVEL_0_9);
-    story.submit_writes(&[true, false]);
-    story.sent();
-    story.place(&[A, B], &[B]);
-    story.0.unlinked(NOW, A, &mut story.1);
-    story.decline_for_space(NOW);
+    let mut harness = RouteHarness::new();
+    harness.0.epoch = Epoch(1);
+    harness.0.use_tickets(5, LEVEL_0_9);
+    harness.submit_writes(&[true, false]);
+    harness.sent();
+    harness.place(&[A, B], &[B]);
+    harness.0.on_link_down(NOW, A, &mut harness.1);
+    harness.decline_for_space(NOW);
     let unknown = Outcome::failed(Refusal::Unknown);
-    assert_eq!(story.1.replies, [(0, unknown.clone()), (1, unknown)]);
-    assert!(story.1.send.is_empty());
+    assert_eq!(harness.1.replies, [(0, unknown.clone()), (1, unknown)]);
+    assert!(harness.1.send.is_empty());
 }

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use super::Partitioned;
 use super::notices::listed;
 use crate::net::{Alarm, tick};
-use crate::protocol::cluster::departure::{self, TooFew, is_drained, mark};
+use crate::protocol::cluster::departure::{self, TooFewNodes, is_drained, mark_draining};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::planner;
 use crate::protocol::cluster::table::Table;
@@ -97,7 +97,10 @@ impl Partitioned {
             return Ok(0);
         }
         let (begun, version) = self.partition.edit(|it| departure::begin(it, &overview)).await?;
-        begun.map_err(|TooFew { remaining, wanted }| DrainError::TooFew { remaining, wanted })?;
+        begun.map_err(|TooFewNodes { remaining, wanted }| DrainError::TooFew {
+            remaining,
+            wanted,
+        })?;
         log::info!("leaving the cluster: handing over this node's replicas");
         Ok(version)
     }
@@ -215,7 +218,9 @@ impl Partitioned {
                 }
                 return;
             }
-            if !progress.goes_on(&self.replicas, &latest) || latest.takers(table).next().is_none() {
+            if !progress.goes_on(&self.replicas, &latest)
+                || latest.eligible_nodes(table).next().is_none()
+            {
                 return log::warn!("stopping without having handed over {}", listed(&left));
             }
             Timer::after(POLL_INTERVAL / 4).await;
@@ -229,7 +234,7 @@ impl Partitioned {
         loop {
             let overview = self.partition.overview();
             let left = overview.shards_where(|shard, it| {
-                departure::will_be_spared(&overview, it, || self.holds_up_voters(shard))
+                departure::is_temporarily_needed(&overview, it, || self.holds_up_voters(shard))
             });
             if left.is_empty() {
                 return;
@@ -240,7 +245,7 @@ impl Partitioned {
             }
             let Overview { layout, resting, up, me, .. } = &overview;
             let relieve =
-                |table: &mut Table| planner::relieve(table, *layout, resting, up, Some(*me));
+                |table: &mut Table| planner::remove_resting(table, *layout, resting, up, Some(*me));
             let mut relieved = overview.table().clone();
             relieve(&mut relieved);
             if relieved != *overview.table() {
@@ -253,7 +258,9 @@ impl Partitioned {
 
     fn holds_up_voters(&self, shard: ShardId) -> bool {
         let replica = self.replicas.get(shard);
-        replica.is_some_and(|it| departure::holds_up_voters(it.lock().shard(), it.host.now()))
+        replica.is_some_and(|it| {
+            departure::is_needed_for_voter_change(it.lock().shard(), it.host.now())
+        })
     }
 
     /// Leaves the control shard, if the latest table still asks for that.
@@ -270,7 +277,9 @@ impl Partitioned {
                 log::warn!("cannot leave yet: {error}");
                 // The others remove the draining mark when they see that a node has left. The leave was undone, so
                 // restore the mark.
-                if let Err(error) = self.partition.edit(|table| mark(table, self.host.id)).await {
+                if let Err(error) =
+                    self.partition.edit(|table| mark_draining(table, self.host.id)).await
+                {
                     log::warn!("{error}");
                 }
             }

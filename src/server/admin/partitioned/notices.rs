@@ -184,8 +184,8 @@ fn explain(
             let text = format!("{name} does not serve yet; `quorumor status` there says why");
             (NoticeKind::UnderReplicated, text)
         }
-        Trouble::Short => {
-            let remedy = match wanted.saturating_sub(overview.takers(overview.table()).count()) {
+        Trouble::UnderReplicated => {
+            let remedy = match wanted.saturating_sub(overview.eligible_nodes(overview.table()).count()) {
                 0 => "New copies are being made".to_owned(),
                 missing => format!("Start {}", counted(missing, "more node")),
             };
@@ -197,7 +197,7 @@ fn explain(
              once no node runs 0.2.0; otherwise run `quorumor recover`"
                 .to_owned(),
         ),
-        Trouble::Unseated => {
+        Trouble::AwaitingVoter => {
             (NoticeKind::UnderReplicated, "a replica is still becoming a voter".to_owned())
         }
     };
@@ -224,7 +224,7 @@ fn down(overview: &Overview, node: NodeId) -> ShardNotice {
 }
 
 fn leaving(overview: &Overview, node: NodeId) -> ShardNotice {
-    let takers = overview.takers(overview.table()).count();
+    let takers = overview.eligible_nodes(overview.table()).count();
     let waits = match overview.layout.replicas().saturating_sub(takers) {
         0 => String::new(),
         missing => format!(", which needs {}", counted(missing, "more node")),

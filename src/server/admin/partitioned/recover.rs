@@ -16,7 +16,7 @@ use async_std::task::sleep;
 use serde::Serialize;
 
 use crate::protocol::cluster::recovery::{Action, ShardPlan, Survey};
-use crate::protocol::cluster::table::{Stored, Table};
+use crate::protocol::cluster::table::{StoredTable, Table};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::{RecoveryPlan, RecoveryRefused};
@@ -220,7 +220,7 @@ impl ClusterRecovery<'_> {
 
     /// Reads the table directly from the control shard, because a superseded node's router does not follow it.
     fn table(&self) -> Table {
-        Stored::read(self.control().lock().shard()).unwrap_or_default().table
+        StoredTable::read(self.control().lock().shard()).unwrap_or_default().table
     }
 
     fn control(&self) -> &Replica {

@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::msgpack;
 use crate::net::NetError;
 use crate::protocol::cluster::layout::Layout;
-use crate::protocol::cluster::table::Stored;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::WallTime;
 use crate::server::config::error::StartError;
@@ -71,7 +71,7 @@ impl Settled {
         home: &Shard,
         others: impl ExactSizeIterator<Item = &'a Shard>,
     ) -> Result<(), StartError> {
-        let table = Stored::read(home).unwrap_or_default().table;
+        let table = StoredTable::read(home).unwrap_or_default().table;
         let is_partitioned = others.len() > 0 || !table.nodes.is_empty();
         let layout = match self.layout {
             None if table.nodes.contains_key(&home.config().node) => return Err(lost_file()),

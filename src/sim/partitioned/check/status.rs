@@ -45,7 +45,10 @@ impl Watch {
         troubles.retain(|it, _| {
             !matches!(
                 it,
-                Trouble::Loading(_) | Trouble::Short | Trouble::LostVoters | Trouble::Unseated
+                Trouble::Loading(_)
+                    | Trouble::UnderReplicated
+                    | Trouble::LostVoters
+                    | Trouble::AwaitingVoter
             )
         });
         let is_explained = |id: ShardId| {
