@@ -11,7 +11,7 @@ use super::plan::ClientRequest;
 use super::setup::Setup;
 use crate::protocol::boundary::Reply;
 use crate::protocol::command::context::Context;
-use crate::protocol::command::parse::{Call, Kept};
+use crate::protocol::command::parse::{Call, OwnedArguments};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
@@ -57,7 +57,7 @@ pub(super) struct Command {
 /// A command in the form in which it is sent.
 pub(super) struct Prepared {
     pub(super) shape: Shape,
-    calls: Vec<Kept>,
+    calls: Vec<OwnedArguments>,
     watched: Watched,
     script: Option<&'static Script>,
     context: Context,
@@ -184,15 +184,18 @@ impl Command {
                 Prepared { calls: vec![call], script: Some(script), ..plain }
             }
             Some(1) => {
-                let mut calls = vec![Kept::from_iter([&b"EXISTS"[..], keys[0]])];
+                let mut calls = vec![OwnedArguments::from_iter([&b"EXISTS"[..], keys[0]])];
                 if self.name() == b"MSET" {
                     // `MSET` writes its cells in the order of the keys.
                     let mut pairs: Vec<_> = words[1..].chunks(2).collect();
                     pairs.sort_by_key(|pair| pair[0]);
-                    let set = |pair: &[&[u8]]| Kept::from_iter([&b"SET"[..], pair[0], pair[1]]);
+                    let set =
+                        |pair: &[&[u8]]| OwnedArguments::from_iter([&b"SET"[..], pair[0], pair[1]]);
                     calls.extend(pairs.into_iter().map(set));
                 } else {
-                    calls.push(Kept::from_iter(misdirected(Defect::MisdirectsTransactions)));
+                    calls.push(OwnedArguments::from_iter(misdirected(
+                        Defect::MisdirectsTransactions,
+                    )));
                 }
                 Prepared { shape: Shape { is_transaction: true, ..plain.shape }, calls, ..plain }
             }

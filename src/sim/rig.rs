@@ -155,7 +155,7 @@ impl Rig {
         let (read, wall) = (Command::new(words).plain(), wall_at(self.now()));
         Some(
             read.task(wall)?
-                .look(self.shard(node, shard)?.store(), Moment { wall, dice: 0 })
+                .read_store(self.shard(node, shard)?.store(), Moment { wall, dice: 0 })
                 .answer,
         )
     }

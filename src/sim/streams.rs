@@ -83,7 +83,8 @@ impl Streams {
     /// Checks a replica of a converged cluster.
     pub(super) fn check(&self, world: &World, replica: &Shard) -> Result<(), String> {
         let (read, moment) = (read_all().plain(), Moment { wall: wall_at(world.now()), dice: 0 });
-        let answer = read.task(moment.wall).map(|task| task.look(replica.store(), moment).answer);
+        let answer =
+            read.task(moment.wall).map(|task| task.read_store(replica.store(), moment).answer);
         let entries = answer.as_ref().and_then(entries_of);
         let entries = entries.ok_or_else(|| format!("the stream reads as {answer:?}"))?;
         check(&self.requests, &entries, world.setup.is_always_strong)

@@ -67,9 +67,9 @@ impl Command {
         let is_sort = matches!(self.name, "sort" | "sort_ro");
         let group = match self.group {
             _ if !self.subcommands.is_empty() && self.container() != "command" => None,
-            _ if self.chapter == Some("stream") => Some("@stream"),
-            _ if self.chapter == Some("scripting") => Some("@scripting"),
-            _ if self.chapter == Some("hyperloglog") => Some("@hyperloglog"),
+            _ if self.group_name == Some("stream") => Some("@stream"),
+            _ if self.group_name == Some("scripting") => Some("@scripting"),
+            _ if self.group_name == Some("hyperloglog") => Some("@hyperloglog"),
             _ if is_about_all || self.name == "dbsize" => Some("@keyspace"),
             _ if self.name == "wait" || self.container() == "command" => Some("@connection"),
             Group::Bits => Some("@bitmap"),
@@ -214,7 +214,7 @@ impl Recent {
         let name = arguments.at(0);
         if let Some(command) = self.command
             && self.name.get(..usize::from(self.length)) == Some(name)
-            && command.takes(arguments.len())
+            && command.accepts_arity(arguments.len())
         {
             return Ok(command);
         }

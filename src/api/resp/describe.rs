@@ -90,7 +90,7 @@ pub fn reply_keys(arguments: Arguments<'_>, replies: &mut Replies) {
 
 /// The group that `COMMAND DOCS` puts a command in.
 pub(super) fn chapter(command: &Command) -> &'static str {
-    command.chapter.unwrap_or(match command.group {
+    command.group_name.unwrap_or(match command.group {
         Group::Bits => "bitmap",
         Group::Connection => "connection",
         Group::Generic => "generic",

@@ -7,7 +7,7 @@ use super::session::{Next, Session};
 use super::shared::Shared;
 use super::{keys, scripts};
 use crate::protocol::command::context::Context;
-use crate::protocol::command::parse::{Call, Misread};
+use crate::protocol::command::parse::{Call, CommandError};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
@@ -101,7 +101,7 @@ impl Session {
         replies: &mut Replies,
         run: impl FnOnce(&mut Self, &mut Batch<'b>, &Task<'_>, &mut Replies) -> T,
     ) -> Option<T> {
-        let refuse = |misread: Misread, replies: &mut Replies| {
+        let refuse = |misread: CommandError, replies: &mut Replies| {
             replies.error(misread.text(call.command.name))
         };
         let script =
@@ -189,7 +189,7 @@ pub(super) fn read<'a>(
     call: Call<'_, 'a>,
     script: Option<&'a Script>,
     replies: &mut Replies,
-) -> Option<Result<Step<'a>, Misread>> {
+) -> Option<Result<Step<'a>, CommandError>> {
     let Some(parsed) = call.step(batch.now, script) else {
         replies.error(not_in_transaction(&spelled(call.command)));
         return None;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_bytes::ByteBuf;
 
 use super::completions::Completion;
-use super::parse::Kept;
+use super::parse::OwnedArguments;
 use super::pubsub;
 use super::reply::Replies;
 use super::shared::Shared;
@@ -83,7 +83,7 @@ pub(super) fn published_by(outcome: &mut Outcome) -> Vec<Published> {
     let published = outcome.effects.take().into_iter().flat_map(|effects| effects.published);
     let message = |(channel, message, is_sharded): (ByteBuf, ByteBuf, bool)| {
         let name: &[u8] = if is_sharded { b"spublish" } else { b"publish" };
-        let kept = Kept::from_iter([name, &channel[..], &message[..]]);
+        let kept = OwnedArguments::from_iter([name, &channel[..], &message[..]]);
         pubsub::published(kept.arguments(), &mut Replies::default())
     };
     published.filter_map(message).collect()

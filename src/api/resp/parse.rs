@@ -31,7 +31,7 @@ use memchr::memchr;
 use super::buffers::{BUFFER_BYTES, Buffers};
 use super::words;
 use crate::protocol::cell::VALUE_BYTES_MAX;
-pub(super) use crate::protocol::command::parse::Kept;
+pub(super) use crate::protocol::command::parse::OwnedArguments;
 use crate::protocol::command::parse::Span;
 pub use crate::protocol::command::parse::{Arguments, integer};
 use crate::protocol::store::prefetch::Glimpse;

@@ -11,7 +11,7 @@ use super::loading::Gate;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::shared::Shared;
-use crate::protocol::command::parse::{Call, Misread, Run};
+use crate::protocol::command::parse::{Call, CommandError, Run};
 use crate::protocol::command::script::{Invocation, Script, sha1_hex};
 use crate::protocol::operation::Answer;
 use crate::server::redis::scripts::Scripts;
@@ -25,7 +25,7 @@ const LOOKUP_SHAS_MAX: usize = 16 << 10;
 /// meantime.
 const MISS_TIME: Duration = Duration::from_secs(1);
 
-const NOSCRIPT: Misread = Misread::Text("NOSCRIPT No matching script. Please use EVAL.");
+const NOSCRIPT: CommandError = CommandError::Text("NOSCRIPT No matching script. Please use EVAL.");
 
 /// One connection's last attempt to fetch missing scripts from the peers.
 #[derive(Debug, Default)]
@@ -92,7 +92,7 @@ impl ScriptLookup {
 pub(super) fn named_by(
     shared: &Shared,
     call: Call<'_, '_>,
-) -> Result<Option<Arc<Script>>, Misread> {
+) -> Result<Option<Arc<Script>>, CommandError> {
     let Some(Run::Eval { by_sha }) = call.command.run else { return Ok(None) };
     let (scripts, name) = (&shared.node().redis().scripts, call.arguments.at(1));
     if by_sha && name.len() != Sha::LENGTH {
@@ -165,7 +165,7 @@ fn find(scripts: &Scripts, sha: &[u8]) -> Option<Arc<Script>> {
     scripts.get(&Sha::parse(sha)?)
 }
 
-fn compile(scripts: &Scripts, source: &[u8]) -> Result<Arc<Script>, Misread> {
+fn compile(scripts: &Scripts, source: &[u8]) -> Result<Arc<Script>, CommandError> {
     let cached = find(scripts, sha1_hex(source).as_bytes());
     cached.map_or_else(|| Script::compile(source).map(Arc::new), Ok)
 }

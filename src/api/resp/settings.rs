@@ -11,7 +11,7 @@ use super::parse::BULK_BYTES_MAX;
 pub const CLIENTS_MAX: usize = 10_000;
 
 pub use crate::protocol::command::parse::PATTERN_BYTES_MAX;
-pub(super) use crate::protocol::command::parse::{NOT_SMALL, PATTERN_TOO_LONG};
+pub(super) use crate::protocol::command::parse::{NOT_INT32, PATTERN_TOO_LONG};
 
 /// The start-up settings of a Redis listener.
 #[derive(Debug, Clone)]

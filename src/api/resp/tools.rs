@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::command::{Command, Refusal, Verb, shown};
 use super::parse::{Arguments, integer};
 use super::reply::Replies;
-use super::settings::NOT_SMALL;
+use super::settings::NOT_INT32;
 use super::shared::Shared;
 use super::{config, describe};
 use crate::protocol::model::database::Database;
@@ -157,7 +157,7 @@ fn tracking(rest: Arguments<'_>, replies: &mut Replies) {
 /// Parses a database index, or returns the error for the client.
 pub(super) fn database(index: &[u8]) -> Result<Database, &'static str> {
     match integer(index) {
-        Some(index) if i32::try_from(index).is_err() => Err(NOT_SMALL),
+        Some(index) if i32::try_from(index).is_err() => Err(NOT_INT32),
         Some(index) => Database::try_from(index).map_err(|_| "ERR DB index is out of range"),
         None => Err("ERR value is not an integer or out of range"),
     }

@@ -19,7 +19,7 @@ use super::clients::Card;
 use super::command::{Command, Refusal, Verb, needs_strong};
 use super::operate::read;
 use super::outbox::published_by;
-use super::parse::{Arguments, Kept};
+use super::parse::{Arguments, OwnedArguments};
 use super::reply::Replies;
 use super::session::Session;
 use super::shared::Shared;
@@ -77,7 +77,7 @@ pub(super) struct Transaction {
 
 #[derive(Debug, Default)]
 struct Queue {
-    requests: Vec<(&'static Command, Kept)>,
+    requests: Vec<(&'static Command, OwnedArguments)>,
     bytes: usize,
     /// Whether a command was refused, so that `EXEC` must fail.
     spoilt: bool,
@@ -226,7 +226,7 @@ impl Transaction {
         replies: &mut Replies,
     ) {
         let Some(queue) = &mut self.queued else { return };
-        let kept = Kept::of(arguments);
+        let kept = OwnedArguments::of(arguments);
         queue.bytes += kept.bytes();
         if queue.bytes > WRITE_BYTES_MAX || queue.requests.len() >= BATCH_MAX {
             queue.spoilt = true;
@@ -350,7 +350,7 @@ impl Session {
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
-        requests: &[(&'static Command, Kept)],
+        requests: &[(&'static Command, OwnedArguments)],
     ) -> Option<(Vec<Planned>, Asides)> {
         let (mut asides, mut bytes) = (Asides::default(), 0);
         let mut plans = Vec::with_capacity(requests.len());

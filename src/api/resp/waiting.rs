@@ -110,7 +110,7 @@ impl Waiting {
 
     /// Adds a client behind the other waiters and schedules its first attempt.
     pub(super) fn join(self: &Arc<Self>, client: Blocking) -> Place {
-        let (words, database) = (client.words().kept(), client.database());
+        let (words, database) = (client.words().to_owned_arguments(), client.database());
         let mut wanted = Call::new(words.arguments()).map(wanted_by).unwrap_or_default();
         if wanted.is_empty() {
             // The arguments are invalid. Queue the client under a dummy key, so that its attempt reports the error.

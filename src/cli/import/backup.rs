@@ -23,7 +23,7 @@ use crate::cli::Exit;
 use crate::cli::backup::{bytes_bar, warn};
 use crate::cli::keys::Target;
 use crate::protocol::command::context::Context;
-use crate::protocol::command::parse::{Call, Kept};
+use crate::protocol::command::parse::{Call, OwnedArguments};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::role::Role;
@@ -182,10 +182,10 @@ impl Piece {
             Arg::Simple(bytes) => Some(bytes),
             _ => None,
         });
-        let kept: Kept = arguments.collect();
+        let kept: OwnedArguments = arguments.collect();
         let step = Call::new(kept.arguments()).ok()?.step(self.now, None)?.ok()?;
         let task = Task::new(Context { database: self.database, ..Context::default() }, step);
-        Some(task.look(&self.store, Moment { wall: self.now, dice: 0 }).answer)
+        Some(task.read_store(&self.store, Moment { wall: self.now, dice: 0 }).answer)
     }
 }
 

@@ -75,9 +75,9 @@ pub(super) fn perform(
             return Ok(Answer::Nil);
         }
         let ((database, name), target) =
-            (Database::split(key), Target::of(cells, history.as_ref()));
-        cx.within(database, |cx| {
-            let plan = cx.look(name, |shown| target.plan(shown));
+            (Database::split(key), MergedOrphans::of(cells, history.as_ref()));
+        cx.with_database(database, |cx| {
+            let plan = cx.read(name, |view| target.plan(view));
             match plan.conflict.filter(|_| !overwrites) {
                 Some(conflict) => Ok(Answer::Integer(conflict as i64)),
                 None => target.write(cx, name, &plan).map(|()| Answer::Nil),
@@ -88,7 +88,7 @@ pub(super) fn perform(
 }
 
 /// The orphans of a key that no other orphan replaces.
-struct Target<'a> {
+struct MergedOrphans<'a> {
     /// By [`canonical`] field.
     cells: BTreeMap<Field, (Stamp, &'a Content)>,
     /// The type of the newest value; `None` if the orphans only delete or change the TTL.
@@ -100,7 +100,7 @@ struct Target<'a> {
     latest: BTreeMap<Origin, u64>,
 }
 
-/// The changes that applying a [`Target`] makes to the key's current content.
+/// The changes that applying a [`MergedOrphans`] makes to the key's current content.
 #[derive(Default)]
 struct Plan {
     /// Whether the key's current content is deleted first.
@@ -110,7 +110,7 @@ struct Plan {
     conflict: Option<Conflict>,
 }
 
-impl<'a> Target<'a> {
+impl<'a> MergedOrphans<'a> {
     fn of(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
         let whole = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
         let whole = whole.map(|(stamp, ..)| *stamp).max();
@@ -146,75 +146,76 @@ impl<'a> Target<'a> {
 
     /// Returns the stamp of a visible cell, unless the orphans' writers had seen that cell or the orphan that it was
     /// made from.
-    fn unseen(&self, shown: Shown<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
+    fn unseen(&self, view: Shown<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
         let is_seen = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
                 || self.latest.get(&dot.origin).is_some_and(|last| *last >= dot.seq)
         };
         let is_known =
-            shown.dot(field).is_some_and(is_seen) || shown.source(field).is_some_and(is_seen);
+            view.dot(field).is_some_and(is_seen) || view.source(field).is_some_and(is_seen);
         (!is_known).then_some(stamp)
     }
 
     /// Whether the key already contains this orphan, or a later version of its count.
-    fn is_applied(&self, shown: Shown<'_>, field: &Field, content: &Content) -> bool {
+    fn is_applied(&self, view: Shown<'_>, field: &Field, content: &Content) -> bool {
         let is_own =
             |dot: &&Dot| *field == role::count_field(dot.origin) && content.value().is_some();
         match self.dots.get(field).filter(is_own) {
-            Some(dot) if !role::is_merged_count(content) => shown.has_counted(*dot),
-            _ => is_same(field, visible(shown, field).map(|(value, _)| value), content.value()),
+            Some(dot) if !role::is_merged_count(content) => view.has_counted(*dot),
+            _ => is_same(field, visible(view, field).map(|(value, _)| value), content.value()),
         }
     }
 
     /// Whether applying a count could add increments that were already merged or deleted, or would hide a non-numeric
     /// string.
-    fn may_double(shown: Shown<'_>, field: &Field, content: &Content) -> bool {
+    fn may_double_count(view: Shown<'_>, field: &Field, content: &Content) -> bool {
         let is_text = |(text, _)| integer(text).is_none();
-        match shown.cell(field) {
+        match view.cell(field) {
             _ if role::is_merged_count(content) => true,
             Some((value, _)) => role::is_merged_count(&Content::from(value)),
             None => {
                 !role::is_first_count(content)
-                    || shown.cell(&Field::whole_key()).is_some_and(is_text)
+                    || view.cell(&Field::whole_key()).is_some_and(is_text)
             }
         }
     }
 
-    fn plan(&self, shown: Shown<'_>) -> Plan {
+    fn plan(&self, view: Shown<'_>) -> Plan {
         let changes = self
             .cells
             .iter()
-            .filter(|(field, (_, content))| !self.is_applied(shown, field, content));
+            .filter(|(field, (_, content))| !self.is_applied(view, field, content));
         let changes: Vec<_> = changes.collect();
         // The visible cells that are not copies of orphans.
         let others = || {
-            shown.cells().filter(|(field, value, _)| {
+            view.cells().filter(|(field, value, _)| {
                 let orphan = self.cells.get(&canonical(field));
                 !orphan.is_some_and(|(_, content)| is_same(field, Some(value), content.value()))
             })
         };
         let newest_other =
-            || others().filter_map(|(field, _, stamp)| self.unseen(shown, &field, stamp)).max();
+            || others().filter_map(|(field, _, stamp)| self.unseen(view, &field, stamp)).max();
         let replace = |conflict| Plan {
             replaces: true,
             fields: self.cells.keys().cloned().collect(),
             conflict,
         };
         let whole = Field::whole_key();
-        let is_logged = shown.source(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
-        if let Some((stamp, _)) = self.cells.get(&whole).filter(|_| !is_logged) {
+        let is_whole_key_applied =
+            view.source(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
+        if let Some((stamp, _)) = self.cells.get(&whole).filter(|_| !is_whole_key_applied) {
             return match changes.is_empty() && others().next().is_none() {
                 true => Plan::default(),
                 false => replace((newest_other() > Some(*stamp)).then_some(Conflict::Newer)),
             };
         }
         let stamp_of = |field: &Field| {
-            visible(shown, field).and_then(|(_, stamp)| self.unseen(shown, field, stamp))
+            visible(view, field).and_then(|(_, stamp)| self.unseen(view, field, stamp))
         };
         let conflict = changes.iter().find_map(|(field, (stamp, content))| match role_of(field) {
             Role::Deadline => (newest_other() > Some(*stamp)).then_some(Conflict::Newer),
             Role::Count if self.seen.is_some() && content.value().is_some() => {
-                Self::may_double(shown, field, content).then_some(Conflict::Counter)
+                Self::may_double_count(view, field, content).then_some(Conflict::Counter)
             }
             Role::Count
                 if stamp_of(&Field::whole_key()) > Some(floor(Role::Count, *stamp, content)) =>
@@ -223,9 +224,9 @@ impl<'a> Target<'a> {
             }
             _ => (stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
         });
-        if shown.kind().zip(self.kind).is_some_and(|(now, then)| now != then) {
+        if view.kind().zip(self.kind).is_some_and(|(now, then)| now != then) {
             // The orphans' writer may have emptied the key before it gave it another type.
-            let is_emptied = shown.cells().all(|(field, ..)| {
+            let is_emptied = view.cells().all(|(field, ..)| {
                 kind_of(&field).is_none() || self.cells.contains_key(&canonical(&field))
             });
             return replace(if is_emptied { conflict } else { Some(Conflict::OtherType) });
@@ -244,7 +245,7 @@ impl<'a> Target<'a> {
         } else if self.kind.is_some() {
             let first = self.cells.iter().min_by_key(|(_, (stamp, _))| *stamp);
             let source = first.and_then(|(field, _)| self.dots.get(field).copied());
-            cx.made_from(source, |cx| cx.begin(key));
+            cx.made_from(source, |cx| cx.prepare_new_key(key));
         }
         let cells = plan.fields.iter().filter_map(|field| Some((field, self.cells.get(field)?.1)));
         let elements =
@@ -259,7 +260,7 @@ impl<'a> Target<'a> {
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
             Some(Some(at)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(at)),
-            Some(None) => cx.end(key),
+            Some(None) => cx.on_key_emptied(key),
             _ => {}
         }
         Ok(())
@@ -282,13 +283,13 @@ fn write_element(
                 None => return Ok(()),
             };
             let operation = Operation::Sets(change(Argument(key), vec![Argument(member)]));
-            operation::perform_allowed(cx, &operation)?;
+            operation::perform_in_any_mode(cx, &operation)?;
         }
         // Restart the count at this write. Otherwise a string in the same write would supersede it.
         (None, Some(value)) if role_of(field) == Role::Count => {
             // If the field holds a merged sum, that sum includes other origins' counts, which must be kept.
             let merged =
-                cx.look(key, |shown| shown.cell(field).map(|(value, _)| Content::from(value)));
+                cx.read(key, |view| view.cell(field).map(|(value, _)| Content::from(value)));
             let merged = merged.filter(|it| has_history && role::is_merged_count(it));
             let others = merged.as_ref().and_then(Content::value).map_or(0, role::count_sum);
             let sum = role::count_sum(value).saturating_add(others);
@@ -328,12 +329,12 @@ fn canonical(field: &Field) -> Field {
 }
 
 /// Returns the value in a field and its stamp. For a set member, returns the newest add.
-fn visible<'a>(shown: Shown<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
+fn visible<'a>(view: Shown<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
     if role_of(field) != Role::Set {
-        return shown.cell(field);
+        return view.cell(field);
     }
-    let adds = shown.adds(role::set_prefix_of(field.as_bytes()));
-    adds.filter_map(|(add, _)| shown.cell(&add)).max_by_key(|(_, stamp)| *stamp)
+    let adds = view.adds(role::set_prefix_of(field.as_bytes()));
+    adds.filter_map(|(add, _)| view.cell(&add)).max_by_key(|(_, stamp)| *stamp)
 }
 
 /// Whether two contents of a field look the same to a client.

@@ -150,8 +150,8 @@ mod tests {
 
     /// Every kind of cell decodes to its event, name and value, without internal metadata.
     #[test]
-    fn cells_are_told_as_a_client_knows_them() {
-        let told = |field: Field, value: Option<&[u8]>| {
+    fn cells_decode_to_their_client_visible_form() {
+        let decode = |field: Field, value: Option<&[u8]>| {
             let content = value.map_or(Content::Tombstone, |value| Content::Value(value.into()));
             let Told { change, name, value } = Told::of(&field, &content);
             let text =
@@ -163,16 +163,19 @@ mod tests {
         let place = role::Place { number: 1, origin, index: 0 };
         let counts = role::count_value(-3, None);
         let count = counts.value().unwrap();
-        assert_eq!(told(Field::whole_key(), Some(b"v")), ("set", None, some("v")));
-        assert_eq!(told(Field::whole_key(), None), ("del", None, None));
-        assert_eq!(told(role::hash_field(b"f"), Some(b"v")), ("hset", some("f"), some("v")));
-        assert_eq!(told(role::hash_field(b"f"), None), ("hdel", some("f"), None));
-        assert_eq!(told(role::set_field(b"m", origin), Some(b"")), ("sadd", some("m"), None));
-        assert_eq!(told(role::count_field(origin), Some(count)), ("incrby", None, some("-3")));
-        assert_eq!(told(role::list_field(place), Some(b"e")), ("rpush", None, some("e")));
+        assert_eq!(decode(Field::whole_key(), Some(b"v")), ("set", None, some("v")));
+        assert_eq!(decode(Field::whole_key(), None), ("del", None, None));
+        assert_eq!(decode(role::hash_field(b"f"), Some(b"v")), ("hset", some("f"), some("v")));
+        assert_eq!(decode(role::hash_field(b"f"), None), ("hdel", some("f"), None));
+        assert_eq!(decode(role::set_field(b"m", origin), Some(b"")), ("sadd", some("m"), None));
+        assert_eq!(decode(role::count_field(origin), Some(count)), ("incrby", None, some("-3")));
+        assert_eq!(decode(role::list_field(place), Some(b"e")), ("rpush", None, some("e")));
         let score = role::score_value(1.5);
-        assert_eq!(told(role::sorted_field(b"m"), Some(&score)), ("zadd", some("m"), some("1.5")));
+        assert_eq!(
+            decode(role::sorted_field(b"m"), Some(&score)),
+            ("zadd", some("m"), some("1.5"))
+        );
         let deadline = role::deadline_value(12);
-        assert_eq!(told(role::deadline_field(), Some(&deadline)), ("expire", None, some("12")));
+        assert_eq!(decode(role::deadline_field(), Some(&deadline)), ("expire", None, some("12")));
     }
 }

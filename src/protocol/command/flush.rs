@@ -35,11 +35,11 @@ impl Flush {
     /// Hides the keys with marks. Deletes them instead if they are few, in eventual mode, and in a transaction or
     /// script, whose other writes would have the same stamp as a mark.
     pub(super) fn begin(self, cx: &mut Execution<'_>) -> Answer {
-        let sizes = self.databases().map(|it| (it, cx.within(it, |cx| cx.keys_shown())));
-        let filled: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
-        let keys: usize = filled.iter().map(|(_, keys)| keys).sum();
+        let sizes = self.databases().map(|it| (it, cx.with_database(it, |cx| cx.key_count())));
+        let non_empty: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
+        let keys: usize = non_empty.iter().map(|(_, keys)| keys).sum();
         if keys > AT_ONCE_MAX && cx.mode() == Mode::Strong && !cx.is_staged() {
-            for (database, _) in filled {
+            for (database, _) in non_empty {
                 cx.put_stored(MARKS_KEY, mark_field(database), Content::from(&b""[..]), None);
             }
         } else if keys > 0 {

@@ -87,7 +87,7 @@ pub(crate) struct Wait<'a> {
 
 /// The result of a task.
 #[derive(Debug)]
-pub(crate) struct Performed {
+pub(crate) struct TaskResult {
     pub(crate) cells: Cells,
     pub(crate) answer: Answer,
     pub(crate) effects: Option<Box<Effects>>,
@@ -116,7 +116,7 @@ impl<'a> Step<'a> {
     pub(crate) fn is_write(&self) -> bool {
         self.any(|step| match step {
             Self::Operation(operation) => operation.is_write(),
-            Self::Command(words) => words.has(Flags::WRITE),
+            Self::Command(arguments) => arguments.has(Flags::WRITE),
             Self::Script(invocation) => !invocation.is_read_only,
             Self::Flush { .. } | Self::Sweep(_) | Self::Evict { .. } | Self::Adopt { .. } => true,
             Self::Select(_) | Self::Batch { .. } | Self::Wait(_) => false,
@@ -128,7 +128,7 @@ impl<'a> Step<'a> {
     pub(crate) fn may_grow(&self) -> bool {
         self.any(|step| match step {
             Self::Operation(operation) => operation.may_grow(),
-            Self::Command(words) => words.has(Flags::DENYOOM),
+            Self::Command(arguments) => arguments.has(Flags::DENYOOM),
             step => matches!(step, Self::Adopt { .. }),
         })
     }
@@ -149,7 +149,7 @@ impl<'a> Step<'a> {
     /// only with entries.
     pub(crate) fn reads_clock(&self) -> bool {
         self.any(|step| match step {
-            Self::Command(words) => words.reads_clock(),
+            Self::Command(arguments) => arguments.reads_clock(),
             step => matches!(step, Self::Script(_)),
         })
     }
@@ -187,7 +187,7 @@ impl<'a> Step<'a> {
     pub(crate) fn needs_store(&self) -> bool {
         match self {
             Self::Operation(operation) => operation.needs_store(),
-            Self::Command(words) => words.has(Flags::ANY_KEYS),
+            Self::Command(arguments) => arguments.has(Flags::ANY_KEYS),
             _ => true,
         }
     }
@@ -198,25 +198,29 @@ impl<'a> Step<'a> {
             Self::Operation(operation) => {
                 operation.needs_store() || *operation == Operation::Keys(Keys::Flush)
             }
-            Self::Command(words) => words.is_flush(),
+            Self::Command(arguments) => arguments.is_flush(),
             step => matches!(step, Self::Flush { .. }),
         })
     }
 
-    /// Returns the error text if eventual mode refuses the step. `what` names the command in that text.
+    /// Returns the error text if eventual mode refuses the step. `describe_command` names the command in that text.
     #[inline]
     pub(crate) fn refusal(
         &self,
         decides_locally: bool,
-        what: impl FnOnce() -> String,
+        describe_command: impl FnOnce() -> String,
     ) -> Option<String> {
         match self {
-            Self::Command(words) if words.has(Flags::STRONG) => Some(direct::needs_strong(&what())),
+            Self::Command(arguments) if arguments.has(Flags::STRONG) => {
+                Some(direct::needs_strong(&describe_command()))
+            }
             _ if decides_locally => None,
-            Self::Command(words) => Some(words.needs_order()?.refusal(&what())),
-            Self::Operation(operation) => Some(operation.needs_order()?.refusal(&what())),
+            Self::Command(arguments) => Some(arguments.needs_order()?.refusal(&describe_command())),
+            Self::Operation(operation) => {
+                Some(operation.needs_order()?.refusal(&describe_command()))
+            }
             Self::Batch { watched, .. } if !watched.is_empty() => {
-                Some(Why::Together.refusal(&what()))
+                Some(Why::Together.refusal(&describe_command()))
             }
             _ => None,
         }
@@ -255,9 +259,9 @@ impl<'a> Step<'a> {
         }
         match self {
             Self::Operation(operation) => {
-                operation::perform_allowed(cx, operation).unwrap_or_else(Answer::Refused)
+                operation::perform_in_any_mode(cx, operation).unwrap_or_else(Answer::Refused)
             }
-            Self::Command(words) => words.perform(cx),
+            Self::Command(arguments) => arguments.perform(cx),
             Self::Script(invocation) => invocation.perform(cx),
             Self::Select(database) => {
                 cx.context.database = *database;
@@ -267,13 +271,13 @@ impl<'a> Step<'a> {
             Self::Flush { is_all: false } => Flush::Only(cx.context.database).begin(cx),
             Self::Sweep(keys) => flush::sweep(cx, keys),
             Self::Evict { keys, is_volatile } => {
-                cx.name_events("", EVICTED);
+                cx.set_events("", EVICTED);
                 remove(cx, keys, *is_volatile)
             }
             Self::Batch { watched, steps } => {
                 let is_unchanged =
                     |(database, key, version): &(Database, Argument<'_>, Version)| {
-                        cx.within(*database, |cx| cx.version(key)) == *version
+                        cx.with_database(*database, |cx| cx.version(key)) == *version
                     };
                 if !watched.iter().all(is_unchanged) {
                     return Answer::NilArray;
@@ -284,7 +288,7 @@ impl<'a> Step<'a> {
                         if let Self::Operation(operation) = step { Some(operation) } else { None };
                     (operation, step.is_write(), move |cx: &mut Execution<'_>| step.perform(cx))
                 });
-                operation::perform_together(cx, steps).unwrap_or_else(Answer::Refused)
+                operation::perform_transaction(cx, steps).unwrap_or_else(Answer::Refused)
             }
             Self::Wait(_) => Refused::Syntax.into(),
             Self::Adopt { keys, overwrites } => {
@@ -328,7 +332,9 @@ impl<'a> Task<'a> {
                 Some(Flush::All)
             }
             Step::Flush { is_all: false } => Some(Flush::Only(self.context.database)),
-            Step::Command(words) if words.is_flush() => Some(Flush::Only(self.context.database)),
+            Step::Command(arguments) if arguments.is_flush() => {
+                Some(Flush::Only(self.context.database))
+            }
             _ => None,
         }
     }
@@ -408,7 +414,7 @@ impl<'a> Task<'a> {
         mode: Mode,
         origin: Origin,
         is_full: bool,
-    ) -> Performed {
+    ) -> TaskResult {
         let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
         cx.context = Context { is_full: is_full || self.context.is_full, ..self.context };
         cx.hint_events();
@@ -418,7 +424,12 @@ impl<'a> Task<'a> {
     /// Executes a read without the shard's lock. Returns `None` if the task writes or needs more than the keys that it
     /// names.
     #[inline]
-    pub(crate) fn read(&self, reader: &Reader, limit: &Limit, moment: Moment) -> Option<Performed> {
+    pub(crate) fn read(
+        &self,
+        reader: &Reader,
+        limit: &Limit,
+        moment: Moment,
+    ) -> Option<TaskResult> {
         if self.step.is_write() || self.step.needs_store() {
             return None;
         }
@@ -426,7 +437,7 @@ impl<'a> Task<'a> {
         cx.context = self.context;
         let extent = || match &self.step {
             Step::Operation(operation) => operation.extent(),
-            Step::Command(words) => words.extent(),
+            Step::Command(arguments) => arguments.extent(),
             _ => Extent::Whole(0),
         };
         cx.limit = limit.is_on().then(|| (limit, extent()));
@@ -440,7 +451,7 @@ impl<'a> Task<'a> {
     }
 
     /// Executes the task as a read of `store`. The caller discards any cells that it would write.
-    pub(crate) fn look(&self, store: &Store, moment: Moment) -> Performed {
+    pub(crate) fn read_store(&self, store: &Store, moment: Moment) -> TaskResult {
         let mut cx =
             Execution::new(store.reader(), Some(store), moment, Mode::Strong, Origin(0).into());
         // No other replica has to reproduce the result, so the latest level is safe.
@@ -450,12 +461,12 @@ impl<'a> Task<'a> {
     }
 
     #[inline]
-    fn finish(&self, mut cx: Execution<'_>) -> Performed {
+    fn finish(&self, mut cx: Execution<'_>) -> TaskResult {
         let answer = self.step.perform(&mut cx);
         let (effects, work) = (std::mem::take(&mut cx.effects), cx.work);
         let (cells, answer) = cx.finish(answer);
-        let counts = effects != Effects::default() && !matches!(answer, Answer::Refused(_));
-        Performed { cells, answer, effects: counts.then(|| Box::new(effects)), work }
+        let has_effects = effects != Effects::default() && !matches!(answer, Answer::Refused(_));
+        TaskResult { cells, answer, effects: has_effects.then(|| Box::new(effects)), work }
     }
 }
 
@@ -465,8 +476,8 @@ fn remove(cx: &mut Execution<'_>, stored: &[Argument<'_>], is_volatile: bool) ->
     stored.dedup();
     let removed = stored.iter().filter(|key| {
         let (database, name) = Database::split(key);
-        cx.within(database, |cx| {
-            (!is_volatile || cx.look(name, |shown| shown.deadline().is_some())) && cx.delete(name)
+        cx.with_database(database, |cx| {
+            (!is_volatile || cx.read(name, |view| view.deadline().is_some())) && cx.delete(name)
         })
     });
     Answer::count(removed.count())
@@ -491,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_a_copy_only_from_level_26() {
+    fn copy_flag_is_encoded_only_from_level_26() {
         let step = Step::Batch { watched: Vec::new(), steps: Vec::new() };
         let plain = Task::new(Context::default(), step.clone());
         let copy = Task::new(Context { is_copy: true, ..Context::default() }, step);

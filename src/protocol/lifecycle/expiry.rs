@@ -47,7 +47,7 @@
 //! All writes come from the log, which evaluates TTLs by its own clock. A strong epoch starts that clock above all
 //! claims. A voter declares nothing purgeable beyond the log time that it knows, and non-voters follow the voters. An
 //! operation depends only on visible data, not on unpurged cells: the first write to an absent or expired key uses the
-//! same dots at every voter (`Execution::begin`).
+//! same dots at every voter (`Execution::prepare_new_key`).
 //!
 //! # Limitations
 //! - Values are not dropped while a member is away. Until it is back or past the `backlog`, it may have removed a TTL,

@@ -53,7 +53,7 @@ impl Shard {
         match (order::path(Access::of(task), accepts_stale, place), &task.step) {
             (Path::Read, _) => {
                 let wall = self.expiry.judged_at(&self.state, moment.wall);
-                Some(task.look(self.store(), Moment { wall, ..moment }).into())
+                Some(task.read_store(self.store(), Moment { wall, ..moment }).into())
             }
             (Path::Set, Step::Operation(Operation::Text(Text::Set { key, value, .. }))) => {
                 Some(self.write(now, output, |it, out| it.set(now, key, value, moment.wall, out)))

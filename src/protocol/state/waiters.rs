@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::protocol::command::direct::blocking::{Readiness, Rehearsal};
+use crate::protocol::command::direct::blocking::{DryRun, Readiness};
 use crate::protocol::command::operation::Answer;
-use crate::protocol::command::parse::Kept;
+use crate::protocol::command::parse::OwnedArguments;
 use crate::protocol::command::task::Wait;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::database::Database;
@@ -35,7 +35,7 @@ type Turn = (u64, u64);
 struct Waiter {
     token: Token,
     database: Database,
-    command: Kept,
+    command: OwnedArguments,
     keys: Vec<Key>,
     until: Time,
 }
@@ -86,7 +86,7 @@ impl Waiters {
             self.by_key.entry(key.clone()).or_default().insert(turn);
             self.changed.insert(key.clone());
         }
-        let command = wait.command.kept();
+        let command = wait.command.to_owned_arguments();
         self.bytes += command.bytes() + size_of::<Waiter>();
         self.by_lease.insert((until, turn));
         self.all.insert(turn, Waiter { token, database, command, keys, until });
@@ -140,7 +140,7 @@ impl Waiters {
 
     /// Tries the waiters of the changed keys in a dry run, and wakes those whose commands succeed.
     fn wake_ready(&mut self, store: &Store, now: Time, wall: WallTime, answered: &mut Answered) {
-        let mut rehearsal = Rehearsal::new(store, wall);
+        let mut rehearsal = DryRun::new(store, wall);
         for key in std::mem::take(&mut self.changed) {
             let mut ready = Vec::new();
             for turn in self.by_key.get(&key).into_iter().flatten() {

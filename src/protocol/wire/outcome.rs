@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use crate::protocol::command::context::Effects;
 use crate::protocol::command::operation::{Answer, Refused};
-use crate::protocol::command::task::Performed;
+use crate::protocol::command::task::TaskResult;
 use crate::protocol::model::cell::{KEY_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::replica_state::Wait;
@@ -242,9 +242,9 @@ impl Outcome {
 }
 
 /// The outcome of a task whose cells are not written.
-impl From<Performed> for Outcome {
+impl From<TaskResult> for Outcome {
     #[inline]
-    fn from(Performed { answer, effects, .. }: Performed) -> Self {
+    fn from(TaskResult { answer, effects, .. }: TaskResult) -> Self {
         Self { effects, ..Self::answered(answer) }
     }
 }

@@ -12,7 +12,7 @@ use smallvec::smallvec;
 
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment};
-use crate::protocol::command::task::{Performed, Task};
+use crate::protocol::command::task::{Task, TaskResult};
 use crate::protocol::gossip::Gossip;
 use crate::protocol::lifecycle::expiry::{Expiry, claim_cell};
 use crate::protocol::lifecycle::roster::Roster;
@@ -48,7 +48,7 @@ impl WritePath<'_> {
     ) -> Outcome {
         let origin = self.state.config().origin;
         let moment = Moment { wall: self.expiry.judged_at(self.state, moment.wall), ..moment };
-        let Performed { cells, answer, effects, .. } =
+        let TaskResult { cells, answer, effects, .. } =
             task.execute(self.state.store(), moment, Mode::Eventual, origin, self.state.is_full());
         let written = match task.step.may_grow() {
             true => self.write_if_room(now, cells, output),

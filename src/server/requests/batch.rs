@@ -206,7 +206,7 @@ impl<'a> Batch<'a> {
             return Ok(performed.into());
         }
         let (guard, moment) = self.lock_to_read(own)?;
-        Ok(task.look(guard.shard().store(), moment).into())
+        Ok(task.read_store(guard.shard().store(), moment).into())
     }
 
     /// Hands a task to the shard.

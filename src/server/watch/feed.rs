@@ -153,7 +153,7 @@ impl Feed {
             (self.admin.replicas.get(shard)?, listing::pattern(&self.queue.query.prefix));
         let found = self
             .task(listing::scan(cursor, &pattern))
-            .look(replica.lock().shard().store(), moment());
+            .read_store(replica.lock().shard().store(), moment());
         let Page { keys, next } = Page::of(found.answer)?;
         self.listed = keys;
         self.cursors.pop();
@@ -185,8 +185,9 @@ impl Feed {
         let guard = replica.lock();
         let (store, began) = (guard.shard().store(), Instant::now());
         let kind = store.reader().kind(&self.queue.query.database.stored(name), wall);
-        let read =
-            |kind| self.task(listing::read_whole(kind, name)).look(store, Moment { wall, dice: 0 });
+        let read = |kind| {
+            self.task(listing::read_whole(kind, name)).read_store(store, Moment { wall, dice: 0 })
+        };
         let value = kind.map(|kind| (kind, read(kind).answer));
         let event = Event::Value(ByteBuf::from(name), value);
         let cost_max = COST_PER_BYTE_MAX * u32::try_from(event.bytes()).unwrap_or(u32::MAX);

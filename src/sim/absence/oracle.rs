@@ -490,7 +490,7 @@ pub(super) fn contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
     Contents::read(&records::text(name), |line| {
         let prepared = Command::new(line.split(' ')).within(database).plain();
         let task = prepared.task(wall).expect("the reads are valid");
-        text(&task.look(shard.store(), Moment { wall, dice: 0 }).answer)
+        text(&task.read_store(shard.store(), Moment { wall, dice: 0 }).answer)
     })
 }
 

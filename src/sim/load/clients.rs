@@ -218,7 +218,7 @@ impl Requests {
             // After convergence all replicas of a shard have the same fingerprint, so it suffices to read one.
             let replica = replicas.iter().find(|(_, id, _)| *id == shard);
             let answer =
-                replica.map_or(Answer::Nil, |(.., it)| task.look(it.store(), moment).answer);
+                replica.map_or(Answer::Nil, |(.., it)| task.read_store(it.store(), moment).answer);
             match outcome {
                 Outcome::Answered(..) if !write.key.is_in(&answer) => {
                     return Err(format!("{write} was acknowledged, and is lost"));

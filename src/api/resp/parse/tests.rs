@@ -45,7 +45,7 @@ fn whole(bytes: &[u8]) -> (Vec<Request>, Option<ProtocolError>) {
 }
 
 /// The first request in `bytes`.
-pub(crate) fn first_request(bytes: &[u8]) -> Kept {
+pub(crate) fn first_request(bytes: &[u8]) -> OwnedArguments {
     whole(bytes).0[0].iter().map(Vec::as_slice).collect()
 }
 

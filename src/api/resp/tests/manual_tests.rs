@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::resp::describe::chapter;
-use crate::protocol::command::parse::{Call, Command, Flags, Kept, SERVED};
+use crate::protocol::command::parse::{Call, Command, Flags, OwnedArguments, SERVED};
 use crate::protocol::time::WallTime;
 
 const HEAD: &str = "# Commands
@@ -18,7 +18,7 @@ command below. In eventual mode, *conditional* ones need [`--conditional-writes 
 
 /// Whether eventual mode refuses a call; `None` if it does not parse.
 fn is_refused(words: &[&str]) -> Option<bool> {
-    let kept: Kept = words.iter().map(|word| word.as_bytes()).collect();
+    let kept: OwnedArguments = words.iter().map(|word| word.as_bytes()).collect();
     let step = Call::new(kept.arguments()).ok()?.step(WallTime(0), None)?.ok()?;
     Some(step.refusal(false, String::new).is_some())
 }

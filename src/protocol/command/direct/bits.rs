@@ -5,12 +5,13 @@ use std::borrow::Cow;
 use crate::protocol::command::operation::{
     Answer, Execution, Expiry, Refused, TEXT_BYTES_MAX, integer, write_text,
 };
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::store::Kind;
 
-const BAD_OFFSET: Misread = Misread::Text("ERR bit offset is not an integer or out of range");
-const BAD_TYPE: Misread = Misread::Text(
+const BAD_OFFSET: CommandError =
+    CommandError::Text("ERR bit offset is not an integer or out of range");
+const BAD_TYPE: CommandError = CommandError::Text(
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
 );
 
@@ -44,22 +45,27 @@ fn bit(text: &[u8], at: usize) -> bool {
 }
 
 /// `BITOP AND|OR|XOR|NOT destination key [key ...]`.
-pub(in crate::protocol::command) fn bitop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let combine: fn(u8, u8) -> u8 = match &it.word(1).to_ascii_lowercase()[..] {
+pub(in crate::protocol::command) fn bitop(
+    cx: &mut Execution<'_>,
+    it: &CommandRequest<'_>,
+) -> DirectResult {
+    let combine: fn(u8, u8) -> u8 = match &it.argument(1).to_ascii_lowercase()[..] {
         b"and" => |one, other| one & other,
         b"or" => |one, other| one | other,
         b"xor" => |one, other| one ^ other,
         b"not" if it.len() == 4 => |one, _| one,
         b"not" => {
-            return Err(Misread::Text("ERR BITOP NOT must be called with a single source key."));
+            return Err(CommandError::Text(
+                "ERR BITOP NOT must be called with a single source key.",
+            ));
         }
         _ => return Err(Refused::Syntax.into()),
     };
     let mut result =
-        cx.look_for(&it.word(3), Kind::Text, |it| it.text().unwrap_or_default().into_owned())?;
-    for key in it.words(4) {
-        cx.look_for(&key, Kind::Text, |shown| {
-            let text = shown.text().unwrap_or_default();
+        cx.read_as(&it.argument(3), Kind::Text, |it| it.text().unwrap_or_default().into_owned())?;
+    for key in it.arguments_from(4) {
+        cx.read_as(&key, Kind::Text, |view| {
+            let text = view.text().unwrap_or_default();
             result.resize(result.len().max(text.len()), 0);
             let padded = text.iter().copied().chain(std::iter::repeat(0));
             result.iter_mut().zip(padded).for_each(|(byte, other)| *byte = combine(*byte, other));
@@ -69,29 +75,32 @@ pub(in crate::protocol::command) fn bitop(cx: &mut Execution<'_>, it: &Asked<'_>
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
     match result.is_empty() {
-        true => drop(cx.delete(&it.word(2))),
-        false => write_text(cx, &it.word(2), &result, Expiry::None),
+        true => drop(cx.delete(&it.argument(2))),
+        false => write_text(cx, &it.argument(2), &result, Expiry::None),
     }
     Ok(Answer::count(result.len()))
 }
 
 /// `BITPOS key bit [start [end [BYTE|BIT]]]`.
-pub(in crate::protocol::command) fn bitpos(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let wanted = match it.integer(2)? {
+pub(in crate::protocol::command) fn bitpos(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let wanted = match request.integer(2)? {
         number @ (0 | 1) => number == 1,
-        _ => return Err(Misread::Text("ERR The bit argument must be 1 or 0.")),
+        _ => return Err(CommandError::Text("ERR The bit argument must be 1 or 0.")),
     };
-    cx.look_for(&it.word(1), Kind::Text, |shown| {
-        let Some(text) = shown.text() else { return Ok(Answer::Integer(-i64::from(wanted))) };
-        if it.len() > 6 {
+    cx.read_as(&request.argument(1), Kind::Text, |view| {
+        let Some(text) = view.text() else { return Ok(Answer::Integer(-i64::from(wanted))) };
+        if request.len() > 6 {
             return Err(Refused::Syntax.into());
         }
-        let start = if it.len() > 3 { it.integer(3)? } else { 0 };
-        if it.len() == 6 && !it.is(5, "bit") && !it.is(5, "byte") {
+        let start = if request.len() > 3 { request.integer(3)? } else { 0 };
+        if request.len() == 6 && !request.is(5, "bit") && !request.is(5, "byte") {
             return Err(Refused::Syntax.into());
         }
-        let end = if it.len() > 4 { Some(it.integer(4)?) } else { None };
-        let unit = if it.is(5, "bit") { 1 } else { 8 };
+        let end = if request.len() > 4 { Some(request.integer(4)?) } else { None };
+        let unit = if request.is(5, "bit") { 1 } else { 8 };
         let length = (text.len() * 8 / unit) as i64;
         let resolve = |at: i64| if at < 0 { (at + length).max(0) } else { at };
         let (first, last) = (resolve(start), end.map_or(length - 1, resolve).min(length - 1));
@@ -114,16 +123,16 @@ pub(in crate::protocol::command) fn bitpos(cx: &mut Execution<'_>, it: &Asked<'_
 
 impl Bitfield {
     /// Parses `type offset`, starting at argument `at`.
-    fn parse(it: &Asked<'_>, at: usize) -> Result<Self, Misread> {
-        let (is_signed, bits) = match it.word(at).split_first() {
+    fn parse(it: &CommandRequest<'_>, at: usize) -> Result<Self, CommandError> {
+        let (is_signed, bits) = match it.argument(at).split_first() {
             Some((b'i', bits)) => (true, integer(bits).filter(|bits| (1..=64).contains(bits))),
             Some((b'u', bits)) => (false, integer(bits).filter(|bits| (1..=63).contains(bits))),
             _ => (false, None),
         };
-        let (bits, word) = (bits.ok_or(BAD_TYPE)?, it.word(at + 1));
-        let offset = match word.strip_prefix(b"#") {
+        let (bits, argument) = (bits.ok_or(BAD_TYPE)?, it.argument(at + 1));
+        let offset = match argument.strip_prefix(b"#") {
             Some(index) => integer(index).and_then(|index| index.checked_mul(bits)),
-            None => integer(&word),
+            None => integer(&argument),
         };
         let offset = offset
             .and_then(|it| u64::try_from(it).ok())
@@ -133,13 +142,13 @@ impl Bitfield {
     }
 
     fn bounds(self) -> (i128, i128) {
-        let least = if self.is_signed { -(1 << (self.bits - 1)) } else { 0 };
-        (least, least + (1 << self.bits) - 1)
+        let min = if self.is_signed { -(1 << (self.bits - 1)) } else { 0 };
+        (min, min + (1 << self.bits) - 1)
     }
 
     fn wrap(self, value: i128) -> i128 {
-        let (least, _) = self.bounds();
-        least + (value - least).rem_euclid(1 << self.bits)
+        let (min, _) = self.bounds();
+        min + (value - min).rem_euclid(1 << self.bits)
     }
 
     fn get(self, text: &[u8]) -> i128 {
@@ -159,7 +168,7 @@ impl Bitfield {
 
     /// Executes one `GET`, `SET` or `INCRBY`. For a write, `text` must be long enough.
     fn access(self, text: &mut Cow<'_, [u8]>, access: Access, overflow: Overflow) -> Answer {
-        let (old, (least, most)) = (self.get(text), self.bounds());
+        let (old, (min, max)) = (self.get(text), self.bounds());
         let wanted = match access {
             Access::Get => return Answer::Integer(old as i64),
             Access::Set(value) if self.is_signed => value.into(),
@@ -168,24 +177,26 @@ impl Bitfield {
         };
         let new = match overflow {
             Overflow::Wrap => self.wrap(wanted),
-            Overflow::Fail if !(least..=most).contains(&wanted) => return Answer::Nil,
-            Overflow::Saturate | Overflow::Fail => wanted.clamp(least, most),
+            Overflow::Fail if !(min..=max).contains(&wanted) => return Answer::Nil,
+            Overflow::Saturate | Overflow::Fail => wanted.clamp(min, max),
         };
         self.set(text.to_mut(), new);
         Answer::Integer(if matches!(access, Access::Set(_)) { old } else { new } as i64)
     }
 }
 
-fn accesses(it: &Asked<'_>) -> Result<Vec<(Bitfield, Access, Overflow)>, Misread> {
+fn parse_accesses(
+    request: &CommandRequest<'_>,
+) -> Result<Vec<(Bitfield, Access, Overflow)>, CommandError> {
     let (mut all, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
-    while at < it.len() {
-        at += match (&it.word(at).to_ascii_lowercase()[..], it.len() - at - 1) {
+    while at < request.len() {
+        at += match (&request.argument(at).to_ascii_lowercase()[..], request.len() - at - 1) {
             (b"get", 2..) => {
-                all.push((Bitfield::parse(it, at + 1)?, Access::Get, overflow));
+                all.push((Bitfield::parse(request, at + 1)?, Access::Get, overflow));
                 3
             }
             (name @ (b"set" | b"incrby"), 3..) => {
-                let (field, value) = (Bitfield::parse(it, at + 1)?, it.integer(at + 3)?);
+                let (field, value) = (Bitfield::parse(request, at + 1)?, request.integer(at + 3)?);
                 all.push((
                     field,
                     if name == b"set" { Access::Set(value) } else { Access::Add(value) },
@@ -194,11 +205,11 @@ fn accesses(it: &Asked<'_>) -> Result<Vec<(Bitfield, Access, Overflow)>, Misread
                 4
             }
             (b"overflow", 1..) => {
-                overflow = match &it.word(at + 1).to_ascii_lowercase()[..] {
+                overflow = match &request.argument(at + 1).to_ascii_lowercase()[..] {
                     b"wrap" => Overflow::Wrap,
                     b"sat" => Overflow::Saturate,
                     b"fail" => Overflow::Fail,
-                    _ => return Err(Misread::Text("ERR Invalid OVERFLOW type specified")),
+                    _ => return Err(CommandError::Text("ERR Invalid OVERFLOW type specified")),
                 };
                 2
             }
@@ -209,18 +220,21 @@ fn accesses(it: &Asked<'_>) -> Result<Vec<(Bitfield, Access, Overflow)>, Misread
 }
 
 /// `BITFIELD` and `BITFIELD_RO`.
-pub(in crate::protocol::command) fn bitfield(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (key, all) = (it.word(1), accesses(it)?);
+pub(in crate::protocol::command) fn bitfield(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (key, all) = (request.argument(1), parse_accesses(request)?);
     let writes = all.iter().filter(|(_, access, _)| *access != Access::Get);
     let length =
         writes.map(|(field, ..)| (field.offset + field.bits).div_ceil(8)).max().unwrap_or(0);
-    if length > 0 && it.is(0, "bitfield_ro") {
-        return Err(Misread::Text("ERR BITFIELD_RO only supports the GET subcommand"));
+    if length > 0 && request.is(0, "bitfield_ro") {
+        return Err(CommandError::Text("ERR BITFIELD_RO only supports the GET subcommand"));
     } else if length > TEXT_BYTES_MAX {
         return Err(Refused::TooLong.into());
     }
-    let (answers, changed) = cx.look_for(&key, Kind::Text, |shown| {
-        let before = shown.text().unwrap_or_default();
+    let (answers, changed) = cx.read_as(&key, Kind::Text, |view| {
+        let before = view.text().unwrap_or_default();
         let mut text = Cow::Borrowed(&*before);
         if text.len() < length {
             text.to_mut().resize(length, 0);
@@ -232,7 +246,7 @@ pub(in crate::protocol::command) fn bitfield(cx: &mut Execution<'_>, it: &Asked<
         (answers, (length > 0 && *text != *before).then(|| text.into_owned()))
     })?;
     if let Some(text) = changed {
-        cx.name_events("setbit", "");
+        cx.set_events("setbit", "");
         write_text(cx, &key, &text, Expiry::Keep);
     }
     Ok(Answer::Array(answers))

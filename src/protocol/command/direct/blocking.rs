@@ -9,8 +9,10 @@ use crate::protocol::command::context::Blocked;
 use crate::protocol::command::operation::{
     Answer, End, Execution, Lists, Mode, Moment, Operation, Refused, Sorted, float,
 };
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Call, Flags, Kept, Misread, end_at, list_pop_at};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{
+    Call, CommandError, CommandRequest, Flags, OwnedArguments, end_at, list_pop_at,
+};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;
@@ -18,7 +20,7 @@ use crate::protocol::store::{Kind, Store};
 
 /// A dry run of blocked clients' commands, one after another, to find out which would succeed. Its writes are
 /// discarded.
-pub(crate) struct Rehearsal<'a>(Execution<'a>);
+pub(crate) struct DryRun<'a>(Execution<'a>);
 
 /// The result that a blocked command would have now.
 pub(crate) enum Readiness {
@@ -30,7 +32,7 @@ pub(crate) enum Readiness {
     Blocked,
 }
 
-impl<'a> Rehearsal<'a> {
+impl<'a> DryRun<'a> {
     pub(crate) fn new(store: &'a Store, wall: WallTime) -> Self {
         let mut cx = Execution::new(
             store.reader(),
@@ -44,7 +46,7 @@ impl<'a> Rehearsal<'a> {
         Self(cx)
     }
 
-    pub(crate) fn attempt(&mut self, database: Database, command: &Kept) -> Readiness {
+    pub(crate) fn attempt(&mut self, database: Database, command: &OwnedArguments) -> Readiness {
         let (cx, arguments) = (&mut self.0, command.arguments());
         let Some(call) =
             Call::new(arguments).ok().filter(|call| call.command.flags.has(Flags::BLOCKING))
@@ -71,7 +73,7 @@ impl<'a> Rehearsal<'a> {
     /// Whether a key, given by its stored name, is absent after the commands tried so far.
     pub(crate) fn is_absent(&mut self, stored: &[u8]) -> bool {
         let (database, name) = Database::split(stored);
-        self.0.within(database, |cx| cx.kind(name).is_none())
+        self.0.with_database(database, |cx| cx.kind(name).is_none())
     }
 
     pub(crate) fn has_written(&self) -> bool {
@@ -80,13 +82,13 @@ impl<'a> Rehearsal<'a> {
 }
 
 /// Parses a timeout in seconds, which may have a fraction.
-fn timeout(it: &Asked<'_>, at: usize) -> Result<Duration, Misread> {
-    let seconds =
-        float(&it.word(at)).ok_or(Misread::Text("ERR timeout is not a float or out of range"))?;
+fn timeout(request: &CommandRequest<'_>, at: usize) -> Result<Duration, CommandError> {
+    let seconds = float(&request.argument(at))
+        .ok_or(CommandError::Text("ERR timeout is not a float or out of range"))?;
     match (seconds * 1_000.0).ceil() {
-        milliseconds if milliseconds < 0.0 => Err(Misread::Text("ERR timeout is negative")),
+        milliseconds if milliseconds < 0.0 => Err(CommandError::Text("ERR timeout is negative")),
         milliseconds if milliseconds >= i64::MAX as f64 => {
-            Err(Misread::Text("ERR timeout is out of range"))
+            Err(CommandError::Text("ERR timeout is out of range"))
         }
         milliseconds => Ok(Duration::from_millis(milliseconds as u64)),
     }
@@ -100,15 +102,20 @@ pub(super) fn block_on_nil(cx: &mut Execution<'_>, answer: Answer, blocked: Bloc
     answer
 }
 
-fn or_block(cx: &mut Execution<'_>, answer: Answer, timeout: Duration) -> Done {
+fn or_block(cx: &mut Execution<'_>, answer: Answer, timeout: Duration) -> DirectResult {
     Ok(block_on_nil(cx, answer, Blocked { timeout, resolved: Vec::new() }))
 }
 
 /// `key [key ...] timeout`: pops from the first key that exists, and returns that key followed by the element.
-fn pop_first(cx: &mut Execution<'_>, it: &Asked<'_>, kind: Kind, from_front: bool) -> Done {
-    let timeout = timeout(it, it.len() - 1)?;
-    for key in (1..it.len() - 1).map(|at| it.word(at)) {
-        if cx.look_for(&key, kind, |shown| shown.kind().is_some())? {
+fn pop_first(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+    kind: Kind,
+    from_front: bool,
+) -> DirectResult {
+    let timeout = timeout(request, request.len() - 1)?;
+    for key in (1..request.len() - 1).map(|at| request.argument(at)) {
+        if cx.read_as(&key, kind, |view| view.kind().is_some())? {
             let (end, count) = (if from_front { End::Left } else { End::Right }, None);
             let pop = match kind {
                 Kind::List => Operation::Lists(Lists::Pop { key, end, count }),
@@ -124,31 +131,53 @@ fn pop_first(cx: &mut Execution<'_>, it: &Asked<'_>, kind: Kind, from_front: boo
     or_block(cx, Answer::NilArray, timeout)
 }
 
-pub(in crate::protocol::command) fn blpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    pop_first(cx, it, Kind::List, true)
+pub(in crate::protocol::command) fn blpop(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    pop_first(cx, request, Kind::List, true)
 }
 
-pub(in crate::protocol::command) fn brpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    pop_first(cx, it, Kind::List, false)
+pub(in crate::protocol::command) fn brpop(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    pop_first(cx, request, Kind::List, false)
 }
 
-pub(in crate::protocol::command) fn bzpopmin(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    pop_first(cx, it, Kind::Sorted, true)
+pub(in crate::protocol::command) fn bzpopmin(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    pop_first(cx, request, Kind::Sorted, true)
 }
 
-pub(in crate::protocol::command) fn bzpopmax(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    pop_first(cx, it, Kind::Sorted, false)
+pub(in crate::protocol::command) fn bzpopmax(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    pop_first(cx, request, Kind::Sorted, false)
 }
 
-fn move_element(cx: &mut Execution<'_>, it: &Asked<'_>, from_end: End, to_end: End) -> Done {
-    let timeout = timeout(it, it.len() - 1)?;
+fn move_element(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+    from_end: End,
+    to_end: End,
+) -> DirectResult {
+    let timeout = timeout(request, request.len() - 1)?;
     let moved = operate(
         cx,
-        &Operation::Lists(Lists::Move { from: it.word(1), to: it.word(2), from_end, to_end }),
+        &Operation::Lists(Lists::Move {
+            from: request.argument(1),
+            to: request.argument(2),
+            from_end,
+            to_end,
+        }),
     );
     if cx.context.may_block
-        && matches!(moved, Err(Misread::Refused(Refused::WrongKind)))
-        && cx.kind(&it.word(1)) == Some(Kind::List)
+        && matches!(moved, Err(CommandError::Refused(Refused::WrongKind)))
+        && cx.kind(&request.argument(1)) == Some(Kind::List)
     {
         return Ok(wrong_destination());
     }
@@ -161,23 +190,35 @@ pub(crate) fn wrong_destination() -> Answer {
     Answer::Misread(Refused::WrongKind.to_string().into_bytes())
 }
 
-pub(in crate::protocol::command) fn blmove(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    move_element(cx, it, end_at(it, 3)?, end_at(it, 4)?)
+pub(in crate::protocol::command) fn blmove(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    move_element(cx, request, end_at(request, 3)?, end_at(request, 4)?)
 }
 
-pub(in crate::protocol::command) fn brpoplpush(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    move_element(cx, it, End::Right, End::Left)
+pub(in crate::protocol::command) fn brpoplpush(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    move_element(cx, request, End::Right, End::Left)
 }
 
-pub(in crate::protocol::command) fn blmpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (pop, timeout) = (list_pop_at(it, 2)?, timeout(it, 1)?);
+pub(in crate::protocol::command) fn blmpop(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (pop, timeout) = (list_pop_at(request, 2)?, timeout(request, 1)?);
     let popped = operate(cx, &pop)?;
     or_block(cx, popped, timeout)
 }
 
-pub(in crate::protocol::command) fn bzmpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (keys, next) = it.counted_keys(2)?.ok_or(Refused::Syntax)?;
-    let (pop, timeout) = (sorted::Pop::parse(it, next)?, timeout(it, 1)?);
-    let popped = pop.first_of(cx, &keys)?;
+pub(in crate::protocol::command) fn bzmpop(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (keys, next) = request.counted_keys(2)?.ok_or(Refused::Syntax)?;
+    let (pop, timeout) = (sorted::Pop::parse(request, next)?, timeout(request, 1)?);
+    let popped = pop.pop_from_first(cx, &keys)?;
     or_block(cx, popped, timeout)
 }

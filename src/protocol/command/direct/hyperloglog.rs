@@ -4,8 +4,8 @@
 //! The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
 
 use crate::protocol::command::operation::{Answer, Argument, Execution, Expiry, write_text};
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::store::Kind;
 
 const INDEX_BITS: u32 = 14;
@@ -17,26 +17,26 @@ const DENSE_BYTES: usize = REGISTERS * 6 / 8;
 /// A sketch whose run-length form is longer than this is stored densely: Redis' default.
 const SPARSE_BYTES_MAX: usize = 3_000;
 
-const NOT_A_SKETCH: Misread =
-    Misread::Text("WRONGTYPE Key is not a valid HyperLogLog string value.");
-const CORRUPT: Misread = Misread::Text("INVALIDOBJ Corrupted HLL object detected");
+const NOT_A_SKETCH: CommandError =
+    CommandError::Text("WRONGTYPE Key is not a valid HyperLogLog string value.");
+const CORRUPT: CommandError = CommandError::Text("INVALIDOBJ Corrupted HLL object detected");
 
 /// The registers, one per byte.
 struct Sketch(Vec<u8>);
 
 impl Sketch {
     /// Returns the union of the sketches at `keys`.
-    fn union(cx: &Execution<'_>, keys: &[Argument<'_>]) -> Result<Self, Misread> {
+    fn union(cx: &Execution<'_>, keys: &[Argument<'_>]) -> Result<Self, CommandError> {
         let mut sketch = Self(vec![0; REGISTERS]);
         for key in keys {
-            cx.look_for(key, Kind::Text, |shown| {
-                shown.text().map_or(Ok(()), |text| sketch.merge(&text))
+            cx.read_as(key, Kind::Text, |view| {
+                view.text().map_or(Ok(()), |text| sketch.merge(&text))
             })??;
         }
         Ok(sketch)
     }
 
-    fn merge(&mut self, text: &[u8]) -> Result<(), Misread> {
+    fn merge(&mut self, text: &[u8]) -> Result<(), CommandError> {
         let (header, body) = text.split_at_checked(HEADER_BYTES).ok_or(NOT_A_SKETCH)?;
         match &header[..5] {
             b"HYLL\0" if body.len() == DENSE_BYTES => {
@@ -169,26 +169,35 @@ fn murmur64a(bytes: &[u8]) -> u64 {
 }
 
 fn store(cx: &mut Execution<'_>, key: &[u8], sketch: &Sketch) {
-    cx.name_events("pfadd", "");
+    cx.set_events("pfadd", "");
     write_text(cx, key, &sketch.encode(), Expiry::Keep);
 }
 
-pub(in crate::protocol::command) fn pfadd(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let key = it.word(1);
+pub(in crate::protocol::command) fn pfadd(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let key = request.argument(1);
     let (mut sketch, mut is_changed) = (Sketch::union(cx, &[key])?, cx.kind(&key).is_none());
-    it.words(2).iter().for_each(|element| is_changed |= sketch.add(element));
+    request.arguments_from(2).iter().for_each(|element| is_changed |= sketch.add(element));
     if is_changed {
         store(cx, &key, &sketch);
     }
     Ok(Answer::flag(is_changed))
 }
 
-pub(in crate::protocol::command) fn pfcount(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    Ok(Answer::Integer(Sketch::union(cx, &it.words(1))?.estimate()))
+pub(in crate::protocol::command) fn pfcount(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    Ok(Answer::Integer(Sketch::union(cx, &request.arguments_from(1))?.estimate()))
 }
 
-pub(in crate::protocol::command) fn pfmerge(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let sketch = Sketch::union(cx, &it.words(1))?;
-    store(cx, &it.word(1), &sketch);
+pub(in crate::protocol::command) fn pfmerge(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let sketch = Sketch::union(cx, &request.arguments_from(1))?;
+    store(cx, &request.argument(1), &sketch);
     Ok(Answer::Ok)
 }

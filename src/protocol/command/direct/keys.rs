@@ -1,22 +1,25 @@
 //! `COPY`, `MOVE` and `FLUSHDB`: the key commands that depend on database numbers.
 
 use crate::protocol::command::operation::{Answer, Execution, Refused, Snapshot};
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::model::database::Database;
 
 /// Parses argument `at` as a database index.
 pub(in crate::protocol::command) fn database_at(
-    it: &Asked<'_>,
+    request: &CommandRequest<'_>,
     at: usize,
-) -> Result<Database, Misread> {
-    Database::try_from(i64::from(it.small(at)?))
-        .map_err(|error| Misread::Owned(error.to_string().into_bytes()))
+) -> Result<Database, CommandError> {
+    Database::try_from(i64::from(request.int32(at)?))
+        .map_err(|error| CommandError::Owned(error.to_string().into_bytes()))
 }
 
 /// `COPY source destination [DB index] [REPLACE]`.
-pub(in crate::protocol::command) fn copy(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (from, to) = (it.word(1), it.word(2));
+pub(in crate::protocol::command) fn copy(
+    cx: &mut Execution<'_>,
+    it: &CommandRequest<'_>,
+) -> DirectResult {
+    let (from, to) = (it.argument(1), it.argument(2));
     let (mut target, mut replace, mut at) = (cx.context.database, false, 3);
     while at < it.len() {
         if it.is(at, "replace") {
@@ -32,34 +35,42 @@ pub(in crate::protocol::command) fn copy(cx: &mut Execution<'_>, it: &Asked<'_>)
     if (target, to) == (cx.context.database, from) {
         return Err(Refused::SameKey.into());
     }
-    let is_copied =
-        cx.kind(&from).is_some() && (replace || cx.within(target, |it| it.kind(&to).is_none()));
+    let is_copied = cx.kind(&from).is_some()
+        && (replace || cx.with_database(target, |it| it.kind(&to).is_none()));
     if is_copied {
         let value = Snapshot::of(cx, &from);
-        cx.within(target, |cx| value.write(cx, &to, "copy_to"));
+        cx.with_database(target, |cx| value.write(cx, &to, "copy_to"));
     }
     Ok(Answer::flag(is_copied))
 }
 
 /// `MOVE key index`.
-pub(in crate::protocol::command) fn move_key(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (key, target) = (it.word(1), database_at(it, 2)?);
+pub(in crate::protocol::command) fn move_key(
+    cx: &mut Execution<'_>,
+    it: &CommandRequest<'_>,
+) -> DirectResult {
+    let (key, target) = (it.argument(1), database_at(it, 2)?);
     if target == cx.context.database {
         return Err(Refused::SameKey.into());
     }
-    let is_moved = cx.kind(&key).is_some() && cx.within(target, |it| it.kind(&key).is_none());
+    let is_moved =
+        cx.kind(&key).is_some() && cx.with_database(target, |it| it.kind(&key).is_none());
     if is_moved {
         let value = Snapshot::of(cx, &key);
-        cx.name_events("", "move_from");
+        cx.set_events("", "move_from");
         cx.delete(&key);
-        cx.within(target, |cx| value.write(cx, &key, "move_to"));
+        cx.with_database(target, |cx| value.write(cx, &key, "move_to"));
     }
     Ok(Answer::flag(is_moved))
 }
 
 /// `FLUSHDB [ASYNC|SYNC]`.
-pub(in crate::protocol::command) fn flushdb(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    if it.len() > 2 || it.len() == 2 && !it.is(1, "sync") && !it.is(1, "async") {
+pub(in crate::protocol::command) fn flushdb(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    if request.len() > 2 || request.len() == 2 && !request.is(1, "sync") && !request.is(1, "async")
+    {
         return Err(Refused::Syntax.into());
     }
     let database = cx.context.database;

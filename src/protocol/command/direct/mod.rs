@@ -13,9 +13,11 @@ pub(super) mod streams;
 
 use serde::{Deserialize, Serialize};
 
-use super::operation::{Answer, Argument, Execution, Operation, Why, perform_allowed};
-use super::parse::Done;
-use super::parse::{Arguments, Asked, Call, Command, Flags, Kept, Misread, Run, served};
+use super::operation::{Answer, Argument, Execution, Operation, Why, perform_in_any_mode};
+use super::parse::DirectResult;
+use super::parse::{
+    Arguments, Call, Command, CommandError, CommandRequest, Flags, OwnedArguments, Run, served,
+};
 use crate::protocol::store::Extent;
 
 /// A command's name and arguments.
@@ -40,7 +42,9 @@ impl<'a> ArgumentList<'a> {
     }
 
     pub(crate) fn reads_clock(&self) -> bool {
-        let is = |name: &[u8]| self.0.first().is_some_and(|word| word.eq_ignore_ascii_case(name));
+        let is = |name: &[u8]| {
+            self.0.first().is_some_and(|argument| argument.eq_ignore_ascii_case(name))
+        };
         is(b"xpending") || is(b"xinfo") || is(b"time")
     }
 
@@ -53,8 +57,8 @@ impl<'a> ArgumentList<'a> {
     }
 
     pub(crate) fn is_flush(&self) -> bool {
-        let is_option = |word: &Argument<'_>| {
-            word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async")
+        let is_option = |argument: &Argument<'_>| {
+            argument.eq_ignore_ascii_case(b"sync") || argument.eq_ignore_ascii_case(b"async")
         };
         self.0.len() <= 2
             && self.0.iter().skip(1).all(is_option)
@@ -65,19 +69,19 @@ impl<'a> ArgumentList<'a> {
         self.command()?.needs_order
     }
 
-    pub(crate) fn kept(&self) -> Kept {
-        self.0.iter().map(|word| word.0).collect()
+    pub(crate) fn to_owned_arguments(&self) -> OwnedArguments {
+        self.0.iter().map(|argument| argument.0).collect()
     }
 
     /// Returns the command's keys, or none if its arguments are invalid.
     pub(crate) fn keys(&self) -> Vec<Argument<'a>> {
-        let kept = self.kept();
-        let positions = Call::new(kept.arguments()).ok().and_then(|call| call.key_positions());
+        let owned = self.to_owned_arguments();
+        let positions = Call::new(owned.arguments()).ok().and_then(|call| call.key_positions());
         positions.into_iter().flatten().filter_map(|at| self.0.get(at).copied()).collect()
     }
 
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
-        perform(cx, self.kept().arguments())
+        perform(cx, self.to_owned_arguments().arguments())
     }
 }
 
@@ -91,25 +95,25 @@ fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
     if command.flags.has(Flags::WRITE) {
         cx.stage();
     }
-    cx.name_events("", "");
-    match run.0(cx, &Asked { arguments, now: cx.now() }) {
+    cx.set_events("", "");
+    match run.0(cx, &CommandRequest { arguments, now: cx.now() }) {
         Ok(answer) => answer,
-        Err(Misread::Refused(refused)) => refused.into(),
-        Err(misread) => Answer::Misread(misread.text(command.name)),
+        Err(CommandError::Refused(refused)) => refused.into(),
+        Err(error) => Answer::Misread(error.text(command.name)),
     }
 }
 
 /// Returns the error text for a stream write in eventual mode.
-pub(crate) fn needs_strong(what: &str) -> String {
+pub(crate) fn needs_strong(command_name: &str) -> String {
     format!(
-        "NEEDSSTRONG {what} writes to a stream, whose IDs and consumer groups need one order. Run `quorumor mode \
+        "NEEDSSTRONG {command_name} writes to a stream, whose IDs and consumer groups need one order. Run `quorumor mode \
          strong`; `--conditional-writes local` does not cover streams"
     )
 }
 
 /// Performs an operation as part of a command.
-fn operate(cx: &mut Execution<'_>, operation: &Operation<'_>) -> Done {
-    match perform_allowed(cx, operation)? {
+fn operate(cx: &mut Execution<'_>, operation: &Operation<'_>) -> DirectResult {
+    match perform_in_any_mode(cx, operation)? {
         Answer::Refused(refused) => Err(refused.into()),
         answer => Ok(answer),
     }

@@ -4,8 +4,8 @@ use crate::protocol::command::change::REPLACED;
 use crate::protocol::command::operation::{
     ANSWER_BYTES_MAX, Answer, Argument, Execution, Refused, range_end,
 };
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::role::{self, Place};
 use crate::protocol::store::{Kind, Order};
@@ -23,11 +23,11 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(it: &Asked<'a>, is_partitioned: bool) -> Result<Self, Misread> {
+    fn parse(request: &CommandRequest<'a>, is_partitioned: bool) -> Result<Self, CommandError> {
         let (mut options, mut at) = (Self::default(), 2);
-        while at < it.len() {
-            let value = it.word(at + 1);
-            at += match (&it.word(at).to_ascii_lowercase()[..], it.len() - at - 1) {
+        while at < request.len() {
+            let value = request.argument(at + 1);
+            at += match (&request.argument(at).to_ascii_lowercase()[..], request.len() - at - 1) {
                 (order @ (b"asc" | b"desc"), _) => {
                     options.is_descending = order == b"desc";
                     1
@@ -37,15 +37,15 @@ impl<'a> Options<'a> {
                     1
                 }
                 (b"limit", 2..) => {
-                    options.limit = Some((it.integer(at + 1)?, it.integer(at + 2)?));
+                    options.limit = Some((request.integer(at + 1)?, request.integer(at + 2)?));
                     3
                 }
-                (b"store", 1..) if it.is(0, "sort") => {
+                (b"store", 1..) if request.is(0, "sort") => {
                     options.store = Some(value);
                     2
                 }
                 (b"by" | b"get", 1..) if is_partitioned && value.contains(&b'*') => {
-                    return Err(Misread::Text(
+                    return Err(CommandError::Text(
                         "ERR BY and GET patterns of SORT are denied in Cluster mode.",
                     ));
                 }
@@ -74,22 +74,22 @@ fn look_up(cx: &Execution<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>
     let rest = &pattern[star + 1..];
     let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
     let key = [&pattern[..star], element, &rest[..arrow.unwrap_or(rest.len())]].concat();
-    cx.look(&key, |shown| match (shown.kind()?, arrow) {
-        (Kind::Text, None) => shown.text().map(|text| text.into_owned()),
+    cx.read(&key, |view| match (view.kind()?, arrow) {
+        (Kind::Text, None) => view.text().map(|text| text.into_owned()),
         (Kind::Hash, Some(at)) => {
-            shown.value(&role::hash_field(&rest[at + 2..])).map(<[u8]>::to_vec)
+            view.value(&role::hash_field(&rest[at + 2..])).map(<[u8]>::to_vec)
         }
         _ => None,
     })
 }
 
 fn elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
-    cx.look(key, |shown| match shown.kind() {
+    cx.read(key, |view| match view.kind() {
         None => Ok(Vec::new()),
-        Some(Kind::List) => Ok(shown.elements().map(|(_, element)| element.to_vec()).collect()),
-        Some(Kind::Set) => Ok(shown.members().map(<[u8]>::to_vec).collect()),
+        Some(Kind::List) => Ok(view.elements().map(|(_, element)| element.to_vec()).collect()),
+        Some(Kind::Set) => Ok(view.members().map(<[u8]>::to_vec).collect()),
         Some(Kind::Sorted) => {
-            let ranked = shown.ordered(Kind::Sorted, Order::Score);
+            let ranked = view.ordered(Kind::Sorted, Order::Score);
             let members = ranked.iter().flat_map(|ranked| ranked.part(0..ranked.len()));
             Ok(members.map(|(member, _)| member.to_vec()).collect())
         }
@@ -101,15 +101,15 @@ fn sorted(
     cx: &Execution<'_>,
     elements: Vec<Vec<u8>>,
     options: &Options<'_>,
-) -> Result<Vec<Vec<u8>>, Misread> {
+) -> Result<Vec<Vec<u8>>, CommandError> {
     let pattern = options.by.map_or(&b"#"[..], |by| by.0);
-    let (mut weighed, mut bytes) = (Vec::with_capacity(elements.len()), 0);
+    let (mut weighted, mut bytes) = (Vec::with_capacity(elements.len()), 0);
     for element in elements {
         let (number, text) = match look_up(cx, pattern, &element) {
             Some(weight) if !options.is_alpha => {
                 let number = range_end(&weight).filter(|it| !it.is_nan());
                 (
-                    number.ok_or(Misread::Text(
+                    number.ok_or(CommandError::Text(
                         "ERR One or more scores can't be converted into double",
                     ))? + 0.0,
                     None,
@@ -121,20 +121,23 @@ fn sorted(
         if bytes > ANSWER_BYTES_MAX {
             return Err(Refused::TooMuch.into());
         }
-        weighed.push((number, text, element));
+        weighted.push((number, text, element));
     }
-    weighed.sort_by(|one, other| {
+    weighted.sort_by(|one, other| {
         one.0.total_cmp(&other.0).then_with(|| (&one.1, &one.2).cmp(&(&other.1, &other.2)))
     });
-    Ok(weighed.into_iter().map(|(.., element)| element).collect())
+    Ok(weighted.into_iter().map(|(.., element)| element).collect())
 }
 
-pub(in crate::protocol::command) fn sort(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let options = Options::parse(it, cx.context.slots.is_some())?;
-    let mut elements = elements(cx, &it.word(1))?;
+pub(in crate::protocol::command) fn sort(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let options = Options::parse(request, cx.context.slots.is_some())?;
+    let mut elements = elements(cx, &request.argument(1))?;
     if !options.keeps_order {
         elements = sorted(cx, elements, &options)?;
-    } else if cx.kind(&it.word(1)) == Some(Kind::Set) {
+    } else if cx.kind(&request.argument(1)) == Some(Kind::Set) {
         elements.sort_unstable();
     }
     if options.is_descending {
@@ -148,10 +151,12 @@ pub(in crate::protocol::command) fn sort(cx: &mut Execution<'_>, it: &Asked<'_>)
     let patterns = if options.get.is_empty() { &[Argument(b"#")] } else { &options.get[..] };
     let values =
         page.flat_map(|element| patterns.iter().map(|pattern| look_up(cx, pattern, element)));
-    let answer =
-        Answer::several(Answer::Array, values.map(|value| value.map_or(Answer::Nil, Answer::Bulk)));
+    let answer = Answer::collect_bounded(
+        Answer::Array,
+        values.map(|value| value.map_or(Answer::Nil, Answer::Bulk)),
+    );
     let (Some(key), Answer::Array(values)) = (options.store, &answer) else { return Ok(answer) };
-    cx.name_events("sortstore", REPLACED);
+    cx.set_events("sortstore", REPLACED);
     cx.clear(&key, !values.is_empty());
     for (index, value) in (0..).zip(values) {
         let field = role::list_field(Place { number: 0, origin: cx.origin(), index });

@@ -7,8 +7,8 @@ use crate::protocol::command::change::REPLACED;
 use crate::protocol::command::operation::{
     Answer, Argument, Combine, Execution, Operation, Refused, Sorted, exact_score,
 };
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::role;
 use crate::protocol::store::{Kind, Shown};
@@ -36,14 +36,18 @@ struct Options {
 
 impl Pop {
     /// Parses `MIN|MAX [COUNT count]`, starting at argument `at`.
-    pub(super) fn parse(it: &Asked<'_>, at: usize) -> Result<Self, Misread> {
-        if !it.is(at, "min") && !it.is(at, "max") {
+    pub(super) fn parse(request: &CommandRequest<'_>, at: usize) -> Result<Self, CommandError> {
+        if !request.is(at, "min") && !request.is(at, "max") {
             return Err(Refused::Syntax.into());
         }
-        Ok(Self { greatest: it.is(at, "max"), count: it.pop_count(at + 1)? })
+        Ok(Self { greatest: request.is(at, "max"), count: request.pop_count(at + 1)? })
     }
 
-    pub(super) fn first_of(&self, cx: &mut Execution<'_>, keys: &[Argument<'_>]) -> Done {
+    pub(super) fn pop_from_first(
+        &self,
+        cx: &mut Execution<'_>,
+        keys: &[Argument<'_>],
+    ) -> DirectResult {
         for &key in keys {
             let pop = Sorted::Pop { key, greatest: self.greatest, count: Some(self.count) };
             if let Answer::Pairs(flat) = operate(cx, &Operation::Sorted(pop))?
@@ -59,36 +63,36 @@ impl Pop {
 
 impl Options {
     fn parse(
-        it: &Asked<'_>,
+        request: &CommandRequest<'_>,
         mut at: usize,
         sources: usize,
         how: Combine,
         output: Output,
-    ) -> Result<Self, Misread> {
+    ) -> Result<Self, CommandError> {
         let mut options =
             Self { weights: vec![1.0; sources], aggregate: sum, with_scores: false, limit: 0 };
         let is_weighted = how != Combine::Diff && output != Output::Count;
-        while at < it.len() {
-            let values = it.len() - at - 1;
-            if is_weighted && it.is(at, "weights") && values >= sources {
+        while at < request.len() {
+            let values = request.len() - at - 1;
+            if is_weighted && request.is(at, "weights") && values >= sources {
                 for weight in &mut options.weights {
                     at += 1;
-                    *weight = exact_score(&it.word(at))
-                        .ok_or(Misread::Text("ERR weight value is not a float"))?;
+                    *weight = exact_score(&request.argument(at))
+                        .ok_or(CommandError::Text("ERR weight value is not a float"))?;
                 }
-            } else if is_weighted && it.is(at, "aggregate") && values > 0 {
+            } else if is_weighted && request.is(at, "aggregate") && values > 0 {
                 at += 1;
-                options.aggregate = match &it.word(at).to_ascii_lowercase()[..] {
+                options.aggregate = match &request.argument(at).to_ascii_lowercase()[..] {
                     b"sum" => sum,
                     b"min" => f64::min,
                     b"max" => f64::max,
                     _ => return Err(Refused::Syntax.into()),
                 };
-            } else if output == Output::Members && it.is(at, "withscores") {
+            } else if output == Output::Members && request.is(at, "withscores") {
                 options.with_scores = true;
-            } else if output == Output::Count && it.is(at, "limit") && values > 0 {
+            } else if output == Output::Count && request.is(at, "limit") && values > 0 {
                 at += 1;
-                options.limit = it.at_least(0, at, "ERR LIMIT can't be negative")?;
+                options.limit = request.at_least(0, at, "ERR LIMIT can't be negative")?;
             } else {
                 return Err(Refused::Syntax.into());
             }
@@ -107,19 +111,17 @@ fn sum(one: f64, other: f64) -> f64 {
 }
 
 /// Returns the members of a sorted set with their scores. Members of a plain set have the score 1.
-fn members<'a>(shown: Shown<'a>) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a> {
-    match shown.kind() {
-        Some(Kind::Set) => Box::new(shown.members().map(|member| (member, 1.0))),
-        _ => {
-            Box::new(shown.named(Kind::Sorted).map(|(member, score)| (member, role::score(score))))
-        }
+fn members<'a>(view: Shown<'a>) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a> {
+    match view.kind() {
+        Some(Kind::Set) => Box::new(view.members().map(|member| (member, 1.0))),
+        _ => Box::new(view.named(Kind::Sorted).map(|(member, score)| (member, role::score(score)))),
     }
 }
 
-fn score_in(shown: Shown<'_>, member: &[u8]) -> Option<f64> {
-    match shown.kind()? {
-        Kind::Set => shown.has_member(&role::set_prefix(member)).then_some(1.0),
-        _ => shown.value(&role::sorted_field(member)).map(role::score),
+fn score_in(view: Shown<'_>, member: &[u8]) -> Option<f64> {
+    match view.kind()? {
+        Kind::Set => view.has_member(&role::set_prefix(member)).then_some(1.0),
+        _ => view.value(&role::sorted_field(member)).map(role::score),
     }
 }
 
@@ -132,17 +134,17 @@ fn combined(
 ) -> BTreeMap<Vec<u8>, f64> {
     let mut scores = BTreeMap::new();
     for (at, (key, weight)) in sources.iter().enumerate() {
-        cx.look(key, |shown| match how {
-            _ if at == 0 || how == Combine::Union => members(shown).for_each(|(member, score)| {
+        cx.read(key, |view| match how {
+            _ if at == 0 || how == Combine::Union => members(view).for_each(|(member, score)| {
                 let score = zero_if_nan(score * weight);
                 let total = scores.entry(member.to_vec());
                 total
                     .and_modify(|total| *total = (options.aggregate)(*total, score))
                     .or_insert(score);
             }),
-            Combine::Diff => scores.retain(|member, _| score_in(shown, member).is_none()),
+            Combine::Diff => scores.retain(|member, _| score_in(view, member).is_none()),
             _ => scores.retain(|member, total| {
-                score_in(shown, member)
+                score_in(view, member)
                     .map(|score| *total = (options.aggregate)(*total, score * weight))
                     .is_some()
             }),
@@ -151,28 +153,33 @@ fn combined(
     scores
 }
 
-fn combine(cx: &mut Execution<'_>, it: &Asked<'_>, how: Combine, output: Output) -> Done {
+fn combine(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+    how: Combine,
+    output: Output,
+) -> DirectResult {
     let first = if output == Output::Stored { 3 } else { 2 };
-    let Some(count) = usize::try_from(it.integer(first - 1)?).ok().filter(|count| *count > 0)
+    let Some(count) = usize::try_from(request.integer(first - 1)?).ok().filter(|count| *count > 0)
     else {
-        let name = String::from_utf8_lossy(&it.word(0)).to_ascii_lowercase();
-        return Err(Misread::Owned(
+        let name = String::from_utf8_lossy(&request.argument(0)).to_ascii_lowercase();
+        return Err(CommandError::Owned(
             format!("ERR at least 1 input key is needed for '{name}' command").into_bytes(),
         ));
     };
-    if count > it.len() - first {
+    if count > request.len() - first {
         return Err(Refused::Syntax.into());
     }
     let size = |key: &Argument<'_>| {
-        cx.look(key, |shown| match shown.kind() {
-            None | Some(Kind::Sorted) => Ok(shown.count_of(Kind::Sorted)),
-            Some(Kind::Set) => Ok(shown.set_size()),
+        cx.read(key, |view| match view.kind() {
+            None | Some(Kind::Sorted) => Ok(view.count_of(Kind::Sorted)),
+            Some(Kind::Set) => Ok(view.set_size()),
             Some(_) => Err(Refused::WrongKind),
         })
     };
-    let keys = (first..first + count).map(|at| it.word(at));
+    let keys = (first..first + count).map(|at| request.argument(at));
     keys.clone().try_for_each(|key| size(&key).map(drop))?;
-    let options = Options::parse(it, first + count, count, how, output)?;
+    let options = Options::parse(request, first + count, count, how, output)?;
     let mut sources: Vec<_> = keys.zip(options.weights.iter().copied()).collect();
     if how != Combine::Diff {
         // Redis adds scores in this order, and an intersection starts with its smallest set.
@@ -184,14 +191,16 @@ fn combine(cx: &mut Execution<'_>, it: &Asked<'_>, how: Combine, output: Output)
             Answer::count(scores.len().min(options.limit as usize))
         }
         Output::Count => Answer::count(scores.len()),
-        Output::Stored => store(cx, &it.word(1), &scores, how),
+        Output::Stored => store(cx, &request.argument(1), &scores, how),
         Output::Members => {
             let mut ranked: Vec<_> =
                 scores.into_iter().map(|(member, score)| (member, score + 0.0)).collect();
             ranked.sort_by(|one, other| one.1.total_cmp(&other.1));
             let with_score = |(member, score)| [Answer::Bulk(member), Answer::Double(score)];
             match options.with_scores {
-                true => Answer::several(Answer::Pairs, ranked.into_iter().flat_map(with_score)),
+                true => {
+                    Answer::collect_bounded(Answer::Pairs, ranked.into_iter().flat_map(with_score))
+                }
                 false => Answer::bulks(ranked.into_iter().map(|(member, _)| member)),
             }
         }
@@ -209,7 +218,7 @@ fn store(
         Combine::Inter => "zinterstore",
         Combine::Diff => "zdiffstore",
     };
-    cx.name_events(event, REPLACED);
+    cx.set_events(event, REPLACED);
     cx.clear(key, !scores.is_empty());
     for (member, score) in scores {
         cx.put(key, role::sorted_field(member), Content::from(&role::score_value(*score)[..]));
@@ -218,8 +227,11 @@ fn store(
 }
 
 /// `ZUNION`, `ZINTER`, `ZDIFF`, their `STORE` forms, and `ZINTERCARD`.
-pub(in crate::protocol::command) fn combination(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let name = it.word(0).to_ascii_lowercase();
+pub(in crate::protocol::command) fn combination(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let name = request.argument(0).to_ascii_lowercase();
     let how = match name.get(1) {
         Some(b'u') => Combine::Union,
         Some(b'i') => Combine::Inter,
@@ -230,10 +242,13 @@ pub(in crate::protocol::command) fn combination(cx: &mut Execution<'_>, it: &Ask
         () if name.ends_with(b"card") => Output::Count,
         () => Output::Members,
     };
-    combine(cx, it, how, output)
+    combine(cx, request, how, output)
 }
 
-pub(in crate::protocol::command) fn zmpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (keys, next) = it.counted_keys(1)?.ok_or(Refused::Syntax)?;
-    Pop::parse(it, next)?.first_of(cx, &keys)
+pub(in crate::protocol::command) fn zmpop(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (keys, next) = request.counted_keys(1)?.ok_or(Refused::Syntax)?;
+    Pop::parse(request, next)?.pop_from_first(cx, &keys)
 }

@@ -139,11 +139,11 @@ pub enum Why {
 }
 
 impl Why {
-    /// Returns the error text for clients, which names the command `what`, the reason and the remedy.
-    pub fn refusal(self, what: &str) -> String {
+    /// Returns the error text for clients, which names the command `command_name`, the reason and the remedy.
+    pub fn refusal(self, command_name: &str) -> String {
         let why = self.text();
         format!(
-            "NEEDSSTRONG {what} {why}. It needs strong mode: run `quorumor mode strong`, or accept that risk with `--conditional-writes local`"
+            "NEEDSSTRONG {command_name} {why}. It needs strong mode: run `quorumor mode strong`, or accept that risk with `--conditional-writes local`"
         )
     }
 }
@@ -194,8 +194,8 @@ impl Answer {
     }
 
     /// Creates an integer answer: 1 for true, 0 for false.
-    pub fn flag(truth: bool) -> Self {
-        Self::Integer(truth.into())
+    pub fn flag(value: bool) -> Self {
+        Self::Integer(value.into())
     }
 
     /// Creates a bulk string.
@@ -210,25 +210,25 @@ impl Answer {
 
     /// Creates an array of bulk strings.
     pub fn bulks<T: AsRef<[u8]>>(all: impl IntoIterator<Item = T>) -> Self {
-        Self::several(Self::Array, all.into_iter().map(Self::bulk))
+        Self::collect_bounded(Self::Array, all.into_iter().map(Self::bulk))
     }
 
     /// Collects answers into an aggregate, or returns `Refused::TooMuch` if they are too large together. A request that
     /// repeats a key or field could otherwise produce a reply larger than the whole store.
-    pub(in crate::protocol::command) fn several(
-        of: fn(Vec<Self>) -> Self,
-        each: impl IntoIterator<Item = Self>,
+    pub(in crate::protocol::command) fn collect_bounded(
+        wrap: fn(Vec<Self>) -> Self,
+        items: impl IntoIterator<Item = Self>,
     ) -> Self {
-        let (each, mut bytes) = (each.into_iter(), 0);
-        let mut all = Vec::with_capacity(each.size_hint().0);
-        for answer in each {
+        let (items, mut bytes) = (items.into_iter(), 0);
+        let mut all = Vec::with_capacity(items.size_hint().0);
+        for answer in items {
             bytes += answer.bytes();
             if bytes > ANSWER_BYTES_MAX {
                 return Refused::TooMuch.into();
             }
             all.push(answer);
         }
-        of(all)
+        wrap(all)
     }
 }
 

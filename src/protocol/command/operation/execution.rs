@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 
-use super::random::Sequence;
+use super::random::StableRng;
 use super::staging::Staging;
 use super::{Answer, Mode, Moment, Refused, Writer};
 use crate::protocol::command::change;
@@ -41,16 +41,16 @@ pub(in crate::protocol::command) struct Execution<'a> {
     reader: &'a Reader,
     store: Option<&'a Store>,
     now: WallTime,
-    random: Sequence,
+    random: StableRng,
     mode: Mode,
     writer: Writer,
     cells: Cells,
     /// The total size of the values in `cells`.
     bytes: usize,
     /// The latest expiry time among the expired keys that this task has recreated.
-    end: WallTime,
+    latest_expiry: WallTime,
     staging: Option<Staging<'a>>,
-    /// The indexes of the staged cells that still lack their causal context, each with the value of `end` when it was
+    /// The indexes of the staged cells that still lack their causal context, each with the value of `latest_expiry` when it was
     /// written.
     unprepared: Vec<(usize, WallTime)>,
     /// The keyspace events for values and for tombstones; `None` if cells carry no hints.
@@ -61,8 +61,8 @@ pub(in crate::protocol::command) struct Execution<'a> {
 /// A point that an [`Execution`] can return to.
 pub(in crate::protocol::command) struct Savepoint {
     length: usize,
-    random: Sequence,
-    end: WallTime,
+    random: StableRng,
+    latest_expiry: WallTime,
     published: usize,
     has_written_reserved: bool,
 }
@@ -83,12 +83,12 @@ impl<'a> Execution<'a> {
             reader,
             store,
             now: moment.wall,
-            random: Sequence::new(moment.dice),
+            random: StableRng::new(moment.dice),
             mode,
             writer,
             cells: Cells::new(),
             bytes: 0,
-            end: WallTime(0),
+            latest_expiry: WallTime(0),
             staging: None,
             unprepared: Vec::new(),
             events: None,
@@ -148,7 +148,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns a random number below `end`, which must not be zero.
-    pub(in crate::protocol::command) fn below(&mut self, end: usize) -> usize {
+    pub(in crate::protocol::command) fn random_below(&mut self, end: usize) -> usize {
         // Use `u64` on every platform, because all replicas must draw the same numbers.
         self.random.below(end as u64) as usize
     }
@@ -159,7 +159,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Runs `run` with another database selected.
-    pub(in crate::protocol::command) fn within<T>(
+    pub(in crate::protocol::command) fn with_database<T>(
         &mut self,
         database: Database,
         run: impl FnOnce(&mut Self) -> T,
@@ -182,7 +182,7 @@ impl<'a> Execution<'a> {
         Savepoint {
             length: self.cells.len(),
             random: self.random.clone(),
-            end: self.end,
+            latest_expiry: self.latest_expiry,
             published: self.effects.published.len(),
             has_written_reserved: self.has_written_reserved,
         }
@@ -194,8 +194,8 @@ impl<'a> Execution<'a> {
         self.cells.truncate(to.length);
         self.unprepared.retain(|(at, _)| *at < to.length);
         self.effects.published.truncate(to.published);
-        (self.random, self.end, self.has_written_reserved) =
-            (to.random.clone(), to.end, to.has_written_reserved);
+        (self.random, self.latest_expiry, self.has_written_reserved) =
+            (to.random.clone(), to.latest_expiry, to.has_written_reserved);
         let mut staging = Staging::new(self.reader, self.origin());
         self.cells.iter().enumerate().for_each(|(at, cell)| drop(staging.add(cell, at, self.now)));
         staging.pin(to.length);
@@ -230,7 +230,7 @@ impl<'a> Execution<'a> {
 
     /// Sets the keyspace events for the following values and tombstones. An empty name means the cell's default event.
     #[inline]
-    pub(in crate::protocol::command) fn name_events(
+    pub(in crate::protocol::command) fn set_events(
         &mut self,
         of_values: &'static str,
         of_tombstones: &'static str,
@@ -238,26 +238,27 @@ impl<'a> Execution<'a> {
         self.events = self.events.and(Some((of_values, of_tombstones)));
     }
 
-    /// Calls `found` with the stored name of every key in all databases, taking staged writes into account.
-    fn each_stored(&self, mut found: impl FnMut(&Key, Kind)) {
+    /// Calls `visit` with the stored name of every key in all databases, taking staged writes into account.
+    fn each_stored(&self, mut visit: impl FnMut(&Key, Kind)) {
         let Some(store) = self.store else { return };
-        store.scan(0, usize::MAX, self.now, |key, kind| self.find(key, Some(kind), &mut found));
-        self.new_keys().for_each(|key| self.find(key, None, &mut found));
+        store
+            .scan(0, usize::MAX, self.now, |key, kind| self.visit_key(key, Some(kind), &mut visit));
+        self.new_keys().for_each(|key| self.visit_key(key, None, &mut visit));
     }
 
-    /// Calls `found` with the client's name of every key in the selected database.
-    pub(in crate::protocol::command) fn each_key(&self, found: impl FnMut(&[u8], Kind)) {
-        self.each_stored(self.selected(found));
+    /// Calls `visit` with the client's name of every key in the selected database.
+    pub(in crate::protocol::command) fn each_key(&self, visit: impl FnMut(&[u8], Kind)) {
+        self.each_stored(self.selected(visit));
     }
 
-    /// Calls `found` with the keys of one `SCAN` page of the selected database. Returns the next cursor.
-    pub(super) fn scan(&self, cursor: u64, count: usize, found: impl FnMut(&[u8], Kind)) -> u64 {
+    /// Calls `visit` with the keys of one `SCAN` page of the selected database. Returns the next cursor.
+    pub(super) fn scan(&self, cursor: u64, count: usize, visit: impl FnMut(&[u8], Kind)) -> u64 {
         let Some(store) = self.store else { return 0 };
         let page = store.page(Position::from_cursor(cursor), count, SCANNED_MAX, self.now);
-        let mut found = self.selected(found);
-        page.keys.iter().for_each(|(key, kind)| self.find(key, Some(*kind), &mut found));
+        let mut visit = self.selected(visit);
+        page.keys.iter().for_each(|(key, kind)| self.visit_key(key, Some(*kind), &mut visit));
         let new = self.new_keys().filter(|key| page.range.contains(&Position::of(key)));
-        new.for_each(|key| self.find(key, None, &mut found));
+        new.for_each(|key| self.visit_key(key, None, &mut visit));
         page.range.end.cursor()
     }
 
@@ -267,28 +268,28 @@ impl<'a> Execution<'a> {
         staged.filter(|key| !self.reader.contains(key, self.now))
     }
 
-    /// Calls `found` with a key and its type after staged writes, if it still exists. `kind` is its type in the store.
-    fn find(&self, key: &Key, kind: Option<Kind>, found: &mut impl FnMut(&Key, Kind)) {
+    /// Calls `visit` with a key and its type after staged writes, if it still exists. `kind` is its type in the store.
+    fn visit_key(&self, key: &Key, kind: Option<Kind>, visit: &mut impl FnMut(&Key, Kind)) {
         let kind = match self.staging {
-            Some(_) => self.look_stored(key, |shown| shown.kind()),
+            Some(_) => self.read_stored(key, |view| view.kind()),
             None => kind,
         };
-        kind.into_iter().for_each(|kind| found(key, kind));
+        kind.into_iter().for_each(|kind| visit(key, kind));
     }
 
-    fn selected(&self, mut found: impl FnMut(&[u8], Kind)) -> impl FnMut(&Key, Kind) {
+    fn selected(&self, mut visit: impl FnMut(&[u8], Kind)) -> impl FnMut(&Key, Kind) {
         let selected = self.context.database;
         move |key, kind| {
             let (database, name) = Database::split(key);
             if database == selected {
-                found(name, kind);
+                visit(name, kind);
             }
         }
     }
 
     /// Counts the keys in the selected database. It adjusts the store's own count by the staged keys, so it needs no
     /// scan.
-    pub(in crate::protocol::command) fn keys_shown(&self) -> usize {
+    pub(in crate::protocol::command) fn key_count(&self) -> usize {
         let Some(store) = self.store else { return 0 };
         let database = self.context.database;
         let staged = || {
@@ -298,15 +299,14 @@ impl<'a> Execution<'a> {
                 .filter(|(key, _)| Database::of(key) == database)
         };
         let before = staged().filter(|(_, existed)| *existed).count();
-        let after = staged()
-            .filter(|(key, _)| self.look_stored(key, |shown| shown.kind().is_some()))
-            .count();
+        let after =
+            staged().filter(|(key, _)| self.read_stored(key, |view| view.kind().is_some())).count();
         (store.keys_in(database, self.now).0 + after).saturating_sub(before)
     }
 
     /// Counts the keys of all databases, which is how many a full scan visits.
     pub(in crate::protocol::command) fn keys_in_all_databases(&mut self) -> usize {
-        Database::all().map(|database| self.within(database, |cx| cx.keys_shown())).sum()
+        Database::all().map(|database| self.with_database(database, |cx| cx.key_count())).sum()
     }
 
     /// Deletes the keys whose stored names `covers` accepts.
@@ -325,7 +325,7 @@ impl<'a> Execution<'a> {
     }
 
     #[inline]
-    fn look_stored<T>(&self, key: &[u8], read: impl FnOnce(Shown<'_>) -> T) -> T {
+    fn read_stored<T>(&self, key: &[u8], read: impl FnOnce(Shown<'_>) -> T) -> T {
         match self.staging.as_ref().and_then(|staging| staging.copy_of(key, &self.cells)) {
             Some(draft) => draft.look(self.now, read),
             None => self.reader.look_within(self.limit, key, self.now, read),
@@ -334,35 +334,35 @@ impl<'a> Execution<'a> {
 
     /// Calls `read` with a key's visible content. `read` must not call back into this context.
     #[inline]
-    pub(in crate::protocol::command) fn look<T>(
+    pub(in crate::protocol::command) fn read<T>(
         &self,
         key: &[u8],
         read: impl FnOnce(Shown<'_>) -> T,
     ) -> T {
-        self.look_stored(&self.stored(key), read)
+        self.read_stored(&self.stored(key), read)
     }
 
-    /// Like [`Execution::look`], but fails with `WRONGTYPE` if the key has a type other than `kind`.
-    pub(in crate::protocol::command) fn look_for<T>(
+    /// Like [`Execution::read`], but fails with `WRONGTYPE` if the key has a type other than `kind`.
+    pub(in crate::protocol::command) fn read_as<T>(
         &self,
         key: &[u8],
         kind: Kind,
         read: impl FnOnce(Shown<'_>) -> T,
     ) -> Result<T, Refused> {
-        self.look(key, |shown| match shown.kind() {
+        self.read(key, |view| match view.kind() {
             Some(other) if other != kind => Err(Refused::WrongKind),
-            _ => Ok(read(shown)),
+            _ => Ok(read(view)),
         })
     }
 
     /// Returns a key's type, or `None` if the key is absent or expired.
     pub(in crate::protocol::command) fn kind(&self, key: &[u8]) -> Option<Kind> {
-        self.look(key, |shown| shown.kind())
+        self.read(key, |view| view.kind())
     }
 
     /// Returns a key's version, which `WATCH` uses to detect changes.
     pub(in crate::protocol::command) fn version(&self, key: &[u8]) -> Version {
-        self.look(key, |shown| Version(shown.version()))
+        self.read(key, |view| Version(view.version()))
     }
 
     /// Writes one cell.
@@ -408,9 +408,11 @@ impl<'a> Execution<'a> {
     ) {
         let at = self.cells.len();
         let (key, mut seen) = match self.mode {
-            Mode::Eventual if !self.is_staged() => self.prepare(key, &field, &content, self.end),
+            Mode::Eventual if !self.is_staged() => {
+                self.prepare(key, &field, &content, self.latest_expiry)
+            }
             Mode::Eventual => {
-                self.unprepared.push((at, self.end));
+                self.unprepared.push((at, self.latest_expiry));
                 (Key::from(key), Seen::default())
             }
             // Replicas may have seen different versions of the cell, so strong writes take no context from the store.
@@ -444,16 +446,16 @@ impl<'a> Execution<'a> {
 
     /// Deletes a key. Returns whether it existed.
     pub(in crate::protocol::command) fn delete(&mut self, key: &[u8]) -> bool {
-        let shows = self.kind(key).is_some();
-        if shows {
+        let exists = self.kind(key).is_some();
+        if exists {
             self.put(key, Field::whole_key(), Content::Tombstone);
         }
-        shows
+        exists
     }
 
-    /// Empties the destination key of a command. `is_filled` says whether the result to be stored has elements.
-    pub(in crate::protocol::command) fn clear(&mut self, key: &[u8], is_filled: bool) {
-        if is_filled || self.kind(key).is_some() {
+    /// Empties the destination key of a command. `has_elements` says whether the result to be stored has elements.
+    pub(in crate::protocol::command) fn clear(&mut self, key: &[u8], has_elements: bool) {
+        if has_elements || self.kind(key).is_some() {
             self.put(key, Field::whole_key(), Content::Tombstone);
         }
     }
@@ -462,7 +464,7 @@ impl<'a> Execution<'a> {
     ///
     /// Voters purge expired keys at different times, but must use the same dots. So a voter that needs no end marker
     /// writes a filler cell instead.
-    pub(in crate::protocol::command) fn begin(&mut self, key: &[u8]) {
+    pub(in crate::protocol::command) fn prepare_new_key(&mut self, key: &[u8]) {
         // A flush hides a key until the whole key is replaced. Below wire level 25, voters replace it while any
         // database is being flushed.
         let is_flushing = |store: &Store| match self.context.level >= Some(LEVEL_0_6) {
@@ -470,20 +472,22 @@ impl<'a> Execution<'a> {
             false => store.is_flushing(),
         };
         if !self.merges() || self.store.is_some_and(is_flushing) {
-            return self.begin_exclusive(key);
+            return self.prepare_new_key_exclusive(key);
         }
-        let left = |shown: Shown<'_>| shown.left_deadline().map(|at| (at, shown.end()));
-        let Some(left) = self.look(key, |shown| shown.kind().is_none().then(|| left(shown))) else {
+        let leftover_ttl = |view: Shown<'_>| view.left_deadline().map(|at| (at, view.end()));
+        let Some(leftover_ttl) =
+            self.read(key, |view| view.kind().is_none().then(|| leftover_ttl(view)))
+        else {
             return;
         };
         let (now, stored) = (self.now, self.stored(key));
         let is_first = self.staging.as_ref().is_none_or(|it| !it.has_written(&stored));
-        match left {
+        match leftover_ttl {
             Some((deadline, _)) if deadline > now => {
                 return self.put_quietly(key, role::deadline_field());
             }
             Some((_, end)) => {
-                self.end = self.end.max(end);
+                self.latest_expiry = self.latest_expiry.max(end);
                 // Other members may have purged a key that all have agreed on, and a real marker would supersede their
                 // new writes.
                 let is_agreed = self.store.is_some_and(|store| store.is_agreed(&stored));
@@ -499,8 +503,8 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Like [`Self::begin`], for a value that cannot merge: it supersedes concurrent writes to the key.
-    pub(in crate::protocol::command) fn begin_exclusive(&mut self, key: &[u8]) {
+    /// Like [`Self::prepare_new_key`], for a value that cannot merge: it supersedes concurrent writes to the key.
+    pub(in crate::protocol::command) fn prepare_new_key_exclusive(&mut self, key: &[u8]) {
         if self.kind(key).is_none() {
             self.put_quietly(key, Field::whole_key());
         }
@@ -525,7 +529,7 @@ impl<'a> Execution<'a> {
 
     /// Removes a key's TTL. Returns whether it had one.
     pub(in crate::protocol::command) fn persist(&mut self, key: &[u8]) -> bool {
-        let had = self.look(key, |shown| shown.kind().is_some() && shown.deadline().is_some());
+        let had = self.read(key, |view| view.kind().is_some() && view.deadline().is_some());
         if had {
             self.put(key, role::deadline_field(), Content::Tombstone);
         }
@@ -533,20 +537,20 @@ impl<'a> Execution<'a> {
     }
 
     /// Removes the TTL of a key that has lost its last element.
-    pub(in crate::protocol::command) fn end(&mut self, key: &[u8]) {
+    pub(in crate::protocol::command) fn on_key_emptied(&mut self, key: &[u8]) {
         // A transaction sees its own removals, so there the key is empty already.
-        let is_left = |shown: Shown<'_>| shown.left_deadline().is_some();
-        if !self.persist(key) && self.merges() && self.look(key, is_left) {
+        let has_leftover_ttl = |view: Shown<'_>| view.left_deadline().is_some();
+        if !self.persist(key) && self.merges() && self.read(key, has_leftover_ttl) {
             self.put(key, role::deadline_field(), Content::Tombstone);
         }
     }
 
-    /// Like [`Self::end`], for a collection of `kind`. Also deletes any concurrent value of another type that the
+    /// Like [`Self::latest_expiry`], for a collection of `kind`. Also deletes any concurrent value of another type that the
     /// collection was hiding.
-    pub(in crate::protocol::command) fn end_collection(&mut self, key: &[u8], kind: Kind) {
-        match self.merges() && self.look(key, |shown| shown.has_other_than(kind)) {
+    pub(in crate::protocol::command) fn on_collection_emptied(&mut self, key: &[u8], kind: Kind) {
+        match self.merges() && self.read(key, |view| view.has_other_than(kind)) {
             true => self.put_quietly(key, Field::whole_key()),
-            false => self.end(key),
+            false => self.on_key_emptied(key),
         }
     }
 }
@@ -556,7 +560,7 @@ fn value_bytes(cell: &CellWrite) -> usize {
 }
 
 /// Checks that field or member names are within a cell's size limit.
-pub(in crate::protocol::command) fn fits<T: AsRef<[u8]>>(
+pub(in crate::protocol::command) fn check_names<T: AsRef<[u8]>>(
     names: impl IntoIterator<Item = T>,
 ) -> Result<(), Refused> {
     match names.into_iter().any(|name| name.as_ref().len() > NAME_BYTES_MAX) {

@@ -68,7 +68,7 @@ fn ordered(by: Order, cells: Option<usize>) -> Extent {
 mod tests {
     use crate::protocol::command::context::Context;
     use crate::protocol::command::operation::{Mode, Moment};
-    use crate::protocol::command::parse::{Call, Kept};
+    use crate::protocol::command::parse::{Call, OwnedArguments};
     use crate::protocol::command::task::Task;
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
@@ -78,8 +78,8 @@ mod tests {
     const MOMENT: Moment = Moment { wall: WallTime(1), dice: 7 };
 
     fn with_task<T>(command: &str, run: impl FnOnce(&Task<'_>) -> T) -> T {
-        let kept: Kept = command.split(' ').map(str::as_bytes).collect();
-        let call = Call::new(kept.arguments()).ok().unwrap();
+        let owned: OwnedArguments = command.split(' ').map(str::as_bytes).collect();
+        let call = Call::new(owned.arguments()).ok().unwrap();
         run(&Task::new(Context::default(), call.step(MOMENT.wall, None).unwrap().ok().unwrap()))
     }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::execution::{Execution, fits};
+use super::execution::{Execution, check_names};
 use super::part::Part;
 use super::{Answer, Argument, Refused, Why, part};
 use crate::protocol::model::cell::Content;
@@ -90,8 +90,8 @@ impl<'a> Hash<'a> {
 
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         let key = self.key();
-        let look = |cx: &Execution<'_>, read: &dyn Fn(Shown<'_>) -> Answer| {
-            cx.look_for(&key, Kind::Hash, read)
+        let read_hash = |cx: &Execution<'_>, read: &dyn Fn(Shown<'_>) -> Answer| {
+            cx.read_as(&key, Kind::Hash, read)
         };
         match self {
             Self::Set(_, pairs) => Ok(Answer::count(set(cx, &key, pairs)?)),
@@ -103,26 +103,28 @@ impl<'a> Hash<'a> {
                 }
                 Ok(Answer::flag(absent))
             }
-            Self::Get(_, name) => look(cx, &|shown| Answer::bulk_or_nil(value(shown, name))),
-            Self::GetMany(_, names) => look(cx, &|shown| {
-                let values = names.iter().map(|name| Answer::bulk_or_nil(value(shown, name)));
-                Answer::several(Answer::Array, values)
+            Self::Get(_, name) => read_hash(cx, &|view| Answer::bulk_or_nil(value(view, name))),
+            Self::GetMany(_, names) => read_hash(cx, &|view| {
+                let values = names.iter().map(|name| Answer::bulk_or_nil(value(view, name)));
+                Answer::collect_bounded(Answer::Array, values)
             }),
             Self::Delete(_, names) => delete(cx, &key, names),
-            Self::Exists(_, name) => look(cx, &|shown| Answer::flag(value(shown, name).is_some())),
-            Self::Size(_) => look(cx, &|shown| Answer::count(shown.count_of(Kind::Hash))),
+            Self::Exists(_, name) => {
+                read_hash(cx, &|view| Answer::flag(value(view, name).is_some()))
+            }
+            Self::Size(_) => read_hash(cx, &|view| Answer::count(view.count_of(Kind::Hash))),
             Self::Names(_) => {
-                look(cx, &|shown| Answer::bulks(shown.named(Kind::Hash).map(|(name, _)| name)))
+                read_hash(cx, &|view| Answer::bulks(view.named(Kind::Hash).map(|(name, _)| name)))
             }
             Self::Values(_) => {
-                look(cx, &|shown| Answer::bulks(shown.named(Kind::Hash).map(|(_, value)| value)))
+                read_hash(cx, &|view| Answer::bulks(view.named(Kind::Hash).map(|(_, value)| value)))
             }
-            Self::All(_) => look(cx, &|shown| {
-                let pairs = shown.named(Kind::Hash).flat_map(|(name, value)| [name, value]);
-                Answer::several(Answer::Map, pairs.map(Answer::bulk))
+            Self::All(_) => read_hash(cx, &|view| {
+                let pairs = view.named(Kind::Hash).flat_map(|(name, value)| [name, value]);
+                Answer::collect_bounded(Answer::Map, pairs.map(Answer::bulk))
             }),
             Self::Length(_, name) => {
-                look(cx, &|shown| Answer::count(value(shown, name).map_or(0, <[u8]>::len)))
+                read_hash(cx, &|view| Answer::count(value(view, name).map_or(0, <[u8]>::len)))
             }
             Self::Add(_, name, by) => {
                 let before = field(cx, &key, name)?;
@@ -134,7 +136,7 @@ impl<'a> Hash<'a> {
             }
             Self::AddFloat(_, name, by) => {
                 let before = field(cx, &key, name)?.unwrap_or_else(|| b"0".to_vec());
-                let after = number::sum(&before, by).map_err(|not| match not {
+                let after = number::sum(&before, by).map_err(|error| match error {
                     NoSum::NotFloat => Refused::HashNotFloat,
                     NoSum::NotFinite => Refused::NotFinite,
                 })?;
@@ -143,18 +145,18 @@ impl<'a> Hash<'a> {
             }
             Self::Random { count, values, .. } => random(cx, &key, *count, *values),
             Self::Scan(_, part) => {
-                look(cx, &|shown| part.answer(shown, Kind::Hash, |value| Answer::bulk(value)))
+                read_hash(cx, &|view| part.answer(view, Kind::Hash, |value| Answer::bulk(value)))
             }
         }
     }
 }
 
-fn value<'a>(shown: Shown<'a>, name: &[u8]) -> Option<&'a [u8]> {
-    shown.kind().and_then(|_| shown.value(&role::hash_field(name)))
+fn value<'a>(view: Shown<'a>, name: &[u8]) -> Option<&'a [u8]> {
+    view.kind().and_then(|_| view.value(&role::hash_field(name)))
 }
 
 fn field(cx: &Execution<'_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
-    cx.look_for(key, Kind::Hash, |shown| value(shown, name).map(<[u8]>::to_vec))
+    cx.read_as(key, Kind::Hash, |view| value(view, name).map(<[u8]>::to_vec))
 }
 
 /// Sets fields, and returns how many are new. If a field is given twice, its last value wins.
@@ -163,17 +165,17 @@ fn set(
     key: &[u8],
     pairs: &[(Argument<'_>, Argument<'_>)],
 ) -> Result<usize, Refused> {
-    fits(pairs.iter().map(|(name, _)| name))?;
-    let last = part::last_of_each(pairs);
+    check_names(pairs.iter().map(|(name, _)| name))?;
+    let last = part::dedup_pairs(pairs);
     let fields = last.iter().map(|(name, value)| (role::hash_field(name), value));
     let fields: smallvec::SmallVec<[_; 1]> = fields.collect();
-    let (new, nothing) = cx.look_for(key, Kind::Hash, |shown| {
-        let nothing = shown.kind().is_none();
-        let is_new = |field| nothing || shown.value(field).is_none();
-        (fields.iter().filter(|(field, _)| is_new(field)).count(), nothing)
+    let (new, is_absent) = cx.read_as(key, Kind::Hash, |view| {
+        let is_absent = view.kind().is_none();
+        let is_new = |field| is_absent || view.value(field).is_none();
+        (fields.iter().filter(|(field, _)| is_new(field)).count(), is_absent)
     })?;
-    if nothing {
-        cx.begin(key);
+    if is_absent {
+        cx.prepare_new_key(key);
     }
     for (field, value) in fields {
         cx.put(key, field, Content::from(&**value));
@@ -182,16 +184,16 @@ fn set(
 }
 
 fn delete(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<Answer, Refused> {
-    let names = part::each_once(names);
-    let (found, all) = cx.look_for(key, Kind::Hash, |shown| {
-        let found = names.iter().copied().filter(|name| value(shown, name).is_some());
-        (found.collect::<Vec<_>>(), shown.count_of(Kind::Hash))
+    let names = part::dedup_names(names);
+    let (found, all) = cx.read_as(key, Kind::Hash, |view| {
+        let found = names.iter().copied().filter(|name| value(view, name).is_some());
+        (found.collect::<Vec<_>>(), view.count_of(Kind::Hash))
     })?;
     for name in &found {
         cx.put(key, role::hash_field(name), Content::Tombstone);
     }
     if !found.is_empty() && found.len() == all {
-        cx.end_collection(key, Kind::Hash);
+        cx.on_collection_emptied(key, Kind::Hash);
     }
     Ok(Answer::count(found.len()))
 }
@@ -202,13 +204,13 @@ fn random(
     count: Option<i64>,
     values: bool,
 ) -> Result<Answer, Refused> {
-    let size = cx.look_for(key, Kind::Hash, |shown| match shown.kind() {
-        Some(_) => shown.count_of(Kind::Hash),
+    let size = cx.read_as(key, Kind::Hash, |view| match view.kind() {
+        Some(_) => view.count_of(Kind::Hash),
         None => 0,
     })?;
     let chosen = part::choose(cx, size, count)?;
-    cx.look_for(key, Kind::Hash, |shown| {
-        let fields = shown.ordered(Kind::Hash, Order::Hash);
+    cx.read_as(key, Kind::Hash, |view| {
+        let fields = view.ordered(Kind::Hash, Order::Hash);
         let chosen = fields.map(|fields| fields.chosen(&chosen)).unwrap_or_default();
         let mut chosen = chosen.into_iter();
         if count.is_none() {
@@ -218,7 +220,7 @@ fn random(
             false => Answer::bulks(chosen.map(|(name, _)| name)),
             true => {
                 let flat = chosen.flat_map(|(name, value)| [name, value]);
-                Answer::several(Answer::Pairs, flat.map(Answer::bulk))
+                Answer::collect_bounded(Answer::Pairs, flat.map(Answer::bulk))
             }
         }
     })

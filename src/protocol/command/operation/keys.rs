@@ -229,26 +229,28 @@ impl<'a> Keys<'a> {
                 }
                 Answer::flag(copied)
             }
-            Self::Expire { key, ends, only } => expire(cx, key, *ends, *only),
+            Self::Expire { key, ends: expires, only } => expire(cx, key, *expires, *only),
             Self::Persist(key) => Answer::flag(cx.persist(key)),
             Self::TimeToLive { key, milliseconds } => {
                 let now = cx.ttl_start().0;
-                time_of(cx, key, |deadline| told(deadline.saturating_sub(now), *milliseconds))
+                expiry_answer(cx, key, |deadline| {
+                    in_reply_unit(deadline.saturating_sub(now), *milliseconds)
+                })
             }
             Self::ExpireTime { key, milliseconds } => {
-                time_of(cx, key, |deadline| told(deadline, *milliseconds))
+                expiry_answer(cx, key, |deadline| in_reply_unit(deadline, *milliseconds))
             }
-            Self::Encoding(key) => cx.look(key, |shown| match shown.kind() {
+            Self::Encoding(key) => cx.read(key, |view| match view.kind() {
                 None => Answer::Nil,
-                Some(_) => Answer::bulk(shown.encoding()),
+                Some(_) => Answer::bulk(view.encoding()),
             }),
-            Self::Memory(key) => cx.look(key, |shown| match shown.kind() {
+            Self::Memory(key) => cx.read(key, |view| match view.kind() {
                 None => Answer::Nil,
                 // A script may store the answer, so it must be the same at every replica.
                 Some(_) if cx.mode() == Mode::Strong && cx.is_staged() => {
-                    Answer::count(key.len() + shown.bytes_max())
+                    Answer::count(key.len() + view.bytes_max())
                 }
-                Some(_) => Answer::count(shown.footprint()),
+                Some(_) => Answer::count(view.footprint()),
             }),
             Self::Inside { key, wanted } => match (cx.kind(key), wanted) {
                 (None, _) => Answer::Nil,
@@ -257,7 +259,7 @@ impl<'a> Keys<'a> {
                 (_, Inside::IdleTime) => return Err(Refused::NoIdleTime),
             },
             Self::Faulty { key, kind, absent, fault } => {
-                match cx.look_for(key, *kind, |shown| shown.kind().is_some())? {
+                match cx.read_as(key, *kind, |view| view.kind().is_some())? {
                     true => return Err(*fault),
                     false => absent.clone(),
                 }
@@ -266,7 +268,7 @@ impl<'a> Keys<'a> {
                 let version = |key: &Argument<'_>| Answer::Integer(cx.version(key).0.cast_signed());
                 Answer::Array(keys.iter().map(version).collect())
             }
-            Self::Size => Answer::count(cx.keys_shown()),
+            Self::Size => Answer::count(cx.key_count()),
             Self::Random => random(cx),
             Self::All { pattern } => matching(Some(*pattern), None, |found| cx.each_key(found))?.1,
             Self::Scan { cursor, count, pattern, kind } => {
@@ -284,25 +286,25 @@ impl<'a> Keys<'a> {
 }
 
 /// Converts milliseconds to the reply's unit, rounding seconds to the nearest.
-fn told(time: u64, milliseconds: bool) -> u64 {
+fn in_reply_unit(time: u64, milliseconds: bool) -> u64 {
     if milliseconds { time } else { time.saturating_add(500) / 1_000 }
 }
 
 /// Returns `time` applied to a key's deadline, -2 if the key does not exist, or -1 if it has no TTL.
-fn time_of(cx: &Execution<'_>, key: &[u8], time: impl FnOnce(u64) -> u64) -> Answer {
-    cx.look(key, |shown| match (shown.kind(), shown.deadline()) {
+fn expiry_answer(cx: &Execution<'_>, key: &[u8], time: impl FnOnce(u64) -> u64) -> Answer {
+    cx.read(key, |view| match (view.kind(), view.deadline()) {
         (None, _) => Answer::Integer(-2),
         (_, None) => Answer::Integer(-1),
         (_, Some(deadline)) => Answer::Integer(i64::try_from(time(deadline)).unwrap_or(i64::MAX)),
     })
 }
 
-fn expire(cx: &mut Execution<'_>, key: &[u8], ends: Ends, only: Only) -> Answer {
+fn expire(cx: &mut Execution<'_>, key: &[u8], expires: Ends, only: Only) -> Answer {
     if cx.kind(key).is_none() {
         return Answer::Integer(0);
     }
-    let at = ends.at(cx);
-    let old = cx.look(key, |shown| shown.deadline());
+    let at = expires.at(cx);
+    let old = cx.read(key, |view| view.deadline());
     let done = match (only, old) {
         (Only::Always, _) => true,
         (Only::Absent, old) => old.is_none(),
@@ -324,7 +326,7 @@ fn rename(cx: &mut Execution<'_>, from: &[u8], to: &[u8], absent: bool) -> Resul
     let done = !absent || cx.kind(to).is_none();
     if done && from != to {
         let value = Snapshot::of(cx, from);
-        cx.name_events("", "rename_from");
+        cx.set_events("", "rename_from");
         cx.delete(from);
         value.write(cx, to, "rename_to");
     }
@@ -339,7 +341,7 @@ pub(in crate::protocol::command) struct Snapshot {
 
 impl Snapshot {
     pub(in crate::protocol::command) fn of(cx: &Execution<'_>, key: &[u8]) -> Self {
-        cx.look(key, |shown| Self { cells: shown.copied(cx.origin()), deadline: shown.deadline() })
+        cx.read(key, |view| Self { cells: view.copied(cx.origin()), deadline: view.deadline() })
     }
 
     /// Replaces a key with the copy, and reports the keyspace event `event`.
@@ -349,11 +351,11 @@ impl Snapshot {
         key: &[u8],
         event: &'static str,
     ) {
-        cx.name_events(event, REPLACED);
+        cx.set_events(event, REPLACED);
         // A write to the whole key removes the destination's old content. An import instead keeps concurrent writes
         // that it has not seen.
         if cx.context.is_copy && cx.kind(key).is_none() {
-            cx.begin(key);
+            cx.prepare_new_key(key);
         } else if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
             cx.put(key, Field::whole_key(), Content::Tombstone);
         }
@@ -370,7 +372,7 @@ fn random(cx: &mut Execution<'_>) -> Answer {
     if !cx.is_staged()
         && let Some(store) = cx.store()
     {
-        if cx.keys_shown() == 0 {
+        if cx.key_count() == 0 {
             return Answer::Nil;
         }
         let (database, now) = (cx.context.database, cx.now());
@@ -380,12 +382,12 @@ fn random(cx: &mut Execution<'_>) -> Answer {
             (of == database).then(|| name.to_vec())
         };
         for _ in 0..TRIES_MAX {
-            if let Some(name) = name_in(cx.below(store.slots())) {
+            if let Some(name) = name_in(cx.random_below(store.slots())) {
                 return Answer::bulk(name);
             }
         }
         // Very few slots have a visible key, so take the next one from a random start.
-        let from = cx.below(store.slots());
+        let from = cx.random_below(store.slots());
         return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
     }
     // Some keys may exist only in this batch. Make a single draw among the sorted names rather than the slots, so that
@@ -395,7 +397,7 @@ fn random(cx: &mut Execution<'_>) -> Answer {
     if keys.is_empty() {
         return Answer::Nil;
     }
-    let at = cx.below(keys.len());
+    let at = cx.random_below(keys.len());
     let (_, key, _) = keys.select_nth_unstable(at);
     Answer::bulk(&**key)
 }

@@ -26,39 +26,40 @@ const MIXED: [&str; 2] = ["m", "n"];
 #[derive(Clone, Debug)]
 enum Step {
     /// A client sends operation number `kind` on one of the keys to a node.
-    Ask { node: usize, kind: u8, key: u8, name: u8 },
-    /// A node processes its accumulated output; with `comes_back`, it may hold pushes back. It also processes its
+    Execute { node: usize, kind: u8, key: u8, name: u8 },
+    /// A node processes its accumulated output; with `may_batch`, it may hold pushes back. It also processes its
     /// output whenever it receives a message.
-    CarryOut { node: usize, comes_back: bool },
+    ProcessOutput { node: usize, may_batch: bool },
     /// The in-flight message at this index is handled next.
-    Deliver { at: prop::sample::Index, fate: Fate },
+    Deliver { at: prop::sample::Index, fate: MessageFate },
 }
 
 /// The network's treatment of a message.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
+enum MessageFate {
     Arrives,
     /// The message arrives now, and a duplicate arrives later.
-    ComesAgain,
+    IsDuplicated,
     IsLost,
 }
 
 /// The number of operation kinds that involve only a single key; see [`operation`].
-const SIMPLE: u8 = 16;
+const SIMPLE_KINDS: u8 = 16;
 
 /// The total number of operation kinds.
-const ALL: u8 = 26;
+const ALL_KINDS: u8 = 26;
 
 fn steps(kinds: u8) -> impl Strategy<Value = Vec<Step>> {
-    let ask = (0..NODES, 0..kinds, 0..2u8, 0..3u8);
-    let ask = ask.prop_map(|(node, kind, key, name)| Step::Ask { node, kind, key, name });
-    let fate =
-        prop_oneof![3 => Just(Fate::Arrives), 1 => Just(Fate::ComesAgain), 1 => Just(Fate::IsLost)];
+    let execute = (0..NODES, 0..kinds, 0..2u8, 0..3u8);
+    let execute =
+        execute.prop_map(|(node, kind, key, name)| Step::Execute { node, kind, key, name });
+    let fate = prop_oneof![3 => Just(MessageFate::Arrives), 1 => Just(MessageFate::IsDuplicated), 1 => Just(MessageFate::IsLost)];
     let deliver = (any::<prop::sample::Index>(), fate);
     let deliver = deliver.prop_map(|(at, fate)| Step::Deliver { at, fate });
-    let carry_out = (0..NODES, any::<bool>());
-    let carry_out = carry_out.prop_map(|(node, comes_back)| Step::CarryOut { node, comes_back });
-    proptest::collection::vec(prop_oneof![4 => ask, 1 => carry_out, 6 => deliver], 0..130)
+    let process_output = (0..NODES, any::<bool>());
+    let process_output =
+        process_output.prop_map(|(node, may_batch)| Step::ProcessOutput { node, may_batch });
+    proptest::collection::vec(prop_oneof![4 => execute, 1 => process_output, 6 => deliver], 0..130)
 }
 
 /// Nodes whose messages wait until they are delivered.
@@ -67,7 +68,7 @@ struct Cluster {
     shards: Vec<Shard>,
     /// Each node's unprocessed output.
     outputs: Vec<Output>,
-    under_way: VecDeque<(usize, usize, Vec<u8>)>,
+    in_flight: VecDeque<(usize, usize, Vec<u8>)>,
 }
 
 fn id(at: usize) -> NodeId {
@@ -81,9 +82,9 @@ impl Cluster {
             config.roster = false;
             Shard::new(config)
         });
-        let (shards, under_way) = (shards.collect(), VecDeque::new());
+        let (shards, in_flight) = (shards.collect(), VecDeque::new());
         let outputs = (0..NODES).map(|_| Output::default()).collect();
-        let mut cluster = Self { now: Time::START, shards, outputs, under_way };
+        let mut cluster = Self { now: Time::START, shards, outputs, in_flight };
         for at in 0..NODES {
             for other in (0..NODES).filter(|other| *other != at) {
                 cluster.handle(at, Input::PeerUp(id(other), Duration::from_millis(1)));
@@ -94,22 +95,22 @@ impl Cluster {
 
     fn handle(&mut self, at: usize, input: Input<'_>) {
         self.shards[at].handle(self.now, input, &mut self.outputs[at]);
-        self.carry_out(at);
+        self.process_output(at);
     }
 
-    fn carry_out(&mut self, at: usize) {
+    fn process_output(&mut self, at: usize) {
         let mut output = std::mem::take(&mut self.outputs[at]);
         self.shards[at].finish(self.now, &mut output);
         for send in output.send {
             let frame = codec::encode(&send.envelope);
             for to in send.to.iter() {
-                self.under_way.push_back((at, to.0 as usize - 1, frame.clone()));
+                self.in_flight.push_back((at, to.0 as usize - 1, frame.clone()));
             }
         }
     }
 
     fn deliver(&mut self, at: usize) {
-        let Some((from, to, frame)) = self.under_way.remove(at) else { return };
+        let Some((from, to, frame)) = self.in_flight.remove(at) else { return };
         self.handle(
             to,
             Input::Message(
@@ -119,12 +120,12 @@ impl Cluster {
         );
     }
 
-    fn ask(&mut self, at: usize, operation: &Operation<'_>) -> Answer {
-        self.ask_and_see(at, operation).0
+    fn execute(&mut self, at: usize, operation: &Operation<'_>) -> Answer {
+        self.execute_with_write(at, operation).0
     }
 
     /// Executes an operation, and returns its answer and its write. The node's output is left unprocessed.
-    fn ask_and_see(
+    fn execute_with_write(
         &mut self,
         at: usize,
         operation: &Operation<'_>,
@@ -140,30 +141,30 @@ impl Cluster {
 
     fn step(&mut self, step: &Step) {
         match step {
-            Step::Ask { .. } => {}
-            Step::CarryOut { node, comes_back } => {
-                self.outputs[*node].comes_back = *comes_back;
-                self.carry_out(*node);
+            Step::Execute { .. } => {}
+            Step::ProcessOutput { node, may_batch } => {
+                self.outputs[*node].comes_back = *may_batch;
+                self.process_output(*node);
             }
-            Step::Deliver { .. } if self.under_way.is_empty() => {}
+            Step::Deliver { .. } if self.in_flight.is_empty() => {}
             Step::Deliver { at, fate } => {
-                let at = at.index(self.under_way.len());
+                let at = at.index(self.in_flight.len());
                 match fate {
-                    Fate::Arrives => self.deliver(at),
-                    Fate::ComesAgain => {
-                        self.under_way.push_back(self.under_way[at].clone());
+                    MessageFate::Arrives => self.deliver(at),
+                    MessageFate::IsDuplicated => {
+                        self.in_flight.push_back(self.in_flight[at].clone());
                         self.deliver(at);
                     }
-                    Fate::IsLost => drop(self.under_way.remove(at)),
+                    MessageFate::IsLost => drop(self.in_flight.remove(at)),
                 }
             }
         }
     }
 
     fn settle(&mut self) {
-        (0..NODES).for_each(|at| self.carry_out(at));
+        (0..NODES).for_each(|at| self.process_output(at));
         for _ in 0..200 {
-            while !self.under_way.is_empty() {
+            while !self.in_flight.is_empty() {
                 self.deliver(0);
             }
             let wakes = self.shards.iter().enumerate();
@@ -236,8 +237,8 @@ fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
             Operation::Batch { watched: Vec::new(), operations }
         }
         24 => {
-            let (ends, only) = (Ends::At(1 << 40), Only::Always);
-            Operation::Keys(Keys::Expire { key, ends, only })
+            let (expires, only) = (Ends::At(1 << 40), Only::Always);
+            Operation::Keys(Keys::Expire { key, ends: expires, only })
         }
         25 => Operation::Keys(Keys::Persist(key)),
         _ => Operation::zadd(key, name, f64::from(kind)),
@@ -330,16 +331,16 @@ pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
 
 /// Returns a node's answers to all reads of a key.
 fn answers(cluster: &mut Cluster, at: usize, key: &'static str) -> Vec<Answer> {
-    let mut answers: Vec<_> = reads(key).iter().map(|read| cluster.ask(at, read)).collect();
+    let mut answers: Vec<_> = reads(key).iter().map(|read| cluster.execute(at, read)).collect();
     // All nodes use the same seed, so they make the same random choices.
     let (key, scores): (Argument<'static>, _) = (key.into(), true);
     let hash = Operation::Hash(Hash::Random { key, count: Some(2), values: true });
     let set = Operation::Sets(Sets::Random(key, Some(-2)));
     let sorted = Operation::Sorted(Sorted::Random { key, count: Some(2), scores });
-    answers.extend([hash, set, sorted].iter().map(|read| cluster.ask(at, read)));
+    answers.extend([hash, set, sorted].iter().map(|read| cluster.execute(at, read)));
     // Each node lists its keys in a different order.
     let Answer::Array(mut keys) =
-        cluster.ask(at, &Operation::Keys(Keys::All { pattern: "*".into() }))
+        cluster.execute(at, &Operation::Keys(Keys::All { pattern: "*".into() }))
     else {
         panic!("keys are an array")
     };
@@ -353,16 +354,16 @@ proptest! {
     /// read and have the same fingerprint.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn all_answer_alike_in_the_end(steps in steps(ALL)) {
+    fn all_nodes_converge(steps in steps(ALL_KINDS)) {
         let mut cluster = Cluster::new();
         for step in steps {
             match step {
-                Step::Ask { node, kind, key, name } => {
+                Step::Execute { node, kind, key, name } => {
                     let key = MIXED[usize::from(key)];
-                    cluster.ask(node, &operation(kind, key, name));
-                    let members = cluster.ask(node, &Operation::Sets(Sets::Members(key.into())));
+                    cluster.execute(node, &operation(kind, key, name));
+                    let members = cluster.execute(node, &Operation::Sets(Sets::Members(key.into())));
                     if let Answer::Set(members) = members {
-                        let size = cluster.ask(node, &Operation::Sets(Sets::Size(key.into())));
+                        let size = cluster.execute(node, &Operation::Sets(Sets::Size(key.into())));
                         prop_assert_eq!(size, Answer::count(members.len()));
                     }
                 }
@@ -376,45 +377,45 @@ proptest! {
                 prop_assert_eq!(&answers(&mut cluster, at, key), &first, "node {} on {}", at, key);
             }
         }
-        let prints: BTreeSet<_> =
+        let fingerprints: BTreeSet<_> =
             cluster.shards.iter().map(|shard| shard.store().fingerprint().to_string()).collect();
-        prop_assert_eq!(prints.len(), 1);
+        prop_assert_eq!(fingerprints.len(), 1);
     }
 
     /// Without overwrites or deletes, no increment of a counter, member of a set or element of a list is lost.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn nothing_is_lost_that_nobody_replaced(steps in steps(SIMPLE)) {
+    fn concurrent_additions_are_never_lost(steps in steps(SIMPLE_KINDS)) {
         let mut cluster = Cluster::new();
         let (mut sum, mut members, mut pushed) = (0, BTreeSet::new(), 0);
         for step in steps {
             match step {
-                Step::Ask { node, kind: kind @ 2..=4, .. } => {
+                Step::Execute { node, kind: kind @ 2..=4, .. } => {
                     sum += i64::from(kind);
-                    cluster.ask(node, &operation(kind, "count", 0));
+                    cluster.execute(node, &operation(kind, "count", 0));
                 }
-                Step::Ask { node, kind: kind @ 8..=10, name, .. } => {
+                Step::Execute { node, kind: kind @ 8..=10, name, .. } => {
                     members.insert(name);
-                    cluster.ask(node, &operation(kind, "set", name));
+                    cluster.execute(node, &operation(kind, "set", name));
                 }
-                Step::Ask { node, kind: kind @ 12..=13, name, .. } => {
+                Step::Execute { node, kind: kind @ 12..=13, name, .. } => {
                     pushed += 2;
-                    cluster.ask(node, &operation(kind, "list", name));
+                    cluster.execute(node, &operation(kind, "list", name));
                 }
                 other => cluster.step(&other),
             }
         }
         cluster.settle();
         for at in 0..NODES {
-            let count = cluster.ask(at, &Operation::Text(Text::Get("count".into())));
+            let count = cluster.execute(at, &Operation::Text(Text::Get("count".into())));
             let expected = match sum {
                 0 => Answer::Nil,
                 sum => Answer::bulk(sum.to_string()),
             };
             prop_assert_eq!(count, expected);
-            let size = cluster.ask(at, &Operation::Sets(Sets::Size("set".into())));
+            let size = cluster.execute(at, &Operation::Sets(Sets::Size("set".into())));
             prop_assert_eq!(size, Answer::count(members.len()));
-            let length = cluster.ask(at, &Operation::Lists(Lists::Length("list".into())));
+            let length = cluster.execute(at, &Operation::Lists(Lists::Length("list".into())));
             prop_assert_eq!(length, Answer::count(pushed));
         }
     }
@@ -423,14 +424,14 @@ proptest! {
     /// at a greater stamp. The model tracks which `SET` and `DEL` writes a node had received when its count began.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn a_number_has_every_increment_that_nothing_covers(steps in steps(5)) {
+    fn counter_keeps_every_increment_that_is_not_superseded(steps in steps(5)) {
         let mut cluster = Cluster::new();
         // `bases` has each `SET` or `DEL` with its resulting value. `from` has the stamp at which each node's current
         // count began.
         let (mut bases, mut from) = (BTreeMap::new(), [None; NODES]);
         let mut increments = Vec::new();
         for step in steps {
-            let Step::Ask { node, kind, .. } = step else {
+            let Step::Execute { node, kind, .. } = step else {
                 cluster.step(&step);
                 continue;
             };
@@ -438,7 +439,7 @@ proptest! {
                 cluster.shards[node].vector().contains(*dot)
             });
             let seen = seen.map(|((stamp, _), _)| *stamp).max();
-            let (_, written) = cluster.ask_and_see(node, &operation(kind, "count", 0));
+            let (_, written) = cluster.execute_with_write(node, &operation(kind, "count", 0));
             match (kind, written) {
                 (0, Some(written)) => drop(bases.insert(written, Some(7))),
                 // Deleting an absent key writes nothing.
@@ -455,14 +456,14 @@ proptest! {
         let base = bases.last_key_value();
         let stamp = base.map(|((stamp, _), _)| *stamp);
         let counts = increments.iter().filter(|(from, _)| *from > stamp).map(|(_, by)| by);
-        let left = base.and_then(|(_, left)| *left);
+        let base_value = base.and_then(|(_, base_value)| *base_value);
         let sum: i64 = counts.sum();
-        let expected = match (left, sum) {
+        let expected = match (base_value, sum) {
             (None, 0) => Answer::Nil,
-            (left, sum) => Answer::bulk((left.unwrap_or_default() + sum).to_string()),
+            (base_value, sum) => Answer::bulk((base_value.unwrap_or_default() + sum).to_string()),
         };
         for at in 0..NODES {
-            let count = cluster.ask(at, &Operation::Text(Text::Get("count".into())));
+            let count = cluster.execute(at, &Operation::Text(Text::Get("count".into())));
             prop_assert_eq!(&count, &expected, "at node {}", at);
         }
     }
@@ -471,7 +472,7 @@ proptest! {
     /// tracks which adds each node has received.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn an_add_wins_over_a_removal_that_had_not_seen_it(steps in steps(SIMPLE)) {
+    fn an_add_wins_over_a_removal_that_had_not_seen_it(steps in steps(SIMPLE_KINDS)) {
         let mut cluster = Cluster::new();
         // The member of each add by its dot, and the adds that a removal had seen.
         let (mut adds, mut removed) = (BTreeMap::new(), BTreeSet::new());
@@ -479,13 +480,13 @@ proptest! {
         let (mut stamps, mut deleted) = (BTreeMap::new(), None);
         for step in steps {
             match step {
-                Step::Ask { node, kind: 1, .. } => {
-                    let (_, written) = cluster.ask_and_see(node, &operation(1, "set", 0));
+                Step::Execute { node, kind: 1, .. } => {
+                    let (_, written) = cluster.execute_with_write(node, &operation(1, "set", 0));
                     deleted = deleted.max(written.map(|(stamp, _)| stamp));
                 }
-                Step::Ask { node, kind: kind @ 8..=11, name, .. } => {
+                Step::Execute { node, kind: kind @ 8..=11, name, .. } => {
                     let before = cluster.shards[node].vector().clone();
-                    let (_, written) = cluster.ask_and_see(node, &operation(kind, "set", name));
+                    let (_, written) = cluster.execute_with_write(node, &operation(kind, "set", name));
                     if kind == 11 {
                         // Seeing an add implies seeing the same origin's earlier adds of that member, which it
                         // replaced.
@@ -511,15 +512,15 @@ proptest! {
             }
         }
         cluster.settle();
-        let stands = adds.iter().filter(|(dot, _)| {
+        let surviving = adds.iter().filter(|(dot, _)| {
             !removed.contains(*dot) && stamps.get(*dot).copied() > deleted
         });
-        let stands: BTreeSet<u8> = stands.map(|(_, name)| *name).collect();
+        let surviving: BTreeSet<u8> = surviving.map(|(_, name)| *name).collect();
         for at in 0..NODES {
-            for name in &stands {
+            for name in &surviving {
                 let member: Argument<'static> = ["x", "y", "z"][usize::from(*name)].into();
-                let shown = cluster.ask(at, &Operation::Sets(Sets::Contains("set".into(), member)));
-                prop_assert_eq!(shown, Answer::flag(true), "member {} at node {}", name, at);
+                let answer = cluster.execute(at, &Operation::Sets(Sets::Contains("set".into(), member)));
+                prop_assert_eq!(answer, Answer::flag(true), "member {} at node {}", name, at);
             }
         }
     }

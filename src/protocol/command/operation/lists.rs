@@ -110,11 +110,11 @@ impl<'a> Lists<'a> {
 
     /// Whether the operation may use more memory; see [`super::Operation::may_grow`].
     pub(super) fn may_grow(&self) -> bool {
-        let takes_away = matches!(
+        let only_removes = matches!(
             self,
             Self::Pop { .. } | Self::PopFirst { .. } | Self::Remove(..) | Self::Trim(..)
         );
-        self.is_write() && !takes_away
+        self.is_write() && !only_removes
     }
 
     pub(super) fn needs_order(&self) -> Option<Why> {
@@ -150,7 +150,7 @@ impl<'a> Lists<'a> {
                 push(cx, key, elements, *end, *present).map(Answer::count)
             }
             Self::Pop { key, end, count } => {
-                let exists = cx.look_for(key, Kind::List, |shown| shown.kind().is_some())?;
+                let exists = cx.read_as(key, Kind::List, |view| view.kind().is_some())?;
                 let popped = pop(cx, key, *end, count.unwrap_or(1))?;
                 Ok(match count {
                     None => Answer::bulk_or_nil(popped.into_iter().next()),
@@ -160,28 +160,28 @@ impl<'a> Lists<'a> {
             }
             Self::PopFirst { keys, end, count } => {
                 for key in keys {
-                    if cx.look_for(key, Kind::List, |shown| shown.kind().is_some())? {
+                    if cx.read_as(key, Kind::List, |view| view.kind().is_some())? {
                         let popped = pop(cx, key, *end, *count)?;
                         let popped = [Answer::bulk(key), Answer::bulks(popped)];
-                        return Ok(Answer::several(Answer::Array, popped));
+                        return Ok(Answer::collect_bounded(Answer::Array, popped));
                     }
                 }
                 Ok(Answer::NilArray)
             }
-            Self::Range(key, start, end) => cx.look_for(key, Kind::List, |shown| {
-                let span = span(*start, *end, length(shown)).unwrap_or(0..0);
-                let skipped = shown.elements().skip(span.start).take(span.len());
+            Self::Range(key, start, end) => cx.read_as(key, Kind::List, |view| {
+                let span = span(*start, *end, length(view)).unwrap_or(0..0);
+                let skipped = view.elements().skip(span.start).take(span.len());
                 Answer::bulks(skipped.map(|(_, element)| element))
             }),
-            Self::Length(key) => cx.look_for(key, Kind::List, |shown| Answer::count(length(shown))),
-            Self::Index(key, index) => cx.look_for(key, Kind::List, |shown| {
-                let at = at(shown, *index);
+            Self::Length(key) => cx.read_as(key, Kind::List, |view| Answer::count(length(view))),
+            Self::Index(key, index) => cx.read_as(key, Kind::List, |view| {
+                let at = at(view, *index);
                 Answer::bulk_or_nil(at.map(|(_, element)| element))
             }),
             Self::Set(key, index, element) => {
-                let found = cx.look_for(key, Kind::List, |shown| match shown.kind() {
+                let found = cx.read_as(key, Kind::List, |view| match view.kind() {
                     None => Err(Refused::NoKey),
-                    Some(_) => at(shown, *index).map(|(place, _)| place).ok_or(Refused::NoIndex),
+                    Some(_) => at(view, *index).map(|(place, _)| place).ok_or(Refused::NoIndex),
                 })??;
                 cx.put(key, role::list_field(found), Content::from(&**element));
                 Ok(Answer::Ok)
@@ -192,69 +192,69 @@ impl<'a> Lists<'a> {
             Self::Remove(key, count, element) => {
                 let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
                 let wanted = if *count == 0 { usize::MAX } else { wanted };
-                let (found, all) = cx.look_for(key, Kind::List, |shown| {
+                let (found, len) = cx.read_as(key, Kind::List, |view| {
                     let equal = |it: &(Place, &[u8])| it.1 == &**element;
-                    let elements = shown.kind().map(|_| shown.elements());
+                    let elements = view.kind().map(|_| view.elements());
                     let elements = elements.into_iter().flatten();
                     let places: Vec<_> = match *count < 0 {
                         false => elements.filter(equal).take(wanted).collect(),
                         true => elements.rev().filter(equal).take(wanted).collect(),
                     };
                     let places: Vec<_> = places.into_iter().map(|(place, _)| place).collect();
-                    (places, length(shown))
+                    (places, length(view))
                 })?;
-                take(cx, key, &found, all);
+                remove_places(cx, key, &found, len);
                 Ok(Answer::count(found.len()))
             }
             Self::Trim(key, start, end) => {
-                let (gone, all) = cx.look_for(key, Kind::List, |shown| {
-                    let all = length(shown);
-                    let kept = span(*start, *end, all).unwrap_or(0..0);
-                    let left = shown.elements().take(kept.start);
-                    let right = shown.elements().rev().take(all - kept.end);
-                    (left.chain(right).map(|(place, _)| place).collect::<Vec<_>>(), all)
+                let (trimmed, len) = cx.read_as(key, Kind::List, |view| {
+                    let len = length(view);
+                    let kept = span(*start, *end, len).unwrap_or(0..0);
+                    let left = view.elements().take(kept.start);
+                    let right = view.elements().rev().take(len - kept.end);
+                    (left.chain(right).map(|(place, _)| place).collect::<Vec<_>>(), len)
                 })?;
-                take(cx, key, &gone, all);
+                remove_places(cx, key, &trimmed, len);
                 Ok(Answer::Ok)
             }
             Self::Move { from, to, from_end, to_end } => move_one(cx, from, to, *from_end, *to_end),
             Self::Position { key, element, rank, count, compared_max } => {
-                cx.look_for(key, Kind::List, |shown| {
-                    position(shown, element, *rank, *count, *compared_max)
+                cx.read_as(key, Kind::List, |view| {
+                    position(view, element, *rank, *count, *compared_max)
                 })
             }
         }
     }
 }
 
-fn length(shown: Shown<'_>) -> usize {
-    shown.kind().map_or(0, |_| shown.count_of(Kind::List))
+fn length(view: Shown<'_>) -> usize {
+    view.kind().map_or(0, |_| view.count_of(Kind::List))
 }
 
-fn at(shown: Shown<'_>, index: i64) -> Option<(Place, &[u8])> {
-    let length = length(shown);
+fn at(view: Shown<'_>, index: i64) -> Option<(Place, &[u8])> {
+    let length = length(view);
     let span = span(index, index, length).filter(|_| index >= -(length as i64))?;
     match span.start < length / 2 {
-        true => shown.elements().nth(span.start),
-        false => shown.elements().nth_back(length - 1 - span.start),
+        true => view.elements().nth(span.start),
+        false => view.elements().nth_back(length - 1 - span.start),
     }
 }
 
 /// Returns the number for the next push at `end`.
-fn beyond(shown: Shown<'_>, end: End) -> i64 {
-    let mut elements = shown.elements();
+fn next_push_number(view: Shown<'_>, end: End) -> i64 {
+    let mut elements = view.elements();
     let outermost = match end {
-        _ if shown.kind().is_none() => None,
+        _ if view.kind().is_none() => None,
         End::Left => elements.next(),
         End::Right => elements.next_back(),
     };
     // The first `LPUSH` takes a negative number, so that a place's sign shows which end was pushed to.
     let first = if end == End::Left { -SPACING } else { 0 };
-    outermost.map_or(first, |(place, _)| further(place.number, end))
+    outermost.map_or(first, |(place, _)| step_towards(place.number, end))
 }
 
 /// Returns the number of the next place towards `end`.
-fn further(number: i64, end: End) -> i64 {
+fn step_towards(number: i64, end: End) -> i64 {
     match end {
         End::Left => number.saturating_sub(SPACING),
         End::Right => number.saturating_add(SPACING),
@@ -270,12 +270,12 @@ fn push(
     present: bool,
 ) -> Result<usize, Refused> {
     let (number, before) =
-        cx.look_for(key, Kind::List, |shown| (beyond(shown, end), length(shown)))?;
+        cx.read_as(key, Kind::List, |view| (next_push_number(view, end), length(view)))?;
     if present && before == 0 {
         return Ok(0);
     }
     if before == 0 {
-        cx.begin(key);
+        cx.prepare_new_key(key);
     }
     if cx.context.is_copy && end == End::Right {
         append_copy(cx, key, elements, number);
@@ -295,16 +295,16 @@ fn push(
 /// Appends elements of a copy, at places that do not depend on how the copy is divided into pushes. `free` is the next
 /// number beyond the list's end.
 fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], free: i64) {
-    let open_run = cx.look(key, |shown| {
-        let (last, _) = shown.elements().next_back().filter(|it| it.0.origin == COPY_ORIGIN)?;
-        let run = shown.elements().rev().take_while(|(place, _)| place.number == last.number);
+    let open_run = cx.read(key, |view| {
+        let (last, _) = view.elements().next_back().filter(|it| it.0.origin == COPY_ORIGIN)?;
+        let run = view.elements().rev().take_while(|(place, _)| place.number == last.number);
         let bytes: usize = run.map(|(_, element)| element.len()).sum();
         Some((last.number, last.index.saturating_add(1), bytes))
     });
     let (mut number, mut index, mut bytes) = open_run.unwrap_or((free, 0, 0));
     for element in elements {
         if index >= COPY_RUN_ELEMENTS_MAX || bytes >= COPY_RUN_BYTES_MAX {
-            (number, index, bytes) = (further(number, End::Right), 0, 0);
+            (number, index, bytes) = (step_towards(number, End::Right), 0, 0);
         }
         let place = Place { number, origin: COPY_ORIGIN, index };
         cx.put(key, role::list_field(place), Content::from(&**element));
@@ -324,30 +324,30 @@ fn first_index(cx: &Execution<'_>) -> u32 {
 }
 
 /// Removes the elements at `places`, given the list's current length.
-fn take(cx: &mut Execution<'_>, key: &[u8], places: &[Place], all: usize) {
+fn remove_places(cx: &mut Execution<'_>, key: &[u8], places: &[Place], len: usize) {
     for place in places {
         cx.put(key, role::list_field(*place), Content::Tombstone);
     }
-    if !places.is_empty() && places.len() == all {
-        cx.end_collection(key, Kind::List);
+    if !places.is_empty() && places.len() == len {
+        cx.on_collection_emptied(key, Kind::List);
     }
 }
 
 fn pop(cx: &mut Execution<'_>, key: &[u8], end: End, count: u64) -> Result<Vec<Vec<u8>>, Refused> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
-    let (popped, all) = cx.look_for(key, Kind::List, |shown| {
-        let all = length(shown);
-        let own = |(place, element): (Place, &[u8])| (place, element.to_vec());
-        let count = count.min(all);
+    let (popped, len) = cx.read_as(key, Kind::List, |view| {
+        let len = length(view);
+        let to_owned = |(place, element): (Place, &[u8])| (place, element.to_vec());
+        let count = count.min(len);
         let popped: Vec<_> = match end {
-            End::Left => shown.elements().take(count).collect(),
-            End::Right => shown.elements().rev().take(count).collect(),
+            End::Left => view.elements().take(count).collect(),
+            End::Right => view.elements().rev().take(count).collect(),
         };
-        part::are_short(popped.iter().map(|(_, element)| *element))?;
-        Ok((popped.into_iter().map(own).collect::<Vec<_>>(), all))
+        part::check_answer_size(popped.iter().map(|(_, element)| *element))?;
+        Ok((popped.into_iter().map(to_owned).collect::<Vec<_>>(), len))
     })??;
     let places: Vec<_> = popped.iter().map(|(place, _)| *place).collect();
-    take(cx, key, &places, all);
+    remove_places(cx, key, &places, len);
     Ok(popped.into_iter().map(|(_, element)| element).collect())
 }
 
@@ -358,21 +358,21 @@ fn move_one(
     from_end: End,
     to_end: End,
 ) -> Result<Answer, Refused> {
-    let exists = cx.look_for(from, Kind::List, |shown| shown.kind().is_some())?;
+    let exists = cx.read_as(from, Kind::List, |view| view.kind().is_some())?;
     if !exists {
         return Ok(Answer::Nil);
     }
-    cx.look_for(to, Kind::List, |_| ())?;
-    let (place, element, all) = cx
-        .look_for(from, Kind::List, |shown| {
-            let mut elements = shown.elements();
+    cx.read_as(to, Kind::List, |_| ())?;
+    let (place, element, len) = cx
+        .read_as(from, Kind::List, |view| {
+            let mut elements = view.elements();
             let one = if from_end == End::Left { elements.next() } else { elements.next_back() };
-            one.map(|(place, element)| (place, element.to_vec(), length(shown)))
+            one.map(|(place, element)| (place, element.to_vec(), length(view)))
         })?
         .ok_or(Refused::NoKey)?;
     // Push before removing, so that rotating a list of one element never empties it.
     push(cx, to, &[Argument(&element)], to_end, false)?;
-    take(cx, from, &[place], if from == to { usize::MAX } else { all });
+    remove_places(cx, from, &[place], if from == to { usize::MAX } else { len });
     Ok(Answer::Bulk(element))
 }
 
@@ -383,22 +383,22 @@ fn insert(
     pivot: &[u8],
     element: &[u8],
 ) -> Result<Answer, Refused> {
-    let found = cx.look_for(key, Kind::List, |shown| {
-        shown.kind()?;
-        let at = shown.elements().position(|(_, it)| it == pivot);
-        Some((at, length(shown)))
+    let found = cx.read_as(key, Kind::List, |view| {
+        view.kind()?;
+        let at = view.elements().position(|(_, it)| it == pivot);
+        Some((at, length(view)))
     })?;
-    let Some((at, all)) = found else { return Ok(Answer::Integer(0)) };
+    let Some((at, len)) = found else { return Ok(Answer::Integer(0)) };
     let Some(at) = at else { return Ok(Answer::Integer(-1)) };
     // From here on, `at` is the new element's index.
     let at = if before { at } else { at + 1 };
-    if at == 0 || at == all {
+    if at == 0 || at == len {
         let end = if at == 0 { End::Left } else { End::Right };
         return push(cx, key, &[Argument(element)], end, false).map(Answer::count);
     }
     // If there is no gap, renumber the fewest following elements that make enough room.
-    let (left, step, moved) = cx.look(key, |shown| {
-        let mut elements = shown.elements().skip(at - 1);
+    let (left, step, moved) = cx.read(key, |view| {
+        let mut elements = view.elements().skip(at - 1);
         let left = elements.next().map_or(0, |(place, _)| place.number);
         let mut moved = Vec::new();
         for (place, element) in elements {
@@ -422,17 +422,17 @@ fn insert(
     for (place, content) in places {
         cx.put(key, role::list_field(place), content);
     }
-    Ok(Answer::count(all + 1))
+    Ok(Answer::count(len + 1))
 }
 
 fn position(
-    shown: Shown<'_>,
+    view: Shown<'_>,
     element: &[u8],
     rank: i64,
     count: Option<u64>,
     compared_max: u64,
 ) -> Answer {
-    let all = length(shown);
+    let len = length(view);
     let bound = |bound: u64| match bound {
         0 => usize::MAX,
         bound => usize::try_from(bound).unwrap_or(usize::MAX),
@@ -441,7 +441,7 @@ fn position(
     let wanted = count.map_or(1, bound);
     let equal = |it: &(usize, (Place, &[u8]))| it.1.1 == element;
     let compared = bound(compared_max);
-    let elements = shown.elements().take(all);
+    let elements = view.elements().take(len);
     let found: Vec<_> = match rank < 0 {
         false => {
             let numbered = elements.enumerate().take(compared).filter(equal);
@@ -455,6 +455,6 @@ fn position(
     };
     match count {
         None => found.first().map_or(Answer::Nil, |at| Answer::count(*at)),
-        Some(_) => Answer::several(Answer::Array, found.into_iter().map(Answer::count)),
+        Some(_) => Answer::collect_bounded(Answer::Array, found.into_iter().map(Answer::count)),
     }
 }

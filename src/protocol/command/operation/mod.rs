@@ -50,9 +50,9 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Reader, Store};
 
-pub(in crate::protocol::command) use execution::{Execution, fits};
+pub(in crate::protocol::command) use execution::{Execution, check_names};
 pub(in crate::protocol::command) use keys::Snapshot;
-pub(in crate::protocol::command) use random::Sequence;
+pub(in crate::protocol::command) use random::StableRng;
 pub(in crate::protocol::command) use text::write as write_text;
 
 pub use crate::protocol::model::number::{exact_score, float, integer, range_end, score};
@@ -77,7 +77,7 @@ pub const TEXT_BYTES_MAX: usize = crate::protocol::model::cell::VALUE_BYTES_MAX;
 pub const BATCH_MAX: usize = 65_536;
 
 /// The initial buffer size for an encoded operation. Most operations fit, and so need only one allocation.
-const USUAL_BYTES: usize = 192;
+const INITIAL_CAPACITY: usize = 192;
 
 /// The tag of a `SET` without options: the one byte that MessagePack never uses. It is followed by the key's length in
 /// one byte, the key and the value. In MessagePack, four variant names would take a fifth of the bytes, and every voter
@@ -335,7 +335,7 @@ impl<'a> Operation<'a> {
         {
             return [&[PLAIN_SET, length], key.0, value.0].concat();
         }
-        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
         msgpack::append(&mut bytes, self);
         bytes
     }
@@ -410,16 +410,16 @@ fn perform(cx: &mut Execution<'_>, operation: &Operation<'_>) -> Answer {
     {
         return Refused::NeedsOrder(why).into();
     }
-    perform_allowed(cx, operation).unwrap_or_else(Answer::Refused)
+    perform_in_any_mode(cx, operation).unwrap_or_else(Answer::Refused)
 }
 
 /// Executes an operation, without checking whether the consistency mode allows it.
-pub(super) fn perform_allowed(
+pub(super) fn perform_in_any_mode(
     cx: &mut Execution<'_>,
     operation: &Operation<'_>,
 ) -> Result<Answer, Refused> {
     let (of_values, of_tombstones) = operation.events();
-    cx.name_events(of_values, of_tombstones);
+    cx.set_events(of_values, of_tombstones);
     match operation {
         Operation::Keys(operation) => operation.perform(cx),
         Operation::Text(operation) => operation.perform(cx),
@@ -428,18 +428,19 @@ pub(super) fn perform_allowed(
         Operation::Lists(operation) => operation.perform(cx),
         Operation::Sorted(operation) => operation.perform(cx),
         Operation::Batch { watched, operations } => {
-            let as_it_was = |(key, version): &(Argument<'_>, Version)| cx.version(key) == *version;
-            if !watched.iter().all(as_it_was) {
+            let is_unchanged =
+                |(key, version): &(Argument<'_>, Version)| cx.version(key) == *version;
+            if !watched.iter().all(is_unchanged) {
                 return Ok(Answer::NilArray);
             }
             cx.stage();
             let steps = operations.iter().map(|operation| {
                 let perform = move |cx: &mut Execution<'_>| {
-                    perform_allowed(cx, operation).unwrap_or_else(Answer::Refused)
+                    perform_in_any_mode(cx, operation).unwrap_or_else(Answer::Refused)
                 };
                 (Some(operation), operation.is_write(), perform)
             });
-            perform_together(cx, steps)
+            perform_transaction(cx, steps)
         }
     }
 }
@@ -448,7 +449,7 @@ pub(super) fn perform_allowed(
 /// If the combined answer is too large, the whole transaction is refused.
 ///
 /// Each item is the step's operation (if it has one), whether it writes, and the function that executes it.
-pub(super) fn perform_together<'s>(
+pub(super) fn perform_transaction<'s>(
     cx: &mut Execution<'_>,
     steps: impl ExactSizeIterator<
         Item = (Option<&'s Operation<'s>>, bool, impl FnOnce(&mut Execution<'_>) -> Answer),

@@ -15,7 +15,7 @@ use crate::protocol::model::glob;
 use crate::protocol::store::{Kind, Order, Shown, hash};
 
 /// The maximum size of a scan page, give or take one member, regardless of its `COUNT` hint.
-const PART_BYTES: usize = 16 * 1024 * 1024;
+const PAGE_BYTES: usize = 16 * 1024 * 1024;
 
 /// The arguments for one page of `HSCAN`, `SSCAN` or `ZSCAN`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,51 +34,53 @@ impl Part<'_> {
     /// cell's bytes, or returns [`Answer::Nil`] to omit it.
     pub(super) fn answer(
         &self,
-        shown: Shown<'_>,
+        view: Shown<'_>,
         kind: Kind,
 
         value: impl Fn(&[u8]) -> Answer,
     ) -> Answer {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
-        let (mut told, mut next, mut looked_at, mut last) = (Vec::new(), 0, 0, None);
+        let (mut items, mut next, mut examined, mut last) = (Vec::new(), 0, 0, None);
         let mut bytes = 0;
-        let orders = Order::of_scan(shown.count_of(kind), count, self.cursor);
-        'page: for members in orders.filter_map(|by| shown.ordered(kind, by)) {
+        let orders = Order::of_scan(view.count_of(kind), count, self.cursor);
+        'page: for members in orders.filter_map(|by| view.ordered(kind, by)) {
             for (member, content) in
                 members.part(members.before_hash(kind, self.cursor)..members.len())
             {
                 if last == Some(member) {
                     continue;
                 }
-                let is_full = looked_at >= count || bytes >= PART_BYTES;
+                let is_full = examined >= count || bytes >= PAGE_BYTES;
                 if is_full && last.map(hash) != Some(hash(member)) {
                     next = hash(member);
                     break 'page;
                 }
-                (looked_at, last) = (looked_at + 1, Some(member));
+                (examined, last) = (examined + 1, Some(member));
                 if self.pattern.is_none_or(|pattern| glob::matches(&pattern, member)) {
                     bytes += member.len() + content.len();
-                    told.push(Answer::bulk(member));
-                    told.extend(Some(value(content)).filter(|value| *value != Answer::Nil));
+                    items.push(Answer::bulk(member));
+                    items.extend(Some(value(content)).filter(|value| *value != Answer::Nil));
                 }
             }
         }
-        Answer::Array(vec![Answer::bulk(next.to_string()), Answer::Array(told)])
+        Answer::Array(vec![Answer::bulk(next.to_string()), Answer::Array(items)])
     }
 }
 
 /// Checks, before they are copied, that names or values fit into one answer together.
-pub(super) fn are_short<'a>(mut all: impl Iterator<Item = &'a [u8]>) -> Result<(), Refused> {
+pub(super) fn check_answer_size<'a>(
+    mut all: impl Iterator<Item = &'a [u8]>,
+) -> Result<(), Refused> {
     let mut bytes = 0;
-    let is_short = all.all(|one| {
-        bytes += one.len();
+    let is_short = all.all(|item| {
+        bytes += item.len();
         bytes <= ANSWER_BYTES_MAX
     });
     if is_short { Ok(()) } else { Err(Refused::TooMuch) }
 }
 
 /// Removes pairs with duplicate names, keeping the last value of each.
-pub(super) fn last_of_each<'a, 'p, T: Copy>(
+pub(super) fn dedup_pairs<'a, 'p, T: Copy>(
     pairs: &'p [(Argument<'a>, T)],
 ) -> Cow<'p, [(Argument<'a>, T)]> {
     match pairs {
@@ -88,7 +90,7 @@ pub(super) fn last_of_each<'a, 'p, T: Copy>(
 }
 
 /// Removes duplicate names.
-pub(super) fn each_once<'a, 'p>(names: &'p [Argument<'a>]) -> Cow<'p, [Argument<'a>]> {
+pub(super) fn dedup_names<'a, 'p>(names: &'p [Argument<'a>]) -> Cow<'p, [Argument<'a>]> {
     match names {
         [_] => names.into(),
         names => names.iter().copied().collect::<BTreeSet<_>>().into_iter().collect(),
@@ -110,23 +112,23 @@ pub(super) fn choose(
         if count < -CHOSEN_MAX {
             return Err(Refused::TooMany);
         }
-        return Ok((count..0).map(|_| cx.below(size)).collect());
+        return Ok((count..0).map(|_| cx.random_below(size)).collect());
     }
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(size);
     if count < size / 4 {
         // Source: Bentley and Floyd 1987, "Programming Pearls: A Sample of Brilliance", CACM 30(9).
         let mut taken = BTreeSet::new();
         let chosen = (size - count..size).map(|last| {
-            let one = cx.below(last + 1);
-            let one = if taken.contains(&one) { last } else { one };
-            taken.insert(one);
-            one
+            let index = cx.random_below(last + 1);
+            let index = if taken.contains(&index) { last } else { index };
+            taken.insert(index);
+            index
         });
         return Ok(chosen.collect());
     }
     let mut all: Vec<usize> = (0..size).collect();
     for at in 0..count {
-        let other = at + cx.below(size - at);
+        let other = at + cx.random_below(size - at);
         all.swap(at, other);
     }
     all.truncate(count);

@@ -11,9 +11,9 @@ const MASK: u64 = 0x8bb8_4b93_962e_acc9;
 
 /// A generator whose output for a seed never changes.
 #[derive(Clone)]
-pub(in crate::protocol::command) struct Sequence(u64);
+pub(in crate::protocol::command) struct StableRng(u64);
 
-impl Sequence {
+impl StableRng {
     pub(in crate::protocol::command) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -56,7 +56,7 @@ mod tests {
                 [7183785917964349656, 89281162653717348, 7204196869563128509, 7825417434741854613],
             ),
         ] {
-            let mut sequence = Sequence::new(seed);
+            let mut sequence = StableRng::new(seed);
             assert_eq!([(); 4].map(|()| sequence.below(end)), expected, "seed {seed}");
         }
     }

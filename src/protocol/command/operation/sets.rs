@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::execution::{Execution, fits};
+use super::execution::{Execution, check_names};
 use super::part::Part;
 use super::{Answer, Argument, Refused, Why, part};
 use crate::protocol::model::cell::{Content, Field};
@@ -111,9 +111,12 @@ impl<'a> Sets<'a> {
         Ok(match self {
             Self::Add(key, names) => Answer::count(add(cx, key, names)?),
             Self::Remove(key, names) => Answer::count(remove(cx, key, names)?),
-            Self::Members(key) => cx.look_for(key, Kind::Set, |shown| {
-                let members = shown.kind().map(|_| shown.members());
-                Answer::several(Answer::Set, members.into_iter().flatten().map(Answer::bulk))
+            Self::Members(key) => cx.read_as(key, Kind::Set, |view| {
+                let members = view.kind().map(|_| view.members());
+                Answer::collect_bounded(
+                    Answer::Set,
+                    members.into_iter().flatten().map(Answer::bulk),
+                )
             })?,
             Self::Contains(key, member) => Answer::flag(contains(cx, key, member)?),
             Self::ContainsMany(key, names) => {
@@ -131,22 +134,22 @@ impl<'a> Sets<'a> {
             }
             Self::Move { from, to, member } => {
                 // If the source does not exist, the destination's type is not checked.
-                if !cx.look_for(from, Kind::Set, |shown| shown.kind().is_some())? {
+                if !cx.read_as(from, Kind::Set, |view| view.kind().is_some())? {
                     return Ok(Answer::Integer(0));
                 }
-                cx.look_for(to, Kind::Set, |_| ())?;
-                let there = contains(cx, from, member)?;
-                if there && from != to {
+                cx.read_as(to, Kind::Set, |_| ())?;
+                let is_member = contains(cx, from, member)?;
+                if is_member && from != to {
                     remove(cx, from, &[*member])?;
                     add(cx, to, &[*member])?;
                 }
-                Answer::flag(there)
+                Answer::flag(is_member)
             }
-            Self::Combine(how, keys) => told(&combined(cx, *how, keys)?),
+            Self::Combine(how, keys) => to_answer(&combined(cx, *how, keys)?),
             Self::Store { how, to, keys } => {
                 let members = combined(cx, *how, keys)?;
-                let was_there = cx.kind(to).is_some();
-                if was_there || !members.is_empty() {
+                let existed = cx.kind(to).is_some();
+                if existed || !members.is_empty() {
                     cx.put(to, Field::whole_key(), Content::Tombstone);
                 }
                 for member in &members {
@@ -160,33 +163,33 @@ impl<'a> Sets<'a> {
                 Answer::count(if limit == 0 { size } else { size.min(limit) })
             }
             Self::Scan(key, part) => {
-                cx.look_for(key, Kind::Set, |shown| part.answer(shown, Kind::Set, |_| Answer::Nil))?
+                cx.read_as(key, Kind::Set, |view| part.answer(view, Kind::Set, |_| Answer::Nil))?
             }
         })
     }
 }
 
-fn told(members: &Members) -> Answer {
-    Answer::several(Answer::Set, members.iter().map(Answer::bulk))
+fn to_answer(members: &Members) -> Answer {
+    Answer::collect_bounded(Answer::Set, members.iter().map(Answer::bulk))
 }
 
 fn members(cx: &Execution<'_>, key: &[u8]) -> Result<Members, Refused> {
-    cx.look_for(key, Kind::Set, |shown| match shown.kind() {
-        Some(_) => shown.members().map(<[u8]>::to_vec).collect(),
+    cx.read_as(key, Kind::Set, |view| match view.kind() {
+        Some(_) => view.members().map(<[u8]>::to_vec).collect(),
         None => Members::new(),
     })
 }
 
 fn size(cx: &Execution<'_>, key: &[u8]) -> Result<usize, Refused> {
-    cx.look_for(key, Kind::Set, |shown| shown.kind().map_or(0, |_| shown.set_size()))
+    cx.read_as(key, Kind::Set, |view| view.kind().map_or(0, |_| view.set_size()))
 }
 
 fn contains(cx: &Execution<'_>, key: &[u8], member: &[u8]) -> Result<bool, Refused> {
-    cx.look_for(key, Kind::Set, |shown| has(&shown, member))
+    cx.read_as(key, Kind::Set, |view| has(&view, member))
 }
 
-fn has(shown: &Shown<'_>, member: &[u8]) -> bool {
-    shown.kind().is_some() && shown.has_member(&role::set_prefix(member))
+fn has(view: &Shown<'_>, member: &[u8]) -> bool {
+    view.kind().is_some() && view.has_member(&role::set_prefix(member))
 }
 
 fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<Members, Refused> {
@@ -202,8 +205,8 @@ fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<M
     for key in others {
         match how {
             Combine::Union => all.extend(members(cx, key)?),
-            Combine::Inter | Combine::Diff => cx.look_for(key, Kind::Set, |shown| {
-                all.retain(|member| has(&shown, member) == (how == Combine::Inter));
+            Combine::Inter | Combine::Diff => cx.read_as(key, Kind::Set, |view| {
+                all.retain(|member| has(&view, member) == (how == Combine::Inter));
             })?,
         }
     }
@@ -212,68 +215,68 @@ fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<M
 
 /// Adds members, and returns how many are new.
 fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usize, Refused> {
-    fits(names)?;
-    let (origin, names) = (cx.origin(), part::each_once(names));
-    let (found, nothing) = cx.look_for(key, Kind::Set, |shown| {
-        let nothing = shown.kind().is_none();
+    check_names(names)?;
+    let (origin, names) = (cx.origin(), part::dedup_names(names));
+    let (found, is_absent) = cx.read_as(key, Kind::Set, |view| {
+        let is_absent = view.kind().is_none();
         let find = |name: &Argument<'_>| {
             let own = role::set_name(name, origin);
-            let others = || shown.has_member(role::set_prefix_of(own.as_bytes()));
-            let is_member = shown.has(own.as_bytes()) || !nothing && others();
+            let others = || view.has_member(role::set_prefix_of(own.as_bytes()));
+            let is_member = view.has(own.as_bytes()) || !is_absent && others();
             (own, is_member)
         };
-        (names.iter().map(find).collect::<SmallVec<[_; 1]>>(), nothing)
+        (names.iter().map(find).collect::<SmallVec<[_; 1]>>(), is_absent)
     })?;
-    if nothing {
-        cx.begin(key);
+    if is_absent {
+        cx.prepare_new_key(key);
     }
-    let mut absent = 0;
+    let mut added = 0;
     for (own, is_member) in found {
-        absent += usize::from(!is_member);
+        added += usize::from(!is_member);
         // Write an existing member again, so that it survives a concurrent removal.
         if !is_member || cx.merges() {
             cx.put(key, own.field(), Content::from(&b""[..]));
         }
     }
-    Ok(absent)
+    Ok(added)
 }
 
 /// Removes members, and returns how many existed.
 fn remove(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usize, Refused> {
-    remove_each(cx, key, &part::each_once(names))
+    remove_distinct(cx, key, &part::dedup_names(names))
 }
 
 /// Like `remove`, for `names` without duplicates.
-fn remove_each(
+fn remove_distinct(
     cx: &mut Execution<'_>,
     key: &[u8],
     names: &[Argument<'_>],
 ) -> Result<usize, Refused> {
-    let (found, mut left) = cx.look_for(key, Kind::Set, |shown| {
-        let nothing = shown.kind().is_none();
-        let names = names.iter().filter(|_| !nothing);
+    let (found, mut left) = cx.read_as(key, Kind::Set, |view| {
+        let is_absent = view.kind().is_none();
+        let names = names.iter().filter(|_| !is_absent);
         let adds = names.map(|name| {
             let prefix = role::set_prefix(name);
-            let adds = shown.adds(&prefix);
+            let adds = view.adds(&prefix);
             adds.collect::<Vec<(Field, Dot)>>()
         });
         let found: Vec<_> = adds.filter(|adds| !adds.is_empty()).collect();
-        (found, shown.count_of(Kind::Set))
+        (found, view.count_of(Kind::Set))
     })?;
     for (field, dot) in found.iter().flatten() {
         cx.put_over(key, field.clone(), Content::Tombstone, Some(*dot));
         left = left.saturating_sub(1);
     }
     if !found.is_empty() && left == 0 {
-        cx.end_collection(key, Kind::Set);
+        cx.on_collection_emptied(key, Kind::Set);
     }
     Ok(found.len())
 }
 
 /// Returns randomly chosen members; see [`part::choose`].
 fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<Vec<u8>>, Refused> {
-    let (size, cells) = cx.look_for(key, Kind::Set, |shown| match shown.kind() {
-        Some(_) => (shown.set_size(), shown.count_of(Kind::Set)),
+    let (size, cells) = cx.read_as(key, Kind::Set, |view| match view.kind() {
+        Some(_) => (view.set_size(), view.count_of(Kind::Set)),
         None => (0, 0),
     })?;
     let chosen = part::choose(cx, size, count)?;
@@ -282,8 +285,8 @@ fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<
         let all: Vec<_> = members(cx, key)?.into_iter().collect();
         return copied(chosen.iter().filter_map(|at| all.get(*at).map(Vec::as_slice)));
     }
-    cx.look_for(key, Kind::Set, |shown| {
-        let members = shown.ordered(Kind::Set, Order::Hash);
+    cx.read_as(key, Kind::Set, |view| {
+        let members = view.ordered(Kind::Set, Order::Hash);
         let chosen = members.map(|members| members.chosen(&chosen)).unwrap_or_default();
         copied(chosen.into_iter().map(|(member, _)| member))
     })?
@@ -291,7 +294,7 @@ fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<
 
 /// Copies names after checking their total size, because a name may repeat many times.
 fn copied<'a>(names: impl Iterator<Item = &'a [u8]> + Clone) -> Result<Vec<Vec<u8>>, Refused> {
-    part::are_short(names.clone())?;
+    part::check_answer_size(names.clone())?;
     Ok(names.map(<[u8]>::to_vec).collect())
 }
 
@@ -299,9 +302,9 @@ fn pop(cx: &mut Execution<'_>, key: &[u8], count: Option<u64>) -> Result<Answer,
     let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
     let chosen = chosen(cx, key, Some(wanted))?;
     let names: Vec<_> = chosen.iter().map(|name| Argument(name)).collect();
-    remove_each(cx, key, &names)?;
+    remove_distinct(cx, key, &names)?;
     Ok(match count {
         None => Answer::bulk_or_nil(chosen.first()),
-        Some(_) => Answer::several(Answer::Set, chosen.iter().map(Answer::bulk)),
+        Some(_) => Answer::collect_bounded(Answer::Set, chosen.iter().map(Answer::bulk)),
     })
 }

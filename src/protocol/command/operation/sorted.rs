@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::execution::{Execution, fits};
+use super::execution::{Execution, check_names};
 use super::part::Part;
 use super::{Answer, Argument, Refused, When, Why, part};
 use crate::protocol::model::cell::{Content, Field};
@@ -163,52 +163,52 @@ impl<'a> Sorted<'a> {
         match self {
             Self::Add { .. } => self.add(cx),
             Self::Remove(key, names) => {
-                let names = part::each_once(names);
-                let found = cx.look_for(key, Kind::Sorted, |shown| {
-                    let there = names.iter().filter(|name| score(shown, name).is_some());
-                    there.map(|name| name.to_vec()).collect::<Vec<_>>()
+                let names = part::dedup_names(names);
+                let found = cx.read_as(key, Kind::Sorted, |view| {
+                    let existing = names.iter().filter(|name| score(view, name).is_some());
+                    existing.map(|name| name.to_vec()).collect::<Vec<_>>()
                 })?;
                 remove(cx, key, &found);
                 Ok(Answer::count(found.len()))
             }
             Self::RemoveRange(key, by) => {
-                let found = cx.look_for(key, Kind::Sorted, |shown| {
-                    let found = ranged(shown, by, false, None);
+                let found = cx.read_as(key, Kind::Sorted, |view| {
+                    let found = ranged(view, by, false, None);
                     found.into_iter().map(|(_, member)| member.to_vec()).collect::<Vec<_>>()
                 })?;
                 remove(cx, key, &found);
                 Ok(Answer::count(found.len()))
             }
-            Self::Score(key, member) => cx.look_for(key, Kind::Sorted, |shown| {
-                score(shown, member).map_or(Answer::Nil, Answer::Double)
+            Self::Score(key, member) => cx.read_as(key, Kind::Sorted, |view| {
+                score(view, member).map_or(Answer::Nil, Answer::Double)
             }),
-            Self::Scores(key, names) => cx.look_for(key, Kind::Sorted, |shown| {
-                let scores = names.iter().map(|name| score(shown, name));
+            Self::Scores(key, names) => cx.read_as(key, Kind::Sorted, |view| {
+                let scores = names.iter().map(|name| score(view, name));
                 Answer::Array(scores.map(|it| it.map_or(Answer::Nil, Answer::Double)).collect())
             }),
-            Self::Size(key) => cx.look_for(key, Kind::Sorted, |shown| {
-                Answer::count(shown.kind().map_or(0, |_| shown.count_of(Kind::Sorted)))
+            Self::Size(key) => cx.read_as(key, Kind::Sorted, |view| {
+                Answer::count(view.kind().map_or(0, |_| view.count_of(Kind::Sorted)))
             }),
-            Self::Count(key, by) => cx.look_for(key, Kind::Sorted, |shown| {
-                let members = Members::of(shown);
+            Self::Count(key, by) => cx.read_as(key, Kind::Sorted, |view| {
+                let members = Members::of(view);
                 let span = members.span(by, false);
                 Answer::count(
-                    span.map_or_else(|| ranged(shown, by, false, None).len(), |it| it.len()),
+                    span.map_or_else(|| ranged(view, by, false, None).len(), |it| it.len()),
                 )
             }),
             Self::Range { key, by, reverse, limit, scores, to } => {
                 let Some(to) = to else {
-                    return cx.look_for(key, Kind::Sorted, |shown| {
-                        told(ranged(shown, by, *reverse, *limit), *scores)
+                    return cx.read_as(key, Kind::Sorted, |view| {
+                        to_answer(ranged(view, by, *reverse, *limit), *scores)
                     });
                 };
-                let found = cx.look_for(key, Kind::Sorted, |shown| {
-                    let found = ranged(shown, by, *reverse, *limit);
-                    let own = found.into_iter().map(|(score, member)| (score, member.to_vec()));
-                    own.collect::<Vec<_>>()
+                let found = cx.read_as(key, Kind::Sorted, |view| {
+                    let found = ranged(view, by, *reverse, *limit);
+                    let owned = found.into_iter().map(|(score, member)| (score, member.to_vec()));
+                    owned.collect::<Vec<_>>()
                 })?;
-                let was_there = cx.kind(to).is_some();
-                if was_there || !found.is_empty() {
+                let existed = cx.kind(to).is_some();
+                if existed || !found.is_empty() {
                     cx.put(to, Field::whole_key(), Content::Tombstone);
                 }
                 for (score, member) in &found {
@@ -217,11 +217,11 @@ impl<'a> Sorted<'a> {
                 Ok(Answer::count(found.len()))
             }
             Self::Rank { key, member, reverse, score: with_score } => {
-                cx.look_for(key, Kind::Sorted, |shown| {
-                    let Some(score) = score(shown, member) else {
+                cx.read_as(key, Kind::Sorted, |view| {
+                    let Some(score) = score(view, member) else {
                         return if *with_score { Answer::NilArray } else { Answer::Nil };
                     };
-                    let members = Members::of(shown);
+                    let members = Members::of(view);
                     let at = members.before(score, Edge::At(member));
                     let rank = if *reverse { members.len() - 1 - at } else { at };
                     match with_score {
@@ -232,16 +232,16 @@ impl<'a> Sorted<'a> {
             }
             Self::Pop { key, greatest, count } => {
                 let wanted = usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX);
-                let popped = cx.look_for(key, Kind::Sorted, |shown| {
-                    let members = Members::of(shown);
+                let popped = cx.read_as(key, Kind::Sorted, |view| {
+                    let members = Members::of(view);
                     let wanted = wanted.min(members.len());
                     let popped = match greatest {
                         false => members.part(0..wanted, false),
                         true => members.part(members.len() - wanted..members.len(), true),
                     };
-                    part::are_short(popped.iter().map(|(_, member)| *member))?;
-                    let own = |(score, member): (f64, &[u8])| (score, member.to_vec());
-                    Ok(popped.into_iter().map(own).collect::<Vec<_>>())
+                    part::check_answer_size(popped.iter().map(|(_, member)| *member))?;
+                    let owned = |(score, member): (f64, &[u8])| (score, member.to_vec());
+                    Ok(popped.into_iter().map(owned).collect::<Vec<_>>())
                 })??;
                 let names: Vec<_> = popped.iter().map(|(_, member)| member.clone()).collect();
                 remove(cx, key, &names);
@@ -250,28 +250,28 @@ impl<'a> Sorted<'a> {
                     .flat_map(|(score, member)| [Answer::Bulk(member), Answer::Double(score)]);
                 Ok(match count {
                     None => Answer::Array(flat.collect()),
-                    Some(_) => Answer::several(Answer::Pairs, flat),
+                    Some(_) => Answer::collect_bounded(Answer::Pairs, flat),
                 })
             }
             Self::Random { key, count, scores } => {
-                let size = cx.look_for(key, Kind::Sorted, |shown| {
-                    shown.kind().map_or(0, |_| shown.count_of(Kind::Sorted))
+                let size = cx.read_as(key, Kind::Sorted, |view| {
+                    view.kind().map_or(0, |_| view.count_of(Kind::Sorted))
                 })?;
                 let chosen = part::choose(cx, size, *count)?;
-                cx.look_for(key, Kind::Sorted, |shown| {
-                    let chosen = Members::of(shown).chosen(&chosen);
+                cx.read_as(key, Kind::Sorted, |view| {
+                    let chosen = Members::of(view).chosen(&chosen);
                     match count {
                         None => Answer::bulk_or_nil(chosen.first().map(|(_, member)| *member)),
-                        Some(_) => told(chosen, *scores),
+                        Some(_) => to_answer(chosen, *scores),
                     }
                 })
             }
-            Self::Scan(key, part) => cx.look_for(key, Kind::Sorted, |shown| {
+            Self::Scan(key, part) => cx.read_as(key, Kind::Sorted, |view| {
                 // Redis writes scores as text here, in both versions of its protocol.
                 let score = |value: &[u8]| {
                     Answer::bulk(crate::protocol::model::number::score(role::score(value)))
                 };
-                part.answer(shown, Kind::Sorted, score)
+                part.answer(view, Kind::Sorted, score)
             }),
         }
     }
@@ -280,12 +280,12 @@ impl<'a> Sorted<'a> {
         let Self::Add { key, when, toward, changed, increment, pairs } = self else {
             return Err(Refused::Syntax);
         };
-        fits(pairs.iter().map(|(name, _)| name))?;
+        check_names(pairs.iter().map(|(name, _)| name))?;
         // Apply the pairs in order, as Redis does: with `GT`, a member that is given twice gets the greater score.
         let mut scores = BTreeMap::new();
         let (mut new_count, mut changed_count, mut score_now) = (0, 0, None);
         for &(name, wanted) in pairs {
-            let before = cx.look_for(key, Kind::Sorted, |shown| score(shown, &name))?;
+            let before = cx.read_as(key, Kind::Sorted, |view| score(view, &name))?;
             let old = scores.get(&name).copied().or(before);
             let wanted = match (increment, old) {
                 (true, Some(old)) => old + wanted,
@@ -315,7 +315,7 @@ impl<'a> Sorted<'a> {
             }
         }
         if !scores.is_empty() {
-            cx.begin(key);
+            cx.prepare_new_key(key);
         }
         for (name, score) in scores {
             put(cx, key, &name, score);
@@ -328,9 +328,9 @@ impl<'a> Sorted<'a> {
     }
 }
 
-fn score(shown: Shown<'_>, member: &[u8]) -> Option<f64> {
-    shown.kind()?;
-    shown.value(&role::sorted_field(member)).map(role::score)
+fn score(view: Shown<'_>, member: &[u8]) -> Option<f64> {
+    view.kind()?;
+    view.value(&role::sorted_field(member)).map(role::score)
 }
 
 fn put(cx: &mut Execution<'_>, key: &[u8], member: &[u8], score: f64) {
@@ -338,12 +338,12 @@ fn put(cx: &mut Execution<'_>, key: &[u8], member: &[u8], score: f64) {
 }
 
 fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
-    let all = cx.look(key, |shown| shown.count_of(Kind::Sorted));
+    let all = cx.read(key, |view| view.count_of(Kind::Sorted));
     for member in members {
         cx.put(key, role::sorted_field(member), Content::Tombstone);
     }
     if !members.is_empty() && members.len() == all {
-        cx.end_collection(key, Kind::Sorted);
+        cx.on_collection_emptied(key, Kind::Sorted);
     }
 }
 
@@ -355,8 +355,8 @@ fn scored<'a>((member, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
 }
 
 impl<'a> Members<'a> {
-    fn of(shown: Shown<'a>) -> Self {
-        Self(shown.ordered(Kind::Sorted, Order::Score))
+    fn of(view: Shown<'a>) -> Self {
+        Self(view.ordered(Kind::Sorted, Order::Score))
     }
 
     fn len(&self) -> usize {
@@ -379,7 +379,7 @@ impl<'a> Members<'a> {
     }
 
     /// Returns the score of all members, if they have the same one.
-    fn score(&self) -> Option<f64> {
+    fn common_score(&self) -> Option<f64> {
         let all = self.len();
         let [first, last] = [0..1, all.saturating_sub(1)..all].map(|span| self.part(span, false));
         first
@@ -403,7 +403,7 @@ impl<'a> Members<'a> {
                 (from, self.before(max.at, if max.open { Edge::First } else { Edge::Last }))
             }
             By::Name(min, max) => {
-                let score = self.score()?;
+                let score = self.common_score()?;
                 let from = match min {
                     Name::First => Edge::First,
                     Name::Last => Edge::Last,
@@ -444,12 +444,12 @@ impl Name<'_> {
 }
 
 fn ranged<'a>(
-    shown: Shown<'a>,
+    view: Shown<'a>,
     by: &By<'_>,
     reverse: bool,
     limit: Option<(i64, i64)>,
 ) -> Vec<(f64, &'a [u8])> {
-    let members = Members::of(shown);
+    let members = Members::of(view);
     let (offset, count) = limit.unwrap_or((0, -1));
     let Ok(offset) = usize::try_from(offset) else { return Vec::new() };
     let count = usize::try_from(count).unwrap_or(usize::MAX);
@@ -467,12 +467,12 @@ fn ranged<'a>(
     members.part(part, reverse)
 }
 
-fn told(found: Vec<(f64, &[u8])>, scores: bool) -> Answer {
+fn to_answer(found: Vec<(f64, &[u8])>, scores: bool) -> Answer {
     match scores {
         false => Answer::bulks(found.into_iter().map(|(_, member)| member)),
         true => {
             let pair = |(score, member)| [Answer::bulk(member), Answer::Double(score)];
-            Answer::several(Answer::Pairs, found.into_iter().flat_map(pair))
+            Answer::collect_bounded(Answer::Pairs, found.into_iter().flat_map(pair))
         }
     }
 }

@@ -72,7 +72,7 @@ impl<'a> Staging<'a> {
     pub(super) fn add(&mut self, cell: &CellWrite, at: usize, now: WallTime) -> Vec<usize> {
         let (origin, pinned, CellWrite { key, field, content, .. }) =
             (self.origin, self.pinned, cell);
-        let staged = self.of(key, now);
+        let staged = self.entry_for(key, now);
         if role::empties(field) && staged.view.get().is_some() {
             staged.view = OnceCell::from(View::Copy(Draft::default()));
         }
@@ -96,7 +96,7 @@ impl<'a> Staging<'a> {
         }
     }
 
-    fn of(&mut self, key: &Key, now: WallTime) -> &mut Staged<'a> {
+    fn entry_for(&mut self, key: &Key, now: WallTime) -> &mut Staged<'a> {
         let reader = self.reader;
         self.keys
             .entry(key.clone())

@@ -7,18 +7,18 @@ use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::store::Kind;
 
 /// A store with a single writer, which executes one operation at a time.
-struct One {
+struct SingleWriter {
     store: Store,
     lamport: u64,
     mode: Mode,
 }
 
-impl One {
+impl SingleWriter {
     fn new(mode: Mode) -> Self {
         Self { store: Store::new(1), lamport: 0, mode }
     }
 
-    fn at<'a>(&mut self, wall: u64, operation: impl Into<Operation<'a>>) -> Answer {
+    fn execute_at<'a>(&mut self, wall: u64, operation: impl Into<Operation<'a>>) -> Answer {
         let moment = Moment { wall: WallTime(wall), dice: 7 };
         let bytes = operation.into().encode();
         let operation = Operation::decode(&bytes).unwrap();
@@ -44,47 +44,50 @@ fn incr(key: &'static str) -> Operation<'static> {
 
 /// An expired key is invisible, and the next write recreates it without its old value or TTL.
 #[test]
-fn a_deadline_passes_by_the_moment_alone() {
+fn key_expires_without_a_write() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let mut one = One::new(mode);
-        assert_eq!(one.at(0, Operation::set("k", "5", Expiry::Ends(Ends::At(100)))), Answer::Ok);
-        assert_eq!(one.at(50, incr("k")), Answer::Integer(6));
-        assert_eq!(one.at(99, get("k")), Answer::bulk("6"));
-        assert_eq!(one.at(100, get("k")), Answer::Nil);
+        let mut node = SingleWriter::new(mode);
         assert_eq!(
-            one.at(100, Operation::Keys(Keys::Delete(vec!["k".into()]))),
+            node.execute_at(0, Operation::set("k", "5", Expiry::Ends(Ends::At(100)))),
+            Answer::Ok
+        );
+        assert_eq!(node.execute_at(50, incr("k")), Answer::Integer(6));
+        assert_eq!(node.execute_at(99, get("k")), Answer::bulk("6"));
+        assert_eq!(node.execute_at(100, get("k")), Answer::Nil);
+        assert_eq!(
+            node.execute_at(100, Operation::Keys(Keys::Delete(vec!["k".into()]))),
             Answer::Integer(0)
         );
-        assert_eq!(one.at(100, incr("k")), Answer::Integer(1));
+        assert_eq!(node.execute_at(100, incr("k")), Answer::Integer(1));
         let left = Keys::TimeToLive { key: "k".into(), milliseconds: true };
-        assert_eq!(one.at(100, Operation::Keys(left)), Answer::Integer(-1));
+        assert_eq!(node.execute_at(100, Operation::Keys(left)), Answer::Integer(-1));
     }
 }
 
 /// `MEMORY USAGE` excludes tombstones, because replicas collect them at different times.
 #[test]
-fn only_what_shows_takes_memory() {
-    let mut one = One::new(Mode::Strong);
+fn memory_usage_excludes_tombstones() {
+    let mut node = SingleWriter::new(Mode::Strong);
     let add = |member: &'static str| Operation::Sets(Sets::Add("s".into(), vec![member.into()]));
     let memory = || Operation::Keys(Keys::Memory("s".into()));
-    one.at(0, add("a"));
-    let before = one.at(0, memory());
-    one.at(0, add("b"));
-    assert_ne!(one.at(0, memory()), before);
-    one.at(0, Operation::Sets(Sets::Remove("s".into(), vec!["b".into()])));
-    assert_eq!(one.at(0, memory()), before);
+    node.execute_at(0, add("a"));
+    let before = node.execute_at(0, memory());
+    node.execute_at(0, add("b"));
+    assert_ne!(node.execute_at(0, memory()), before);
+    node.execute_at(0, Operation::Sets(Sets::Remove("s".into(), vec!["b".into()])));
+    assert_eq!(node.execute_at(0, memory()), before);
 }
 
 /// Each operation of a batch sees the earlier ones' writes, and the whole batch is one write.
 #[test]
-fn a_batch_sees_itself() {
+fn batch_reads_its_own_writes() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let mut one = One::new(mode);
+        let mut node = SingleWriter::new(mode);
         let add = |members: &[&'static str]| {
             let members = members.iter().map(|member| Argument::from(*member)).collect();
             Operation::Sets(Sets::Add("s".into(), members))
         };
-        one.at(0, add(&["a"]));
+        node.execute_at(0, add(&["a"]));
         let operations = vec![
             Operation::set("k", "1", Expiry::None),
             incr("k"),
@@ -95,7 +98,7 @@ fn a_batch_sees_itself() {
             Operation::Keys(Keys::Delete(vec!["k".into()])),
             incr("k"),
         ];
-        let answer = one.at(0, Operation::Batch { watched: Vec::new(), operations });
+        let answer = node.execute_at(0, Operation::Batch { watched: Vec::new(), operations });
         let members = Answer::Set(vec![Answer::bulk("c")]);
         assert_eq!(
             answer,
@@ -110,42 +113,44 @@ fn a_batch_sees_itself() {
                 Answer::Integer(1),
             ])
         );
-        assert_eq!(one.at(0, Operation::Sets(Sets::Members("s".into()))), members);
-        assert_eq!(one.at(0, get("k")), Answer::bulk("1"));
+        assert_eq!(node.execute_at(0, Operation::Sets(Sets::Members("s".into()))), members);
+        assert_eq!(node.execute_at(0, get("k")), Answer::bulk("1"));
     }
 }
 
 /// Repeated insertions at the same spots keep the list in order, although some elements must be renumbered.
 #[test]
-fn insertions_stand_where_they_belong() {
-    let mut one = One::new(Mode::Strong);
+fn repeated_insertions_keep_list_order() {
+    let mut node = SingleWriter::new(Mode::Strong);
     let elements: Vec<_> = (0..40).map(|number| number.to_string()).collect();
-    let words = elements.iter().map(|element| Argument(element.as_bytes())).collect();
-    one.at(0, Operation::push("l".into(), words, End::Right));
+    let arguments = elements.iter().map(|element| Argument(element.as_bytes())).collect();
+    node.execute_at(0, Operation::push("l".into(), arguments, End::Right));
     let mut expected = elements.clone();
     for round in 0..400usize {
         let (pivot, before) = ([7, 8, 7, 30][round % 4], round % 3 == 0);
         let pivot = pivot.to_string();
         let element = format!("new {round}");
-        let (pivot_word, element_word) = (Argument(pivot.as_bytes()), Argument(element.as_bytes()));
+        let (pivot_argument, element_argument) =
+            (Argument(pivot.as_bytes()), Argument(element.as_bytes()));
         let key = "l".into();
-        let insert = Lists::Insert { key, before, pivot: pivot_word, element: element_word };
+        let insert =
+            Lists::Insert { key, before, pivot: pivot_argument, element: element_argument };
         let at = expected.iter().position(|it| *it == pivot).unwrap();
         expected.insert(at + usize::from(!before), element.clone());
-        assert_eq!(one.at(0, Operation::Lists(insert)), Answer::count(expected.len()));
-        let all = one.at(0, Operation::Lists(Lists::Range("l".into(), 0, -1)));
+        assert_eq!(node.execute_at(0, Operation::Lists(insert)), Answer::count(expected.len()));
+        let all = node.execute_at(0, Operation::Lists(Lists::Range("l".into(), 0, -1)));
         assert_eq!(all, Answer::bulks(&expected), "round {round}");
     }
     let trim = Operation::Lists(Lists::Trim("l".into(), 5, -7));
-    assert_eq!(one.at(0, trim), Answer::Ok);
+    assert_eq!(node.execute_at(0, trim), Answer::Ok);
     let kept = &expected[5..expected.len() - 6];
-    let all = one.at(0, Operation::Lists(Lists::Range("l".into(), 0, -1)));
+    let all = node.execute_at(0, Operation::Lists(Lists::Range("l".into(), 0, -1)));
     assert_eq!(all, Answer::bulks(kept));
     for (number, element) in kept.iter().enumerate() {
         let index = Lists::Index("l".into(), number as i64);
-        assert_eq!(one.at(0, Operation::Lists(index)), Answer::bulk(element));
+        assert_eq!(node.execute_at(0, Operation::Lists(index)), Answer::bulk(element));
         let index = Lists::Index("l".into(), number as i64 - kept.len() as i64);
-        assert_eq!(one.at(0, Operation::Lists(index)), Answer::bulk(element));
+        assert_eq!(node.execute_at(0, Operation::Lists(index)), Answer::bulk(element));
     }
 }
 
@@ -161,20 +166,20 @@ fn add<'a>(kind: Kind, name: &'a str) -> Operation<'a> {
 /// A scan pages through a large collection without duplicates. It returns every member that exists throughout, despite
 /// concurrent additions and removals.
 #[test]
-fn scans_tell_each_member_once() {
+fn scans_return_each_member_once() {
     let names: Vec<_> = (0..1_000).map(|number| number.to_string()).collect();
     for (kind, changes) in [Kind::Hash, Kind::Set, Kind::Sorted]
         .into_iter()
         .flat_map(|kind| [(kind, false), (kind, true)])
     {
-        let mut one = One::new(Mode::Eventual);
+        let mut node = SingleWriter::new(Mode::Eventual);
         for name in &names {
-            one.at(0, add(kind, name));
+            node.execute_at(0, add(kind, name));
         }
-        let (mut told, mut cursor, mut pages) = (Vec::new(), 0, 0);
+        let (mut returned, mut cursor, mut pages) = (Vec::new(), 0, 0);
         loop {
             let (key, part) = ("k".into(), Part { cursor, count: 10, pattern: None });
-            let answer = one.at(
+            let answer = node.execute_at(
                 0,
                 match kind {
                     Kind::Hash => Operation::Hash(Hash::Scan(key, part)),
@@ -188,16 +193,16 @@ fn scans_tell_each_member_once() {
             };
             // Except in a set, each name is followed by its value or score.
             let names_of = page.iter().step_by(if kind == Kind::Set { 1 } else { 2 });
-            told.extend(names_of.cloned());
+            returned.extend(names_of.cloned());
             pages += 1;
             cursor = std::str::from_utf8(next).unwrap().parse().unwrap();
             if cursor == 0 {
                 break;
             }
             if changes {
-                one.at(0, add(kind, &format!("new {pages}")));
+                node.execute_at(0, add(kind, &format!("new {pages}")));
                 let (key, gone) = ("k".into(), vec![Argument::from(names[pages].as_str())]);
-                one.at(
+                node.execute_at(
                     0,
                     match kind {
                         Kind::Hash => Operation::Hash(Hash::Delete(key, gone)),
@@ -208,10 +213,10 @@ fn scans_tell_each_member_once() {
             }
         }
         let different: std::collections::BTreeSet<_> =
-            told.iter().map(|name| format!("{name:?}")).collect();
-        assert_eq!(different.len(), told.len(), "{kind:?}: one was told twice");
+            returned.iter().map(|name| format!("{name:?}")).collect();
+        assert_eq!(different.len(), returned.len(), "{kind:?}: one was told twice");
         let stay = if changes { &names[pages..] } else { &names };
-        assert!(stay.iter().all(|name| told.contains(&Answer::bulk(name))), "{kind:?}");
+        assert!(stay.iter().all(|name| returned.contains(&Answer::bulk(name))), "{kind:?}");
         assert!(changes || pages == 100, "{kind:?}: {pages} pages");
     }
 }
@@ -220,9 +225,9 @@ fn scans_tell_each_member_once() {
 #[test]
 fn a_batch_sees_all_its_keys() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let mut one = One::new(mode);
+        let mut node = SingleWriter::new(mode);
         for key in ["a", "b"] {
-            one.at(0, Operation::set(key, "1", Expiry::None));
+            node.execute_at(0, Operation::set(key, "1", Expiry::None));
         }
         let all = || Operation::Keys(Keys::All { pattern: "*".into() });
         let scan = |cursor, count| {
@@ -247,7 +252,7 @@ fn a_batch_sees_all_its_keys() {
             all(),
             Operation::set("d", "1", Expiry::None),
         ];
-        let answer = one.at(0, Operation::Batch { watched: Vec::new(), operations });
+        let answer = node.execute_at(0, Operation::Batch { watched: Vec::new(), operations });
         let scanned = |next: &str, keys: &[&str]| {
             Answer::Array(vec![Answer::bulk(next), Answer::bulks(keys)])
         };
@@ -269,28 +274,33 @@ fn a_batch_sees_all_its_keys() {
             Answer::Ok,
         ];
         assert_eq!(answer, Answer::Array(expected));
-        assert_eq!(one.at(0, all()), Answer::bulks(["d"]));
-        assert_eq!(one.at(0, Operation::Keys(Keys::Size)), Answer::Integer(1));
+        assert_eq!(node.execute_at(0, all()), Answer::bulks(["d"]));
+        assert_eq!(node.execute_at(0, Operation::Keys(Keys::Size)), Answer::Integer(1));
     }
 }
 
 /// `RANDOMKEY` is uniform, even if most keys were deleted.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_random_key_may_be_any() {
-    let mut one = One::new(Mode::Eventual);
+fn random_key_is_uniform() {
+    let mut node = SingleWriter::new(Mode::Eventual);
     let names: Vec<String> = (0..1_000).map(|at| at.to_string()).collect();
     for name in &names {
         let (key, value) = (Argument(name.as_bytes()), "1".into());
-        one.at(0, Operation::Text(Text::SetMany(vec![(key, value)])));
+        node.execute_at(0, Operation::Text(Text::SetMany(vec![(key, value)])));
     }
     let gone = names.iter().filter(|name| !name.ends_with("99"));
-    one.at(0, Operation::Keys(Keys::Delete(gone.map(|name| Argument(name.as_bytes())).collect())));
+    node.execute_at(
+        0,
+        Operation::Keys(Keys::Delete(gone.map(|name| Argument(name.as_bytes())).collect())),
+    );
     let mut times = BTreeMap::new();
     for random in 0..5_000 {
         let moment = Moment { wall: WallTime(0), dice: random };
         let random = Operation::Keys(Keys::Random);
-        let Answer::Bulk(key) = look(&one.store, &random, moment) else { panic!("there are keys") };
+        let Answer::Bulk(key) = look(&node.store, &random, moment) else {
+            panic!("there are keys")
+        };
         *times.entry(key).or_insert(0) += 1;
     }
     // Ten keys are left, and each should be drawn about 500 times.
@@ -301,49 +311,55 @@ fn a_random_key_may_be_any() {
 /// An operation whose answer would be too large has no effect, and neither does a batch that contains it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn what_is_too_long_to_be_answered_is_not_done() {
-    let mut one = One::new(Mode::Strong);
+fn operation_with_an_oversized_answer_has_no_effect() {
+    let mut node = SingleWriter::new(Mode::Strong);
     let value = vec![b'v'; 8 << 20];
-    one.at(0, Operation::Hash(Hash::Set("h".into(), vec![("f".into(), Argument(&value))])));
-    one.at(0, Operation::push("l".into(), vec![Argument(&value); 33], End::Left));
+    node.execute_at(
+        0,
+        Operation::Hash(Hash::Set("h".into(), vec![("f".into(), Argument(&value))])),
+    );
+    node.execute_at(0, Operation::push("l".into(), vec![Argument(&value); 33], End::Left));
     let too_much = Answer::Refused(Refused::TooMuch);
     let many = Hash::GetMany("h".into(), vec!["f".into(); 33]);
-    assert_eq!(one.at(0, Operation::Hash(many)), too_much);
+    assert_eq!(node.execute_at(0, Operation::Hash(many)), too_much);
     let random = Hash::Random { key: "h".into(), count: Some(-1_000_000), values: true };
-    assert_eq!(one.at(0, Operation::Hash(random)), too_much);
+    assert_eq!(node.execute_at(0, Operation::Hash(random)), too_much);
     let pop = || Operation::Lists(Lists::Pop { key: "l".into(), end: End::Left, count: Some(33) });
-    assert_eq!(one.at(0, pop()), too_much);
+    assert_eq!(node.execute_at(0, pop()), too_much);
     let operations = vec![Operation::set("k", "1", Expiry::None), pop()];
-    assert_eq!(one.at(0, Operation::Batch { watched: Vec::new(), operations }), too_much);
-    assert_eq!(one.at(0, get("k")), Answer::Nil);
-    assert_eq!(one.at(0, Operation::Lists(Lists::Length("l".into()))), Answer::Integer(33));
+    assert_eq!(node.execute_at(0, Operation::Batch { watched: Vec::new(), operations }), too_much);
+    assert_eq!(node.execute_at(0, get("k")), Answer::Nil);
+    assert_eq!(
+        node.execute_at(0, Operation::Lists(Lists::Length("l".into()))),
+        Answer::Integer(33)
+    );
 }
 
 /// A scan's results differ between replicas, so their size never fails a batch. The rest of the batch executes, and
 /// excess scans return their cursor unchanged.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_scan_does_not_decide_about_a_batch() {
-    let mut one = One::new(Mode::Strong);
+fn large_scans_do_not_fail_a_batch() {
+    let mut node = SingleWriter::new(Mode::Strong);
     let names: Vec<String> = (0..1_000).map(|at| format!("{at:060000}")).collect();
     for names in names.chunks(100) {
         let pairs = names.iter().map(|name| (Argument(name.as_bytes()), "1".into())).collect();
-        one.at(0, Operation::Text(Text::SetMany(pairs)));
+        node.execute_at(0, Operation::Text(Text::SetMany(pairs)));
     }
     let scan =
         || Operation::Keys(Keys::Scan { cursor: 0, count: 1_000, pattern: None, kind: None });
     let mut operations = vec![Operation::set("k", "1", Expiry::None)];
     operations.extend((0..6).map(|_| scan()));
-    let answer = one.at(0, Operation::Batch { watched: Vec::new(), operations });
+    let answer = node.execute_at(0, Operation::Batch { watched: Vec::new(), operations });
     let Answer::Array(answers) = answer else { panic!("it is done: {answer:?}") };
-    let nothing = Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
-    assert_eq!(answers.iter().filter(|answer| **answer == nothing).count(), 3);
-    assert_eq!(one.at(0, get("k")), Answer::bulk("1"));
+    let empty_page = Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
+    assert_eq!(answers.iter().filter(|answer| **answer == empty_page).count(), 3);
+    assert_eq!(node.execute_at(0, get("k")), Answer::bulk("1"));
 }
 
 /// Truncated input, trailing bytes and nested batches are decoding errors.
 #[test]
-fn what_is_no_operation_is_refused() {
+fn invalid_encodings_are_rejected() {
     let bytes = Operation::set("k", "v", Expiry::Keep).encode();
     assert_eq!(Operation::decode(&bytes).unwrap(), Operation::set("k", "v", Expiry::Keep));
     for length in 0..bytes.len() {
@@ -379,21 +395,22 @@ fn a_scan_that_alternates_between_stores_returns_each_lasting_key_once() {
             names[..lasting].iter().map(|it| it.clone().into_bytes()).collect();
         let doomed = names[lasting..].to_vec();
         let mut stores = [(); 2].map(|()| {
-            let mut one = One::new(Mode::Eventual);
+            let mut node = SingleWriter::new(Mode::Eventual);
             rng.shuffle(&mut names);
             for name in &names {
-                one.at(0, Operation::set(name.as_str(), "1", Expiry::None));
+                node.execute_at(0, Operation::set(name.as_str(), "1", Expiry::None));
             }
-            one.at(
+            node.execute_at(
                 0,
                 Operation::Keys(Keys::Delete(doomed.iter().map(|it| it.as_str().into()).collect())),
             );
-            one
+            node
         });
         let (mut cursor, mut found) = (0, Vec::new());
         loop {
             let scan = Keys::Scan { cursor, count: rng.u64(1..40), pattern: None, kind: None };
-            let Answer::Array(page) = stores[rng.usize(..2)].at(0, Operation::Keys(scan)) else {
+            let Answer::Array(page) = stores[rng.usize(..2)].execute_at(0, Operation::Keys(scan))
+            else {
                 panic!("no page");
             };
             let [Answer::Bulk(next), Answer::Array(keys)] = &page[..] else { panic!("{page:?}") };

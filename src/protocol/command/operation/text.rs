@@ -179,8 +179,8 @@ impl<'a> Text<'a> {
             Self::Get(key) => get(cx, key),
             Self::GetMany(keys) => {
                 // `MGET` returns nil for a key of another type.
-                let one = |key: &Argument<'_>| get(cx, key).unwrap_or(Answer::Nil);
-                Ok(Answer::several(Answer::Array, keys.iter().map(one)))
+                let get_or_nil = |key: &Argument<'_>| get(cx, key).unwrap_or(Answer::Nil);
+                Ok(Answer::collect_bounded(Answer::Array, keys.iter().map(get_or_nil)))
             }
             Self::Set { key, value, expiry, when, get } => {
                 self::set(cx, key, value, *expiry, *when, *get)
@@ -213,8 +213,8 @@ impl<'a> Text<'a> {
                 match (&answer, *expiry) {
                     (Answer::Nil, _) | (_, Expiry::Keep) => {}
                     (_, Expiry::None) => drop(cx.persist(key)),
-                    (_, Expiry::Ends(ends)) => {
-                        let at = ends.at(cx);
+                    (_, Expiry::Ends(expires)) => {
+                        let at = expires.at(cx);
                         cx.expire(key, at);
                     }
                 }
@@ -222,17 +222,17 @@ impl<'a> Text<'a> {
             }
             Self::Append { key, value } => {
                 let mut text = bytes(cx, key)?.unwrap_or_default();
-                bounded(text.len(), value.len())?;
+                check_length(text.len(), value.len())?;
                 text.extend_from_slice(value);
                 let length = text.len();
                 write(cx, key, &text, Expiry::Keep);
                 Ok(Answer::count(length))
             }
-            Self::Length(key) => cx.look_for(key, Kind::Text, |shown| {
-                Answer::count(shown.text().map_or(0, |text| text.len()))
+            Self::Length(key) => cx.read_as(key, Kind::Text, |view| {
+                Answer::count(view.text().map_or(0, |text| text.len()))
             }),
-            Self::GetRange { key, start, end } => cx.look_for(key, Kind::Text, |shown| {
-                let text = shown.text().unwrap_or_default();
+            Self::GetRange { key, start, end } => cx.read_as(key, Kind::Text, |view| {
+                let text = view.text().unwrap_or_default();
                 Answer::bulk(
                     number::text_span(*start, *end, text.len()).map_or(&[][..], |it| &text[it]),
                 )
@@ -240,14 +240,14 @@ impl<'a> Text<'a> {
             Self::SetRange { key, offset, value } => set_range(cx, key, *offset, value),
             Self::Add { key, by } => add(cx, key, *by),
             Self::AddFloat { key, by } => add_float(cx, key, by),
-            Self::GetBit { key, at } => cx.look_for(key, Kind::Text, |shown| {
-                let text = shown.text().unwrap_or_default();
+            Self::GetBit { key, at } => cx.read_as(key, Kind::Text, |view| {
+                let text = view.text().unwrap_or_default();
                 let byte = usize::try_from(at / 8).ok().and_then(|at| text.get(at));
                 Answer::flag(byte.is_some_and(|byte| byte & mask(*at) != 0))
             }),
             Self::SetBit { key, at, on } => set_bit(cx, key, *at, *on),
-            Self::CountBits { key, range, by_bits } => cx.look_for(key, Kind::Text, |shown| {
-                let text = shown.text().unwrap_or_default();
+            Self::CountBits { key, range, by_bits } => cx.read_as(key, Kind::Text, |view| {
+                let text = view.text().unwrap_or_default();
                 let (start, end) = range.unwrap_or((0, -1));
                 let unit = if *by_bits { 1 } else { 8 };
                 let span = number::text_span(start, end, text.len() * 8 / unit).unwrap_or(0..0);
@@ -258,20 +258,20 @@ impl<'a> Text<'a> {
 }
 
 fn get(cx: &Execution<'_>, key: &[u8]) -> Result<Answer, Refused> {
-    cx.look_for(key, Kind::Text, |shown| match shown.kind() {
-        Some(_) => Answer::bulk_or_nil(shown.text()),
+    cx.read_as(key, Kind::Text, |view| match view.kind() {
+        Some(_) => Answer::bulk_or_nil(view.text()),
         None => Answer::Nil,
     })
 }
 
 /// Returns a copy of the string at `key`.
 fn bytes(cx: &Execution<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
-    cx.look_for(key, Kind::Text, |shown| {
-        shown.kind().and_then(|_| shown.text()).map(|text| text.into_owned())
+    cx.read_as(key, Kind::Text, |view| {
+        view.kind().and_then(|_| view.text()).map(|text| text.into_owned())
     })
 }
 
-fn bounded(length: usize, more: usize) -> Result<(), Refused> {
+fn check_length(length: usize, more: usize) -> Result<(), Refused> {
     match length.checked_add(more).is_some_and(|sum| sum <= TEXT_BYTES_MAX) {
         true => Ok(()),
         false => Err(Refused::TooLong),
@@ -286,18 +286,18 @@ pub(in crate::protocol::command) fn write(
     expiry: Expiry,
 ) {
     let kept = match expiry {
-        Expiry::Keep => cx.look(key, |shown| shown.kind().and_then(|_| shown.deadline())),
+        Expiry::Keep => cx.read(key, |view| view.kind().and_then(|_| view.deadline())),
         _ => None,
     };
-    let ends = match expiry {
-        Expiry::Ends(ends) => Some(ends.at(cx)),
+    let expires = match expiry {
+        Expiry::Ends(expires) => Some(expires.at(cx)),
         _ => None,
     };
-    if ends.is_some_and(|at| at <= cx.now().0) {
+    if expires.is_some_and(|at| at <= cx.now().0) {
         return cx.put(key, Field::whole_key(), Content::Tombstone);
     }
     cx.put(key, Field::whole_key(), Content::from(value));
-    if let Some(at) = ends.or(kept) {
+    if let Some(at) = expires.or(kept) {
         cx.expire(key, at);
     }
 }
@@ -341,7 +341,7 @@ fn set_range(
     if value.is_empty() {
         return Ok(Answer::count(text.len()));
     }
-    bounded(offset, value.len())?;
+    check_length(offset, value.len())?;
     let end = offset + value.len();
     if text.len() < end {
         text.resize(end, 0);
@@ -359,7 +359,7 @@ fn mask(at: u64) -> u8 {
 fn set_bit(cx: &mut Execution<'_>, key: &[u8], at: u64, on: bool) -> Result<Answer, Refused> {
     let mut text = bytes(cx, key)?.unwrap_or_default();
     let place = usize::try_from(at / 8).map_err(|_| Refused::BadOffset)?;
-    bounded(place, 1)?;
+    check_length(place, 1)?;
     let grows = text.len() <= place;
     if grows {
         text.resize(place + 1, 0);
@@ -386,19 +386,19 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
 }
 
 fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
-    let (before, counted, nothing, sum_fits) = cx.look_for(key, Kind::Text, |shown| {
-        let sum = shown.sum();
+    let (before, counted, is_absent, sum_fits) = cx.read_as(key, Kind::Text, |view| {
+        let sum = view.sum();
         let before = match (sum, cx.mode()) {
             // Concurrent increments may have pushed the exact sum beyond the clamped visible value. Continue from the
             // exact sum.
             (Some(sum), Mode::Eventual) => Some(sum),
             (Some(sum), Mode::Strong) => Some(count_shown(sum).into()),
-            (None, _) => shown.text().map_or(Some(0), |text| integer(&text)).map(i128::from),
+            (None, _) => view.text().map_or(Some(0), |text| integer(&text)).map(i128::from),
         };
         let before = before.ok_or(Refused::NotInteger);
-        let nothing = shown.kind().is_none();
+        let is_absent = view.kind().is_none();
         let sum_fits = sum.map(|sum| i64::try_from(sum).is_ok());
-        (before, shown.count(cx.origin()).filter(|_| !nothing), nothing, sum_fits)
+        (before, view.count(cx.origin()).filter(|_| !is_absent), is_absent, sum_fits)
     })?;
     let sum = before? + i128::from(by);
     let after = count_shown(sum);
@@ -417,8 +417,8 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         write(cx, key, after.to_string().as_bytes(), Expiry::Keep);
     } else {
         let (sum, from) = count.ok_or(Refused::Overflow)?;
-        if nothing {
-            cx.begin(key);
+        if is_absent {
+            cx.prepare_new_key(key);
         }
         cx.put(key, role::count_field(cx.origin()), role::count_value(sum, from));
     }
@@ -427,7 +427,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
 
 fn add_float(cx: &mut Execution<'_>, key: &[u8], by: &[u8]) -> Result<Answer, Refused> {
     let before = bytes(cx, key)?.unwrap_or_else(|| b"0".to_vec());
-    let after = number::sum(&before, by).map_err(|not| match not {
+    let after = number::sum(&before, by).map_err(|error| match error {
         NoSum::NotFloat => Refused::NotFloat,
         NoSum::NotFinite => Refused::NotFinite,
     })?;

@@ -57,12 +57,12 @@ impl<'a> Arguments<'a> {
 
 /// An owned copy of a request's arguments, for executing it later.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct OwnedArguments {
     source: Box<[u8]>,
     spans: Box<[Span]>,
 }
 
-impl Kept {
+impl OwnedArguments {
     /// Copies borrowed arguments.
     pub(crate) fn of(arguments: Arguments<'_>) -> Self {
         let (source, spans) = (arguments.source.into(), arguments.spans.into());
@@ -80,7 +80,7 @@ impl Kept {
     }
 }
 
-impl<'a> FromIterator<&'a [u8]> for Kept {
+impl<'a> FromIterator<&'a [u8]> for OwnedArguments {
     /// Copies arguments that did not come from a connection.
     ///
     /// # Panics

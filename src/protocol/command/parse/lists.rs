@@ -1,135 +1,162 @@
 //! Parses the list commands into operations.
 
-use super::reader::{Asked, Misread, Read};
+use super::reader::{CommandError, CommandRequest, ParsedOperation};
 use crate::protocol::command::operation::{Answer, End, Lists, Operation, Refused};
 use crate::protocol::store::Kind;
 
-fn push<'a>(it: &Asked<'a>, end: End, present: bool) -> Read<'a> {
-    Ok(Operation::Lists(Lists::Push { key: it.word(1), elements: it.words(2), end, present }))
-}
-
-pub(super) fn lpush<'a>(it: &Asked<'a>) -> Read<'a> {
-    push(it, End::Left, false)
-}
-
-pub(super) fn rpush<'a>(it: &Asked<'a>) -> Read<'a> {
-    push(it, End::Right, false)
-}
-
-pub(super) fn lpushx<'a>(it: &Asked<'a>) -> Read<'a> {
-    push(it, End::Left, true)
-}
-
-pub(super) fn rpushx<'a>(it: &Asked<'a>) -> Read<'a> {
-    push(it, End::Right, true)
-}
-
-fn pop<'a>(it: &Asked<'a>, end: End) -> Read<'a> {
-    let count = match it.len() {
-        2 => None,
-        3 => Some(it.positive(2)?),
-        _ => return Err(Misread::Arity),
-    };
-    Ok(Operation::Lists(Lists::Pop { key: it.word(1), end, count }))
-}
-
-pub(super) fn lpop<'a>(it: &Asked<'a>) -> Read<'a> {
-    pop(it, End::Left)
-}
-
-pub(super) fn rpop<'a>(it: &Asked<'a>) -> Read<'a> {
-    pop(it, End::Right)
-}
-
-pub(super) fn lmpop<'a>(it: &Asked<'a>) -> Read<'a> {
-    pop_at(it, 1)
-}
-
-/// Parses `numkeys key [key ...] LEFT|RIGHT [COUNT count]`, starting at argument `at`.
-pub(in crate::protocol::command) fn pop_at<'a>(it: &Asked<'a>, at: usize) -> Read<'a> {
-    let (keys, next) = it.counted_keys(at)?.ok_or(Refused::Syntax)?;
-    Ok(Operation::Lists(Lists::PopFirst {
-        keys,
-        end: end(it, next)?,
-        count: it.pop_count(next + 1)?,
+fn push<'a>(request: &CommandRequest<'a>, end: End, present: bool) -> ParsedOperation<'a> {
+    Ok(Operation::Lists(Lists::Push {
+        key: request.argument(1),
+        elements: request.arguments_from(2),
+        end,
+        present,
     }))
 }
 
-pub(in crate::protocol::command) fn end(it: &Asked<'_>, at: usize) -> Result<End, Misread> {
-    match (it.is(at, "left"), it.is(at, "right")) {
+pub(super) fn lpush<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    push(request, End::Left, false)
+}
+
+pub(super) fn rpush<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    push(request, End::Right, false)
+}
+
+pub(super) fn lpushx<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    push(request, End::Left, true)
+}
+
+pub(super) fn rpushx<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    push(request, End::Right, true)
+}
+
+fn pop<'a>(request: &CommandRequest<'a>, end: End) -> ParsedOperation<'a> {
+    let count = match request.len() {
+        2 => None,
+        3 => Some(request.non_negative(2)?),
+        _ => return Err(CommandError::Arity),
+    };
+    Ok(Operation::Lists(Lists::Pop { key: request.argument(1), end, count }))
+}
+
+pub(super) fn lpop<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    pop(request, End::Left)
+}
+
+pub(super) fn rpop<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    pop(request, End::Right)
+}
+
+pub(super) fn lmpop<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    pop_at(request, 1)
+}
+
+/// Parses `numkeys key [key ...] LEFT|RIGHT [COUNT count]`, starting at argument `at`.
+pub(in crate::protocol::command) fn pop_at<'a>(
+    request: &CommandRequest<'a>,
+    at: usize,
+) -> ParsedOperation<'a> {
+    let (keys, next) = request.counted_keys(at)?.ok_or(Refused::Syntax)?;
+    Ok(Operation::Lists(Lists::PopFirst {
+        keys,
+        end: end(request, next)?,
+        count: request.pop_count(next + 1)?,
+    }))
+}
+
+pub(in crate::protocol::command) fn end(
+    request: &CommandRequest<'_>,
+    at: usize,
+) -> Result<End, CommandError> {
+    match (request.is(at, "left"), request.is(at, "right")) {
         (true, _) => Ok(End::Left),
         (_, true) => Ok(End::Right),
         _ => Err(Refused::Syntax.into()),
     }
 }
 
-pub(super) fn lrange<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Lists(Lists::Range(it.word(1), it.integer(2)?, it.integer(3)?)))
+pub(super) fn lrange<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Lists(Lists::Range(
+        request.argument(1),
+        request.integer(2)?,
+        request.integer(3)?,
+    )))
 }
 
-pub(super) fn llen<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Lists(Lists::Length(it.word(1))))
+pub(super) fn llen<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Lists(Lists::Length(request.argument(1))))
 }
 
-pub(super) fn lindex<'a>(it: &Asked<'a>) -> Read<'a> {
-    let element = it.integer(2).map(|at| Operation::Lists(Lists::Index(it.word(1), at)));
-    it.behind_key(Kind::List, || Answer::Nil, element)
+pub(super) fn lindex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    let element =
+        request.integer(2).map(|at| Operation::Lists(Lists::Index(request.argument(1), at)));
+    request.check_key_first(Kind::List, || Answer::Nil, element)
 }
 
-pub(super) fn lset<'a>(it: &Asked<'a>) -> Read<'a> {
-    let set = it.integer(2).map(|at| Operation::Lists(Lists::Set(it.word(1), at, it.word(3))));
-    it.behind_key(Kind::List, || Refused::NoKey.into(), set)
+pub(super) fn lset<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    let set = request
+        .integer(2)
+        .map(|at| Operation::Lists(Lists::Set(request.argument(1), at, request.argument(3))));
+    request.check_key_first(Kind::List, || Refused::NoKey.into(), set)
 }
 
-pub(super) fn linsert<'a>(it: &Asked<'a>) -> Read<'a> {
-    let before = it.is(2, "before");
-    if !before && !it.is(2, "after") {
+pub(super) fn linsert<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    let before = request.is(2, "before");
+    if !before && !request.is(2, "after") {
         return Err(Refused::Syntax.into());
     }
-    let (key, pivot, element) = (it.word(1), it.word(3), it.word(4));
+    let (key, pivot, element) = (request.argument(1), request.argument(3), request.argument(4));
     Ok(Operation::Lists(Lists::Insert { key, before, pivot, element }))
 }
 
-pub(super) fn lrem<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Lists(Lists::Remove(it.word(1), it.integer(2)?, it.word(3))))
+pub(super) fn lrem<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Lists(Lists::Remove(
+        request.argument(1),
+        request.integer(2)?,
+        request.argument(3),
+    )))
 }
 
-pub(super) fn ltrim<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Lists(Lists::Trim(it.word(1), it.integer(2)?, it.integer(3)?)))
+pub(super) fn ltrim<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Lists(Lists::Trim(request.argument(1), request.integer(2)?, request.integer(3)?)))
 }
 
-pub(super) fn lmove<'a>(it: &Asked<'a>) -> Read<'a> {
-    let (from_end, to_end) = (end(it, 3)?, end(it, 4)?);
-    Ok(Operation::Lists(Lists::Move { from: it.word(1), to: it.word(2), from_end, to_end }))
+pub(super) fn lmove<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    let (from_end, to_end) = (end(request, 3)?, end(request, 4)?);
+    Ok(Operation::Lists(Lists::Move {
+        from: request.argument(1),
+        to: request.argument(2),
+        from_end,
+        to_end,
+    }))
 }
 
-pub(super) fn rpoplpush<'a>(it: &Asked<'a>) -> Read<'a> {
-    let (from, to) = (it.word(1), it.word(2));
+pub(super) fn rpoplpush<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    let (from, to) = (request.argument(1), request.argument(2));
     Ok(Operation::Lists(Lists::Move { from, to, from_end: End::Right, to_end: End::Left }))
 }
 
-pub(super) fn lpos<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lpos<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     let (mut rank, mut count, mut compared_max) = (1, None, 0);
-    for at in (3..it.len()).step_by(2) {
-        if at + 1 == it.len() {
+    for at in (3..request.len()).step_by(2) {
+        if at + 1 == request.len() {
             return Err(Refused::Syntax.into());
         }
-        if it.is(at, "rank") {
-            rank = it.integer(at + 1)?;
+        if request.is(at, "rank") {
+            rank = request.integer(at + 1)?;
             if rank == 0 {
-                return Err(Misread::Text(
+                return Err(CommandError::Text(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
                      second ... or use negative to start from the end of the list",
                 ));
             }
-        } else if it.is(at, "count") {
-            count = Some(it.at_least(0, at + 1, "ERR COUNT can't be negative")?);
-        } else if it.is(at, "maxlen") {
-            compared_max = it.at_least(0, at + 1, "ERR MAXLEN can't be negative")?;
+        } else if request.is(at, "count") {
+            count = Some(request.at_least(0, at + 1, "ERR COUNT can't be negative")?);
+        } else if request.is(at, "maxlen") {
+            compared_max = request.at_least(0, at + 1, "ERR MAXLEN can't be negative")?;
         } else {
             return Err(Refused::Syntax.into());
         }
     }
-    let (key, element) = (it.word(1), it.word(2));
+    let (key, element) = (request.argument(1), request.argument(2));
     Ok(Operation::Lists(Lists::Position { key, element, rank, count, compared_max }))
 }

@@ -4,7 +4,7 @@
 
 use super::arguments::Arguments;
 use super::spec::Command;
-use super::table::{NOT_YET, NOT_YET_WITHIN, SERVED};
+use super::table::{NOT_YET, NOT_YET_SUBCOMMANDS, SERVED};
 
 /// Why a request does not resolve to an executable command.
 #[derive(Debug, Clone, Copy)]
@@ -41,25 +41,25 @@ pub fn find(arguments: Arguments<'_>) -> Result<&'static Command, Refusal> {
             .subcommand(arguments.at(1))
             .ok_or_else(|| no_subcommand(command, arguments.at(1)))?
     };
-    if command.takes(arguments.len()) { Ok(command) } else { Err(Refusal::Arity(command)) }
+    if command.accepts_arity(arguments.len()) { Ok(command) } else { Err(Refusal::Arity(command)) }
 }
 
 /// Returns the refusal for a name that is not in the command table.
 #[cold]
 fn unknown(name: &[u8]) -> Refusal {
-    let http = [&b"post"[..], b"host:"].iter().any(|word| word.eq_ignore_ascii_case(name));
+    let http = [&b"post"[..], b"host:"].iter().any(|prefix| prefix.eq_ignore_ascii_case(name));
     if http { Refusal::OtherProtocol } else { Refusal::Unknown }
 }
 
 /// Returns the refusal for a subcommand that `container` does not serve.
 #[cold]
 fn no_subcommand(container: &'static Command, name: &[u8]) -> Refusal {
-    let is_it = |whole: &&&str| {
-        whole.split_once('|').is_some_and(|(of, own)| {
-            of == container.name && own.as_bytes().eq_ignore_ascii_case(name)
+    let is_match = |full_name: &&&str| {
+        full_name.split_once('|').is_some_and(|(parent, subcommand)| {
+            parent == container.name && subcommand.as_bytes().eq_ignore_ascii_case(name)
         })
     };
-    match NOT_YET_WITHIN.iter().find(is_it) {
+    match NOT_YET_SUBCOMMANDS.iter().find(is_match) {
         Some(name) => Refusal::NotYet(name),
         None => Refusal::UnknownSubcommand,
     }
@@ -107,8 +107,8 @@ const fn hash(name: &[u8]) -> usize {
         | (name[length / 2] as u64) << 16
         | (name[length - 1] as u64) << 24
         | (name[length.saturating_sub(2)] as u64) << 32;
-    let told = (letters | 0x20_2020_2020) | (length as u64) << 40;
-    (told.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - SLOTS.ilog2())) as usize
+    let signature = (letters | 0x20_2020_2020) | (length as u64) << 40;
+    (signature.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - SLOTS.ilog2())) as usize
 }
 
 #[inline]
@@ -132,13 +132,13 @@ fn entry(position: usize) -> Entry {
 
 /// Returns the supported command with this name (`get`, `client|id`, `CONFIG`), if there is one.
 pub(crate) fn served(name: &[u8]) -> Option<&'static Command> {
-    let (container, own) = match memchr::memchr(b'|', name) {
+    let (container, subcommand) = match memchr::memchr(b'|', name) {
         Some(bar) => (&name[..bar], Some(&name[bar + 1..])),
         None => (name, None),
     };
-    match (lookup(container)?, own) {
+    match (lookup(container)?, subcommand) {
         (Entry::Served(command), None) => Some(command),
-        (Entry::Served(command), Some(own)) => command.subcommand(own),
+        (Entry::Served(command), Some(subcommand)) => command.subcommand(subcommand),
         (Entry::Refused(_), _) => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Parses a Redis command, given as a list of arguments, into its keys and its [`Operation`].
 //!
 //! [`Call`] is the entry point. It needs no connection and no node, so a listener, a script and a router
-//! can all use it. A caller without a RESP buffer collects its arguments into a [`Kept`].
+//! can all use it. A caller without a RESP buffer collects its arguments into a [`OwnedArguments`].
 //!
 //! `table` lists the commands, `spec` defines its rows and `lookup` searches it. `reader` and one file per
 //! data type parse the arguments.
@@ -21,14 +21,14 @@ mod text;
 use smallvec::SmallVec;
 
 pub use arguments::{Arguments, integer};
-pub(crate) use arguments::{Kept, Span};
+pub(crate) use arguments::{OwnedArguments, Span};
 pub(super) use lists::{end as end_at, pop_at as list_pop_at};
 pub(crate) use lookup::served;
 pub use lookup::{Refusal, find};
-pub(super) use reader::Asked;
-pub(in crate::protocol::command) use reader::Done;
+pub(super) use reader::CommandRequest;
+pub(in crate::protocol::command) use reader::DirectResult;
 pub use reader::PATTERN_BYTES_MAX;
-pub(crate) use reader::{Misread, NOT_SMALL, PATTERN_TOO_LONG};
+pub(crate) use reader::{CommandError, NOT_INT32, PATTERN_TOO_LONG};
 pub(crate) use spec::Run;
 pub(crate) use spec::Variant;
 pub use spec::{Command, Flags, Group, Verb};
@@ -87,7 +87,7 @@ impl<'a> Call<'_, 'a> {
         &self,
         now: WallTime,
         script: Option<&'a Script>,
-    ) -> Option<Result<Step<'a>, Misread>> {
+    ) -> Option<Result<Step<'a>, CommandError>> {
         match self.command.run {
             _ if self.is_async_flush() => {
                 Some(Ok(Step::Flush { is_all: self.command.name == "flushall" }))
@@ -105,8 +105,8 @@ impl<'a> Call<'_, 'a> {
     /// Parses the arguments into an operation. `now` is used to check relative expiry times for overflow. Returns
     /// `None` for a command that is not an operation on keys, such as `PING`.
     #[inline]
-    pub(crate) fn operation(&self, now: WallTime) -> Option<Result<Operation<'a>, Misread>> {
-        Some((self.command.ask?.0)(&Asked { arguments: self.arguments, now }))
+    pub(crate) fn operation(&self, now: WallTime) -> Option<Result<Operation<'a>, CommandError>> {
+        Some((self.command.parser?.0)(&CommandRequest { arguments: self.arguments, now }))
     }
 }
 
@@ -115,22 +115,26 @@ mod tests {
     use super::*;
     use crate::protocol::command::operation::{Argument, Text};
 
-    fn kept(line: &str) -> Kept {
+    fn owned(line: &str) -> OwnedArguments {
         line.split(' ').map(str::as_bytes).collect()
     }
 
     #[test]
     fn a_list_of_arguments_parses_without_a_connection() {
-        let (get, bad, ping) = (kept("GET k"), kept("set k v ex 0"), kept("ping"));
-        let operation = |kept| Call::new(Kept::arguments(kept)).unwrap().operation(WallTime(0));
+        let (get, bad, ping) = (owned("GET k"), owned("set k v ex 0"), owned("ping"));
+        let operation =
+            |owned| Call::new(OwnedArguments::arguments(owned)).unwrap().operation(WallTime(0));
         let Some(Ok(Operation::Text(Text::Get(Argument(key))))) = operation(&get) else {
             panic!("GET is an operation");
         };
         assert_eq!(key, b"k");
-        assert!(matches!(operation(&bad), Some(Err(Misread::BadTime))));
+        assert!(matches!(operation(&bad), Some(Err(CommandError::BadTime))));
         assert!(operation(&ping).is_none());
-        assert!(matches!(Call::new(kept("get").arguments()), Err(Refusal::Arity(_))));
-        assert!(matches!(Call::new(Kept::from_iter([]).arguments()), Err(Refusal::Unknown)));
+        assert!(matches!(Call::new(owned("get").arguments()), Err(Refusal::Arity(_))));
+        assert!(matches!(
+            Call::new(OwnedArguments::from_iter([]).arguments()),
+            Err(Refusal::Unknown)
+        ));
     }
 
     #[test]
@@ -151,8 +155,8 @@ mod tests {
             ("xreadgroup group streams streams count 1 streams a b > >", Some("ab")),
             ("sort a by store store b store c", Some("ac")),
         ] {
-            let kept = kept(line);
-            let keys = Call::new(kept.arguments()).unwrap().keys();
+            let owned = owned(line);
+            let keys = Call::new(owned.arguments()).unwrap().keys();
             let joined = keys.map(|keys| keys.collect::<Vec<_>>().concat());
             assert_eq!(joined.as_deref(), expected.map(str::as_bytes), "{line}");
         }

@@ -4,7 +4,7 @@
 //! validate in Redis' order and with Redis' error texts. Checks that depend on a key's content are left to the
 //! operation. Relative times stay relative, because in strong mode the log decides the current time.
 //!
-//! Some commands check their key before they validate all arguments; see [`Asked::behind_key`].
+//! Some commands check their key before they validate all arguments; see [`CommandRequest::check_key_first`].
 
 use std::fmt;
 
@@ -23,28 +23,30 @@ pub const PATTERN_BYTES_MAX: usize = 4096;
 pub(crate) const PATTERN_TOO_LONG: &str = "ERR pattern is longer than 4096 bytes";
 
 /// The error for an argument that must fit 32 bits, such as a database index.
-pub(crate) const NOT_SMALL: &str =
+pub(crate) const NOT_INT32: &str =
     "ERR value is out of range, value must between -2147483648 and 2147483647";
 
 /// The result of parsing a request into an operation.
-pub(in crate::protocol::command) type Read<'a> = Result<Operation<'a>, Misread>;
+pub(in crate::protocol::command) type ParsedOperation<'a> = Result<Operation<'a>, CommandError>;
 
 /// The largest count that can be doubled within an `i64`.
 const HALF_MAX: u64 = i64::MAX as u64 / 2;
 
 /// A function that parses a request into an operation.
 #[derive(Clone, Copy)]
-pub(super) struct Ask(pub(super) for<'a> fn(&Asked<'a>) -> Read<'a>);
+pub(super) struct OperationParser(
+    pub(super) for<'a> fn(&CommandRequest<'a>) -> ParsedOperation<'a>,
+);
 
 /// A request to parse: its arguments, including the command's name, and its time of arrival.
-pub(in crate::protocol::command) struct Asked<'a> {
+pub(in crate::protocol::command) struct CommandRequest<'a> {
     pub(in crate::protocol::command) arguments: Arguments<'a>,
     pub(in crate::protocol::command) now: WallTime,
 }
 
 /// An error in parsing a request, or in executing a direct command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Misread {
+pub(crate) enum CommandError {
     /// An error that operations can return too.
     Refused(Refused),
     /// A fixed error text.
@@ -59,13 +61,13 @@ pub(crate) enum Misread {
     Option(Vec<u8>),
 }
 
-impl From<Refused> for Misread {
+impl From<Refused> for CommandError {
     fn from(refused: Refused) -> Self {
         Self::Refused(refused)
     }
 }
 
-impl Misread {
+impl CommandError {
     /// Returns the error text for the client. `command` is the command's name.
     pub(crate) fn text(&self, command: &str) -> Vec<u8> {
         match self {
@@ -77,69 +79,69 @@ impl Misread {
                 format!("ERR wrong number of arguments for '{command}' command").into_bytes()
             }
             Self::Option(option) => {
-                let shown = option.get(..128).unwrap_or(option);
-                [b"ERR Unsupported option ", shown].concat()
+                let quoted = option.get(..128).unwrap_or(option);
+                [b"ERR Unsupported option ", quoted].concat()
             }
         }
     }
 }
 
-impl fmt::Debug for Ask {
+impl fmt::Debug for OperationParser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Ask")
     }
 }
 
-impl<'a> Asked<'a> {
+impl<'a> CommandRequest<'a> {
     pub(in crate::protocol::command) fn len(&self) -> usize {
         self.arguments.len()
     }
 
-    pub(in crate::protocol::command) fn word(&self, index: usize) -> Argument<'a> {
+    pub(in crate::protocol::command) fn argument(&self, index: usize) -> Argument<'a> {
         Argument(self.arguments.at(index))
     }
 
-    pub(in crate::protocol::command) fn words(&self, from: usize) -> Vec<Argument<'a>> {
+    pub(in crate::protocol::command) fn arguments_from(&self, from: usize) -> Vec<Argument<'a>> {
         self.arguments.skip(from).iter().map(Argument).collect()
     }
 
-    pub(in crate::protocol::command) fn integer(&self, index: usize) -> Result<i64, Misread> {
+    pub(in crate::protocol::command) fn integer(&self, index: usize) -> Result<i64, CommandError> {
         Ok(integer(self.arguments.at(index)).ok_or(Refused::NotInteger)?)
     }
 
     /// Parses a 32-bit integer.
-    pub(in crate::protocol::command) fn small(&self, index: usize) -> Result<i32, Misread> {
-        i32::try_from(self.integer(index)?).map_err(|_| Misread::Text(NOT_SMALL))
+    pub(in crate::protocol::command) fn int32(&self, index: usize) -> Result<i32, CommandError> {
+        i32::try_from(self.integer(index)?).map_err(|_| CommandError::Text(NOT_INT32))
     }
 
-    pub(super) fn float(&self, index: usize) -> Result<f64, Misread> {
+    pub(super) fn float(&self, index: usize) -> Result<f64, CommandError> {
         Ok(float(self.arguments.at(index)).ok_or(Refused::NotFloat)?)
     }
 
-    pub(super) fn score(&self, index: usize) -> Result<f64, Misread> {
+    pub(super) fn score(&self, index: usize) -> Result<f64, CommandError> {
         Ok(exact_score(self.arguments.at(index)).ok_or(Refused::NotFloat)?)
     }
 
-    /// Parses an integer that is at least `least`. Fails with `text` if the argument is smaller or not an integer.
+    /// Parses an integer that is at least `min`. Fails with `text` if the argument is smaller or not an integer.
     pub(in crate::protocol::command) fn at_least(
         &self,
-        least: u64,
+        min: u64,
         index: usize,
         text: &'static str,
-    ) -> Result<u64, Misread> {
+    ) -> Result<u64, CommandError> {
         let number = integer(self.arguments.at(index)).and_then(|it| u64::try_from(it).ok());
-        number.filter(|number| *number >= least).ok_or(Misread::Text(text))
+        number.filter(|number| *number >= min).ok_or(CommandError::Text(text))
     }
 
     /// Parses a non-negative count.
-    pub(super) fn positive(&self, index: usize) -> Result<u64, Misread> {
+    pub(super) fn non_negative(&self, index: usize) -> Result<u64, CommandError> {
         self.at_least(0, index, "ERR value is out of range, must be positive")
     }
 
     /// Parses the count of a random choice, which is negative if elements may repeat.
-    pub(super) fn random_count(&self, index: usize) -> Result<i64, Misread> {
+    pub(super) fn random_count(&self, index: usize) -> Result<i64, CommandError> {
         match self.integer(index)? {
-            i64::MIN => Err(Misread::Text(
+            i64::MIN => Err(CommandError::Text(
                 "ERR value is out of range, value must between -9223372036854775807 and \
                  9223372036854775807",
             )),
@@ -149,14 +151,14 @@ impl<'a> Asked<'a> {
 
     /// Parses `key [count [option]]` of a random choice. Returns the count, and whether the option, such as
     /// `WITHVALUES`, was given.
-    pub(super) fn chosen(&self, word: &str) -> Result<(Option<i64>, bool), Misread> {
+    pub(super) fn random_options(&self, option: &str) -> Result<(Option<i64>, bool), CommandError> {
         let count = if self.len() > 2 { Some(self.random_count(2)?) } else { None };
         match self.len() {
             2 | 3 => Ok((count, false)),
             // The option doubles the reply's length, which must still fit an `i64`.
-            4 if self.is(3, word) => match count.map_or(0, i64::unsigned_abs) {
+            4 if self.is(3, option) => match count.map_or(0, i64::unsigned_abs) {
                 ..=HALF_MAX => Ok((count, true)),
-                _ => Err(Misread::Text("ERR value is out of range")),
+                _ => Err(CommandError::Text("ERR value is out of range")),
             },
             _ => Err(Refused::Syntax.into()),
         }
@@ -168,11 +170,17 @@ impl<'a> Asked<'a> {
     }
 
     /// Parses the arguments from index `from` on as one or more pairs.
-    pub(super) fn pairs(&self, from: usize) -> Result<Vec<(Argument<'a>, Argument<'a>)>, Misread> {
+    pub(super) fn pairs(
+        &self,
+        from: usize,
+    ) -> Result<Vec<(Argument<'a>, Argument<'a>)>, CommandError> {
         if self.len() <= from || !(self.len() - from).is_multiple_of(2) {
-            return Err(Misread::Arity);
+            return Err(CommandError::Arity);
         }
-        Ok((from..self.len()).step_by(2).map(|at| (self.word(at), self.word(at + 1))).collect())
+        Ok((from..self.len())
+            .step_by(2)
+            .map(|at| (self.argument(at), self.argument(at + 1)))
+            .collect())
     }
 
     /// Parses `numkeys key [key ...]` at argument `at`. Returns the keys and the index after them, or `None` if there
@@ -180,15 +188,16 @@ impl<'a> Asked<'a> {
     pub(in crate::protocol::command) fn counted_keys(
         &self,
         at: usize,
-    ) -> Result<Option<(Vec<Argument<'a>>, usize)>, Misread> {
+    ) -> Result<Option<(Vec<Argument<'a>>, usize)>, CommandError> {
         let count = self.at_least(1, at, "ERR numkeys should be greater than 0")?;
         let count = usize::try_from(count).ok().filter(|count| *count < self.len() - at);
-        Ok(count
-            .map(|count| ((at + 1..=at + count).map(|at| self.word(at)).collect(), at + 1 + count)))
+        Ok(count.map(|count| {
+            ((at + 1..=at + count).map(|at| self.argument(at)).collect(), at + 1 + count)
+        }))
     }
 
     /// Parses `[COUNT count]` at the end of a pop from several keys.
-    pub(in crate::protocol::command) fn pop_count(&self, at: usize) -> Result<u64, Misread> {
+    pub(in crate::protocol::command) fn pop_count(&self, at: usize) -> Result<u64, CommandError> {
         let has_count = self.is(at, "count") && at + 1 < self.len();
         let count = if has_count {
             self.at_least(1, at + 1, "ERR count should be greater than 0")?
@@ -203,60 +212,60 @@ impl<'a> Asked<'a> {
     }
 
     /// Parses a glob pattern; see [`PATTERN_BYTES_MAX`].
-    pub(super) fn pattern(&self, index: usize) -> Result<Argument<'a>, Misread> {
+    pub(super) fn pattern(&self, index: usize) -> Result<Argument<'a>, CommandError> {
         match self.arguments.at(index).len() {
-            ..=PATTERN_BYTES_MAX => Ok(self.word(index)),
-            _ => Err(Misread::Text(PATTERN_TOO_LONG)),
+            ..=PATTERN_BYTES_MAX => Ok(self.argument(index)),
+            _ => Err(CommandError::Text(PATTERN_TOO_LONG)),
         }
     }
 
     /// Defers a parse error, for commands in which Redis checks the key first. The resulting operation reports the
     /// error only if the key has type `kind`, and answers `absent` if the key does not exist.
-    pub(super) fn behind_key(
+    pub(super) fn check_key_first(
         &self,
         kind: Kind,
         absent: fn() -> Answer,
-        read: Read<'a>,
-    ) -> Read<'a> {
-        match read {
-            Err(Misread::Refused(fault)) => {
-                let (key, absent) = (self.word(1), absent());
+        parsed: ParsedOperation<'a>,
+    ) -> ParsedOperation<'a> {
+        match parsed {
+            Err(CommandError::Refused(fault)) => {
+                let (key, absent) = (self.argument(1), absent());
                 Ok(Operation::Keys(Keys::Faulty { key, kind, absent, fault }))
             }
-            read => read,
+            parsed => parsed,
         }
     }
 
     /// Parses `key cursor [MATCH pattern] [COUNT count]`, and builds the operation with `scan`.
-    pub(super) fn part(
+    pub(super) fn scan_operation(
         &self,
         kind: Kind,
         scan: impl FnOnce(Argument<'a>, Part<'a>) -> Operation<'a>,
-    ) -> Read<'a> {
+    ) -> ParsedOperation<'a> {
         let cursor = self.cursor(2)?;
-        let part = match self.part_from(cursor, 3) {
+        let part = match self.scan_options(cursor, 3) {
             Ok((_, Some(_))) => Err(Refused::Syntax.into()),
-            part => part.map(|(part, _)| scan(self.word(1), part)),
+            part => part.map(|(part, _)| scan(self.argument(1), part)),
         };
-        let nothing = || Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
-        self.behind_key(kind, nothing, part)
+        let empty_page = || Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
+        self.check_key_first(kind, empty_page, part)
     }
 
     /// Parses a scan cursor.
-    pub(super) fn cursor(&self, at: usize) -> Result<u64, Misread> {
+    pub(super) fn cursor(&self, at: usize) -> Result<u64, CommandError> {
         let text = std::str::from_utf8(self.arguments.at(at)).unwrap_or("none");
         // As with C's `strtoul`, an empty string is 0, and a negative number wraps around to a cursor past the end.
         let negative = || text.parse().ok().map(i64::cast_unsigned);
         let cursor = if text.is_empty() { Some(0) } else { text.parse().ok().or_else(negative) };
-        cursor.ok_or(Misread::Text("ERR invalid cursor"))
+        cursor.ok_or(CommandError::Text("ERR invalid cursor"))
     }
 
     /// Parses `[MATCH pattern] [COUNT count] [TYPE type]`, starting at argument `at`.
-    pub(super) fn part_from(
+    pub(super) fn scan_options(
         &self,
         cursor: u64,
         at: usize,
-    ) -> Result<(Part<'a>, Option<Argument<'a>>), Misread> {
+    ) -> Result<(Part<'a>, Option<Argument<'a>>), CommandError> {
         let (mut part, mut kind) = (Part { cursor, count: 10, pattern: None }, None);
         for at in (at..self.len()).step_by(2) {
             if at + 1 == self.len() {
@@ -268,7 +277,7 @@ impl<'a> Asked<'a> {
                 part.count =
                     u64::try_from(count).ok().filter(|it| *it > 0).ok_or(Refused::Syntax)?;
             } else if self.is(at, "type") {
-                kind = Some(self.word(at + 1));
+                kind = Some(self.argument(at + 1));
             } else {
                 return Err(Refused::Syntax.into());
             }
@@ -277,22 +286,26 @@ impl<'a> Asked<'a> {
     }
 
     /// Parses an expiry time in seconds or milliseconds, relative to now or to 1970.
-    pub(super) fn time(&self, index: usize, unit: &Unit) -> Result<Ends, Misread> {
+    pub(super) fn time(&self, index: usize, unit: &ExpiryUnit) -> Result<Ends, CommandError> {
         let number = self.integer(index)?;
         let milliseconds = if unit.seconds { number.checked_mul(1_000) } else { Some(number) };
-        let milliseconds = milliseconds.ok_or(Misread::BadTime)?;
+        let milliseconds = milliseconds.ok_or(CommandError::BadTime)?;
         let now = i64::try_from(self.now.0).unwrap_or(i64::MAX);
         match unit.absolute {
             true => Ok(Ends::At(milliseconds)),
-            false if milliseconds.checked_add(now).is_none() => Err(Misread::BadTime),
+            false if milliseconds.checked_add(now).is_none() => Err(CommandError::BadTime),
             false => Ok(Ends::After(milliseconds)),
         }
     }
 
     /// Parses the expiry time of `SET` and similar commands, which Redis requires to be positive.
-    pub(super) fn deadline(&self, index: usize, unit: &Unit) -> Result<Expiry, Misread> {
+    pub(super) fn positive_expiry(
+        &self,
+        index: usize,
+        unit: &ExpiryUnit,
+    ) -> Result<Expiry, CommandError> {
         match self.integer(index)? {
-            ..=0 => Err(Misread::BadTime),
+            ..=0 => Err(CommandError::BadTime),
             _ => self.time(index, unit).map(Expiry::Ends),
         }
     }
@@ -300,19 +313,19 @@ impl<'a> Asked<'a> {
 
 /// The unit and reference point of an expiry argument.
 #[derive(PartialEq)]
-pub(super) struct Unit {
+pub(super) struct ExpiryUnit {
     pub(super) seconds: bool,
     pub(super) absolute: bool,
 }
 
-impl Unit {
+impl ExpiryUnit {
     /// Parses the option `EX`, `PX`, `EXAT` or `PXAT`.
     pub(super) fn of(option: &[u8]) -> Option<Self> {
-        let is = |word: &str| option.eq_ignore_ascii_case(word.as_bytes());
+        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
         let (seconds, absolute) = (is("ex") || is("exat"), is("exat") || is("pxat"));
         (seconds || absolute || is("px")).then_some(Self { seconds, absolute })
     }
 }
 
 /// The result of executing a direct command.
-pub(in crate::protocol::command) type Done = Result<Answer, Misread>;
+pub(in crate::protocol::command) type DirectResult = Result<Answer, CommandError>;

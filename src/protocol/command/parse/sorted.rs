@@ -1,21 +1,21 @@
 //! Parses the sorted set commands into operations.
 
-use super::reader::{Asked, Misread, Read};
+use super::reader::{CommandError, CommandRequest, ParsedOperation};
 use crate::protocol::command::operation::{
     Argument, By, Name, Operation, Refused, Score, Sorted, Toward, When, range_end,
 };
 use crate::protocol::store::Kind;
 
-pub(super) fn zadd<'a>(it: &Asked<'a>) -> Read<'a> {
-    add(it, false)
+pub(super) fn zadd<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    add(request, false)
 }
 
 /// Parses `key [options] score member [score member ...]`. As in Redis, `ZINCRBY` is `ZADD` with `INCR`.
-fn add<'a>(it: &Asked<'a>, mut increment: bool) -> Read<'a> {
+fn add<'a>(request: &CommandRequest<'a>, mut increment: bool) -> ParsedOperation<'a> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
     let mut changed = false;
     let mut at = 2;
-    while at < it.len() {
+    while at < request.len() {
         let flags = [
             ("nx", &mut nx),
             ("xx", &mut xx),
@@ -24,28 +24,31 @@ fn add<'a>(it: &Asked<'a>, mut increment: bool) -> Read<'a> {
             ("ch", &mut changed),
             ("incr", &mut increment),
         ];
-        let Some((_, flag)) = flags.into_iter().find(|(word, _)| it.is(at, word)) else { break };
+        let Some((_, flag)) = flags.into_iter().find(|(option, _)| request.is(at, option)) else {
+            break;
+        };
         *flag = true;
         at += 1;
     }
-    let rest = it.len() - at;
+    let rest = request.len() - at;
     if rest == 0 || !rest.is_multiple_of(2) {
         return Err(Refused::Syntax.into());
     }
     if nx && xx {
         let text = "ERR XX and NX options at the same time are not compatible";
-        return Err(Misread::Text(text));
+        return Err(CommandError::Text(text));
     }
     if [gt, lt, nx].into_iter().filter(|set| *set).count() > 1 {
         let text = "ERR GT, LT, and/or NX options at the same time are not compatible";
-        return Err(Misread::Text(text));
+        return Err(CommandError::Text(text));
     }
     if increment && rest > 2 {
         let text = "ERR INCR option supports a single increment-element pair";
-        return Err(Misread::Text(text));
+        return Err(CommandError::Text(text));
     }
-    let pairs = (at..it.len()).step_by(2).map(|at| Ok((it.word(at + 1), it.score(at)?)));
-    let pairs = pairs.collect::<Result<Vec<_>, Misread>>()?;
+    let pairs =
+        (at..request.len()).step_by(2).map(|at| Ok((request.argument(at + 1), request.score(at)?)));
+    let pairs = pairs.collect::<Result<Vec<_>, CommandError>>()?;
     let when = if nx {
         When::Absent
     } else if xx {
@@ -60,211 +63,235 @@ fn add<'a>(it: &Asked<'a>, mut increment: bool) -> Read<'a> {
     } else {
         Toward::Any
     };
-    let key = it.word(1);
+    let key = request.argument(1);
     Ok(Operation::Sorted(Sorted::Add { key, when, toward, changed, increment, pairs }))
 }
 
-pub(super) fn zincrby<'a>(it: &Asked<'a>) -> Read<'a> {
-    add(it, true)
+pub(super) fn zincrby<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    add(request, true)
 }
 
-pub(super) fn zrem<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::Remove(it.word(1), it.words(2))))
+pub(super) fn zrem<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::Remove(request.argument(1), request.arguments_from(2))))
 }
 
-pub(super) fn zscore<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::Score(it.word(1), it.word(2))))
+pub(super) fn zscore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::Score(request.argument(1), request.argument(2))))
 }
 
-pub(super) fn zmscore<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::Scores(it.word(1), it.words(2))))
+pub(super) fn zmscore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::Scores(request.argument(1), request.arguments_from(2))))
 }
 
-pub(super) fn zcard<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::Size(it.word(1))))
+pub(super) fn zcard<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::Size(request.argument(1))))
 }
 
 /// Parses a bound of a score range: `5`, `(5`, `-inf`.
-fn score_end(bytes: &[u8]) -> Result<Score, Misread> {
+fn score_bound(bytes: &[u8]) -> Result<Score, CommandError> {
     let (open, digits) = match bytes {
         [b'(', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
-    let at = range_end(digits).ok_or(Misread::Text("ERR min or max is not a float"))?;
+    let at = range_end(digits).ok_or(CommandError::Text("ERR min or max is not a float"))?;
     Ok(Score { at, open })
 }
 
 /// Parses a bound of a lexicographical range: `[a`, `(a`, `-`, `+`.
-fn name_end(bytes: &[u8]) -> Result<Name<'_>, Misread> {
+fn name_bound(bytes: &[u8]) -> Result<Name<'_>, CommandError> {
     match bytes {
         b"-" => Ok(Name::First),
         b"+" => Ok(Name::Last),
         [b'[', name @ ..] => Ok(Name::Closed(Argument(name))),
         [b'(', name @ ..] => Ok(Name::Open(Argument(name))),
-        _ => Err(Misread::Text("ERR min or max not valid string range item")),
+        _ => Err(CommandError::Text("ERR min or max not valid string range item")),
     }
 }
 
-fn by_score<'a>(it: &Asked<'a>, min: usize, max: usize) -> Result<By<'a>, Misread> {
-    let (min, max) = (it.arguments.at(min), it.arguments.at(max));
-    Ok(By::Score(score_end(min)?, score_end(max)?))
+fn by_score<'a>(
+    request: &CommandRequest<'a>,
+    min: usize,
+    max: usize,
+) -> Result<By<'a>, CommandError> {
+    let (min, max) = (request.arguments.at(min), request.arguments.at(max));
+    Ok(By::Score(score_bound(min)?, score_bound(max)?))
 }
 
-fn by_name<'a>(it: &Asked<'a>, min: usize, max: usize) -> Result<By<'a>, Misread> {
-    let (min, max) = (it.arguments.at(min), it.arguments.at(max));
-    Ok(By::Name(name_end(min)?, name_end(max)?))
+fn by_name<'a>(
+    request: &CommandRequest<'a>,
+    min: usize,
+    max: usize,
+) -> Result<By<'a>, CommandError> {
+    let (min, max) = (request.arguments.at(min), request.arguments.at(max));
+    Ok(By::Name(name_bound(min)?, name_bound(max)?))
 }
 
-fn by_rank<'a>(it: &Asked<'a>, start: usize, end: usize) -> Result<By<'a>, Misread> {
-    Ok(By::Rank(it.integer(start)?, it.integer(end)?))
+fn by_rank<'a>(
+    request: &CommandRequest<'a>,
+    start: usize,
+    end: usize,
+) -> Result<By<'a>, CommandError> {
+    Ok(By::Rank(request.integer(start)?, request.integer(end)?))
 }
 
-pub(super) fn zcount<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::Count(it.word(1), by_score(it, 2, 3)?)))
+pub(super) fn zcount<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::Count(request.argument(1), by_score(request, 2, 3)?)))
 }
 
-pub(super) fn zlexcount<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::Count(it.word(1), by_name(it, 2, 3)?)))
+pub(super) fn zlexcount<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::Count(request.argument(1), by_name(request, 2, 3)?)))
 }
 
-pub(super) fn zremrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::RemoveRange(it.word(1), by_score(it, 2, 3)?)))
+pub(super) fn zremrangebyscore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::RemoveRange(request.argument(1), by_score(request, 2, 3)?)))
 }
 
-pub(super) fn zremrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::RemoveRange(it.word(1), by_name(it, 2, 3)?)))
+pub(super) fn zremrangebylex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::RemoveRange(request.argument(1), by_name(request, 2, 3)?)))
 }
 
-pub(super) fn zremrangebyrank<'a>(it: &Asked<'a>) -> Read<'a> {
-    Ok(Operation::Sorted(Sorted::RemoveRange(it.word(1), by_rank(it, 2, 3)?)))
+pub(super) fn zremrangebyrank<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    Ok(Operation::Sorted(Sorted::RemoveRange(request.argument(1), by_rank(request, 2, 3)?)))
 }
 
-/// The kind of range that a command of the `ZRANGE` family implies. `Nothing` leaves it to the options.
+/// The kind of range that a command of the `ZRANGE` family implies. `Unspecified` leaves it to the options.
 #[derive(Clone, Copy, PartialEq)]
-enum Fixed {
-    Nothing,
+enum RangeKind {
+    Unspecified,
     Rank,
     Score,
     Name,
 }
 
 fn range<'a>(
-    it: &Asked<'a>,
+    request: &CommandRequest<'a>,
     key: usize,
-    fixed: Fixed,
+    fixed: RangeKind,
     mut reverse: bool,
     stores: bool,
-) -> Read<'a> {
+) -> ParsedOperation<'a> {
     let (mut by, mut limit, mut scores) = (fixed, None, false);
     let mut at = key + 3;
-    while at < it.len() {
-        if it.is(at, "withscores") && !stores {
+    while at < request.len() {
+        if request.is(at, "withscores") && !stores {
             scores = true;
-        } else if it.is(at, "limit") && at + 2 < it.len() {
-            limit = Some((it.integer(at + 1)?, it.integer(at + 2)?));
+        } else if request.is(at, "limit") && at + 2 < request.len() {
+            limit = Some((request.integer(at + 1)?, request.integer(at + 2)?));
             at += 2;
-        } else if it.is(at, "byscore") && by == Fixed::Nothing {
-            by = Fixed::Score;
-        } else if it.is(at, "bylex") && by == Fixed::Nothing {
-            by = Fixed::Name;
-        } else if it.is(at, "rev") && fixed == Fixed::Nothing && !reverse {
+        } else if request.is(at, "byscore") && by == RangeKind::Unspecified {
+            by = RangeKind::Score;
+        } else if request.is(at, "bylex") && by == RangeKind::Unspecified {
+            by = RangeKind::Name;
+        } else if request.is(at, "rev") && fixed == RangeKind::Unspecified && !reverse {
             reverse = true;
         } else {
             return Err(Refused::Syntax.into());
         }
         at += 1;
     }
-    let ranked = matches!(by, Fixed::Nothing | Fixed::Rank);
+    let ranked = matches!(by, RangeKind::Unspecified | RangeKind::Rank);
     // A range of ranks accepts `LIMIT` only with the count -1, meaning no limit, and then ignores the offset.
     let limit = limit.filter(|(_, count)| !ranked || *count != -1);
     if limit.is_some() && ranked {
-        return Err(Misread::Text(
+        return Err(CommandError::Text(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
-    if scores && by == Fixed::Name {
-        return Err(Misread::Text(
+    if scores && by == RangeKind::Name {
+        return Err(CommandError::Text(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
     // In a reversed range the upper bound comes first.
     let (min, max) = if reverse { (key + 2, key + 1) } else { (key + 1, key + 2) };
     let by = match by {
-        Fixed::Nothing | Fixed::Rank => by_rank(it, key + 1, key + 2)?,
-        Fixed::Score => by_score(it, min, max)?,
-        Fixed::Name => by_name(it, min, max)?,
+        RangeKind::Unspecified | RangeKind::Rank => by_rank(request, key + 1, key + 2)?,
+        RangeKind::Score => by_score(request, min, max)?,
+        RangeKind::Name => by_name(request, min, max)?,
     };
-    let to = stores.then(|| it.word(1));
-    Ok(Operation::Sorted(Sorted::Range { key: it.word(key), by, reverse, limit, scores, to }))
+    let to = stores.then(|| request.argument(1));
+    Ok(Operation::Sorted(Sorted::Range {
+        key: request.argument(key),
+        by,
+        reverse,
+        limit,
+        scores,
+        to,
+    }))
 }
 
-pub(super) fn zrange<'a>(it: &Asked<'a>) -> Read<'a> {
-    range(it, 1, Fixed::Nothing, false, false)
+pub(super) fn zrange<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    range(request, 1, RangeKind::Unspecified, false, false)
 }
 
-pub(super) fn zrangestore<'a>(it: &Asked<'a>) -> Read<'a> {
-    range(it, 2, Fixed::Nothing, false, true)
+pub(super) fn zrangestore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    range(request, 2, RangeKind::Unspecified, false, true)
 }
 
-pub(super) fn zrevrange<'a>(it: &Asked<'a>) -> Read<'a> {
-    range(it, 1, Fixed::Rank, true, false)
+pub(super) fn zrevrange<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    range(request, 1, RangeKind::Rank, true, false)
 }
 
-pub(super) fn zrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
-    range(it, 1, Fixed::Score, false, false)
+pub(super) fn zrangebyscore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    range(request, 1, RangeKind::Score, false, false)
 }
 
-pub(super) fn zrevrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
-    range(it, 1, Fixed::Score, true, false)
+pub(super) fn zrevrangebyscore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    range(request, 1, RangeKind::Score, true, false)
 }
 
-pub(super) fn zrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
-    range(it, 1, Fixed::Name, false, false)
+pub(super) fn zrangebylex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    range(request, 1, RangeKind::Name, false, false)
 }
 
-pub(super) fn zrevrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
-    range(it, 1, Fixed::Name, true, false)
+pub(super) fn zrevrangebylex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    range(request, 1, RangeKind::Name, true, false)
 }
 
-fn rank<'a>(it: &Asked<'a>, reverse: bool) -> Read<'a> {
-    let score = match it.len() {
+fn rank<'a>(request: &CommandRequest<'a>, reverse: bool) -> ParsedOperation<'a> {
+    let score = match request.len() {
         3 => false,
-        4 if it.is(3, "withscore") => true,
+        4 if request.is(3, "withscore") => true,
         _ => return Err(Refused::Syntax.into()),
     };
-    Ok(Operation::Sorted(Sorted::Rank { key: it.word(1), member: it.word(2), reverse, score }))
+    Ok(Operation::Sorted(Sorted::Rank {
+        key: request.argument(1),
+        member: request.argument(2),
+        reverse,
+        score,
+    }))
 }
 
-pub(super) fn zrank<'a>(it: &Asked<'a>) -> Read<'a> {
-    rank(it, false)
+pub(super) fn zrank<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    rank(request, false)
 }
 
-pub(super) fn zrevrank<'a>(it: &Asked<'a>) -> Read<'a> {
-    rank(it, true)
+pub(super) fn zrevrank<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    rank(request, true)
 }
 
-fn pop<'a>(it: &Asked<'a>, greatest: bool) -> Read<'a> {
-    let count = match it.len() {
+fn pop<'a>(request: &CommandRequest<'a>, greatest: bool) -> ParsedOperation<'a> {
+    let count = match request.len() {
         2 => None,
-        3 => Some(it.positive(2)?),
+        3 => Some(request.non_negative(2)?),
         _ => return Err(Refused::Syntax.into()),
     };
-    Ok(Operation::Sorted(Sorted::Pop { key: it.word(1), greatest, count }))
+    Ok(Operation::Sorted(Sorted::Pop { key: request.argument(1), greatest, count }))
 }
 
-pub(super) fn zpopmin<'a>(it: &Asked<'a>) -> Read<'a> {
-    pop(it, false)
+pub(super) fn zpopmin<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    pop(request, false)
 }
 
-pub(super) fn zpopmax<'a>(it: &Asked<'a>) -> Read<'a> {
-    pop(it, true)
+pub(super) fn zpopmax<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    pop(request, true)
 }
 
-pub(super) fn zrandmember<'a>(it: &Asked<'a>) -> Read<'a> {
-    let (count, scores) = it.chosen("withscores")?;
-    Ok(Operation::Sorted(Sorted::Random { key: it.word(1), count, scores }))
+pub(super) fn zrandmember<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    let (count, scores) = request.random_options("withscores")?;
+    Ok(Operation::Sorted(Sorted::Random { key: request.argument(1), count, scores }))
 }
 
-pub(super) fn zscan<'a>(it: &Asked<'a>) -> Read<'a> {
-    it.part(Kind::Sorted, |key, part| Operation::Sorted(Sorted::Scan(key, part)))
+pub(super) fn zscan<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    request.scan_operation(Kind::Sorted, |key, part| Operation::Sorted(Sorted::Scan(key, part)))
 }

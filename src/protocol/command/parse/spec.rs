@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::arguments::{Arguments, integer};
-use super::reader::{Ask, Asked, Misread};
+use super::reader::{CommandError, CommandRequest, OperationParser};
 use crate::protocol::command::operation::{Answer, Execution, Why};
 
 /// Identifies a supported command, so that the session can dispatch on it. Variants that begin with `Own` are
@@ -253,13 +253,13 @@ pub struct Command {
     /// The subcommands, if this is a container.
     pub subcommands: &'static [Command],
     /// The parser, if the command is an operation on keys.
-    pub(super) ask: Option<Ask>,
+    pub(super) parser: Option<OperationParser>,
     /// How to execute a command on keys or scripts that is not an operation. Its `verb` is then [`Verb::Operate`].
     pub(crate) run: Option<Run>,
     /// Why eventual mode refuses the command, if it has `run`.
     pub(crate) needs_order: Option<Why>,
     /// The name of the documentation group, if [`Group`] has no variant for it.
-    pub(crate) chapter: Option<&'static str>,
+    pub(crate) group_name: Option<&'static str>,
     /// How to find the keys whose positions depend on the arguments.
     pub(super) movable: Option<Movable>,
 }
@@ -279,7 +279,8 @@ pub(crate) enum Run {
 /// Parses and executes a command.
 #[derive(Clone, Copy)]
 pub(crate) struct Direct(
-    pub(in crate::protocol::command) fn(&mut Execution<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+    pub(in crate::protocol::command) 
+        fn(&mut Execution<'_>, &CommandRequest<'_>) -> Result<Answer, CommandError>,
 );
 
 /// Keys whose positions depend on the arguments.
@@ -304,12 +305,11 @@ impl fmt::Debug for Direct {
 impl Movable {
     /// Returns the positions of the keys, or `None` if the arguments are invalid.
     pub(super) fn positions(self, arguments: Arguments<'_>) -> Option<std::ops::Range<usize>> {
-        let counted = |at: usize, least: usize| {
+        let counted = |at: usize, min: usize| {
             let count = usize::try_from(integer(arguments.at(at))?).ok();
             Some(
                 at + 1
-                    ..at + 1
-                        + count.filter(|count| (least..arguments.len() - at).contains(count))?,
+                    ..at + 1 + count.filter(|count| (min..arguments.len() - at).contains(count))?,
             )
         };
         // Finds the position after a keyword. Skips option values, which could be spelled like a keyword.
@@ -341,7 +341,7 @@ impl Movable {
 impl Command {
     /// Whether the command parses to a task for a shard.
     pub(crate) fn is_operation(&self) -> bool {
-        self.ask.is_some() || matches!(self.run, Some(Run::Direct(_) | Run::Eval { .. }))
+        self.parser.is_some() || matches!(self.run, Some(Run::Direct(_) | Run::Eval { .. }))
     }
 
     /// Whether the command may change keys. This includes `EVAL`, which has no `WRITE` flag.
@@ -393,19 +393,19 @@ impl Command {
         self
     }
 
-    pub(super) const fn with(mut self, subcommands: &'static [Command]) -> Self {
+    pub(super) const fn with_subcommands(mut self, subcommands: &'static [Command]) -> Self {
         self.subcommands = subcommands;
         self
     }
 
-    pub(super) const fn taking(mut self, usage: &'static str) -> Self {
+    pub(super) const fn with_usage(mut self, usage: &'static str) -> Self {
         self.usage = usage;
         self
     }
 
     /// Whether the command accepts `count` arguments, including its name.
     #[inline]
-    pub(crate) fn takes(&self, count: usize) -> bool {
+    pub(crate) fn accepts_arity(&self, count: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
         if self.arity < 0 { count >= arity } else { count == arity }
     }

@@ -4,7 +4,7 @@
 //! by them. Every command of Redis 7 is in exactly one of the two lists, so a client never gets "unknown command" for a
 //! valid Redis command.
 
-use super::reader::{Ask, Asked, Misread, Read};
+use super::reader::{CommandError, CommandRequest, OperationParser, ParsedOperation};
 use super::spec::{Command, Direct, Flags, Group, Movable, Run, Variant, Verb};
 use super::{hashes, keys, lists, sets, sorted, text};
 use crate::protocol::command::direct::streams::{entries, groups, info, pending, reading};
@@ -23,12 +23,13 @@ const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
 const WRITE_MEMORY_FAST: Flags = WRITE_MEMORY.and(Flags::FAST);
 const POP: Flags = WRITE.and(Flags::BLOCKING);
 const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
-const EXECUTES: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
-const TOGETHER: Flags = EXECUTES.and(Flags::FAST).and(Flags::ALLOW_BUSY);
+const EXEC: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
+const TRANSACTION: Flags = EXEC.and(Flags::FAST).and(Flags::ALLOW_BUSY);
 const ALWAYS_FAST: Flags = ALWAYS.and(Flags::FAST);
-const LISTENER: Flags = ALWAYS_FAST.and(Flags::NOSCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
-const ABOUT_CLIENT: Flags = ALWAYS.and(Flags::NOSCRIPT);
-const ABOUT_TOPICS: Flags = ABOUT_CLIENT.and(Flags::PUBSUB);
+const BEFORE_AUTH: Flags =
+    ALWAYS_FAST.and(Flags::NOSCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
+const CONNECTION: Flags = ALWAYS.and(Flags::NOSCRIPT);
+const SUBSCRIPTION: Flags = CONNECTION.and(Flags::PUBSUB);
 /// An administrative command that Redis also allows in scripts.
 const ADMIN_SCRIPT: Flags = ALWAYS.and(Flags::ADMIN);
 const ADMIN: Flags = ALWAYS.and(Flags::NOSCRIPT).and(Flags::ADMIN);
@@ -55,17 +56,17 @@ const fn row(
         usage: "",
         keys: (0, 0, 0),
         subcommands: &[],
-        ask: None,
+        parser: None,
         run: None,
         needs_order: None,
-        chapter: None,
+        group_name: None,
         movable: None,
     }
 }
 
 /// Builds a row for an operation whose first argument is a key.
-const fn on(
-    ask: for<'a> fn(&Asked<'a>) -> Read<'a>,
+const fn operation(
+    parser: for<'a> fn(&CommandRequest<'a>) -> ParsedOperation<'a>,
     name: &'static str,
     arity: i16,
     flags: Flags,
@@ -74,14 +75,14 @@ const fn on(
     summary: &'static str,
 ) -> Command {
     let mut command = row(Verb::Operate, name, arity, flags, group, since, summary);
-    command.ask = Some(Ask(ask));
+    command.parser = Some(OperationParser(parser));
     command.keys = (1, 1, 1);
     command
 }
 
 /// Builds a row for a command in [`direct`] whose first argument is a key.
 const fn run(
-    run: fn(&mut Execution<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+    run: fn(&mut Execution<'_>, &CommandRequest<'_>) -> Result<Answer, CommandError>,
     name: &'static str,
     arity: i16,
     flags: Flags,
@@ -91,19 +92,19 @@ const fn run(
 ) -> Command {
     row(Verb::Operate, name, arity, flags, group, since, summary)
         .one_key()
-        .running(Run::Direct(Direct(run)))
+        .with_run(Run::Direct(Direct(run)))
 }
 
 /// Builds a row for a stream command. Stream writes need strong mode.
 const fn stream(
-    perform: fn(&mut Execution<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+    perform: fn(&mut Execution<'_>, &CommandRequest<'_>) -> Result<Answer, CommandError>,
     name: &'static str,
     arity: i16,
     flags: Flags,
     summary: &'static str,
 ) -> Command {
     let flags = if flags.has(WRITE) { flags.and(Flags::STRONG) } else { flags };
-    run(perform, name, arity, flags, Generic, "5.0.0", summary).chapter("stream")
+    run(perform, name, arity, flags, Generic, "5.0.0", summary).group_name("stream")
 }
 
 /// Builds a row for a scripting command.
@@ -116,12 +117,12 @@ const fn script(
 ) -> Command {
     let command =
         row(Verb::Operate, name, arity, flags.and(Flags::NOSCRIPT), Server, "2.6.0", summary);
-    let command = command.running(how).chapter("scripting");
+    let command = command.with_run(how).group_name("scripting");
     if matches!(how, Run::Eval { .. }) { command.and_keys(Movable::OfScript) } else { command }
 }
 
 impl Command {
-    const fn running(mut self, run: Run) -> Self {
+    const fn with_run(mut self, run: Run) -> Self {
         self.run = Some(run);
         self
     }
@@ -131,20 +132,23 @@ impl Command {
         self
     }
 
-    const fn chapter(mut self, chapter: &'static str) -> Self {
-        self.chapter = Some(chapter);
+    const fn group_name(mut self, group_name: &'static str) -> Self {
+        self.group_name = Some(group_name);
         self
     }
 
     /// Marks the command as a list push, with `Verb::Push`.
-    const fn pushing(mut self) -> Self {
+    const fn list_push(mut self) -> Self {
         self.verb = Verb::Push;
         self
     }
 
     /// Adds a parser to a command that also has its own fast path in the listener.
-    const fn asking(mut self, ask: for<'a> fn(&Asked<'a>) -> Read<'a>) -> Self {
-        self.ask = Some(Ask(ask));
+    const fn with_parser(
+        mut self,
+        parser: for<'a> fn(&CommandRequest<'a>) -> ParsedOperation<'a>,
+    ) -> Self {
+        self.parser = Some(OperationParser(parser));
         self
     }
 }
@@ -152,407 +156,407 @@ impl Command {
 /// All supported commands. One command per line reads better than rustfmt's one argument per line.
 #[rustfmt::skip]
 pub(crate) static SERVED: &[Command] = &[
-    row(Verb::Get, "get", 2, READ_FAST, Text, "1.0.0", "Returns the value of a key.").one_key().asking(text::get)
-        .taking("key"),
-    row(Verb::Set, "set", -3, WRITE_MEMORY, Text, "1.0.0", "Sets the value of a key.").one_key().asking(text::set)
-        .taking("key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"),
-    row(Verb::Mget, "mget", -2, READ_FAST, Text, "1.0.0", "Returns the values of several keys.").all_keys(1).asking(text::mget)
-        .taking("key [key ...]"),
-    on(text::setex, "setex", 4, WRITE_MEMORY, Text, "2.0.0", "Sets a value and its TTL in seconds.")
-        .taking("key seconds value"),
-    on(text::psetex, "psetex", 4, WRITE_MEMORY, Text, "2.6.0", "Sets a value and its TTL in milliseconds.")
-        .taking("key milliseconds value"),
-    on(text::setnx, "setnx", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Sets a key that does not exist.")
-        .taking("key value"),
-    on(text::getset, "getset", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Sets a value and returns the one before.")
-        .taking("key value"),
-    on(text::getdel, "getdel", 2, WRITE_FAST, Text, "6.2.0", "Returns a value and deletes its key.")
-        .taking("key"),
-    on(text::getex, "getex", -2, WRITE_FAST, Text, "6.2.0", "Returns a value and sets its expiry.")
-        .taking("key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]"),
-    on(text::mset, "mset", -3, WRITE_MEMORY, Text, "1.0.1", "Sets several keys in one write.").all_keys(2)
-        .taking("key value [key value ...]"),
-    on(text::msetnx, "msetnx", -3, WRITE_MEMORY, Text, "1.0.1", "Sets several keys if none exists.").all_keys(2)
-        .taking("key value [key value ...]"),
-    on(text::append, "append", 3, WRITE_MEMORY_FAST, Text, "2.0.0", "Adds bytes to the end of a value.")
-        .taking("key value"),
-    on(text::strlen, "strlen", 2, READ_FAST, Text, "2.2.0", "Returns the length of a value.")
-        .taking("key"),
-    on(text::getrange, "getrange", 4, READ, Text, "2.4.0", "Returns part of a value.")
-        .taking("key start end"),
-    on(text::getrange, "substr", 4, READ, Text, "1.0.0", "Returns part of a value.")
-        .taking("key start end"),
-    on(text::setrange, "setrange", 4, WRITE_MEMORY, Text, "2.2.0", "Overwrites part of a value.")
-        .taking("key offset value"),
-    on(text::getbit, "getbit", 3, READ_FAST, Bits, "2.2.0", "Returns one bit of a value.")
-        .taking("key offset"),
-    on(text::setbit, "setbit", 4, WRITE_MEMORY, Bits, "2.2.0", "Sets or clears one bit of a value.")
-        .taking("key offset value"),
-    on(text::bitcount, "bitcount", -2, READ, Bits, "2.6.0", "Counts the bits that are set in a value.")
-        .taking("key [start end [BYTE|BIT]]"),
-    on(text::incr, "incr", 2, WRITE_MEMORY_FAST, Text, "1.0.0", "Increments an integer by one.")
-        .taking("key"),
-    on(text::decr, "decr", 2, WRITE_MEMORY_FAST, Text, "1.0.0", "Decrements an integer by one.")
-        .taking("key"),
-    on(text::incrby, "incrby", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Increments an integer.")
-        .taking("key increment"),
-    on(text::decrby, "decrby", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Decrements an integer.")
-        .taking("key decrement"),
-    on(text::incrbyfloat, "incrbyfloat", 3, WRITE_MEMORY_FAST, Text, "2.6.0", "Increments a floating-point number.")
-        .taking("key increment"),
-    on(keys::del, "del", -2, WRITE, Generic, "1.0.0", "Deletes keys; says how many there were.").all_keys(1)
-        .taking("key [key ...]"),
-    on(keys::del, "unlink", -2, WRITE_FAST, Generic, "4.0.0", "Deletes keys; here the same as DEL.").all_keys(1)
-        .taking("key [key ...]"),
-    on(keys::exists, "exists", -2, READ_FAST, Generic, "1.0.0", "Counts which of the keys exist.").all_keys(1)
-        .taking("key [key ...]"),
-    on(keys::exists, "touch", -2, READ_FAST, Generic, "3.2.1", "Counts which of the keys exist.").all_keys(1)
-        .taking("key [key ...]"),
-    on(keys::type_of, "type", 2, READ_FAST, Generic, "1.0.0", "Returns the type of a key.")
-        .taking("key"),
-    on(keys::rename, "rename", 3, WRITE, Generic, "1.0.0", "Renames a key.").some_keys(1, 2)
-        .taking("key newkey"),
-    on(keys::renamenx, "renamenx", 3, WRITE_FAST, Generic, "1.0.0", "Renames a key unless the new name exists.").some_keys(1, 2)
-        .taking("key newkey"),
+    row(Verb::Get, "get", 2, READ_FAST, Text, "1.0.0", "Returns the value of a key.").one_key().with_parser(text::get)
+        .with_usage("key"),
+    row(Verb::Set, "set", -3, WRITE_MEMORY, Text, "1.0.0", "Sets the value of a key.").one_key().with_parser(text::set)
+        .with_usage("key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"),
+    row(Verb::Mget, "mget", -2, READ_FAST, Text, "1.0.0", "Returns the values of several keys.").all_keys(1).with_parser(text::mget)
+        .with_usage("key [key ...]"),
+    operation(text::setex, "setex", 4, WRITE_MEMORY, Text, "2.0.0", "Sets a value and its TTL in seconds.")
+        .with_usage("key seconds value"),
+    operation(text::psetex, "psetex", 4, WRITE_MEMORY, Text, "2.6.0", "Sets a value and its TTL in milliseconds.")
+        .with_usage("key milliseconds value"),
+    operation(text::setnx, "setnx", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Sets a key that does not exist.")
+        .with_usage("key value"),
+    operation(text::getset, "getset", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Sets a value and returns the one before.")
+        .with_usage("key value"),
+    operation(text::getdel, "getdel", 2, WRITE_FAST, Text, "6.2.0", "Returns a value and deletes its key.")
+        .with_usage("key"),
+    operation(text::getex, "getex", -2, WRITE_FAST, Text, "6.2.0", "Returns a value and sets its expiry.")
+        .with_usage("key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]"),
+    operation(text::mset, "mset", -3, WRITE_MEMORY, Text, "1.0.1", "Sets several keys in one write.").all_keys(2)
+        .with_usage("key value [key value ...]"),
+    operation(text::msetnx, "msetnx", -3, WRITE_MEMORY, Text, "1.0.1", "Sets several keys if none exists.").all_keys(2)
+        .with_usage("key value [key value ...]"),
+    operation(text::append, "append", 3, WRITE_MEMORY_FAST, Text, "2.0.0", "Adds bytes to the end of a value.")
+        .with_usage("key value"),
+    operation(text::strlen, "strlen", 2, READ_FAST, Text, "2.2.0", "Returns the length of a value.")
+        .with_usage("key"),
+    operation(text::getrange, "getrange", 4, READ, Text, "2.4.0", "Returns part of a value.")
+        .with_usage("key start end"),
+    operation(text::getrange, "substr", 4, READ, Text, "1.0.0", "Returns part of a value.")
+        .with_usage("key start end"),
+    operation(text::setrange, "setrange", 4, WRITE_MEMORY, Text, "2.2.0", "Overwrites part of a value.")
+        .with_usage("key offset value"),
+    operation(text::getbit, "getbit", 3, READ_FAST, Bits, "2.2.0", "Returns one bit of a value.")
+        .with_usage("key offset"),
+    operation(text::setbit, "setbit", 4, WRITE_MEMORY, Bits, "2.2.0", "Sets or clears one bit of a value.")
+        .with_usage("key offset value"),
+    operation(text::bitcount, "bitcount", -2, READ, Bits, "2.6.0", "Counts the bits that are set in a value.")
+        .with_usage("key [start end [BYTE|BIT]]"),
+    operation(text::incr, "incr", 2, WRITE_MEMORY_FAST, Text, "1.0.0", "Increments an integer by one.")
+        .with_usage("key"),
+    operation(text::decr, "decr", 2, WRITE_MEMORY_FAST, Text, "1.0.0", "Decrements an integer by one.")
+        .with_usage("key"),
+    operation(text::incrby, "incrby", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Increments an integer.")
+        .with_usage("key increment"),
+    operation(text::decrby, "decrby", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Decrements an integer.")
+        .with_usage("key decrement"),
+    operation(text::incrbyfloat, "incrbyfloat", 3, WRITE_MEMORY_FAST, Text, "2.6.0", "Increments a floating-point number.")
+        .with_usage("key increment"),
+    operation(keys::del, "del", -2, WRITE, Generic, "1.0.0", "Deletes keys; says how many there were.").all_keys(1)
+        .with_usage("key [key ...]"),
+    operation(keys::del, "unlink", -2, WRITE_FAST, Generic, "4.0.0", "Deletes keys; here the same as DEL.").all_keys(1)
+        .with_usage("key [key ...]"),
+    operation(keys::exists, "exists", -2, READ_FAST, Generic, "1.0.0", "Counts which of the keys exist.").all_keys(1)
+        .with_usage("key [key ...]"),
+    operation(keys::exists, "touch", -2, READ_FAST, Generic, "3.2.1", "Counts which of the keys exist.").all_keys(1)
+        .with_usage("key [key ...]"),
+    operation(keys::type_of, "type", 2, READ_FAST, Generic, "1.0.0", "Returns the type of a key.")
+        .with_usage("key"),
+    operation(keys::rename, "rename", 3, WRITE, Generic, "1.0.0", "Renames a key.").some_keys(1, 2)
+        .with_usage("key newkey"),
+    operation(keys::renamenx, "renamenx", 3, WRITE_FAST, Generic, "1.0.0", "Renames a key unless the new name exists.").some_keys(1, 2)
+        .with_usage("key newkey"),
     run(direct::keys::copy, "copy", -3, WRITE_MEMORY, Generic, "6.2.0", "Copies a key.").some_keys(1, 2).ordered(Why::Condition)
-        .taking("source destination [DB destination-db] [REPLACE]"),
-    on(keys::expire, "expire", -3, WRITE_FAST, Generic, "1.0.0", "Sets a key's TTL in seconds.")
-        .taking("key seconds [NX|XX|GT|LT]"),
-    on(keys::pexpire, "pexpire", -3, WRITE_FAST, Generic, "2.6.0", "Sets a key's TTL in milliseconds.")
-        .taking("key milliseconds [NX|XX|GT|LT]"),
-    on(keys::expireat, "expireat", -3, WRITE_FAST, Generic, "1.2.0", "Sets a key's expiry in Unix seconds.")
-        .taking("key unix-time-seconds [NX|XX|GT|LT]"),
-    on(keys::pexpireat, "pexpireat", -3, WRITE_FAST, Generic, "2.6.0", "Sets a key's expiry in Unix milliseconds.")
-        .taking("key unix-time-milliseconds [NX|XX|GT|LT]"),
-    on(keys::persist, "persist", 2, WRITE_FAST, Generic, "2.2.0", "Removes a key's TTL.")
-        .taking("key"),
-    on(keys::ttl, "ttl", 2, READ_FAST, Generic, "1.0.0", "Returns a key's TTL in seconds.")
-        .taking("key"),
-    on(keys::pttl, "pttl", 2, READ_FAST, Generic, "2.6.0", "Returns a key's TTL in milliseconds.")
-        .taking("key"),
-    on(keys::expiretime, "expiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's expiry in Unix seconds.")
-        .taking("key"),
-    on(keys::pexpiretime, "pexpiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's expiry in Unix milliseconds.")
-        .taking("key"),
-    on(keys::randomkey, "randomkey", 1, READ, Generic, "1.0.0", "Returns a random key.").no_key(),
-    on(keys::flush, "flushall", -1, WRITE, Server, "1.0.0", "Deletes all keys of all databases.").no_key()
-        .taking("[ASYNC|SYNC]"),
+        .with_usage("source destination [DB destination-db] [REPLACE]"),
+    operation(keys::expire, "expire", -3, WRITE_FAST, Generic, "1.0.0", "Sets a key's TTL in seconds.")
+        .with_usage("key seconds [NX|XX|GT|LT]"),
+    operation(keys::pexpire, "pexpire", -3, WRITE_FAST, Generic, "2.6.0", "Sets a key's TTL in milliseconds.")
+        .with_usage("key milliseconds [NX|XX|GT|LT]"),
+    operation(keys::expireat, "expireat", -3, WRITE_FAST, Generic, "1.2.0", "Sets a key's expiry in Unix seconds.")
+        .with_usage("key unix-time-seconds [NX|XX|GT|LT]"),
+    operation(keys::pexpireat, "pexpireat", -3, WRITE_FAST, Generic, "2.6.0", "Sets a key's expiry in Unix milliseconds.")
+        .with_usage("key unix-time-milliseconds [NX|XX|GT|LT]"),
+    operation(keys::persist, "persist", 2, WRITE_FAST, Generic, "2.2.0", "Removes a key's TTL.")
+        .with_usage("key"),
+    operation(keys::ttl, "ttl", 2, READ_FAST, Generic, "1.0.0", "Returns a key's TTL in seconds.")
+        .with_usage("key"),
+    operation(keys::pttl, "pttl", 2, READ_FAST, Generic, "2.6.0", "Returns a key's TTL in milliseconds.")
+        .with_usage("key"),
+    operation(keys::expiretime, "expiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's expiry in Unix seconds.")
+        .with_usage("key"),
+    operation(keys::pexpiretime, "pexpiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's expiry in Unix milliseconds.")
+        .with_usage("key"),
+    operation(keys::randomkey, "randomkey", 1, READ, Generic, "1.0.0", "Returns a random key.").no_key(),
+    operation(keys::flush, "flushall", -1, WRITE, Server, "1.0.0", "Deletes all keys of all databases.").no_key()
+        .with_usage("[ASYNC|SYNC]"),
     run(direct::keys::flushdb, "flushdb", -1, WRITE, Server, "1.0.0", "Deletes all keys of the selected database.").no_key()
-        .taking("[ASYNC|SYNC]"),
-    on(keys::keys, "keys", 2, READ, Generic, "1.0.0", "Returns all keys that match a pattern.").no_key()
-        .taking("pattern"),
-    on(keys::scan, "scan", -2, READ, Generic, "2.8.0", "Returns the keys, a few per call.").no_key()
-        .taking("cursor [MATCH pattern] [COUNT count] [TYPE type]"),
-    on(keys::dbsize, "dbsize", 1, READ_FAST, Server, "1.0.0", "Returns the number of keys.").no_key(),
-    row(Verb::Object, "object", -2, Flags::NONE, Generic, "2.2.3", "Inspects a key's internals.").with(OBJECT),
-    on(hashes::hset, "hset", -4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Sets fields of a hash.")
-        .taking("key field value [field value ...]"),
-    on(hashes::hmset, "hmset", -4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Sets fields of a hash.")
-        .taking("key field value [field value ...]"),
-    on(hashes::hsetnx, "hsetnx", 4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Sets a field that does not exist.")
-        .taking("key field value"),
-    on(hashes::hget, "hget", 3, READ_FAST, Hash, "2.0.0", "Returns a field of a hash.")
-        .taking("key field"),
-    on(hashes::hmget, "hmget", -3, READ_FAST, Hash, "2.0.0", "Returns fields of a hash.")
-        .taking("key field [field ...]"),
-    on(hashes::hdel, "hdel", -3, WRITE_FAST, Hash, "2.0.0", "Deletes fields of a hash.")
-        .taking("key field [field ...]"),
-    on(hashes::hexists, "hexists", 3, READ_FAST, Hash, "2.0.0", "Says whether a field exists.")
-        .taking("key field"),
-    on(hashes::hlen, "hlen", 2, READ_FAST, Hash, "2.0.0", "Counts the fields of a hash.")
-        .taking("key"),
-    on(hashes::hkeys, "hkeys", 2, READ, Hash, "2.0.0", "Returns the names of all fields.")
-        .taking("key"),
-    on(hashes::hvals, "hvals", 2, READ, Hash, "2.0.0", "Returns the values of all fields.")
-        .taking("key"),
-    on(hashes::hgetall, "hgetall", 2, READ, Hash, "2.0.0", "Returns all fields with their values.")
-        .taking("key"),
-    on(hashes::hstrlen, "hstrlen", 3, READ_FAST, Hash, "3.2.0", "Returns the length of a field's value.")
-        .taking("key field"),
-    on(hashes::hincrby, "hincrby", 4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Increments an integer field.")
-        .taking("key field increment"),
-    on(hashes::hincrbyfloat, "hincrbyfloat", 4, WRITE_MEMORY_FAST, Hash, "2.6.0", "Increments a floating-point field.")
-        .taking("key field increment"),
-    on(hashes::hrandfield, "hrandfield", -2, READ, Hash, "6.2.0", "Returns fields at random.")
-        .taking("key [count [WITHVALUES]]"),
-    on(hashes::hscan, "hscan", -3, READ, Hash, "2.8.0", "Returns the fields, a few per call.")
-        .taking("key cursor [MATCH pattern] [COUNT count]"),
-    on(sets::sadd, "sadd", -3, WRITE_MEMORY_FAST, Set, "1.0.0", "Adds members to a set.")
-        .taking("key member [member ...]"),
-    on(sets::srem, "srem", -3, WRITE_FAST, Set, "1.0.0", "Removes members from a set.")
-        .taking("key member [member ...]"),
-    on(sets::smembers, "smembers", 2, READ, Set, "1.0.0", "Returns all members of a set.")
-        .taking("key"),
-    on(sets::sismember, "sismember", 3, READ_FAST, Set, "1.0.0", "Says whether a set has a member.")
-        .taking("key member"),
-    on(sets::smismember, "smismember", -3, READ_FAST, Set, "6.2.0", "Says which members a set has.")
-        .taking("key member [member ...]"),
-    on(sets::scard, "scard", 2, READ_FAST, Set, "1.0.0", "Counts the members of a set.")
-        .taking("key"),
-    on(sets::spop, "spop", -2, WRITE_FAST, Set, "1.0.0", "Pops random members.")
-        .taking("key [count]"),
-    on(sets::srandmember, "srandmember", -2, READ, Set, "1.0.0", "Returns members at random.")
-        .taking("key [count]"),
-    on(sets::smove, "smove", 4, WRITE_FAST, Set, "1.0.0", "Moves a member to another set.").some_keys(1, 2)
-        .taking("source destination member"),
-    on(sets::sinter, "sinter", -2, READ, Set, "1.0.0", "Returns the intersection of sets.").all_keys(1)
-        .taking("key [key ...]"),
-    on(sets::sunion, "sunion", -2, READ, Set, "1.0.0", "Returns the union of sets.").all_keys(1)
-        .taking("key [key ...]"),
-    on(sets::sdiff, "sdiff", -2, READ, Set, "1.0.0", "Returns the difference of sets.").all_keys(1)
-        .taking("key [key ...]"),
-    on(sets::sinterstore, "sinterstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the intersection of sets.").all_keys(1)
-        .taking("destination key [key ...]"),
-    on(sets::sunionstore, "sunionstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the union of sets.").all_keys(1)
-        .taking("destination key [key ...]"),
-    on(sets::sdiffstore, "sdiffstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the difference of sets.").all_keys(1)
-        .taking("destination key [key ...]"),
-    on(sets::sintercard, "sintercard", -3, READ, Set, "7.0.0", "Counts the intersection of sets.").counted_keys()
-        .taking("numkeys key [key ...] [LIMIT limit]"),
-    on(sets::sscan, "sscan", -3, READ, Set, "2.8.0", "Returns the members, a few per call.")
-        .taking("key cursor [MATCH pattern] [COUNT count]"),
-    on(lists::lpush, "lpush", -3, WRITE_MEMORY_FAST, List, "1.0.0", "Adds elements in front.").pushing()
-        .taking("key element [element ...]"),
-    on(lists::rpush, "rpush", -3, WRITE_MEMORY_FAST, List, "1.0.0", "Adds elements at the end.").pushing()
-        .taking("key element [element ...]"),
-    on(lists::lpushx, "lpushx", -3, WRITE_MEMORY_FAST, List, "2.2.0", "Adds elements in front of a list that exists.")
-        .taking("key element [element ...]"),
-    on(lists::rpushx, "rpushx", -3, WRITE_MEMORY_FAST, List, "2.2.0", "Adds elements at the end of a list that exists.")
-        .taking("key element [element ...]"),
-    on(lists::lpop, "lpop", -2, WRITE_FAST, List, "1.0.0", "Pops elements from the front.")
-        .taking("key [count]"),
-    on(lists::rpop, "rpop", -2, WRITE_FAST, List, "1.0.0", "Pops elements from the end.")
-        .taking("key [count]"),
-    on(lists::lmpop, "lmpop", -4, WRITE, List, "7.0.0", "Pops elements from the first list that exists.").counted_keys()
-        .taking("numkeys key [key ...] LEFT|RIGHT [COUNT count]"),
-    on(lists::lrange, "lrange", 4, READ, List, "1.0.0", "Returns elements of a list.")
-        .taking("key start stop"),
-    on(lists::llen, "llen", 2, READ_FAST, List, "1.0.0", "Counts the elements of a list.")
-        .taking("key"),
-    on(lists::lindex, "lindex", 3, READ, List, "1.0.0", "Returns an element of a list.")
-        .taking("key index"),
-    on(lists::lset, "lset", 4, WRITE_MEMORY, List, "1.0.0", "Replaces an element of a list.")
-        .taking("key index element"),
-    on(lists::linsert, "linsert", 5, WRITE_MEMORY, List, "2.2.0", "Adds an element beside another.")
-        .taking("key BEFORE|AFTER pivot element"),
-    on(lists::lrem, "lrem", 4, WRITE, List, "1.0.0", "Removes elements that are equal to a value.")
-        .taking("key count element"),
-    on(lists::ltrim, "ltrim", 4, WRITE, List, "1.0.0", "Removes all elements outside a range.")
-        .taking("key start stop"),
-    on(lists::lmove, "lmove", 5, WRITE_MEMORY, List, "6.2.0", "Moves an element to another list.").some_keys(1, 2)
-        .taking("source destination LEFT|RIGHT LEFT|RIGHT"),
-    on(lists::rpoplpush, "rpoplpush", 3, WRITE_MEMORY, List, "1.2.0", "Moves the last element to the front of another list.").some_keys(1, 2)
-        .taking("source destination"),
-    on(lists::lpos, "lpos", -3, READ, List, "6.0.6", "Returns indexes of matching elements.")
-        .taking("key element [RANK rank] [COUNT num-matches] [MAXLEN len]"),
-    on(sorted::zadd, "zadd", -4, WRITE_MEMORY_FAST, Sorted, "1.2.0", "Adds members with scores.")
-        .taking("key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]"),
-    on(sorted::zincrby, "zincrby", 4, WRITE_MEMORY_FAST, Sorted, "1.2.0", "Adds to the score of a member.")
-        .taking("key increment member"),
-    on(sorted::zrem, "zrem", -3, WRITE_FAST, Sorted, "1.2.0", "Removes members.")
-        .taking("key member [member ...]"),
-    on(sorted::zscore, "zscore", 3, READ_FAST, Sorted, "1.2.0", "Returns the score of a member.")
-        .taking("key member"),
-    on(sorted::zmscore, "zmscore", -3, READ_FAST, Sorted, "6.2.0", "Returns the scores of members.")
-        .taking("key member [member ...]"),
-    on(sorted::zcard, "zcard", 2, READ_FAST, Sorted, "1.2.0", "Counts the members of a sorted set.")
-        .taking("key"),
-    on(sorted::zcount, "zcount", 4, READ_FAST, Sorted, "2.0.0", "Counts the members in a range of scores.")
-        .taking("key min max"),
-    on(sorted::zlexcount, "zlexcount", 4, READ_FAST, Sorted, "2.8.9", "Counts the members in a range of names.")
-        .taking("key min max"),
-    on(sorted::zrange, "zrange", -4, READ, Sorted, "1.2.0", "Returns members in a range.")
-        .taking("key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"),
-    on(sorted::zrangestore, "zrangestore", -5, WRITE_MEMORY, Sorted, "6.2.0", "Stores members in a range.").some_keys(1, 2)
-        .taking("dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]"),
-    on(sorted::zrevrange, "zrevrange", -4, READ, Sorted, "1.2.0", "Returns members in a range, backwards.")
-        .taking("key start stop [WITHSCORES]"),
-    on(sorted::zrangebyscore, "zrangebyscore", -4, READ, Sorted, "1.0.5", "Returns members in a range of scores.")
-        .taking("key min max [WITHSCORES] [LIMIT offset count]"),
-    on(sorted::zrevrangebyscore, "zrevrangebyscore", -4, READ, Sorted, "2.2.0", "Returns members in a range of scores, backwards.")
-        .taking("key max min [WITHSCORES] [LIMIT offset count]"),
-    on(sorted::zrangebylex, "zrangebylex", -4, READ, Sorted, "2.8.9", "Returns members in a range of names.")
-        .taking("key min max [LIMIT offset count]"),
-    on(sorted::zrevrangebylex, "zrevrangebylex", -4, READ, Sorted, "2.8.9", "Returns members in a range of names, backwards.")
-        .taking("key max min [LIMIT offset count]"),
-    on(sorted::zrank, "zrank", -3, READ_FAST, Sorted, "2.0.0", "Returns the rank of a member.")
-        .taking("key member [WITHSCORE]"),
-    on(sorted::zrevrank, "zrevrank", -3, READ_FAST, Sorted, "2.0.0", "Returns the rank of a member from the end.")
-        .taking("key member [WITHSCORE]"),
-    on(sorted::zpopmin, "zpopmin", -2, WRITE_FAST, Sorted, "5.0.0", "Pops the members with the lowest scores.")
-        .taking("key [count]"),
-    on(sorted::zpopmax, "zpopmax", -2, WRITE_FAST, Sorted, "5.0.0", "Pops the members with the highest scores.")
-        .taking("key [count]"),
-    on(sorted::zremrangebyrank, "zremrangebyrank", 4, WRITE, Sorted, "2.0.0", "Removes members in a range of ranks.")
-        .taking("key start stop"),
-    on(sorted::zremrangebyscore, "zremrangebyscore", 4, WRITE, Sorted, "1.2.0", "Removes members in a range of scores.")
-        .taking("key min max"),
-    on(sorted::zremrangebylex, "zremrangebylex", 4, WRITE, Sorted, "2.8.9", "Removes members in a range of names.")
-        .taking("key min max"),
-    on(sorted::zrandmember, "zrandmember", -2, READ, Sorted, "6.2.0", "Returns members at random.")
-        .taking("key [count [WITHSCORES]]"),
-    on(sorted::zscan, "zscan", -3, READ, Sorted, "2.8.0", "Returns the members, a few per call.")
-        .taking("key cursor [MATCH pattern] [COUNT count]"),
+        .with_usage("[ASYNC|SYNC]"),
+    operation(keys::keys, "keys", 2, READ, Generic, "1.0.0", "Returns all keys that match a pattern.").no_key()
+        .with_usage("pattern"),
+    operation(keys::scan, "scan", -2, READ, Generic, "2.8.0", "Returns the keys, a few per call.").no_key()
+        .with_usage("cursor [MATCH pattern] [COUNT count] [TYPE type]"),
+    operation(keys::dbsize, "dbsize", 1, READ_FAST, Server, "1.0.0", "Returns the number of keys.").no_key(),
+    row(Verb::Object, "object", -2, Flags::NONE, Generic, "2.2.3", "Inspects a key's internals.").with_subcommands(OBJECT),
+    operation(hashes::hset, "hset", -4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Sets fields of a hash.")
+        .with_usage("key field value [field value ...]"),
+    operation(hashes::hmset, "hmset", -4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Sets fields of a hash.")
+        .with_usage("key field value [field value ...]"),
+    operation(hashes::hsetnx, "hsetnx", 4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Sets a field that does not exist.")
+        .with_usage("key field value"),
+    operation(hashes::hget, "hget", 3, READ_FAST, Hash, "2.0.0", "Returns a field of a hash.")
+        .with_usage("key field"),
+    operation(hashes::hmget, "hmget", -3, READ_FAST, Hash, "2.0.0", "Returns fields of a hash.")
+        .with_usage("key field [field ...]"),
+    operation(hashes::hdel, "hdel", -3, WRITE_FAST, Hash, "2.0.0", "Deletes fields of a hash.")
+        .with_usage("key field [field ...]"),
+    operation(hashes::hexists, "hexists", 3, READ_FAST, Hash, "2.0.0", "Says whether a field exists.")
+        .with_usage("key field"),
+    operation(hashes::hlen, "hlen", 2, READ_FAST, Hash, "2.0.0", "Counts the fields of a hash.")
+        .with_usage("key"),
+    operation(hashes::hkeys, "hkeys", 2, READ, Hash, "2.0.0", "Returns the names of all fields.")
+        .with_usage("key"),
+    operation(hashes::hvals, "hvals", 2, READ, Hash, "2.0.0", "Returns the values of all fields.")
+        .with_usage("key"),
+    operation(hashes::hgetall, "hgetall", 2, READ, Hash, "2.0.0", "Returns all fields with their values.")
+        .with_usage("key"),
+    operation(hashes::hstrlen, "hstrlen", 3, READ_FAST, Hash, "3.2.0", "Returns the length of a field's value.")
+        .with_usage("key field"),
+    operation(hashes::hincrby, "hincrby", 4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Increments an integer field.")
+        .with_usage("key field increment"),
+    operation(hashes::hincrbyfloat, "hincrbyfloat", 4, WRITE_MEMORY_FAST, Hash, "2.6.0", "Increments a floating-point field.")
+        .with_usage("key field increment"),
+    operation(hashes::hrandfield, "hrandfield", -2, READ, Hash, "6.2.0", "Returns fields at random.")
+        .with_usage("key [count [WITHVALUES]]"),
+    operation(hashes::hscan, "hscan", -3, READ, Hash, "2.8.0", "Returns the fields, a few per call.")
+        .with_usage("key cursor [MATCH pattern] [COUNT count]"),
+    operation(sets::sadd, "sadd", -3, WRITE_MEMORY_FAST, Set, "1.0.0", "Adds members to a set.")
+        .with_usage("key member [member ...]"),
+    operation(sets::srem, "srem", -3, WRITE_FAST, Set, "1.0.0", "Removes members from a set.")
+        .with_usage("key member [member ...]"),
+    operation(sets::smembers, "smembers", 2, READ, Set, "1.0.0", "Returns all members of a set.")
+        .with_usage("key"),
+    operation(sets::sismember, "sismember", 3, READ_FAST, Set, "1.0.0", "Says whether a set has a member.")
+        .with_usage("key member"),
+    operation(sets::smismember, "smismember", -3, READ_FAST, Set, "6.2.0", "Says which members a set has.")
+        .with_usage("key member [member ...]"),
+    operation(sets::scard, "scard", 2, READ_FAST, Set, "1.0.0", "Counts the members of a set.")
+        .with_usage("key"),
+    operation(sets::spop, "spop", -2, WRITE_FAST, Set, "1.0.0", "Pops random members.")
+        .with_usage("key [count]"),
+    operation(sets::srandmember, "srandmember", -2, READ, Set, "1.0.0", "Returns members at random.")
+        .with_usage("key [count]"),
+    operation(sets::smove, "smove", 4, WRITE_FAST, Set, "1.0.0", "Moves a member to another set.").some_keys(1, 2)
+        .with_usage("source destination member"),
+    operation(sets::sinter, "sinter", -2, READ, Set, "1.0.0", "Returns the intersection of sets.").all_keys(1)
+        .with_usage("key [key ...]"),
+    operation(sets::sunion, "sunion", -2, READ, Set, "1.0.0", "Returns the union of sets.").all_keys(1)
+        .with_usage("key [key ...]"),
+    operation(sets::sdiff, "sdiff", -2, READ, Set, "1.0.0", "Returns the difference of sets.").all_keys(1)
+        .with_usage("key [key ...]"),
+    operation(sets::sinterstore, "sinterstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the intersection of sets.").all_keys(1)
+        .with_usage("destination key [key ...]"),
+    operation(sets::sunionstore, "sunionstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the union of sets.").all_keys(1)
+        .with_usage("destination key [key ...]"),
+    operation(sets::sdiffstore, "sdiffstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the difference of sets.").all_keys(1)
+        .with_usage("destination key [key ...]"),
+    operation(sets::sintercard, "sintercard", -3, READ, Set, "7.0.0", "Counts the intersection of sets.").counted_keys()
+        .with_usage("numkeys key [key ...] [LIMIT limit]"),
+    operation(sets::sscan, "sscan", -3, READ, Set, "2.8.0", "Returns the members, a few per call.")
+        .with_usage("key cursor [MATCH pattern] [COUNT count]"),
+    operation(lists::lpush, "lpush", -3, WRITE_MEMORY_FAST, List, "1.0.0", "Adds elements in front.").list_push()
+        .with_usage("key element [element ...]"),
+    operation(lists::rpush, "rpush", -3, WRITE_MEMORY_FAST, List, "1.0.0", "Adds elements at the end.").list_push()
+        .with_usage("key element [element ...]"),
+    operation(lists::lpushx, "lpushx", -3, WRITE_MEMORY_FAST, List, "2.2.0", "Adds elements in front of a list that exists.")
+        .with_usage("key element [element ...]"),
+    operation(lists::rpushx, "rpushx", -3, WRITE_MEMORY_FAST, List, "2.2.0", "Adds elements at the end of a list that exists.")
+        .with_usage("key element [element ...]"),
+    operation(lists::lpop, "lpop", -2, WRITE_FAST, List, "1.0.0", "Pops elements from the front.")
+        .with_usage("key [count]"),
+    operation(lists::rpop, "rpop", -2, WRITE_FAST, List, "1.0.0", "Pops elements from the end.")
+        .with_usage("key [count]"),
+    operation(lists::lmpop, "lmpop", -4, WRITE, List, "7.0.0", "Pops elements from the first list that exists.").counted_keys()
+        .with_usage("numkeys key [key ...] LEFT|RIGHT [COUNT count]"),
+    operation(lists::lrange, "lrange", 4, READ, List, "1.0.0", "Returns elements of a list.")
+        .with_usage("key start stop"),
+    operation(lists::llen, "llen", 2, READ_FAST, List, "1.0.0", "Counts the elements of a list.")
+        .with_usage("key"),
+    operation(lists::lindex, "lindex", 3, READ, List, "1.0.0", "Returns an element of a list.")
+        .with_usage("key index"),
+    operation(lists::lset, "lset", 4, WRITE_MEMORY, List, "1.0.0", "Replaces an element of a list.")
+        .with_usage("key index element"),
+    operation(lists::linsert, "linsert", 5, WRITE_MEMORY, List, "2.2.0", "Adds an element beside another.")
+        .with_usage("key BEFORE|AFTER pivot element"),
+    operation(lists::lrem, "lrem", 4, WRITE, List, "1.0.0", "Removes elements that are equal to a value.")
+        .with_usage("key count element"),
+    operation(lists::ltrim, "ltrim", 4, WRITE, List, "1.0.0", "Removes all elements outside a range.")
+        .with_usage("key start stop"),
+    operation(lists::lmove, "lmove", 5, WRITE_MEMORY, List, "6.2.0", "Moves an element to another list.").some_keys(1, 2)
+        .with_usage("source destination LEFT|RIGHT LEFT|RIGHT"),
+    operation(lists::rpoplpush, "rpoplpush", 3, WRITE_MEMORY, List, "1.2.0", "Moves the last element to the front of another list.").some_keys(1, 2)
+        .with_usage("source destination"),
+    operation(lists::lpos, "lpos", -3, READ, List, "6.0.6", "Returns indexes of matching elements.")
+        .with_usage("key element [RANK rank] [COUNT num-matches] [MAXLEN len]"),
+    operation(sorted::zadd, "zadd", -4, WRITE_MEMORY_FAST, Sorted, "1.2.0", "Adds members with scores.")
+        .with_usage("key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]"),
+    operation(sorted::zincrby, "zincrby", 4, WRITE_MEMORY_FAST, Sorted, "1.2.0", "Adds to the score of a member.")
+        .with_usage("key increment member"),
+    operation(sorted::zrem, "zrem", -3, WRITE_FAST, Sorted, "1.2.0", "Removes members.")
+        .with_usage("key member [member ...]"),
+    operation(sorted::zscore, "zscore", 3, READ_FAST, Sorted, "1.2.0", "Returns the score of a member.")
+        .with_usage("key member"),
+    operation(sorted::zmscore, "zmscore", -3, READ_FAST, Sorted, "6.2.0", "Returns the scores of members.")
+        .with_usage("key member [member ...]"),
+    operation(sorted::zcard, "zcard", 2, READ_FAST, Sorted, "1.2.0", "Counts the members of a sorted set.")
+        .with_usage("key"),
+    operation(sorted::zcount, "zcount", 4, READ_FAST, Sorted, "2.0.0", "Counts the members in a range of scores.")
+        .with_usage("key min max"),
+    operation(sorted::zlexcount, "zlexcount", 4, READ_FAST, Sorted, "2.8.9", "Counts the members in a range of names.")
+        .with_usage("key min max"),
+    operation(sorted::zrange, "zrange", -4, READ, Sorted, "1.2.0", "Returns members in a range.")
+        .with_usage("key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"),
+    operation(sorted::zrangestore, "zrangestore", -5, WRITE_MEMORY, Sorted, "6.2.0", "Stores members in a range.").some_keys(1, 2)
+        .with_usage("dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]"),
+    operation(sorted::zrevrange, "zrevrange", -4, READ, Sorted, "1.2.0", "Returns members in a range, backwards.")
+        .with_usage("key start stop [WITHSCORES]"),
+    operation(sorted::zrangebyscore, "zrangebyscore", -4, READ, Sorted, "1.0.5", "Returns members in a range of scores.")
+        .with_usage("key min max [WITHSCORES] [LIMIT offset count]"),
+    operation(sorted::zrevrangebyscore, "zrevrangebyscore", -4, READ, Sorted, "2.2.0", "Returns members in a range of scores, backwards.")
+        .with_usage("key max min [WITHSCORES] [LIMIT offset count]"),
+    operation(sorted::zrangebylex, "zrangebylex", -4, READ, Sorted, "2.8.9", "Returns members in a range of names.")
+        .with_usage("key min max [LIMIT offset count]"),
+    operation(sorted::zrevrangebylex, "zrevrangebylex", -4, READ, Sorted, "2.8.9", "Returns members in a range of names, backwards.")
+        .with_usage("key max min [LIMIT offset count]"),
+    operation(sorted::zrank, "zrank", -3, READ_FAST, Sorted, "2.0.0", "Returns the rank of a member.")
+        .with_usage("key member [WITHSCORE]"),
+    operation(sorted::zrevrank, "zrevrank", -3, READ_FAST, Sorted, "2.0.0", "Returns the rank of a member from the end.")
+        .with_usage("key member [WITHSCORE]"),
+    operation(sorted::zpopmin, "zpopmin", -2, WRITE_FAST, Sorted, "5.0.0", "Pops the members with the lowest scores.")
+        .with_usage("key [count]"),
+    operation(sorted::zpopmax, "zpopmax", -2, WRITE_FAST, Sorted, "5.0.0", "Pops the members with the highest scores.")
+        .with_usage("key [count]"),
+    operation(sorted::zremrangebyrank, "zremrangebyrank", 4, WRITE, Sorted, "2.0.0", "Removes members in a range of ranks.")
+        .with_usage("key start stop"),
+    operation(sorted::zremrangebyscore, "zremrangebyscore", 4, WRITE, Sorted, "1.2.0", "Removes members in a range of scores.")
+        .with_usage("key min max"),
+    operation(sorted::zremrangebylex, "zremrangebylex", 4, WRITE, Sorted, "2.8.9", "Removes members in a range of names.")
+        .with_usage("key min max"),
+    operation(sorted::zrandmember, "zrandmember", -2, READ, Sorted, "6.2.0", "Returns members at random.")
+        .with_usage("key [count [WITHSCORES]]"),
+    operation(sorted::zscan, "zscan", -3, READ, Sorted, "2.8.0", "Returns the members, a few per call.")
+        .with_usage("key cursor [MATCH pattern] [COUNT count]"),
     run(direct::sorted::combination, "zunion", -3, READ, Sorted, "6.2.0", "Returns the union of sorted sets.").counted_keys()
-        .taking("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]"),
+        .with_usage("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]"),
     run(direct::sorted::combination, "zunionstore", -4, WRITE_MEMORY, Sorted, "2.0.0", "Stores the union of sorted sets.").and_keys(Movable::Counted(2))
-        .taking("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]"),
+        .with_usage("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]"),
     run(direct::sorted::combination, "zinter", -3, READ, Sorted, "6.2.0", "Returns the intersection of sorted sets.").counted_keys()
-        .taking("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]"),
+        .with_usage("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]"),
     run(direct::sorted::combination, "zinterstore", -4, WRITE_MEMORY, Sorted, "2.0.0", "Stores the intersection of sorted sets.").and_keys(Movable::Counted(2))
-        .taking("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]"),
+        .with_usage("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]"),
     run(direct::sorted::combination, "zdiff", -3, READ, Sorted, "6.2.0", "Returns the difference of sorted sets.").counted_keys()
-        .taking("numkeys key [key ...] [WITHSCORES]"),
+        .with_usage("numkeys key [key ...] [WITHSCORES]"),
     run(direct::sorted::combination, "zdiffstore", -4, WRITE_MEMORY, Sorted, "6.2.0", "Stores the difference of sorted sets.").and_keys(Movable::Counted(2))
-        .taking("destination numkeys key [key ...]"),
+        .with_usage("destination numkeys key [key ...]"),
     run(direct::sorted::combination, "zintercard", -3, READ, Sorted, "7.0.0", "Counts the intersection of sorted sets.").counted_keys()
-        .taking("numkeys key [key ...] [LIMIT limit]"),
+        .with_usage("numkeys key [key ...] [LIMIT limit]"),
     run(direct::sorted::zmpop, "zmpop", -4, WRITE, Sorted, "7.0.0", "Pops members from the first sorted set that exists.").counted_keys().ordered(Why::Take)
-        .taking("numkeys key [key ...] MIN|MAX [COUNT count]"),
+        .with_usage("numkeys key [key ...] MIN|MAX [COUNT count]"),
     run(blocking::blpop, "blpop", -3, POP, List, "2.0.0", "Pops the first element, or waits for one.").some_keys(1, -2).ordered(Why::Take)
-        .taking("key [key ...] timeout"),
+        .with_usage("key [key ...] timeout"),
     run(blocking::brpop, "brpop", -3, POP, List, "2.0.0", "Pops the last element, or waits for one.").some_keys(1, -2).ordered(Why::Take)
-        .taking("key [key ...] timeout"),
+        .with_usage("key [key ...] timeout"),
     run(blocking::blmove, "blmove", 6, POP.and(Flags::DENYOOM), List, "6.2.0", "Moves an element to another list, or waits for one.").some_keys(1, 2).ordered(Why::Take)
-        .taking("source destination LEFT|RIGHT LEFT|RIGHT timeout"),
+        .with_usage("source destination LEFT|RIGHT LEFT|RIGHT timeout"),
     run(blocking::brpoplpush, "brpoplpush", 4, POP.and(Flags::DENYOOM), List, "2.2.0", "Moves the last element to the front of a list, or waits for one.").some_keys(1, 2).ordered(Why::Take)
-        .taking("source destination timeout"),
+        .with_usage("source destination timeout"),
     run(blocking::blmpop, "blmpop", -5, POP, List, "7.0.0", "Pops elements from the first list that exists, or waits.").no_key().and_keys(Movable::Counted(2)).ordered(Why::Take)
-        .taking("timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]"),
+        .with_usage("timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]"),
     run(blocking::bzpopmin, "bzpopmin", -3, POP.and(Flags::FAST), Sorted, "5.0.0", "Pops the member with the lowest score, or waits for one.").some_keys(1, -2).ordered(Why::Take)
-        .taking("key [key ...] timeout"),
+        .with_usage("key [key ...] timeout"),
     run(blocking::bzpopmax, "bzpopmax", -3, POP.and(Flags::FAST), Sorted, "5.0.0", "Pops the member with the highest score, or waits for one.").some_keys(1, -2).ordered(Why::Take)
-        .taking("key [key ...] timeout"),
+        .with_usage("key [key ...] timeout"),
     run(blocking::bzmpop, "bzmpop", -5, POP, Sorted, "7.0.0", "Pops members from the first sorted set that exists, or waits.").no_key().and_keys(Movable::Counted(2)).ordered(Why::Take)
-        .taking("timeout numkeys key [key ...] MIN|MAX [COUNT count]"),
+        .with_usage("timeout numkeys key [key ...] MIN|MAX [COUNT count]"),
     run(bits::bitop, "bitop", -4, WRITE_MEMORY, Bits, "2.6.0", "Stores a bitwise combination of strings.").some_keys(2, -1)
-        .taking("AND|OR|XOR|NOT destkey key [key ...]"),
+        .with_usage("AND|OR|XOR|NOT destkey key [key ...]"),
     run(bits::bitpos, "bitpos", -3, READ, Bits, "2.8.7", "Finds the first set or clear bit.")
-        .taking("key bit [start [end [BYTE|BIT]]]"),
+        .with_usage("key bit [start [end [BYTE|BIT]]]"),
     run(bits::bitfield, "bitfield", -2, WRITE_MEMORY, Bits, "3.2.0", "Reads and changes integers inside a string.").ordered(Why::Condition)
-        .taking("key [GET encoding offset] [SET encoding offset value] [INCRBY encoding offset increment] [OVERFLOW WRAP|SAT|FAIL]"),
+        .with_usage("key [GET encoding offset] [SET encoding offset value] [INCRBY encoding offset increment] [OVERFLOW WRAP|SAT|FAIL]"),
     run(bits::bitfield, "bitfield_ro", -2, READ_FAST, Bits, "6.0.0", "Reads integers inside a string.")
-        .taking("key [GET encoding offset]"),
-    run(hyperloglog::pfadd, "pfadd", -2, WRITE_MEMORY_FAST, Text, "2.8.9", "Adds elements to a HyperLogLog.").ordered(Why::Condition).chapter("hyperloglog")
-        .taking("key [element [element ...]]"),
-    run(hyperloglog::pfcount, "pfcount", -2, READ, Text, "2.8.9", "Estimates the number of distinct elements.").all_keys(1).chapter("hyperloglog")
-        .taking("key [key ...]"),
-    run(hyperloglog::pfmerge, "pfmerge", -2, WRITE_MEMORY, Text, "2.8.9", "Merges HyperLogLogs into the first.").all_keys(1).ordered(Why::Condition).chapter("hyperloglog")
-        .taking("destkey [sourcekey [sourcekey ...]]"),
+        .with_usage("key [GET encoding offset]"),
+    run(hyperloglog::pfadd, "pfadd", -2, WRITE_MEMORY_FAST, Text, "2.8.9", "Adds elements to a HyperLogLog.").ordered(Why::Condition).group_name("hyperloglog")
+        .with_usage("key [element [element ...]]"),
+    run(hyperloglog::pfcount, "pfcount", -2, READ, Text, "2.8.9", "Estimates the number of distinct elements.").all_keys(1).group_name("hyperloglog")
+        .with_usage("key [key ...]"),
+    run(hyperloglog::pfmerge, "pfmerge", -2, WRITE_MEMORY, Text, "2.8.9", "Merges HyperLogLogs into the first.").all_keys(1).ordered(Why::Condition).group_name("hyperloglog")
+        .with_usage("destkey [sourcekey [sourcekey ...]]"),
     run(direct::sort::sort, "sort", -2, WRITE_MEMORY.and(Flags::ANY_KEYS), Generic, "1.0.0", "Sorts a list, set or sorted set.").and_keys(Movable::Stored)
-        .taking("key [BY pattern] [LIMIT offset count] [GET pattern] [ASC|DESC] [ALPHA] [STORE destination]"),
+        .with_usage("key [BY pattern] [LIMIT offset count] [GET pattern] [ASC|DESC] [ALPHA] [STORE destination]"),
     run(direct::sort::sort, "sort_ro", -2, READ.and(Flags::ANY_KEYS).and(Flags::MOVABLE_KEYS), Generic, "7.0.0", "Sorts without storing the result.")
-        .taking("key [BY pattern] [LIMIT offset count] [GET pattern] [ASC|DESC] [ALPHA]"),
+        .with_usage("key [BY pattern] [LIMIT offset count] [GET pattern] [ASC|DESC] [ALPHA]"),
     run(direct::keys::move_key, "move", 3, WRITE_FAST, Generic, "1.0.0", "Moves a key to another database.").ordered(Why::Condition)
-        .taking("key db"),
+        .with_usage("key db"),
     stream(entries::xadd, "xadd", -5, WRITE_MEMORY_FAST, "Appends an entry to a stream.")
-        .taking("key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] id field value [field value ...]"),
+        .with_usage("key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] id field value [field value ...]"),
     stream(entries::xtrim, "xtrim", -4, WRITE, "Removes the oldest entries.")
-        .taking("key MAXLEN|MINID [=|~] threshold [LIMIT count]"),
+        .with_usage("key MAXLEN|MINID [=|~] threshold [LIMIT count]"),
     stream(entries::xlen, "xlen", 2, READ_FAST, "Counts the entries of a stream.")
-        .taking("key"),
+        .with_usage("key"),
     stream(entries::xrange, "xrange", -4, READ, "Returns a range of entries.")
-        .taking("key start end [COUNT count]"),
+        .with_usage("key start end [COUNT count]"),
     stream(entries::xrange, "xrevrange", -4, READ, "Returns a range of entries, the newest first.")
-        .taking("key end start [COUNT count]"),
+        .with_usage("key end start [COUNT count]"),
     stream(entries::xdel, "xdel", -3, WRITE_FAST, "Deletes entries.")
-        .taking("key id [id ...]"),
+        .with_usage("key id [id ...]"),
     stream(entries::xsetid, "xsetid", -3, WRITE_MEMORY_FAST, "Sets a stream's last ID.")
-        .taking("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"),
+        .with_usage("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"),
     stream(reading::xread, "xread", -4, READ.and(Flags::BLOCKING), "Returns newer entries, or waits for some.").no_key().and_keys(Movable::Streams)
-        .taking("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"),
+        .with_usage("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"),
     stream(reading::xread, "xreadgroup", -7, POP, "Delivers entries to a consumer of a group, or waits for some.").no_key().and_keys(Movable::Streams)
-        .taking("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]"),
+        .with_usage("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]"),
     stream(pending::xack, "xack", -4, WRITE_FAST, "Acknowledges pending entries.")
-        .taking("key group id [id ...]"),
+        .with_usage("key group id [id ...]"),
     stream(pending::xpending, "xpending", -3, READ, "Lists the pending entries of a group.")
-        .taking("key group [IDLE min-idle-time] [start end count [consumer]]"),
+        .with_usage("key group [IDLE min-idle-time] [start end count [consumer]]"),
     stream(pending::xclaim, "xclaim", -6, WRITE_FAST, "Gives pending entries to another consumer.")
-        .taking("key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"),
+        .with_usage("key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"),
     stream(pending::xautoclaim, "xautoclaim", -6, WRITE_FAST, "Gives idle pending entries to another consumer.")
-        .taking("key group consumer min-idle-time start [COUNT count] [JUSTID]"),
-    row(Verb::Object, "xgroup", -2, Flags::NONE, Generic, "5.0.0", "Manages consumer groups.").with(XGROUP).chapter("stream"),
-    row(Verb::Object, "xinfo", -2, Flags::NONE, Generic, "5.0.0", "Inspects streams.").with(XINFO).chapter("stream"),
+        .with_usage("key group consumer min-idle-time start [COUNT count] [JUSTID]"),
+    row(Verb::Object, "xgroup", -2, Flags::NONE, Generic, "5.0.0", "Manages consumer groups.").with_subcommands(XGROUP).group_name("stream"),
+    row(Verb::Object, "xinfo", -2, Flags::NONE, Generic, "5.0.0", "Inspects streams.").with_subcommands(XINFO).group_name("stream"),
     script(Run::Eval { by_sha: false }, "eval", -3, Flags::STALE, "Runs a Lua script.")
-        .taking("script numkeys [key [key ...]] [arg [arg ...]]"),
+        .with_usage("script numkeys [key [key ...]] [arg [arg ...]]"),
     script(Run::Eval { by_sha: true }, "evalsha", -3, Flags::STALE, "Runs a cached script.")
-        .taking("sha1 numkeys [key [key ...]] [arg [arg ...]]"),
+        .with_usage("sha1 numkeys [key [key ...]] [arg [arg ...]]"),
     script(Run::Eval { by_sha: false }, "eval_ro", -3, Flags::STALE.and(READ), "Runs a script that only reads.")
-        .taking("script numkeys [key [key ...]] [arg [arg ...]]"),
+        .with_usage("script numkeys [key [key ...]] [arg [arg ...]]"),
     script(Run::Eval { by_sha: true }, "evalsha_ro", -3, Flags::STALE.and(READ), "Runs a cached script that only reads.")
-        .taking("sha1 numkeys [key [key ...]] [arg [arg ...]]"),
-    row(Verb::Object, "script", -2, Flags::NONE, Server, "2.6.0", "Manages this node's script cache.").with(SCRIPT).chapter("scripting"),
-    row(Verb::Multi, "multi", 1, TOGETHER, Together, "1.2.0", "Begins a transaction."),
-    row(Verb::Exec, "exec", 1, EXECUTES, Together, "1.2.0", "Executes a transaction."),
-    row(Verb::Discard, "discard", 1, TOGETHER, Together, "2.0.0", "Drops a transaction."),
-    row(Verb::Watch, "watch", -2, TOGETHER, Together, "2.2.0", "Aborts the next transaction if keys change.").all_keys(1)
-        .taking("key [key ...]"),
-    row(Verb::Unwatch, "unwatch", 1, TOGETHER, Together, "2.2.0", "Stops watching all keys."),
-    row(Verb::Subscribe, "subscribe", -2, ABOUT_TOPICS, Pubsub, "2.0.0", "Subscribes to channels, cluster-wide.")
-        .taking("channel [channel ...]"),
-    row(Verb::Unsubscribe, "unsubscribe", -1, ABOUT_TOPICS, Pubsub, "2.0.0", "Cancels subscriptions.")
-        .taking("[channel [channel ...]]"),
-    row(Verb::Psubscribe, "psubscribe", -2, ABOUT_TOPICS, Pubsub, "2.0.0", "Subscribes to channel patterns.")
-        .taking("pattern [pattern ...]"),
-    row(Verb::Punsubscribe, "punsubscribe", -1, ABOUT_TOPICS, Pubsub, "2.0.0", "Cancels subscriptions.")
-        .taking("[pattern [pattern ...]]"),
+        .with_usage("sha1 numkeys [key [key ...]] [arg [arg ...]]"),
+    row(Verb::Object, "script", -2, Flags::NONE, Server, "2.6.0", "Manages this node's script cache.").with_subcommands(SCRIPT).group_name("scripting"),
+    row(Verb::Multi, "multi", 1, TRANSACTION, Together, "1.2.0", "Begins a transaction."),
+    row(Verb::Exec, "exec", 1, EXEC, Together, "1.2.0", "Executes a transaction."),
+    row(Verb::Discard, "discard", 1, TRANSACTION, Together, "2.0.0", "Drops a transaction."),
+    row(Verb::Watch, "watch", -2, TRANSACTION, Together, "2.2.0", "Aborts the next transaction if keys change.").all_keys(1)
+        .with_usage("key [key ...]"),
+    row(Verb::Unwatch, "unwatch", 1, TRANSACTION, Together, "2.2.0", "Stops watching all keys."),
+    row(Verb::Subscribe, "subscribe", -2, SUBSCRIPTION, Pubsub, "2.0.0", "Subscribes to channels, cluster-wide.")
+        .with_usage("channel [channel ...]"),
+    row(Verb::Unsubscribe, "unsubscribe", -1, SUBSCRIPTION, Pubsub, "2.0.0", "Cancels subscriptions.")
+        .with_usage("[channel [channel ...]]"),
+    row(Verb::Psubscribe, "psubscribe", -2, SUBSCRIPTION, Pubsub, "2.0.0", "Subscribes to channel patterns.")
+        .with_usage("pattern [pattern ...]"),
+    row(Verb::Punsubscribe, "punsubscribe", -1, SUBSCRIPTION, Pubsub, "2.0.0", "Cancels subscriptions.")
+        .with_usage("[pattern [pattern ...]]"),
     row(Verb::Publish, "publish", 3, ALWAYS_FAST.and(Flags::PUBSUB), Pubsub, "2.0.0", "Publishes cluster-wide; counts the receivers on this node.")
-        .taking("channel message"),
-    row(Verb::Subscribe, "ssubscribe", -2, ABOUT_TOPICS, Pubsub, "7.0.0", "Subscribes to shard channels, cluster-wide.").all_keys(1)
-        .variant(Variant::Sharded).taking("shardchannel [shardchannel ...]"),
-    row(Verb::Unsubscribe, "sunsubscribe", -1, ABOUT_TOPICS, Pubsub, "7.0.0", "Cancels subscriptions to shard channels.").all_keys(1)
-        .variant(Variant::Sharded).taking("[shardchannel [shardchannel ...]]"),
+        .with_usage("channel message"),
+    row(Verb::Subscribe, "ssubscribe", -2, SUBSCRIPTION, Pubsub, "7.0.0", "Subscribes to shard channels, cluster-wide.").all_keys(1)
+        .variant(Variant::Sharded).with_usage("shardchannel [shardchannel ...]"),
+    row(Verb::Unsubscribe, "sunsubscribe", -1, SUBSCRIPTION, Pubsub, "7.0.0", "Cancels subscriptions to shard channels.").all_keys(1)
+        .variant(Variant::Sharded).with_usage("[shardchannel [shardchannel ...]]"),
     row(Verb::Publish, "spublish", 3, ALWAYS_FAST.and(Flags::PUBSUB), Pubsub, "7.0.0", "Publishes to a shard channel; counts the receivers on this node.").one_key()
-        .variant(Variant::Sharded).taking("shardchannel message"),
-    row(Verb::Pubsub, "pubsub", -2, Flags::NONE, Pubsub, "2.8.0", "Inspects the cluster's subscriptions.").with(PUBSUB),
-    row(Verb::Slowlog, "slowlog", -2, Flags::NONE, Server, "2.2.12", "Inspects this node's slow log.").with(SLOWLOG),
+        .variant(Variant::Sharded).with_usage("shardchannel message"),
+    row(Verb::Pubsub, "pubsub", -2, Flags::NONE, Pubsub, "2.8.0", "Inspects the cluster's subscriptions.").with_subcommands(PUBSUB),
+    row(Verb::Slowlog, "slowlog", -2, Flags::NONE, Server, "2.2.12", "Inspects this node's slow log.").with_subcommands(SLOWLOG),
     row(Verb::Client, "monitor", 1, ADMIN, Server, "1.0.0", "Streams the commands of this node's clients.").variant(Variant::Monitor),
-    row(Verb::Config, "sentinel", -2, Flags::NONE, Server, "2.8.4", "Finds a ready node for Sentinel clients.").with(SENTINEL),
-    row(Verb::Latency, "latency", -2, Flags::NONE, Server, "2.8.13", "Latency events, which are not recorded.").with(LATENCY),
-    row(Verb::Acl, "acl", -2, Flags::NONE, Server, "6.0.0", "About users.").with(ACL),
+    row(Verb::Config, "sentinel", -2, Flags::NONE, Server, "2.8.4", "Finds a ready node for Sentinel clients.").with_subcommands(SENTINEL),
+    row(Verb::Latency, "latency", -2, Flags::NONE, Server, "2.8.13", "Latency events, which are not recorded.").with_subcommands(LATENCY),
+    row(Verb::Acl, "acl", -2, Flags::NONE, Server, "6.0.0", "About users.").with_subcommands(ACL),
     row(Verb::Wait, "wait", 3, Flags::NOSCRIPT, Generic, "3.0.0", WAIT_SUMMARY)
-        .taking("numreplicas timeout"),
-    row(Verb::OwnWhy, "quorumor.why", -2, READ, Own, OURS, "Says which write a key or field shows, and which lost to it.").one_key()
-        .taking("key [field]"),
-    row(Verb::OwnStamp, "quorumor.stamp", 1, ALWAYS_FAST, Own, OURS, "Names this connection's last write."),
-    row(Verb::OwnWaitfor, "quorumor.waitfor", 3, Flags::NOSCRIPT, Own, OURS, "Waits until this node holds a write.")
-        .taking("stamp milliseconds"),
-    row(Verb::OwnTrace, "quorumor.trace", -1, Flags::NOSCRIPT, Own, OURS, "Says which peers hold a write.")
-        .taking("[stamp]"),
-    row(Verb::OwnMode, "quorumor.mode", 1, ALWAYS_FAST, Own, OURS, "Names the consistency mode."),
-    row(Verb::OwnMembers, "quorumor.members", 1, ALWAYS, Own, OURS, "Lists the members of the cluster."),
-    row(Verb::OwnDigest, "quorumor.digest", 1, ALWAYS, Own, OURS, "Says what this node holds."),
+        .with_usage("numreplicas timeout"),
+    row(Verb::OwnWhy, "quorumor.why", -2, READ, Own, QUORUMOR_SINCE, "Says which write a key or field shows, and which lost to it.").one_key()
+        .with_usage("key [field]"),
+    row(Verb::OwnStamp, "quorumor.stamp", 1, ALWAYS_FAST, Own, QUORUMOR_SINCE, "Names this connection's last write."),
+    row(Verb::OwnWaitfor, "quorumor.waitfor", 3, Flags::NOSCRIPT, Own, QUORUMOR_SINCE, "Waits until this node holds a write.")
+        .with_usage("stamp milliseconds"),
+    row(Verb::OwnTrace, "quorumor.trace", -1, Flags::NOSCRIPT, Own, QUORUMOR_SINCE, "Says which peers hold a write.")
+        .with_usage("[stamp]"),
+    row(Verb::OwnMode, "quorumor.mode", 1, ALWAYS_FAST, Own, QUORUMOR_SINCE, "Names the consistency mode."),
+    row(Verb::OwnMembers, "quorumor.members", 1, ALWAYS, Own, QUORUMOR_SINCE, "Lists the members of the cluster."),
+    row(Verb::OwnDigest, "quorumor.digest", 1, ALWAYS, Own, QUORUMOR_SINCE, "Says what this node holds."),
     row(Verb::Info, "info", -1, ALWAYS, Server, "1.0.0", "Returns facts and counters of this node.")
-        .taking("[section [section ...]]"),
+        .with_usage("[section [section ...]]"),
     row(Verb::Time, "time", 1, ALWAYS_FAST, Server, "2.6.0", "Returns this node's clock."),
-    row(Verb::Role, "role", 1, ABOUT_CLIENT.and(Flags::FAST), Server, "2.8.12", ROLE_SUMMARY),
-    row(Verb::Auth, "auth", -2, LISTENER, Connection, "1.0.0", "Authenticates the client.")
-        .taking("[username] password"),
-    row(Verb::Hello, "hello", -1, LISTENER, Connection, "6.0.0", "Agrees on a protocol version.")
-        .taking("[protover [AUTH username password] [SETNAME clientname]]"),
-    row(Verb::Quit, "quit", -1, LISTENER, Connection, "1.0.0", "Closes the connection."),
-    row(Verb::Reset, "reset", 1, LISTENER, Connection, "6.2.0", "Resets the connection."),
+    row(Verb::Role, "role", 1, CONNECTION.and(Flags::FAST), Server, "2.8.12", ROLE_SUMMARY),
+    row(Verb::Auth, "auth", -2, BEFORE_AUTH, Connection, "1.0.0", "Authenticates the client.")
+        .with_usage("[username] password"),
+    row(Verb::Hello, "hello", -1, BEFORE_AUTH, Connection, "6.0.0", "Agrees on a protocol version.")
+        .with_usage("[protover [AUTH username password] [SETNAME clientname]]"),
+    row(Verb::Quit, "quit", -1, BEFORE_AUTH, Connection, "1.0.0", "Closes the connection."),
+    row(Verb::Reset, "reset", 1, BEFORE_AUTH, Connection, "6.2.0", "Resets the connection."),
     row(Verb::Ping, "ping", -1, Flags::FAST, Connection, "1.0.0", "Answers PONG.")
-        .taking("[message]"),
+        .with_usage("[message]"),
     row(Verb::Readonly, "readonly", 1, ALWAYS_FAST, Connection, "3.0.0", "In strong mode, allows local reads, which may be stale."),
     row(Verb::Readwrite, "readwrite", 1, ALWAYS_FAST, Connection, "3.0.0", "Cancels READONLY."),
     row(Verb::Echo, "echo", 2, ALWAYS_FAST, Connection, "1.0.0", "Returns its argument.")
-        .taking("message"),
+        .with_usage("message"),
     row(Verb::Select, "select", 2, ALWAYS_FAST, Connection, "1.0.0", "Chooses a database, from 0 to 15.")
-        .taking("index"),
+        .with_usage("index"),
     row(Verb::Client, "client", -2, Flags::NONE, Connection, "2.4.0", "Manages client connections.")
-        .with(CLIENT),
+        .with_subcommands(CLIENT),
     row(Verb::Command, "command", -1, ALWAYS, Server, "2.8.13", "Describes the commands.")
-        .with(COMMAND),
-    row(Verb::Config, "config", -2, Flags::NONE, Server, "2.0.0", "Shows the settings.").with(CONFIG),
-    row(Verb::Memory, "memory", -2, Flags::NONE, Server, "4.0.0", "About memory.").with(MEMORY),
+        .with_subcommands(COMMAND),
+    row(Verb::Config, "config", -2, Flags::NONE, Server, "2.0.0", "Shows the settings.").with_subcommands(CONFIG),
+    row(Verb::Memory, "memory", -2, Flags::NONE, Server, "4.0.0", "About memory.").with_subcommands(MEMORY),
     row(Verb::Swapdb, "swapdb", 3, WRITE_FAST, Server, "4.0.0", "Accepts only the same database twice.")
-        .taking("index1 index2"),
-    row(Verb::Module, "module", -2, Flags::NONE, Server, "4.0.0", "About modules.").with(MODULE),
+        .with_usage("index1 index2"),
+    row(Verb::Module, "module", -2, Flags::NONE, Server, "4.0.0", "About modules.").with_subcommands(MODULE),
 ];
 
 /// The version of Quorumor, not of Redis, that introduced the `QUORUMOR.*` commands.
-const OURS: &str = "0.1.0";
+const QUORUMOR_SINCE: &str = "0.1.0";
 
 const WAIT_SUMMARY: &str = "Waits until peers hold this connection's last write.";
 const ROLE_SUMMARY: &str = "Says that this node accepts writes.";
@@ -560,32 +564,32 @@ const HELP_SUMMARY: &str = "Prints this help.";
 
 #[rustfmt::skip]
 static CLIENT: &[Command] = &[
-    row(Verb::ClientGetname, "client|getname", 2, ABOUT_CLIENT, Connection, "2.6.9", "Returns the name of this connection."),
-    row(Verb::ClientGetredir, "client|getredir", 2, ABOUT_CLIENT, Connection, "6.0.0", "Answers that nothing is tracked."),
+    row(Verb::ClientGetname, "client|getname", 2, CONNECTION, Connection, "2.6.9", "Returns the name of this connection."),
+    row(Verb::ClientGetredir, "client|getredir", 2, CONNECTION, Connection, "6.0.0", "Answers that nothing is tracked."),
     row(Verb::ClientHelp, "client|help", 2, ALWAYS, Connection, "5.0.0", HELP_SUMMARY),
-    row(Verb::ClientId, "client|id", 2, ABOUT_CLIENT, Connection, "5.0.0", "Returns the id of this connection."),
-    row(Verb::ClientInfo, "client|info", 2, ABOUT_CLIENT, Connection, "6.2.0", "Describes this connection."),
+    row(Verb::ClientId, "client|id", 2, CONNECTION, Connection, "5.0.0", "Returns the id of this connection."),
+    row(Verb::ClientInfo, "client|info", 2, CONNECTION, Connection, "6.2.0", "Describes this connection."),
     row(Verb::ClientKill, "client|kill", -3, ADMIN, Connection, "2.4.0", "Closes connections.")
-        .taking("<ip:port> | [ID id] [ADDR ip:port] [LADDR ip:port] [SKIPME yes|no] ..."),
+        .with_usage("<ip:port> | [ID id] [ADDR ip:port] [LADDR ip:port] [SKIPME yes|no] ..."),
     row(Verb::ClientList, "client|list", -2, ADMIN, Connection, "2.4.0", "Describes all connections.")
-        .taking("[TYPE normal|master|replica|pubsub] [ID id ...]"),
+        .with_usage("[TYPE normal|master|replica|pubsub] [ID id ...]"),
     row(Verb::ClientToggle, "client|no-evict", 3, ADMIN, Connection, "7.0.0", "Accepted: connections are never evicted.")
-        .taking("(ON|OFF)"),
-    row(Verb::ClientToggle, "client|no-touch", 3, ABOUT_CLIENT, Connection, "7.2.0", "Accepted: access times are not tracked.")
-        .taking("(ON|OFF)"),
+        .with_usage("(ON|OFF)"),
+    row(Verb::ClientToggle, "client|no-touch", 3, CONNECTION, Connection, "7.2.0", "Accepted: access times are not tracked.")
+        .with_usage("(ON|OFF)"),
     row(Verb::ClientPause, "client|pause", -3, ADMIN, Connection, "3.0.0", "Refused: it would pause only one node.")
-        .taking("<timeout> [WRITE|ALL]"),
-    row(Verb::ClientReply, "client|reply", 3, ABOUT_CLIENT, Connection, "3.2.0", "Chooses whether this connection gets replies.")
-        .taking("(ON|OFF|SKIP)"),
-    row(Verb::ClientSetinfo, "client|setinfo", 4, ABOUT_CLIENT, Connection, "7.2.0", "Names the client's library.")
-        .taking("(LIB-NAME|LIB-VER) <value>"),
-    row(Verb::ClientSetname, "client|setname", 3, ABOUT_CLIENT, Connection, "2.6.9", "Names this connection.")
-        .taking("<name>"),
-    row(Verb::ClientTracking, "client|tracking", -3, ABOUT_CLIENT, Connection, "6.0.0", "Accepts OFF: what clients cache is not tracked.")
-        .taking("(ON|OFF)"),
-    row(Verb::ClientTrackinginfo, "client|trackinginfo", 2, ABOUT_CLIENT, Connection, "6.2.0", "Answers that nothing is tracked."),
+        .with_usage("<timeout> [WRITE|ALL]"),
+    row(Verb::ClientReply, "client|reply", 3, CONNECTION, Connection, "3.2.0", "Chooses whether this connection gets replies.")
+        .with_usage("(ON|OFF|SKIP)"),
+    row(Verb::ClientSetinfo, "client|setinfo", 4, CONNECTION, Connection, "7.2.0", "Names the client's library.")
+        .with_usage("(LIB-NAME|LIB-VER) <value>"),
+    row(Verb::ClientSetname, "client|setname", 3, CONNECTION, Connection, "2.6.9", "Names this connection.")
+        .with_usage("<name>"),
+    row(Verb::ClientTracking, "client|tracking", -3, CONNECTION, Connection, "6.0.0", "Accepts OFF: what clients cache is not tracked.")
+        .with_usage("(ON|OFF)"),
+    row(Verb::ClientTrackinginfo, "client|trackinginfo", 2, CONNECTION, Connection, "6.2.0", "Answers that nothing is tracked."),
     row(Verb::ClientUnblock, "client|unblock", -3, ADMIN, Connection, "5.0.0", "Unblocks a blocked client.")
-        .taking("<clientid> [TIMEOUT|ERROR]"),
+        .with_usage("<clientid> [TIMEOUT|ERROR]"),
     row(Verb::ClientUnpause, "client|unpause", 2, ADMIN, Connection, "6.2.0", "Does nothing: clients are never paused."),
 ];
 
@@ -593,25 +597,25 @@ static CLIENT: &[Command] = &[
 static COMMAND: &[Command] = &[
     row(Verb::CommandCount, "command|count", 2, ALWAYS, Server, "2.8.13", "Returns the number of commands."),
     row(Verb::CommandDocs, "command|docs", -2, ALWAYS, Server, "7.0.0", "Returns what commands do.")
-        .taking("[<command-name> ...]"),
+        .with_usage("[<command-name> ...]"),
     row(Verb::CommandGetkeys, "command|getkeys", -3, ALWAYS, Server, "2.8.13", "Returns the keys in a command.")
-        .taking("<full-command>"),
+        .with_usage("<full-command>"),
     row(Verb::CommandHelp, "command|help", 2, ALWAYS, Server, "5.0.0", HELP_SUMMARY),
     row(Verb::CommandInfo, "command|info", -2, ALWAYS, Server, "2.8.13", "Returns flags and key positions of commands.")
-        .taking("[<command-name> ...]"),
+        .with_usage("[<command-name> ...]"),
     row(Verb::CommandList, "command|list", -2, ALWAYS, Server, "7.0.0", "Returns the names of the commands.")
-        .taking("[FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]"),
+        .with_usage("[FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]"),
 ];
 
 #[rustfmt::skip]
 static CONFIG: &[Command] = &[
     row(Verb::ConfigGet, "config|get", -3, ADMIN, Server, "2.0.0", "Returns the settings that match a pattern.")
-        .taking("<pattern> [<pattern> ...]"),
+        .with_usage("<pattern> [<pattern> ...]"),
     row(Verb::ConfigHelp, "config|help", 2, ALWAYS, Server, "5.0.0", HELP_SUMMARY),
     row(Verb::ConfigResetstat, "config|resetstat", 2, ADMIN, Server, "2.0.0", "Resets this listener's statistics."),
     row(Verb::ConfigRewrite, "config|rewrite", 2, ADMIN, Server, "2.8.0", "Refused: settings are given at the start."),
     row(Verb::ConfigSet, "config|set", -4, ADMIN, Server, "2.0.0", "Changes settings of this node until it stops.")
-        .taking("<setting> <value> ..."),
+        .with_usage("<setting> <value> ..."),
 ];
 
 #[rustfmt::skip]
@@ -621,78 +625,78 @@ static MEMORY: &[Command] = &[
     row(Verb::MemoryMallocStats, "memory|malloc-stats", 2, Flags::NONE, Server, "4.0.0", "Reports that allocator stats are unavailable."),
     row(Verb::MemoryPurge, "memory|purge", 2, Flags::NONE, Server, "4.0.0", "Does nothing: the allocator frees memory by itself."),
     row(Verb::MemoryStats, "memory|stats", 2, Flags::NONE, Server, "4.0.0", "Returns total memory use."),
-    on(keys::memory_usage, "memory|usage", -3, READ, Server, "4.0.0", "Estimates the bytes that a key takes.")
-        .taking("<key> [SAMPLES <count>]")
+    operation(keys::memory_usage, "memory|usage", -3, READ, Server, "4.0.0", "Estimates the bytes that a key takes.")
+        .with_usage("<key> [SAMPLES <count>]")
         .second_key(),
 ];
 
 #[rustfmt::skip]
 static OBJECT: &[Command] = &[
-    on(keys::object_encoding, "object|encoding", 3, READ, Generic, "2.2.3", "Names the encoding that Redis has for a value like this.")
-        .taking("<key>")
+    operation(keys::object_encoding, "object|encoding", 3, READ, Generic, "2.2.3", "Names the encoding that Redis has for a value like this.")
+        .with_usage("<key>")
         .second_key(),
-    on(keys::object_freq, "object|freq", 3, READ, Generic, "4.0.0", "Refused as by a Redis that does not evict by frequency.")
-        .taking("<key>")
+    operation(keys::object_freq, "object|freq", 3, READ, Generic, "4.0.0", "Refused as by a Redis that does not evict by frequency.")
+        .with_usage("<key>")
         .second_key(),
     row(Verb::ObjectHelp, "object|help", 2, ALWAYS, Generic, "6.2.0", HELP_SUMMARY),
-    on(keys::object_idletime, "object|idletime", 3, READ, Generic, "2.2.3", "Refused: access times are not tracked.")
-        .taking("<key>")
+    operation(keys::object_idletime, "object|idletime", 3, READ, Generic, "2.2.3", "Refused: access times are not tracked.")
+        .with_usage("<key>")
         .second_key(),
-    on(keys::object_refcount, "object|refcount", 3, READ, Generic, "2.2.3", "Returns 1: values are not shared.")
-        .taking("<key>")
+    operation(keys::object_refcount, "object|refcount", 3, READ, Generic, "2.2.3", "Returns 1: values are not shared.")
+        .with_usage("<key>")
         .second_key(),
 ];
 
 #[rustfmt::skip]
 static XGROUP: &[Command] = &[
     stream(groups::create, "xgroup|create", -5, WRITE_MEMORY, "Creates a consumer group.").second_key()
-        .taking("<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]"),
+        .with_usage("<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]"),
     stream(groups::create_consumer, "xgroup|createconsumer", 5, WRITE_MEMORY, "Creates a consumer.").second_key()
-        .taking("<key> <group> <consumer>"),
+        .with_usage("<key> <group> <consumer>"),
     stream(groups::delete_consumer, "xgroup|delconsumer", 5, WRITE, "Deletes a consumer and its pending entries.").second_key()
-        .taking("<key> <group> <consumer>"),
+        .with_usage("<key> <group> <consumer>"),
     stream(groups::destroy, "xgroup|destroy", 4, WRITE, "Deletes a consumer group.").second_key()
-        .taking("<key> <group>"),
-    row(Verb::ObjectHelp, "xgroup|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).chapter("stream"),
+        .with_usage("<key> <group>"),
+    row(Verb::ObjectHelp, "xgroup|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).group_name("stream"),
     stream(groups::setid, "xgroup|setid", -5, WRITE, "Sets a group's last delivered ID.").second_key()
-        .taking("<key> <group> <id|$> [ENTRIESREAD <count>]"),
+        .with_usage("<key> <group> <id|$> [ENTRIESREAD <count>]"),
 ];
 
 #[rustfmt::skip]
 static XINFO: &[Command] = &[
     stream(info::consumers, "xinfo|consumers", 4, READ, "Lists the consumers of a group.").second_key()
-        .taking("<key> <group>"),
+        .with_usage("<key> <group>"),
     stream(info::groups, "xinfo|groups", 3, READ, "Lists the consumer groups.").second_key()
-        .taking("<key>"),
-    row(Verb::ObjectHelp, "xinfo|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).chapter("stream"),
+        .with_usage("<key>"),
+    row(Verb::ObjectHelp, "xinfo|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).group_name("stream"),
     stream(info::stream, "xinfo|stream", -3, READ, "Describes a stream.").second_key()
-        .taking("<key> [FULL [COUNT <count>]]"),
+        .with_usage("<key> [FULL [COUNT <count>]]"),
 ];
 
 #[rustfmt::skip]
 static SCRIPT: &[Command] = &[
     script(Run::Script, "script|exists", -3, Flags::NONE, "Says which scripts are cached.")
-        .taking("<sha1> [<sha1> ...]"),
+        .with_usage("<sha1> [<sha1> ...]"),
     script(Run::Script, "script|flush", -2, Flags::NONE, "Empties the script cache of every node.")
-        .taking("[ASYNC|SYNC]"),
-    row(Verb::ObjectHelp, "script|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).chapter("scripting"),
+        .with_usage("[ASYNC|SYNC]"),
+    row(Verb::ObjectHelp, "script|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).group_name("scripting"),
     script(Run::Script, "script|kill", 2, Flags::ALLOW_BUSY, "Answers that no script runs: each stops at its step limit."),
     script(Run::Script, "script|load", 3, Flags::STALE, "Caches a script at every node.")
-        .taking("<script>"),
+        .with_usage("<script>"),
 ];
 
 #[rustfmt::skip]
 static PUBSUB: &[Command] = &[
     row(Verb::PubsubChannels, "pubsub|channels", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Returns the channels that have subscribers.")
-        .taking("[<pattern>]"),
+        .with_usage("[<pattern>]"),
     row(Verb::PubsubHelp, "pubsub|help", 2, ALWAYS, Pubsub, "6.2.0", HELP_SUMMARY),
     row(Verb::PubsubNumpat, "pubsub|numpat", 2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Counts the patterns that have subscribers."),
     row(Verb::PubsubNumsub, "pubsub|numsub", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Counts the subscribers of channels.")
-        .taking("[<channel> ...]"),
+        .with_usage("[<channel> ...]"),
     row(Verb::PubsubChannels, "pubsub|shardchannels", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "7.0.0", "Returns the shard channels that have subscribers.")
-        .variant(Variant::Sharded).taking("[<pattern>]"),
+        .variant(Variant::Sharded).with_usage("[<pattern>]"),
     row(Verb::PubsubNumsub, "pubsub|shardnumsub", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "7.0.0", "Counts the subscribers of shard channels.")
-        .variant(Variant::Sharded).taking("[<shardchannel> ...]"),
+        .variant(Variant::Sharded).with_usage("[<shardchannel> ...]"),
 ];
 
 const fn sentinel(name: &'static str, arity: i16, summary: &'static str) -> Command {
@@ -701,21 +705,21 @@ const fn sentinel(name: &'static str, arity: i16, summary: &'static str) -> Comm
 
 #[rustfmt::skip]
 static SENTINEL: &[Command] = &[
-    sentinel("sentinel|ckquorum", 3, "Checks that a reachable node is ready.").taking("<master-name>"),
-    sentinel("sentinel|get-master-addr-by-name", 3, "Returns the address of a ready node.").taking("<master-name>"),
+    sentinel("sentinel|ckquorum", 3, "Checks that a reachable node is ready.").with_usage("<master-name>"),
+    sentinel("sentinel|get-master-addr-by-name", 3, "Returns the address of a ready node.").with_usage("<master-name>"),
     row(Verb::ConfigHelp, "sentinel|help", 2, ALWAYS, Server, "6.2.0", HELP_SUMMARY),
-    sentinel("sentinel|master", 3, "Describes a ready node.").taking("<master-name>"),
+    sentinel("sentinel|master", 3, "Describes a ready node.").with_usage("<master-name>"),
     sentinel("sentinel|masters", 2, "Describes a ready node under each master name."),
     sentinel("sentinel|myid", 2, "Returns this node's id."),
-    sentinel("sentinel|replicas", 3, "Describes the other nodes as replicas.").taking("<master-name>"),
-    sentinel("sentinel|sentinels", 3, "Describes the other nodes as sentinels.").taking("<master-name>"),
-    sentinel("sentinel|slaves", 3, "The same as REPLICAS.").taking("<master-name>"),
+    sentinel("sentinel|replicas", 3, "Describes the other nodes as replicas.").with_usage("<master-name>"),
+    sentinel("sentinel|sentinels", 3, "Describes the other nodes as sentinels.").with_usage("<master-name>"),
+    sentinel("sentinel|slaves", 3, "The same as REPLICAS.").with_usage("<master-name>"),
 ];
 
 #[rustfmt::skip]
 static SLOWLOG: &[Command] = &[
     row(Verb::SlowlogGet, "slowlog|get", -2, ADMIN_SCRIPT, Server, "2.2.12", "Returns the newest entries: 10 by default, all with -1.")
-        .taking("[<count>]"),
+        .with_usage("[<count>]"),
     row(Verb::SlowlogHelp, "slowlog|help", 2, ALWAYS, Server, "6.2.0", HELP_SUMMARY),
     row(Verb::SlowlogLen, "slowlog|len", 2, ADMIN_SCRIPT, Server, "2.2.12", "Counts the entries."),
     row(Verb::SlowlogReset, "slowlog|reset", 2, ADMIN_SCRIPT, Server, "2.2.12", "Removes all entries."),
@@ -725,25 +729,25 @@ static SLOWLOG: &[Command] = &[
 static LATENCY: &[Command] = &[
     row(Verb::LatencyDoctor, "latency|doctor", 2, ADMIN, Server, "2.8.13", "Reports that latency is not recorded."),
     row(Verb::LatencyGraph, "latency|graph", 3, ADMIN, Server, "2.8.13", "Answers that there are none.")
-        .taking("<event>"),
+        .with_usage("<event>"),
     row(Verb::LatencyHelp, "latency|help", 2, ALWAYS, Server, "2.8.13", HELP_SUMMARY),
     row(Verb::LatencyHistogram, "latency|histogram", -2, ADMIN, Server, "7.0.0", "Answers that there are none.")
-        .taking("[<command> ...]"),
+        .with_usage("[<command> ...]"),
     row(Verb::LatencyEmpty, "latency|history", 3, ADMIN, Server, "2.8.13", "Answers that there are none.")
-        .taking("<event>"),
+        .with_usage("<event>"),
     row(Verb::LatencyEmpty, "latency|latest", 2, ADMIN, Server, "2.8.13", "Answers that there are none."),
     row(Verb::LatencyReset, "latency|reset", -2, ADMIN, Server, "2.8.13", "Does nothing.")
-        .taking("[<event> ...]"),
+        .with_usage("[<event> ...]"),
 ];
 
 #[rustfmt::skip]
 static ACL: &[Command] = &[
-    row(Verb::AclCat, "acl|cat", -2, ABOUT_CLIENT, Server, "6.0.0", "Returns the categories of commands, or the commands of one.")
-        .taking("[<category>]"),
+    row(Verb::AclCat, "acl|cat", -2, CONNECTION, Server, "6.0.0", "Returns the categories of commands, or the commands of one.")
+        .with_usage("[<category>]"),
     row(Verb::AclHelp, "acl|help", 2, ALWAYS, Server, "6.0.0", HELP_SUMMARY),
     row(Verb::AclList, "acl|list", 2, ADMIN, Server, "6.0.0", "Describes the only user."),
     row(Verb::AclUsers, "acl|users", 2, ADMIN, Server, "6.0.0", "Names the only user."),
-    row(Verb::AclWhoami, "acl|whoami", 2, ABOUT_CLIENT, Server, "6.0.0", "Names the only user."),
+    row(Verb::AclWhoami, "acl|whoami", 2, CONNECTION, Server, "6.0.0", "Names the only user."),
 ];
 
 #[rustfmt::skip]
@@ -769,7 +773,7 @@ pub(super) static NOT_YET: &[&str] = &[
 
 /// The unsupported subcommands of supported commands.
 #[rustfmt::skip]
-pub(super) static NOT_YET_WITHIN: &[&str] = &[
+pub(super) static NOT_YET_SUBCOMMANDS: &[&str] = &[
     "acl|deluser", "acl|dryrun", "acl|genpass", "acl|getuser", "acl|load", "acl|log", "acl|save", "acl|setuser",
     "client|caching",
     "script|debug",

@@ -42,8 +42,8 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     }
     let to_hex = |_: &Lua, (number, digits): (f64, Option<f64>)| {
         let (all, digits) = (format!("{:08x}", to_bits(number)), digits.map_or(8, to_bits));
-        let shown = &all[8 - digits.unsigned_abs().min(8) as usize..];
-        Ok(if digits < 0 { shown.to_ascii_uppercase() } else { shown.to_owned() })
+        let hex = &all[8 - digits.unsigned_abs().min(8) as usize..];
+        Ok(if digits < 0 { hex.to_ascii_uppercase() } else { hex.to_owned() })
     };
     bit.set("tohex", lua.create_function(to_hex)?)?;
     Ok(bit)

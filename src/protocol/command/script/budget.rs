@@ -238,7 +238,7 @@ impl Budget {
     }
 
     /// Charges for converting a command's reply to Lua values.
-    pub(super) fn note_reply(&self, answer: &Answer) -> mlua::Result<()> {
+    pub(super) fn charge_reply(&self, answer: &Answer) -> mlua::Result<()> {
         match answer {
             _ if !self.is_metered() => Ok(()),
             Answer::Bulk(bytes) | Answer::Misread(bytes) => self.meter(|meter| meter.string(bytes)),
@@ -246,7 +246,7 @@ impl Budget {
             Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) => {
                 self.longest_list.set(self.longest_list.get().max(all.len()));
                 self.charge(REPLY_PART_WORK)?;
-                all.iter().try_for_each(|part| self.note_reply(part))
+                all.iter().try_for_each(|part| self.charge_reply(part))
             }
             _ => self.charge(REPLY_PART_WORK),
         }
@@ -254,7 +254,7 @@ impl Budget {
 
     /// Charges for the empty slots that a table traversal may visit, assuming the largest table that the script has
     /// had.
-    pub(super) fn scan(&self) -> mlua::Result<()> {
+    pub(super) fn charge_traversal(&self) -> mlua::Result<()> {
         if !self.is_metered() {
             return Ok(());
         }
@@ -270,7 +270,7 @@ impl Budget {
 
     /// Runs `build`, which creates Lua values from `bytes` bytes of input. Only their longest string, of `longest`
     /// bytes, adds to the weight of instructions; their tables do not.
-    pub(super) fn building<T>(
+    pub(super) fn build_values<T>(
         &self,
         lua: &Lua,
         bytes: usize,
@@ -288,8 +288,8 @@ impl Budget {
     pub(super) fn tick(&self, lua: &Lua) -> mlua::Result<()> {
         if self.is_sampling.get() {
             self.sampling.set(self.sampling.get() + u64::from(self.tick_length()));
-            let most = if self.is_trial.get() { TRIAL_INSTRUCTIONS_MAX } else { SAMPLING_MAX };
-            return if self.sampling.get() > most { Err(self.abort(Abort::Work)) } else { Ok(()) };
+            let limit = if self.is_trial.get() { TRIAL_INSTRUCTIONS_MAX } else { SAMPLING_MAX };
+            return if self.sampling.get() > limit { Err(self.abort(Abort::Work)) } else { Ok(()) };
         }
         self.instructions.set(self.instructions.get() + u64::from(TICK_INSTRUCTIONS));
         self.meter(|meter| {
@@ -317,8 +317,9 @@ impl Budget {
         {
             surcharge += inheritance.tick() * self.tick_length() as usize;
         }
-        let is_crowded = self.meter.borrow().wants_collection((used / BYTES_PER_UNIT) as u64);
-        if used >= self.collect_at.get() || is_crowded {
+        let has_many_collisions =
+            self.meter.borrow().wants_collection((used / BYTES_PER_UNIT) as u64);
+        if used >= self.collect_at.get() || has_many_collisions {
             self.meter(|meter| meter.forgetting_work())?;
             lua.gc_collect()?;
             lua.gc_stop();

@@ -22,7 +22,7 @@ pub(super) const COMPARED_BYTES_PER_UNIT: usize = 128;
 const BUCKETS_MIN: usize = 64;
 
 /// The cost of adding a value to a hash table, and whether the value was new.
-pub(super) struct Walk {
+pub(super) struct InsertionCost {
     pub(super) work: u64,
     pub(super) is_new: bool,
 }
@@ -32,7 +32,7 @@ pub(super) struct Walk {
 pub(super) struct Strings {
     all: Chains<false>,
     /// Long strings, chained by their hash and prefix. Comparing two strings of one such chain reads beyond the prefix.
-    alike: Chains<false>,
+    same_prefix: Chains<false>,
 }
 
 /// The numbers that are table keys, as if all were in one table.
@@ -48,25 +48,25 @@ struct Chains<const IS_ODD: bool> {
 }
 
 impl Strings {
-    pub(super) fn add(&mut self, bytes: &[u8]) -> Walk {
+    pub(super) fn add(&mut self, bytes: &[u8]) -> InsertionCost {
         let (work, (hash, prefix)) = (self.work(bytes), hashes(bytes));
         let fingerprint = XxHash3_64::oneshot(bytes);
         if let Some(prefix) = prefix {
-            self.alike.insert(fingerprint, prefix);
+            self.same_prefix.insert(fingerprint, prefix);
         }
-        Walk { work, is_new: self.all.insert(fingerprint, hash) }
+        InsertionCost { work, is_new: self.all.insert(fingerprint, hash) }
     }
 
     pub(super) fn remove(&mut self, bytes: &[u8]) {
         let fingerprint = XxHash3_64::oneshot(bytes);
         self.all.remove(fingerprint);
-        self.alike.remove(fingerprint);
+        self.same_prefix.remove(fingerprint);
     }
 
     /// Returns the collision work of creating this string.
     pub(super) fn work(&self, bytes: &[u8]) -> u64 {
         let (hash, prefix) = hashes(bytes);
-        let compared = prefix.map_or(0, |prefix| self.alike.links(prefix));
+        let compared = prefix.map_or(0, |prefix| self.same_prefix.links(prefix));
         LINK_WORK * self.all.links(hash) + compared * (bytes.len() / COMPARED_BYTES_PER_UNIT) as u64
     }
 
@@ -77,10 +77,10 @@ impl Strings {
 }
 
 impl Numbers {
-    pub(super) fn add(&mut self, number: f64) -> Walk {
+    pub(super) fn add(&mut self, number: f64) -> InsertionCost {
         let work = self.lookup_work(number);
         let fingerprint = XxHash3_64::oneshot(&bits(number).to_le_bytes());
-        Walk { work, is_new: self.0.insert(fingerprint, number_hash(number)) }
+        InsertionCost { work, is_new: self.0.insert(fingerprint, number_hash(number)) }
     }
 
     pub(super) fn lookup_work(&self, number: f64) -> u64 {

@@ -65,7 +65,7 @@ pub(super) fn error_text(error: &Value) -> (Vec<u8>, bool) {
             _ => (b"unknown error".to_vec(), false),
         },
         Value::String(text) => (text.as_bytes().to_vec(), false),
-        Value::Boolean(truth) => (truth.to_string().into_bytes(), false),
+        Value::Boolean(boolean) => (boolean.to_string().into_bytes(), false),
         other => {
             (number(other).map_or(kind(other).to_owned(), |it| format(it, 14)).into_bytes(), false)
         }
@@ -97,21 +97,25 @@ pub(super) fn longest(answer: &Answer) -> usize {
 pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result<Value> {
     let text = |bytes: &[u8]| lua.create_string(bytes).map(Value::String);
     let tagged = |tag: &str, value: Value| lua.create_table_from([(tag, value)]).map(Value::Table);
-    let one = |answer: &Answer| to_lua(lua, answer, is_resp3);
-    let filled = |count: usize, entries: &mut dyn Iterator<Item = mlua::Result<(Value, Value)>>| {
-        let table = lua.create_table_with_capacity(count, 0)?;
-        for entry in entries {
-            let (key, value) = entry?;
-            table.raw_set(key, value)?;
-        }
-        Ok::<_, Error>(Value::Table(table))
-    };
+    let convert = |answer: &Answer| to_lua(lua, answer, is_resp3);
+    let build_table =
+        |count: usize, entries: &mut dyn Iterator<Item = mlua::Result<(Value, Value)>>| {
+            let table = lua.create_table_with_capacity(count, 0)?;
+            for entry in entries {
+                let (key, value) = entry?;
+                table.raw_set(key, value)?;
+            }
+            Ok::<_, Error>(Value::Table(table))
+        };
     let list = |all: &[Answer]| {
-        filled(all.len(), &mut (1..).zip(all).map(|(at, it)| Ok((Value::Integer(at), one(it)?))))
+        build_table(
+            all.len(),
+            &mut (1..).zip(all).map(|(at, it)| Ok((Value::Integer(at), convert(it)?))),
+        )
     };
     match answer {
         Answer::Ok => tagged("ok", text(b"OK")?),
-        Answer::Status(word) => tagged("ok", text(word.as_bytes())?),
+        Answer::Status(status) => tagged("ok", text(status.as_bytes())?),
         Answer::Refused(refused) => tagged("err", text(refused.to_string().as_bytes())?),
         Answer::Misread(error) => tagged("err", text(error)?),
         Answer::Nil | Answer::NilArray => {
@@ -123,13 +127,16 @@ pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result
         Answer::Double(number) => text(score(*number).as_bytes()),
         Answer::Map(flat) if is_resp3 => tagged(
             "map",
-            filled(0, &mut flat.chunks_exact(2).map(|pair| Ok((one(&pair[0])?, one(&pair[1])?))))?,
+            build_table(
+                0,
+                &mut flat.chunks_exact(2).map(|pair| Ok((convert(&pair[0])?, convert(&pair[1])?))),
+            )?,
         ),
         Answer::Set(all) if is_resp3 => tagged(
             "set",
-            filled(0, &mut all.iter().map(|it| Ok((one(it)?, Value::Boolean(true)))))?,
+            build_table(0, &mut all.iter().map(|it| Ok((convert(it)?, Value::Boolean(true)))))?,
         ),
-        Answer::Pairs(flat) if is_resp3 => filled(
+        Answer::Pairs(flat) if is_resp3 => build_table(
             0,
             &mut (1..).zip(flat.chunks(2)).map(|(at, pair)| Ok((Value::Integer(at), list(pair)?))),
         ),
@@ -139,18 +146,18 @@ pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result
 
 /// Converts a script's return value to a reply.
 pub(super) fn to_answer(lua: &Lua, value: &Value, budget: &Budget) -> mlua::Result<Answer> {
-    Reply { lua, budget, bytes: 0 }.of(value, 0)
+    ScriptReplyBuilder { lua, budget, bytes: 0 }.convert(value, 0)
 }
 
 /// Builds a reply and limits its size, because a small table may refer to another many times.
-struct Reply<'a> {
+struct ScriptReplyBuilder<'a> {
     lua: &'a Lua,
     budget: &'a Budget,
     bytes: usize,
 }
 
-impl Reply<'_> {
-    fn of(&mut self, value: &Value, depth: usize) -> mlua::Result<Answer> {
+impl ScriptReplyBuilder<'_> {
+    fn convert(&mut self, value: &Value, depth: usize) -> mlua::Result<Answer> {
         let answer = match value {
             Value::String(text) => Answer::bulk(text.as_bytes()),
             Value::Boolean(true) => Answer::Integer(1),
@@ -160,7 +167,7 @@ impl Reply<'_> {
                 );
                 return Err(Error::external(Fault(text.into_bytes())));
             }
-            Value::Table(table) => self.of_table(table, depth + 1)?,
+            Value::Table(table) => self.convert_table(table, depth + 1)?,
             other => number(other).map_or(Answer::Nil, |number| Answer::Integer(number as i64)),
         };
         self.bytes += size_of::<Answer>()
@@ -177,11 +184,11 @@ impl Reply<'_> {
     }
 
     fn traverse(&self, table: &Table) -> mlua::Result<()> {
-        lazy::fill(self.lua, self.budget, table)?;
-        self.budget.scan()
+        lazy::materialize(self.lua, self.budget, table)?;
+        self.budget.charge_traversal()
     }
 
-    fn of_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Answer> {
+    fn convert_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Answer> {
         let mut all = Vec::new();
         self.budget.meter(|_| TABLE_WORK)?;
         if let Some(elements) = self.budget.lazy.elements(table) {
@@ -200,19 +207,19 @@ impl Reply<'_> {
         } else if let Value::Table(map) = table.raw_get("map")? {
             self.traverse(&map)?;
             map.for_each(|key: Value, value: Value| {
-                all.extend([self.of(&key, depth)?, self.of(&value, depth)?]);
+                all.extend([self.convert(&key, depth)?, self.convert(&value, depth)?]);
                 Ok(())
             })?;
             return Ok(Answer::Map(all));
         } else if let Value::Table(set) = table.raw_get("set")? {
             self.traverse(&set)?;
             set.for_each(|key: Value, _: Value| {
-                self.of(&key, depth).map(|member| all.push(member))
+                self.convert(&key, depth).map(|member| all.push(member))
             })?;
             return Ok(Answer::Set(all));
         }
         for value in table.sequence_values::<Value>() {
-            all.push(self.of(&value?, depth)?);
+            all.push(self.convert(&value?, depth)?);
         }
         Ok(Answer::Array(all))
     }

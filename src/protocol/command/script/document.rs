@@ -18,21 +18,23 @@ pub(super) const DEPTH_MAX: usize = 100;
 pub(super) const VALUE_WORK: u64 = 20;
 
 /// Returns the number of keys in a table, and the highest key if all keys are positive integers.
-pub(super) fn shape(
+pub(super) fn count_keys(
     lua: &Lua,
     budget: &Budget,
     table: &Table,
 ) -> mlua::Result<(Integer, Option<Integer>)> {
-    lazy::fill(lua, budget, table)?;
-    budget.scan()?;
-    let (mut count, mut last) = (0, Some(0));
+    lazy::materialize(lua, budget, table)?;
+    budget.charge_traversal()?;
+    let (mut count, mut highest_key) = (0, Some(0));
     table.for_each(|key: Value, _: Value| {
         count += 1;
-        last = last.zip(key.as_integer().filter(|it| *it > 0)).map(|(last, key)| key.max(last));
+        highest_key = highest_key
+            .zip(key.as_integer().filter(|it| *it > 0))
+            .map(|(highest_key, key)| key.max(highest_key));
         budget.meter(|meter| meter.lookup(&key))?;
         budget.charge(VALUE_WORK)
     })?;
-    Ok((count, last))
+    Ok((count, highest_key))
 }
 
 /// Decodes one document.
@@ -76,7 +78,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn refuse<E: de::Error>(&self, problem: &'static str) -> E {
+    fn reject<E: de::Error>(&self, problem: &'static str) -> E {
         self.problem.set(problem);
         E::custom(problem)
     }
@@ -95,7 +97,7 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
         if self.1 > DEPTH_MAX {
-            return Err(self.0.refuse("Found too many nested data structures"));
+            return Err(self.0.reject("Found too many nested data structures"));
         }
         self.0.check::<_, D::Error>(self.0.budget.charge(VALUE_WORK))?;
         source.deserialize_any(Self(self.0, self.1 + 1))
@@ -113,8 +115,8 @@ impl<'de> Visitor<'de> for Seed<'_> {
         Ok(self.0.null.clone())
     }
 
-    fn visit_bool<E>(self, truth: bool) -> Result<Value, E> {
-        Ok(Value::Boolean(truth))
+    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
+        Ok(Value::Boolean(value))
     }
 
     fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
@@ -150,7 +152,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let table = self.0.check::<_, A::Error>(self.0.lua.create_table())?;
         while let Some((key, value)) = entries.next_entry_seed(self, self)? {
             if key.is_table() || key.is_nil() || key.as_number().is_some_and(f64::is_nan) {
-                return Err(self.0.refuse("a map's key must be a string, a number or a boolean"));
+                return Err(self.0.reject("a map's key must be a string, a number or a boolean"));
             }
             if let Some(number) = convert::number(&key) {
                 self.0

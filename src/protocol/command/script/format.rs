@@ -16,7 +16,7 @@ const FLAGS: &[u8] = b"-+ #0";
 const WHOLE_BYTES_MIN: usize = 100;
 
 /// The flags, width and precision between a `%` and its conversion letter.
-struct Shape<'a> {
+struct FormatSpec<'a> {
     flags: &'a [u8],
     width: usize,
     precision: Option<usize>,
@@ -41,7 +41,7 @@ pub(super) fn format(
         let (position, value) = values.next().unwrap_or_default();
         let bad = |why: &str| fault(lua, format!("bad argument #{position} to 'format' ({why})"));
         let value = value.ok_or_else(|| bad("no value"))?;
-        let (shape, rest) = Shape::read(&template[at + 1..]).map_err(|why| fault(lua, why))?;
+        let (spec, rest) = FormatSpec::parse(&template[at + 1..]).map_err(|why| fault(lua, why))?;
         let letter = rest.first().copied().unwrap_or_default();
         template = rest.get(1..).unwrap_or_default();
         let expected = |kind| bad(&format!("{kind} expected, got {}", convert::kind(value)));
@@ -54,12 +54,12 @@ pub(super) fn format(
                 if letter == b'q' {
                     quote(&text, &mut bytes)
                 } else {
-                    shape.text(&text, &mut bytes)
+                    spec.write_text(&text, &mut bytes)
                 }
             }
             b'c' | b'd' | b'i' | b'o' | b'u' | b'x' | b'X' | b'e' | b'E' | b'f' | b'g' | b'G' => {
                 let number = number_of(lua, budget, value)?.ok_or_else(|| expected("number"))?;
-                shape.number(letter, number, &mut bytes);
+                spec.write_number(letter, number, &mut bytes);
             }
             _ => {
                 let letter = letter.escape_ascii();
@@ -80,9 +80,9 @@ fn number_of(lua: &Lua, budget: &Budget, value: &Value) -> mlua::Result<Option<f
     lua.coerce_number(value.clone())
 }
 
-impl<'a> Shape<'a> {
+impl<'a> FormatSpec<'a> {
     /// Parses the specification at the start of `text`, and returns it with the remaining text.
-    fn read(text: &'a [u8]) -> Result<(Self, &'a [u8]), &'static str> {
+    fn parse(text: &'a [u8]) -> Result<(Self, &'a [u8]), &'static str> {
         let (flags, rest) = text.split_at(text.iter().take_while(|it| FLAGS.contains(it)).count());
         if flags.len() > FLAGS.len() {
             return Err("invalid format (repeated flags)");
@@ -96,12 +96,12 @@ impl<'a> Shape<'a> {
             )),
         };
         let (width, rest) = number(rest)?;
-        let precise = rest.strip_prefix(b".").map(number).transpose()?;
-        let precision = precise.map(|(precision, _)| precision);
-        Ok((Self { flags, width, precision }, precise.map_or(rest, |(_, rest)| rest)))
+        let parsed_precision = rest.strip_prefix(b".").map(number).transpose()?;
+        let precision = parsed_precision.map(|(precision, _)| precision);
+        Ok((Self { flags, width, precision }, parsed_precision.map_or(rest, |(_, rest)| rest)))
     }
 
-    fn text(&self, text: &[u8], bytes: &mut Vec<u8>) {
+    fn write_text(&self, text: &[u8], bytes: &mut Vec<u8>) {
         if self.precision.is_none() && text.len() >= WHOLE_BYTES_MIN {
             return bytes.extend_from_slice(text);
         }
@@ -118,7 +118,7 @@ impl<'a> Shape<'a> {
         }
     }
 
-    fn number(&self, letter: u8, number: f64, bytes: &mut Vec<u8>) {
+    fn write_number(&self, letter: u8, number: f64, bytes: &mut Vec<u8>) {
         let argument = match letter {
             b'c' => return bytes.extend_from_slice(before_nul(&self.padded(&[low_byte(number)]))),
             b'd' | b'i' => long(number).to_arg(),

@@ -12,10 +12,10 @@ use super::portable::Text;
 use super::{Invocation, convert, lazy, sha1_hex};
 use crate::protocol::command::direct::keys::database_at;
 use crate::protocol::command::operation::{
-    Answer, Execution, Keys, Mode, Operation, Refused, Sequence,
+    Answer, Execution, Keys, Mode, Operation, Refused, StableRng,
 };
 use crate::protocol::command::parse::{
-    Arguments, Asked, Call, Flags, Misread, Refusal, Span, Verb,
+    Arguments, Call, CommandError, CommandRequest, Flags, Refusal, Span, Verb,
 };
 use crate::protocol::command::task::Step;
 use crate::protocol::model::slot::slot_of;
@@ -87,17 +87,17 @@ pub(super) struct Host<'h, 'd> {
 }
 
 /// The generator behind `math.random`.
-pub(super) struct Random(RefCell<Sequence>);
+pub(super) struct Random(RefCell<StableRng>);
 
 impl Default for Random {
     fn default() -> Self {
-        Self(RefCell::new(Sequence::new(0)))
+        Self(RefCell::new(StableRng::new(0)))
     }
 }
 
 impl Random {
     pub(super) fn seed(&self, seed: u64) {
-        self.0.replace(Sequence::new(seed));
+        self.0.replace(StableRng::new(seed));
     }
 }
 
@@ -141,16 +141,16 @@ impl<'h, 'd> Host<'h, 'd> {
         let (mut source, mut spans) = std::mem::take(&mut self.request);
         source.clear();
         spans.clear();
-        let are_words = values.iter().all(|value| {
+        let are_valid_arguments = values.iter().all(|value| {
             let start = source.len() as u32;
-            let is_word =
+            let is_valid_argument =
                 source.len() <= MEMORY_BYTES_MAX && convert::append(value, 17, &mut source);
             spans.push(Span { start, end: source.len() as u32 });
-            is_word
+            is_valid_argument
         });
         let answer = if source.len() > MEMORY_BYTES_MAX {
             return Err(self.budget.abort(Abort::Memory));
-        } else if !are_words {
+        } else if !are_valid_arguments {
             error("ERR Lua redis lib command arguments must be strings or integers")
         } else if spans.is_empty() {
             error("ERR Please specify at least one argument for this redis lib call")
@@ -173,10 +173,10 @@ impl<'h, 'd> Host<'h, 'd> {
         {
             return Ok(Value::Table(list));
         }
-        self.budget.note_reply(&answer)?;
+        self.budget.charge_reply(&answer)?;
         match answer {
             Answer::Misread(text) if !is_protected => Err(Error::external(Fault(text))),
-            answer => self.budget.building(lua, bytes, convert::longest(&answer), || {
+            answer => self.budget.build_values(lua, bytes, convert::longest(&answer), || {
                 convert::to_lua(lua, &answer, self.cx.context.is_resp3)
             }),
         }
@@ -201,10 +201,10 @@ impl<'h, 'd> Host<'h, 'd> {
         let answer =
             match call.step(self.cx.now(), None).filter(|_| !command.flags.has(Flags::NOSCRIPT)) {
                 Some(Ok(step)) => self.perform(&call, &step)?,
-                Some(Err(misread)) => Answer::Misread(misread.text(command.name)),
+                Some(Err(parse_error)) => Answer::Misread(parse_error.text(command.name)),
                 None => self
-                    .keyless(&call)
-                    .unwrap_or_else(|misread| Answer::Misread(misread.text(command.name))),
+                    .execute_keyless(&call)
+                    .unwrap_or_else(|parse_error| Answer::Misread(parse_error.text(command.name))),
             };
         let cells = self.cx.written() - written;
         self.has_written |= command.flags.has(Flags::WRITE);
@@ -220,7 +220,7 @@ impl<'h, 'd> Host<'h, 'd> {
     /// Returns the error text if this script may not make `call`.
     fn refusal(&self, call: &Call<'_, '_>) -> Option<&'static str> {
         let (flags, context) = (call.command.flags, self.cx.context);
-        let is_elsewhere = |(first, last)| {
+        let has_key_outside = |(first, last)| {
             call.keys().into_iter().flatten().any(|key| !(first..=last).contains(&slot_of(key)))
         };
         if flags.has(Flags::WRITE) && self.invocation.is_read_only {
@@ -231,7 +231,7 @@ impl<'h, 'd> Host<'h, 'd> {
             && !self.invocation.allows_oom
         {
             Some("OOM command not allowed when used memory > 'maxmemory'.")
-        } else if context.slots.is_some_and(is_elsewhere) {
+        } else if context.slots.is_some_and(has_key_outside) {
             Some(
                 "ERR Script attempted to access a non local key in a cluster node: give its keys one hash tag and pass one in KEYS",
             )
@@ -242,9 +242,10 @@ impl<'h, 'd> Host<'h, 'd> {
 
     fn perform(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
         let (cx, name) = (&mut *self.cx, call.command.name);
-        let what = || format!("'{}' in a script", name.to_ascii_uppercase().replace('|', " "));
+        let describe_command =
+            || format!("'{}' in a script", name.to_ascii_uppercase().replace('|', " "));
         if cx.mode() == Mode::Eventual
-            && let Some(text) = step.refusal(cx.context.decides_locally, what)
+            && let Some(text) = step.refusal(cx.context.decides_locally, describe_command)
         {
             return Ok(error(&text));
         } else if step.spans_database() {
@@ -257,9 +258,9 @@ impl<'h, 'd> Host<'h, 'd> {
             }
         } else if LINEAR.binary_search(&name).is_ok() {
             let size = |key: &[u8]| {
-                cx.look(key, |shown| match shown.kind() {
-                    Some(Kind::Text) => shown.text().map_or(0, |text| text.len() / BYTES_PER_UNIT),
-                    kind => kind.map_or(0, |kind| shown.count_of(kind)),
+                cx.read(key, |view| match view.kind() {
+                    Some(Kind::Text) => view.text().map_or(0, |text| text.len() / BYTES_PER_UNIT),
+                    kind => kind.map_or(0, |kind| view.count_of(kind)),
                 })
             };
             let sizes: Vec<_> = call.keys().into_iter().flatten().map(size).collect();
@@ -293,7 +294,7 @@ impl<'h, 'd> Host<'h, 'd> {
     }
 
     /// Executes the few commands without keys that scripts may call.
-    fn keyless(&mut self, call: &Call<'_, '_>) -> Result<Answer, Misread> {
+    fn execute_keyless(&mut self, call: &Call<'_, '_>) -> Result<Answer, CommandError> {
         let (arguments, now) = (call.arguments, self.cx.now());
         Ok(match (call.command.verb, call.command.name) {
             (Verb::Ping, _) if arguments.len() == 1 => Answer::Status("PONG".to_owned()),
@@ -302,13 +303,13 @@ impl<'h, 'd> Host<'h, 'd> {
                 Answer::bulks([now.0 / 1_000, now.0 % 1_000 * 1_000].map(|part| part.to_string()))
             }
             (Verb::Select, _) => {
-                self.cx.context.database = database_at(&Asked { arguments, now }, 1)?;
+                self.cx.context.database = database_at(&CommandRequest { arguments, now }, 1)?;
                 Answer::Ok
             }
             (_, name @ ("publish" | "spublish")) => {
                 let (channel, message) = (arguments.at(1).to_vec(), arguments.at(2).to_vec());
                 if channel.len() + message.len() > MESSAGE_BYTES_MAX {
-                    return Err(Misread::Text(
+                    return Err(CommandError::Text(
                         "ERR too large: a published message is limited to 1 MB",
                     ));
                 }
@@ -321,7 +322,9 @@ impl<'h, 'd> Host<'h, 'd> {
                 // Replicas know different subscribers, so a real count would not be deterministic.
                 Answer::Integer(0)
             }
-            _ => return Err(Misread::Text("ERR This Redis command is not allowed from script")),
+            _ => {
+                return Err(CommandError::Text("ERR This Redis command is not allowed from script"));
+            }
         })
     }
 }
@@ -396,16 +399,16 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
 
 /// Replaces `math.random` and `math.randomseed`, which use the C library's shared generator.
 pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()> {
-    let (math, own): (Table, _) = (lua.globals().get("math")?, Rc::clone(random));
+    let (math, rng): (Table, _) = (lua.globals().get("math")?, Rc::clone(random));
     let draw = move |lua: &Lua, bounds: (Option<f64>, Option<f64>)| {
-        let fraction = own.0.borrow_mut().below(1 << 53) as f64 / (1_u64 << 53) as f64;
-        let (least, most) = match bounds {
+        let fraction = rng.0.borrow_mut().below(1 << 53) as f64 / (1_u64 << 53) as f64;
+        let (min, max) = match bounds {
             (None, _) => return Ok(fraction),
-            (Some(most), None) => (1.0, most.trunc()),
-            (Some(least), Some(most)) => (least.trunc(), most.trunc()),
+            (Some(max), None) => (1.0, max.trunc()),
+            (Some(min), Some(max)) => (min.trunc(), max.trunc()),
         };
-        match least <= most {
-            true => Ok((fraction * (most - least + 1.0)).floor() + least),
+        match min <= max {
+            true => Ok((fraction * (max - min + 1.0)).floor() + min),
             false => Err(fault(
                 lua,
                 format!(
@@ -416,9 +419,9 @@ pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()
         }
     };
     math.set("random", lua.create_function(draw)?)?;
-    let own = Rc::clone(random);
+    let rng = Rc::clone(random);
     let seed = move |_: &Lua, seed: f64| {
-        own.seed((seed as i64).cast_unsigned());
+        rng.seed((seed as i64).cast_unsigned());
         Ok(())
     };
     math.set("randomseed", lua.create_function(seed)?)
@@ -427,7 +430,7 @@ pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_linear_commands_can_be_searched() {
+    fn linear_commands_are_sorted() {
         assert!(super::LINEAR.is_sorted());
     }
 }

@@ -35,8 +35,10 @@ impl Inheritance {
             && let Ok(Value::Table(table)) =
                 self.tables.raw_get(self.ticks / SAMPLE_TICKS % LINKS_MAX + 1)
         {
-            self.longest =
-                self.longest.max(links(&table, "__index")).max(links(&table, "__newindex"));
+            self.longest = self
+                .longest
+                .max(chain_length(&table, "__index"))
+                .max(chain_length(&table, "__newindex"));
         }
         self.longest.saturating_sub(FREE_LINKS)
     }
@@ -44,8 +46,9 @@ impl Inheritance {
 
 /// Returns the length of the chain that starts at `table`. Returns 0 for a cycle, because following it raises an error,
 /// which is charged separately.
-fn links(table: &Table, event: &str) -> usize {
-    let parent = |it: &Table| it.metatable()?.raw_get::<Value>(event).ok()?.as_table().cloned();
-    let links = std::iter::successors(parent(table), parent).take(LINKS_MAX + 1).count();
-    if links > LINKS_MAX { 0 } else { links }
+fn chain_length(table: &Table, metamethod: &str) -> usize {
+    let parent =
+        |it: &Table| it.metatable()?.raw_get::<Value>(metamethod).ok()?.as_table().cloned();
+    let chain_length = std::iter::successors(parent(table), parent).take(LINKS_MAX + 1).count();
+    if chain_length > LINKS_MAX { 0 } else { chain_length }
 }

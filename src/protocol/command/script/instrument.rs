@@ -39,7 +39,7 @@ pub(super) struct Cost {
     /// lists.
     pub(super) compiling: u64,
     /// The most extra work that the source's constants can cause inside one instruction.
-    pub(super) worst: u64,
+    pub(super) hidden_work_max: u64,
 }
 
 struct Rewriter<'a> {
@@ -82,7 +82,7 @@ pub(super) fn instrument(source: &[u8], is_exact: bool, watches_tables: bool) ->
 }
 
 fn tokens(source: &[u8]) -> Vec<Range<usize>> {
-    let is_word = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
+    let is_identifier_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
     let (mut tokens, mut at) = (Vec::new(), 0);
     while at < source.len() {
         let rest = &source[at..];
@@ -94,11 +94,11 @@ fn tokens(source: &[u8]) -> Vec<Range<usize>> {
                 if let [b'e' | b'E', b'+' | b'-', ..] = rest[end..] {
                     end += 2;
                 }
-                end + rest[end..].iter().take_while(is_word).count()
+                end + rest[end..].iter().take_while(is_identifier_byte).count()
             }
             [b'.', b'.', b'.', ..] => 3,
             [b'.', b'.', ..] | [b'<' | b'>' | b'=' | b'~', b'=', ..] => 2,
-            _ => token.len().max(rest.iter().take_while(is_word).count()),
+            _ => token.len().max(rest.iter().take_while(is_identifier_byte).count()),
         };
         tokens.extend((!is_blank).then_some(at..at + length));
         at += length;
@@ -149,7 +149,7 @@ impl<'a> Rewriter<'a> {
 
     /// Turns the binary operation from `start` to the current token into a call of `guard`. Extra parentheses prevent a
     /// tail call, which would lose the line number.
-    fn call(&mut self, start: usize, operator: usize, guard: &str) {
+    fn rewrite_as_call(&mut self, start: usize, operator: usize, guard: &str) {
         self.commas.push(operator);
         self.wrap(start..self.at, guard);
         self.enclose(start..self.at, "(".to_owned());
@@ -157,7 +157,7 @@ impl<'a> Rewriter<'a> {
 
     /// Guards the operand of `..` from `start` to the current token, so that a NaN prints without a sign. A variable
     /// stays in place, so that an error can name it.
-    fn spell(&mut self, start: usize) {
+    fn guard_concat_operand(&mut self, start: usize) {
         match self.token(start) {
             name if self.at == start + 1 && is_name(name) => {
                 let name = String::from_utf8_lossy(name);
@@ -185,7 +185,8 @@ impl<'a> Rewriter<'a> {
                 self.cost.compiling += strings.add(text).work;
                 // Any escape may stand for a zero byte.
                 let work = operand_work(text) + 2 * memchr::memchr_iter(b'\\', text).count() as u64;
-                self.cost.worst = self.cost.worst.max(work).max(strings.lookup_work(text));
+                self.cost.hidden_work_max =
+                    self.cost.hidden_work_max.max(work).max(strings.lookup_work(text));
             }
         }
     }
@@ -261,9 +262,10 @@ impl<'a> Rewriter<'a> {
 
     /// Reads operands joined by `..` and arithmetic operators. Returns false if an operand is missing.
     fn term(&mut self) -> bool {
-        let (first, mut is_joined) = (self.at, false);
+        let (first, mut is_concatenation) = (self.at, false);
         // Where the current operand of `..` and the current product start, and the operators that await their right side.
-        let (mut piece, mut product, mut modulo, mut powers) = (first, first, None, Vec::new());
+        let (mut operand_start, mut product_start, mut modulo, mut powers) =
+            (first, first, None, Vec::new());
         loop {
             while matches!(self.peek(), b"-" | b"not" | b"#") {
                 self.at += 1;
@@ -287,24 +289,26 @@ impl<'a> Rewriter<'a> {
                 powers
                     .drain(..)
                     .rev()
-                    .for_each(|(base, operator)| self.call(base, operator, "pow"));
-                modulo.into_iter().for_each(|operator| self.call(product, operator, "mod"));
+                    .for_each(|(base, operator)| self.rewrite_as_call(base, operator, "pow"));
+                modulo
+                    .into_iter()
+                    .for_each(|operator| self.rewrite_as_call(product_start, operator, "mod"));
                 modulo = (next == b"%").then_some(self.at);
             }
-            is_joined |= next == b"..";
-            if is_joined && !is_arithmetic(next) {
-                self.spell(piece);
-                piece = self.at + 1;
+            is_concatenation |= next == b"..";
+            if is_concatenation && !is_arithmetic(next) {
+                self.guard_concat_operand(operand_start);
+                operand_start = self.at + 1;
             }
             if next != b".." && !is_arithmetic(next) {
                 break;
             }
             self.at += 1;
             if matches!(next, b".." | b"+" | b"-") {
-                product = self.at;
+                product_start = self.at;
             }
         }
-        if is_joined {
+        if is_concatenation {
             self.wrap(first..self.at, "made");
         }
         true

@@ -7,7 +7,7 @@ use mlua::{Lua, LuaString, Table, Value};
 
 use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
 use super::convert::{format, kind, number};
-use super::document::{DEPTH_MAX, Decoder, VALUE_WORK, shape};
+use super::document::{DEPTH_MAX, Decoder, VALUE_WORK, count_keys};
 
 /// cjson passes invalid UTF-8 bytes through. During parsing they are mapped to the private-use range that starts here.
 const ESCAPED_BYTES: u32 = 0x10_fe00;
@@ -15,18 +15,20 @@ const ESCAPED_BYTES: u32 = 0x10_fe00;
 const INVALID: &str = "the text is not valid JSON";
 
 pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
-    let (cjson, own) = (lua.create_table()?, Rc::clone(budget));
+    let (cjson, shared_budget) = (lua.create_table()?, Rc::clone(budget));
     let encode = move |lua: &Lua, value: Value| {
-        let mut encoder = Encoder { lua, budget: &own, text: Vec::new() };
+        let mut encoder = Encoder { lua, budget: &shared_budget, text: Vec::new() };
         encoder.value(&value, 0)?;
-        own.meter(|_| encoder.text.len() as u64 / 2)?;
-        own.string(lua, &encoder.text)
+        shared_budget.meter(|_| encoder.text.len() as u64 / 2)?;
+        shared_budget.string(lua, &encoder.text)
     };
     cjson.set("encode", lua.create_function(encode)?)?;
-    let own = Rc::clone(budget);
+    let shared_budget = Rc::clone(budget);
     cjson.set(
         "decode",
-        lua.create_function(move |lua, text: LuaString| decode(lua, &own, &text.as_bytes()))?,
+        lua.create_function(move |lua, text: LuaString| {
+            decode(lua, &shared_budget, &text.as_bytes())
+        })?,
     )?;
     cjson.set("null", Value::NULL)?;
     Ok(cjson)
@@ -44,7 +46,8 @@ fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
         }
     };
     let mut source = serde_json::Deserializer::from_str(&text);
-    let value = budget.building(lua, bytes.len(), bytes.len(), || decoder.decode(&mut source))?;
+    let value =
+        budget.build_values(lua, bytes.len(), bytes.len(), || decoder.decode(&mut source))?;
     source.end().map(|()| value).map_err(|error| decoder.fault(error))
 }
 
@@ -58,11 +61,13 @@ fn escape(bytes: &[u8]) -> String {
 
 fn unescape(text: &str) -> Cow<'_, [u8]> {
     let mut bytes = Vec::with_capacity(text.len());
-    for letter in text.chars() {
-        match u32::from(letter).checked_sub(ESCAPED_BYTES).and_then(|byte| u8::try_from(byte).ok())
+    for character in text.chars() {
+        match u32::from(character)
+            .checked_sub(ESCAPED_BYTES)
+            .and_then(|byte| u8::try_from(byte).ok())
         {
             Some(byte) => bytes.push(byte),
-            None => bytes.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+            None => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
     bytes.into()
@@ -75,7 +80,7 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    fn refuse(&self, value: &Value, why: &str) -> mlua::Error {
+    fn encode_error(&self, value: &Value, why: &str) -> mlua::Error {
         fault(self.lua, format!("Cannot serialise {}: {why}", kind(value)))
     }
 
@@ -83,9 +88,9 @@ impl Encoder<'_> {
         self.budget.charge(VALUE_WORK)?;
         match (value, number(value)) {
             (_, Some(number)) if number.is_finite() => self.text.extend(format(number, 14).bytes()),
-            (_, Some(_)) => return Err(self.refuse(value, "must not be NaN or Inf")),
+            (_, Some(_)) => return Err(self.encode_error(value, "must not be NaN or Inf")),
             (Value::Nil | Value::LightUserData(_), _) => self.text.extend(b"null"),
-            (Value::Boolean(truth), _) => self.text.extend(truth.to_string().bytes()),
+            (Value::Boolean(boolean), _) => self.text.extend(boolean.to_string().bytes()),
             (Value::String(text), _) => self.string(&text.as_bytes())?,
             (Value::Table(_), _) if depth == DEPTH_MAX => {
                 return Err(fault(
@@ -94,7 +99,7 @@ impl Encoder<'_> {
                 ));
             }
             (Value::Table(table), _) => self.table(value, table, depth + 1)?,
-            _ => return Err(self.refuse(value, "type not supported")),
+            _ => return Err(self.encode_error(value, "type not supported")),
         }
         if self.text.len() > MEMORY_BYTES_MAX {
             Err(self.budget.abort(Abort::Memory))
@@ -122,11 +127,11 @@ impl Encoder<'_> {
     /// Encodes a table as an array if all its keys are positive integers. Any other table, including an empty one,
     /// becomes an object.
     fn table(&mut self, value: &Value, table: &Table, depth: usize) -> mlua::Result<()> {
-        let (count, last) = shape(self.lua, self.budget, table)?;
+        let (count, last) = count_keys(self.lua, self.budget, table)?;
         let start = self.text.len();
         let brackets = match last.filter(|last| *last > 0) {
             Some(last) if last > 10 && last > 2 * count => {
-                return Err(self.refuse(value, "excessively sparse array"));
+                return Err(self.encode_error(value, "excessively sparse array"));
             }
             Some(last) => {
                 for at in 1..=last {
@@ -154,7 +159,7 @@ impl Encoder<'_> {
         match (key, number(key)) {
             (Value::String(name), _) => self.string(&name.as_bytes())?,
             (_, Some(number)) => self.string(format(number, 14).as_bytes())?,
-            _ => return Err(self.refuse(key, "table key must be a number or string")),
+            _ => return Err(self.encode_error(key, "table key must be a number or string")),
         }
         self.text.push(b':');
         self.value(value, depth)

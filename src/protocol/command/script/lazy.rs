@@ -56,13 +56,15 @@ pub(super) fn list(lua: &Lua, budget: &Budget, elements: &[Answer]) -> mlua::Res
     let (mut strings, mut work) = (Strings::default(), 0);
     let collides = elements.iter().any(|element| {
         if let Answer::Bulk(bytes) = element {
-            work += Some(strings.add(bytes)).filter(|walk| walk.is_new).map_or(0, |walk| walk.work);
+            work += Some(strings.add(bytes))
+                .filter(|insertion| insertion.is_new)
+                .map_or(0, |insertion| insertion.work);
         }
         work > COLLISION_WORK_MAX
     });
     let (mut lists, bytes) = (budget.lazy.0.borrow_mut(), elements.iter().map(Answer::bytes).sum());
-    let held: usize = lists.iter().map(|it| it.bytes).sum();
-    if !collides || lists.len() == LISTS_MAX || held + bytes > MEMORY_BYTES_MAX {
+    let held_bytes: usize = lists.iter().map(|it| it.bytes).sum();
+    if !collides || lists.len() == LISTS_MAX || held_bytes + bytes > MEMORY_BYTES_MAX {
         return Ok(None);
     }
     let table = lua.create_table()?;
@@ -72,7 +74,7 @@ pub(super) fn list(lua: &Lua, budget: &Budget, elements: &[Answer]) -> mlua::Res
 }
 
 /// Materializes `table` as an ordinary table, if it is lazy.
-pub(super) fn fill(lua: &Lua, budget: &Budget, table: &Table) -> mlua::Result<()> {
+pub(super) fn materialize(lua: &Lua, budget: &Budget, table: &Table) -> mlua::Result<()> {
     let Some(elements) = budget.lazy.elements(table) else { return Ok(()) };
     budget.lazy.0.borrow_mut().retain(|it| it.table != *table);
     table.set_metatable(None)?;
@@ -81,24 +83,29 @@ pub(super) fn fill(lua: &Lua, budget: &Budget, table: &Table) -> mlua::Result<()
 
 /// Adds the metatable of lazy lists and the functions on them to `native`.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
-    let (metatable, own) = (lua.create_table()?, Rc::clone(budget));
+    let (metatable, shared_budget) = (lua.create_table()?, Rc::clone(budget));
     let element = move |lua: &Lua, (table, index): (Table, Value)| {
-        let elements = own.lazy.elements(&table).unwrap_or_default();
+        let elements = shared_budget.lazy.elements(&table).unwrap_or_default();
         let at = index.as_usize().and_then(|at| at.checked_sub(1));
-        own.charge(ELEMENT_WORK)?;
-        at.and_then(|at| elements.get(at)).map_or(Ok(Value::Nil), |it| value(lua, &own, it))
+        shared_budget.charge(ELEMENT_WORK)?;
+        at.and_then(|at| elements.get(at))
+            .map_or(Ok(Value::Nil), |it| value(lua, &shared_budget, it))
     };
     metatable.set("__index", lua.create_function(element)?)?;
     lua.set_named_registry_value(METATABLE, &metatable)?;
     native.set("lazy", metatable)?;
-    let own = Rc::clone(budget);
-    let count = move |_: &Lua, table: Table| Ok(own.lazy.elements(&table).map(|it| it.len()));
+    let shared_budget = Rc::clone(budget);
+    let count =
+        move |_: &Lua, table: Table| Ok(shared_budget.lazy.elements(&table).map(|it| it.len()));
     native.set("count", lua.create_function(count)?)?;
-    let own = Rc::clone(budget);
-    native.set("fill", lua.create_function(move |lua, table: Table| fill(lua, &own, &table))?)
+    let shared_budget = Rc::clone(budget);
+    native.set(
+        "fill",
+        lua.create_function(move |lua, table: Table| materialize(lua, &shared_budget, &table))?,
+    )
 }
 
 fn value(lua: &Lua, budget: &Budget, element: &Answer) -> mlua::Result<Value> {
-    budget.note_reply(element)?;
+    budget.charge_reply(element)?;
     convert::to_lua(lua, element, false)
 }

@@ -51,7 +51,7 @@ pub(super) struct Meter {
     strings: Strings,
     numbers: Numbers,
     /// The most work that one instruction can hide.
-    worst: u64,
+    hidden_work_max: u64,
     estimate: u64,
     /// In an exact pass, the strings in long hash chains. A garbage collection reveals which of them were unused.
     colliding: Vec<Vec<u8>>,
@@ -77,20 +77,24 @@ pub(super) fn operand_work(bytes: &[u8]) -> u64 {
 
 /// Adds to `native` the functions through which `meter.lua` and `exact.lua` report work.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
-    let own = Rc::clone(budget);
-    let note = move |_: &Lua, text: LuaString| own.meter(|meter| meter.string(&text.as_bytes()));
-    native.set("note", lua.create_function(note)?)?;
-    let own = Rc::clone(budget);
-    let note_key = move |_: &Lua, number: f64| own.meter(|meter| meter.number_key(number));
-    native.set("note_key", lua.create_function(note_key)?)?;
-    let own = Rc::clone(budget);
-    native.set("scan", lua.create_function(move |_, ()| own.scan())?)?;
-    let own = Rc::clone(budget);
-    let operand =
-        move |_: &Lua, text: LuaString| own.charge(VALUE_WORK + 2 * operand_work(&text.as_bytes()));
+    let shared_budget = Rc::clone(budget);
+    let record_string =
+        move |_: &Lua, text: LuaString| shared_budget.meter(|meter| meter.string(&text.as_bytes()));
+    native.set("note", lua.create_function(record_string)?)?;
+    let shared_budget = Rc::clone(budget);
+    let record_key =
+        move |_: &Lua, number: f64| shared_budget.meter(|meter| meter.number_key(number));
+    native.set("note_key", lua.create_function(record_key)?)?;
+    let shared_budget = Rc::clone(budget);
+    native.set("scan", lua.create_function(move |_, ()| shared_budget.charge_traversal())?)?;
+    let shared_budget = Rc::clone(budget);
+    let operand = move |_: &Lua, text: LuaString| {
+        shared_budget.charge(VALUE_WORK + 2 * operand_work(&text.as_bytes()))
+    };
     native.set("charge_operand", lua.create_function(operand)?)?;
-    let own = Rc::clone(budget);
-    let index = move |_: &Lua, key: Value| own.meter(|meter| VALUE_WORK + meter.lookup(&key));
+    let shared_budget = Rc::clone(budget);
+    let index =
+        move |_: &Lua, key: Value| shared_budget.meter(|meter| VALUE_WORK + meter.lookup(&key));
     native.set("charge_index", lua.create_function(index)?)
 }
 
@@ -105,24 +109,24 @@ impl Meter {
             self.unmeasured += 1;
             return 0;
         }
-        let walk = self.strings.add(bytes);
-        if walk.is_new && bytes.len() > SHORT_BYTES {
-            self.allow_for(operand_work(bytes));
+        let insertion = self.strings.add(bytes);
+        if insertion.is_new && bytes.len() > SHORT_BYTES {
+            self.raise_hidden_work_max(operand_work(bytes));
         }
-        if walk.work > 0 {
-            self.allow_for(self.strings.lookup_work(bytes));
-            self.estimate += COLLISION_FACTOR * walk.work;
-            self.collisions += walk.work;
-            self.colliding.extend((self.is_exact && walk.is_new).then(|| bytes.to_vec()));
+        if insertion.work > 0 {
+            self.raise_hidden_work_max(self.strings.lookup_work(bytes));
+            self.estimate += COLLISION_FACTOR * insertion.work;
+            self.collisions += insertion.work;
+            self.colliding.extend((self.is_exact && insertion.is_new).then(|| bytes.to_vec()));
         }
-        VALUE_WORK * (1 + u64::from(walk.is_new)) + bytes.len() as u64 / 32 + walk.work
+        VALUE_WORK * (1 + u64::from(insertion.is_new)) + bytes.len() as u64 / 32 + insertion.work
     }
 
     /// Records a number that becomes a table key, and returns the work of storing it.
     pub(super) fn number_key(&mut self, number: f64) -> u64 {
-        let walk = self.numbers.add(number);
-        self.allow_for(walk.work);
-        VALUE_WORK * (1 + u64::from(walk.is_new)) + walk.work
+        let insertion = self.numbers.add(number);
+        self.raise_hidden_work_max(insertion.work);
+        VALUE_WORK * (1 + u64::from(insertion.is_new)) + insertion.work
     }
 
     /// Returns an upper bound on the work that collisions add to a lookup of `key`.
@@ -134,8 +138,8 @@ impl Meter {
     }
 
     /// Raises the bound on one instruction's hidden work to at least `work`.
-    pub(super) fn allow_for(&mut self, work: u64) {
-        self.worst = self.worst.max(work);
+    pub(super) fn raise_hidden_work_max(&mut self, work: u64) {
+        self.hidden_work_max = self.hidden_work_max.max(work);
     }
 
     /// Adds one tick, that is `TICK_INSTRUCTIONS` instructions, to the estimate.
@@ -149,7 +153,7 @@ impl Meter {
     }
 
     fn tick_estimate(&self) -> u64 {
-        self.worst.saturating_sub(HIDDEN_WORK_FREE) * u64::from(TICK_INSTRUCTIONS)
+        self.hidden_work_max.saturating_sub(HIDDEN_WORK_FREE) * u64::from(TICK_INSTRUCTIONS)
     }
 
     /// Whether collisions have cost enough to justify a garbage collection that costs `work` and may shorten the

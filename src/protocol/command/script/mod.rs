@@ -49,7 +49,7 @@ use twox_hash::XxHash3_64;
 pub(crate) use shared::SharedCode;
 
 use super::operation::{Answer, Argument, Execution, Mode, Moment};
-use super::parse::{Arguments, Misread, integer};
+use super::parse::{Arguments, CommandError, integer};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Store;
@@ -109,13 +109,15 @@ pub(crate) fn fingerprint() -> u64 {
 
 impl Script {
     /// Checks and prepares the source of a script.
-    pub(crate) fn compile(body: &[u8]) -> Result<Self, Misread> {
+    pub(crate) fn compile(body: &[u8]) -> Result<Self, CommandError> {
         if body.len() > SOURCE_BYTES_MAX {
-            return Err(Misread::Text("ERR a script is limited to 1 MiB; pass data as arguments"));
+            return Err(CommandError::Text(
+                "ERR a script is limited to 1 MiB; pass data as arguments",
+            ));
         }
         let (flags, lua) = source::split_shebang(body)?;
         if instrument::instrument(lua, false, true).cost.compiling > COMPILING_WORK_MAX {
-            return Err(Misread::Text(
+            return Err(CommandError::Text(
                 "ERR the script has too many similar constants or chained conditions to compile quickly; pass data as arguments",
             ));
         }
@@ -142,12 +144,12 @@ impl Script {
 
 impl<'a> Invocation<'a> {
     /// Parses and checks `numkeys` in `EVAL script numkeys ...`.
-    pub(crate) fn key_count(arguments: Arguments<'_>) -> Result<usize, Misread> {
+    pub(crate) fn key_count(arguments: Arguments<'_>) -> Result<usize, CommandError> {
         match integer(arguments.at(2)).map(usize::try_from) {
-            None => Err(Misread::Text("ERR value is not an integer or out of range")),
-            Some(Err(_)) => Err(Misread::Text("ERR Number of keys can't be negative")),
+            None => Err(CommandError::Text("ERR value is not an integer or out of range")),
+            Some(Err(_)) => Err(CommandError::Text("ERR Number of keys can't be negative")),
             Some(Ok(count)) if count > arguments.len() - 3 => {
-                Err(Misread::Text("ERR Number of keys can't be greater than number of args"))
+                Err(CommandError::Text("ERR Number of keys can't be greater than number of args"))
             }
             Some(Ok(count)) => Ok(count),
         }
@@ -158,14 +160,14 @@ impl<'a> Invocation<'a> {
         script: &'a Script,
         arguments: Arguments<'a>,
         is_read_only: bool,
-    ) -> Result<Self, Misread> {
-        let mut words = arguments.skip(3).iter().map(Argument);
-        let keys = words.by_ref().take(Self::key_count(arguments)?).collect();
+    ) -> Result<Self, CommandError> {
+        let mut values = arguments.skip(3).iter().map(Argument);
+        let keys = values.by_ref().take(Self::key_count(arguments)?).collect();
         Ok(Self {
             sha: &script.sha,
             code: Argument(&script.code),
             keys,
-            arguments: words.collect(),
+            arguments: values.collect(),
             is_read_only: is_read_only || script.is_read_only,
             allows_oom: script.allows_oom,
         })

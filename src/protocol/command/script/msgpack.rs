@@ -8,7 +8,7 @@ use rmp::encode;
 
 use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
 use super::convert::number;
-use super::document::{Decoder, VALUE_WORK, shape};
+use super::document::{Decoder, VALUE_WORK, count_keys};
 use super::portable::Text;
 
 /// Tables nested deeper are packed as nil, as in lua-cmsgpack.
@@ -20,31 +20,31 @@ const RESULTS_MAX: usize = 7_000;
 const INVALID: &str = "the text is not valid MessagePack";
 
 pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
-    let (cmsgpack, own) = (lua.create_table()?, Rc::clone(budget));
+    let (cmsgpack, shared_budget) = (lua.create_table()?, Rc::clone(budget));
     let pack_all = move |lua: &Lua, values: MultiValue| {
         if values.is_empty() {
             return Err(fault(lua, "bad argument #0 to 'pack' (MessagePack pack needs input.)"));
         }
         let mut bytes = Vec::new();
-        values.iter().try_for_each(|value| pack(lua, &own, value, 0, &mut bytes))?;
-        own.string(lua, &bytes)
+        values.iter().try_for_each(|value| pack(lua, &shared_budget, value, 0, &mut bytes))?;
+        shared_budget.string(lua, &bytes)
     };
     cmsgpack.set("pack", lua.create_function(pack_all)?)?;
-    let own = Rc::clone(budget);
-    let all = move |lua: &Lua, text: Text| {
-        unpack(lua, &own, &text, usize::MAX, 0).map(|(_, values)| values)
+    let shared_budget = Rc::clone(budget);
+    let unpack_all = move |lua: &Lua, text: Text| {
+        unpack(lua, &shared_budget, &text, usize::MAX, 0).map(|(_, values)| values)
     };
-    cmsgpack.set("unpack", lua.create_function(all)?)?;
-    let own = Rc::clone(budget);
-    let one = move |lua: &Lua, (text, from): (Text, Option<usize>)| {
-        unpack(lua, &own, &text, 1, from.unwrap_or(0))
+    cmsgpack.set("unpack", lua.create_function(unpack_all)?)?;
+    let shared_budget = Rc::clone(budget);
+    let unpack_one = move |lua: &Lua, (text, from): (Text, Option<usize>)| {
+        unpack(lua, &shared_budget, &text, 1, from.unwrap_or(0))
     };
-    cmsgpack.set("unpack_one", lua.create_function(one)?)?;
-    let own = Rc::clone(budget);
-    let some = move |lua: &Lua, (text, count, from): (Text, usize, Option<usize>)| {
-        unpack(lua, &own, &text, count, from.unwrap_or(0))
+    cmsgpack.set("unpack_one", lua.create_function(unpack_one)?)?;
+    let shared_budget = Rc::clone(budget);
+    let unpack_limit = move |lua: &Lua, (text, count, from): (Text, usize, Option<usize>)| {
+        unpack(lua, &shared_budget, &text, count, from.unwrap_or(0))
     };
-    cmsgpack.set("unpack_limit", lua.create_function(some)?)?;
+    cmsgpack.set("unpack_limit", lua.create_function(unpack_limit)?)?;
     Ok(cmsgpack)
 }
 
@@ -71,7 +71,7 @@ fn unpack(
             ));
         }
         values.push_back(
-            budget.building(lua, rest.len(), rest.len(), || decoder.decode(&mut source))?,
+            budget.build_values(lua, rest.len(), rest.len(), || decoder.decode(&mut source))?,
         );
     }
     let read = source.position() as usize;
@@ -99,7 +99,9 @@ fn pack(
             encode::write_f32(bytes, number as f32).map_err(Error::external)?
         }
         (_, Some(number)) => encode::write_f64(bytes, number).map_err(Error::external)?,
-        (Value::Boolean(truth), _) => encode::write_bool(bytes, *truth).map_err(Error::external)?,
+        (Value::Boolean(boolean), _) => {
+            encode::write_bool(bytes, *boolean).map_err(Error::external)?
+        }
         (Value::String(text), _) => {
             budget.charge_bytes(text.as_bytes().len())?;
             encode::write_str_len(bytes, text.as_bytes().len() as u32).map_err(Error::external)?;
@@ -121,8 +123,8 @@ fn pack_table(
     depth: usize,
     bytes: &mut Vec<u8>,
 ) -> mlua::Result<()> {
-    let (count, last) = shape(lua, budget, table)?;
-    if last == Some(count) {
+    let (count, highest_key) = count_keys(lua, budget, table)?;
+    if highest_key == Some(count) {
         encode::write_array_len(bytes, count as u32).map_err(Error::external)?;
         return (1..=count).try_for_each(|at| pack(lua, budget, &table.raw_get(at)?, depth, bytes));
     }

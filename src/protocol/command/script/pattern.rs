@@ -66,8 +66,8 @@ fn accepts(item: &[u8], byte: u8) -> bool {
         (is_in, set) = match set {
             [] => return is_negated,
             [b'%', letter, rest @ ..] => (is_in_class(*letter, byte), rest),
-            [least, b'-', most, rest @ ..] => ((*least..=*most).contains(&byte), rest),
-            [one, rest @ ..] => (*one == byte, rest),
+            [min, b'-', max, rest @ ..] => ((*min..=*max).contains(&byte), rest),
+            [literal, rest @ ..] => (*literal == byte, rest),
         };
         if is_in {
             return !is_negated;
@@ -105,7 +105,7 @@ impl<'a> Matcher<'a> {
     /// Returns the end of the match that begins exactly at `start`, if there is one.
     pub(super) fn match_at(&mut self, start: usize) -> Matched {
         self.captures.clear();
-        self.rest(start, self.pattern, 0)
+        self.match_rest(start, self.pattern, 0)
     }
 
     fn spend(&mut self, steps: usize) -> Result<(), Stop> {
@@ -118,7 +118,7 @@ impl<'a> Matcher<'a> {
         Ok(self.text.get(at).is_some_and(|byte| accepts(item, *byte)))
     }
 
-    fn rest(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Matched {
+    fn match_rest(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Matched {
         if depth > DEPTH_MAX {
             return Err(Stop::Malformed("pattern too complex"));
         }
@@ -132,7 +132,9 @@ impl<'a> Matcher<'a> {
                 }
                 [b'(', rest @ ..] => return self.capture(Capture::Open(at), at, rest, depth),
                 [b')', rest @ ..] => return self.close(at, rest, depth),
-                [b'%', b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
+                [b'%', b'b', open, close, rest @ ..] => {
+                    (self.match_balanced(at, *open, *close)?, rest)
+                }
                 [b'%', b'b', ..] => return Err(Stop::Malformed("unbalanced pattern")),
                 [b'%', b'f', set @ ..] if set.first() == Some(&b'[') => {
                     let (set, rest) = first_item(set)?;
@@ -145,15 +147,19 @@ impl<'a> Matcher<'a> {
                 [b'%', b'f', ..] => {
                     return Err(Stop::Malformed("missing '[' after '%f' in pattern"));
                 }
-                [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.repeated(at, *digit)?, rest),
+                [b'%', digit @ b'0'..=b'9', rest @ ..] => {
+                    (self.match_back_reference(at, *digit)?, rest)
+                }
                 _ => match first_item(pattern)? {
-                    (item, [b'-', rest @ ..]) => return self.shortest(at, item, rest, depth),
-                    (item, [b'?', rest @ ..]) => return self.longest(at, item, 0..=1, rest, depth),
+                    (item, [b'-', rest @ ..]) => return self.match_lazy(at, item, rest, depth),
+                    (item, [b'?', rest @ ..]) => {
+                        return self.match_greedy(at, item, 0..=1, rest, depth);
+                    }
                     (item, [b'*', rest @ ..]) => {
-                        return self.longest(at, item, 0..=usize::MAX, rest, depth);
+                        return self.match_greedy(at, item, 0..=usize::MAX, rest, depth);
                     }
                     (item, [b'+', rest @ ..]) => {
-                        return self.longest(at, item, 1..=usize::MAX, rest, depth);
+                        return self.match_greedy(at, item, 1..=usize::MAX, rest, depth);
                     }
                     (item, rest) => (self.accepts_at(item, at)?.then_some(at + 1), rest),
                 },
@@ -163,7 +169,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn longest(
+    fn match_greedy(
         &mut self,
         at: usize,
         item: &[u8],
@@ -171,19 +177,19 @@ impl<'a> Matcher<'a> {
         rest: &[u8],
         depth: usize,
     ) -> Matched {
-        let mut most = 0;
-        while most < *counts.end() && self.accepts_at(item, at + most)? {
-            most += 1;
+        let mut max = 0;
+        while max < *counts.end() && self.accepts_at(item, at + max)? {
+            max += 1;
         }
-        (*counts.start()..=most)
+        (*counts.start()..=max)
             .rev()
-            .find_map(|count| self.rest(at + count, rest, depth + 1).transpose())
+            .find_map(|count| self.match_rest(at + count, rest, depth + 1).transpose())
             .transpose()
     }
 
-    fn shortest(&mut self, mut at: usize, item: &[u8], rest: &[u8], depth: usize) -> Matched {
+    fn match_lazy(&mut self, mut at: usize, item: &[u8], rest: &[u8], depth: usize) -> Matched {
         loop {
-            let end = self.rest(at, rest, depth + 1)?;
+            let end = self.match_rest(at, rest, depth + 1)?;
             if end.is_some() || !self.accepts_at(item, at)? {
                 return Ok(end);
             }
@@ -196,7 +202,7 @@ impl<'a> Matcher<'a> {
             return Err(Stop::Malformed("too many captures"));
         }
         self.captures.push(capture);
-        let end = self.rest(at, rest, depth + 1)?;
+        let end = self.match_rest(at, rest, depth + 1)?;
         self.captures.pop_if(|_| end.is_none());
         Ok(end)
     }
@@ -213,7 +219,7 @@ impl<'a> Matcher<'a> {
             .find_map(open)
             .ok_or(Stop::Malformed("invalid pattern capture"))?;
         self.captures[index] = Capture::Text(start..at);
-        let end = self.rest(at, rest, depth + 1)?;
+        let end = self.match_rest(at, rest, depth + 1)?;
         if end.is_none() {
             self.captures[index] = Capture::Open(start);
         }
@@ -221,7 +227,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches `%b`: text between balanced `open` and `close` bytes.
-    fn balanced(&mut self, start: usize, open: u8, close: u8) -> Matched {
+    fn match_balanced(&mut self, start: usize, open: u8, close: u8) -> Matched {
         if self.text.get(start) != Some(&open) {
             return Ok(None);
         }
@@ -241,7 +247,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a back-reference, `%1` to `%9`.
-    fn repeated(&mut self, at: usize, digit: u8) -> Matched {
+    fn match_back_reference(&mut self, at: usize, digit: u8) -> Matched {
         match usize::from(digit)
             .checked_sub(b'1'.into())
             .and_then(|index| self.captures.get(index))

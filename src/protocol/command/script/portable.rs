@@ -36,7 +36,7 @@ pub(super) struct Text(LuaString);
 
 impl FromLua for Text {
     fn from_lua(value: Value, lua: &Lua) -> mlua::Result<Self> {
-        LuaString::from_lua(spelled(lua, value)?, lua).map(Self)
+        LuaString::from_lua(nan_to_string(lua, value)?, lua).map(Self)
     }
 }
 
@@ -49,7 +49,7 @@ impl Deref for Text {
 }
 
 /// Converts a NaN to the string `nan` in a portable interpreter. Returns other values unchanged.
-pub(super) fn spelled(lua: &Lua, value: Value) -> mlua::Result<Value> {
+pub(super) fn nan_to_string(lua: &Lua, value: Value) -> mlua::Result<Value> {
     match value {
         Value::Number(number) if number.is_nan() && lua.app_data_ref::<Portable>().is_some() => {
             lua.create_string("nan").map(Value::String)
@@ -79,26 +79,34 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         ("reverse", <[u8]>::reverse),
     ];
     for (name, edit) in edits {
-        builder(lua, &string, name, budget, move |_, _, text: Text| {
+        register_string_builder(lua, &string, name, budget, move |_, _, text: Text| {
             let mut bytes = text.as_bytes().to_vec();
             edit(&mut bytes);
             Ok(bytes)
         })?;
     }
-    builder(lua, &string, "rep", budget, |_, budget, (text, times): (Text, f64)| {
-        match text.as_bytes().len().saturating_mul(times as usize) {
+    register_string_builder(
+        lua,
+        &string,
+        "rep",
+        budget,
+        |_, budget, (text, times): (Text, f64)| match text
+            .as_bytes()
+            .len()
+            .saturating_mul(times as usize)
+        {
             ..=MEMORY_BYTES_MAX => Ok(text.as_bytes().repeat(times as usize)),
             _ => Err(budget.abort(Abort::Memory)),
-        }
-    })?;
-    builder(lua, &string, "char", budget, |lua, _, codes: Variadic<f64>| {
+        },
+    )?;
+    register_string_builder(lua, &string, "char", budget, |lua, _, codes: Variadic<f64>| {
         let invalid = |at| fault(lua, format!("bad argument #{at} to 'char' (invalid value)"));
         (1..)
             .zip(codes)
             .map(|(at, code)| u8::try_from(long(code) as i32).map_err(|_| invalid(at)))
             .collect()
     })?;
-    builder(
+    register_string_builder(
         lua,
         &string,
         "format",
@@ -107,11 +115,11 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
             format::format(lua, budget, &template.as_bytes(), values)
         },
     )?;
-    builder(lua, &table, "concat", budget, concat)
+    register_string_builder(lua, &table, "concat", budget, concat)
 }
 
 /// Adds the function `name` to `library`. The function returns the bytes from `build` as a Lua string.
-fn builder<A: FromLuaMulti>(
+fn register_string_builder<A: FromLuaMulti>(
     lua: &Lua,
     library: &Table,
     name: &str,
@@ -155,7 +163,7 @@ fn register_math(lua: &Lua, math: &Table) -> mlua::Result<()> {
     for (name, apply) in binary {
         math.set(
             name,
-            lua.create_function(move |_, (one, other): (f64, f64)| Ok(apply(one, other)))?,
+            lua.create_function(move |_, (left, right): (f64, f64)| Ok(apply(left, right)))?,
         )?;
     }
     math.set("frexp", lua.create_function(|_, number: f64| Ok(libm::frexp(number)))?)?;
@@ -166,13 +174,15 @@ fn register_math(lua: &Lua, math: &Table) -> mlua::Result<()> {
 /// Raises `base` to `exponent`. For an integer exponent, computes in twice the precision and rounds once, so that
 /// `10^-5` equals `1e-5`.
 fn pow(base: f64, exponent: f64) -> f64 {
-    let rough = libm::pow(base, exponent);
-    if exponent.fract() != 0.0 || exponent.abs() > 1024.0 || !(1e-280..1e280).contains(&rough.abs())
+    let approximation = libm::pow(base, exponent);
+    if exponent.fract() != 0.0
+        || exponent.abs() > 1024.0
+        || !(1e-280..1e280).contains(&approximation.abs())
     {
-        return rough;
+        return approximation;
     }
     // Double-double arithmetic: each number is represented as the sum of a (high, low) pair.
-    let times = |(high, low): (f64, f64), (by_high, by_low): (f64, f64)| {
+    let multiply = |(high, low): (f64, f64), (by_high, by_low): (f64, f64)| {
         let product = high * by_high;
         let error = libm::fma(high, by_high, -product) + (high * by_low + low * by_high);
         (product + error, error - (product + error - product))
@@ -183,8 +193,8 @@ fn pow(base: f64, exponent: f64) -> f64 {
     };
     let count = exponent.abs() as u32;
     let step = |power, bit: u32| match count >> bit & 1 {
-        0 => times(power, power),
-        _ => times(times(power, power), factor),
+        0 => multiply(power, power),
+        _ => multiply(multiply(power, power), factor),
     };
     (0..u32::BITS - count.leading_zeros()).rev().fold((1.0, 0.0), step).0
 }

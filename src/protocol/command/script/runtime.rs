@@ -25,7 +25,7 @@ use super::instrument::{Cost, Instrumented, instrument};
 use super::meter::{self, Pass};
 use super::{Invocation, SOURCE_BYTES_MAX, bit, convert, json, lazy, msgpack, portable, strings};
 use crate::protocol::command::operation::{Answer, Argument, Execution, Mode};
-use crate::protocol::command::parse::Misread;
+use crate::protocol::command::parse::CommandError;
 use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4};
 
 /// A transaction starts no further script after this much work.
@@ -61,7 +61,7 @@ struct Runtime {
 }
 
 /// How a run ended.
-enum Ended {
+enum ScriptResult {
     Answered(Answer),
     /// A command needs strong mode. A half-executed script would be misleading, so its writes are discarded.
     NeedsStrong(Answer),
@@ -80,36 +80,37 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     let [is_metered, watches_tables] = [LEVEL_0_3, LEVEL_0_4]
         .map(|level| context.level >= Some(level) || cx.mode() == Mode::Eventual);
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
-    let mut ended = REUSED.with_borrow_mut(|reused| {
+    let mut script_result = REUSED.with_borrow_mut(|reused| {
         let reused = &mut reused[usize::from(is_metered) + usize::from(watches_tables)];
         let mut runtime =
             reused.take().map_or_else(|| Runtime::new(pass, watches_tables), Ok).ok()?;
-        let ended = runtime.run(cx, invocation, true, 0);
-        *reused = runtime.tidy();
-        Some(ended).filter(|ended| !matches!(ended, Ended::Aborted(_)))
+        let script_result = runtime.run(cx, invocation, true, 0);
+        *reused = runtime.recycle();
+        Some(script_result)
+            .filter(|script_result| !matches!(script_result, ScriptResult::Aborted(_)))
     });
     let mut spent = 0;
     let mut run_fresh = |pass| {
         cx.roll_back(&savepoint);
         cx.context = context;
         let mut fresh = Runtime::new(pass, watches_tables).ok()?;
-        let ended = fresh.run(cx, invocation, false, spent);
+        let script_result = fresh.run(cx, invocation, false, spent);
         spent = fresh.budget.work();
-        Some(ended)
+        Some(script_result)
     };
-    if ended.is_none() {
-        ended = run_fresh(pass);
+    if script_result.is_none() {
+        script_result = run_fresh(pass);
     }
-    if matches!(ended, Some(Ended::Aborted(Abort::Estimate))) {
-        ended = run_fresh(Pass::Exact);
+    if matches!(script_result, Some(ScriptResult::Aborted(Abort::Estimate))) {
+        script_result = run_fresh(Pass::Exact);
     }
-    let answer = match ended.unwrap_or(Ended::Aborted(Abort::Memory)) {
-        Ended::Answered(answer) => answer,
-        Ended::NeedsStrong(answer) => {
+    let answer = match script_result.unwrap_or(ScriptResult::Aborted(Abort::Memory)) {
+        ScriptResult::Answered(answer) => answer,
+        ScriptResult::NeedsStrong(answer) => {
             cx.roll_back(&savepoint);
             answer
         }
-        Ended::Aborted(why) => {
+        ScriptResult::Aborted(why) => {
             cx.roll_back(&savepoint);
             cx.work += WORK_MAX;
             Answer::Misread(why.to_string().into_bytes())
@@ -126,12 +127,12 @@ pub(super) fn measure(
 ) -> Option<(Answer, usize, u64)> {
     // Run as at wire level 22, so that the fingerprints of different releases are comparable.
     let mut runtime = Runtime::new(Pass::Estimated, false).ok()?;
-    let Ended::Answered(answer) = runtime.run(cx, invocation, false, 0) else { return None };
+    let ScriptResult::Answered(answer) = runtime.run(cx, invocation, false, 0) else { return None };
     Some((answer, runtime.lua.used_memory(), runtime.budget.work()))
 }
 
 /// Compiles a source without running it.
-pub(super) fn check_syntax(source: &[u8]) -> Result<(), Misread> {
+pub(super) fn check_syntax(source: &[u8]) -> Result<(), CommandError> {
     let compiled = Lua::new_with(StdLib::NONE, LuaOptions::default()).and_then(|lua| {
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         compile(&lua, source).map(drop)
@@ -142,7 +143,9 @@ pub(super) fn check_syntax(source: &[u8]) -> Result<(), Misread> {
         } else {
             error.to_string()
         };
-        Misread::Owned(format!("ERR Error compiling script (new function): {text}").into_bytes())
+        CommandError::Owned(
+            format!("ERR Error compiling script (new function): {text}").into_bytes(),
+        )
     })
 }
 
@@ -152,11 +155,11 @@ fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
 }
 
 /// Returns the innermost cause of an error.
-fn root(error: &Error) -> &Error {
+fn root_cause(error: &Error) -> &Error {
     match error {
-        Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => root(cause),
-        Error::BadArgument { cause, .. } if matches!(root(cause), Error::MemoryError(_)) => {
-            root(cause)
+        Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => root_cause(cause),
+        Error::BadArgument { cause, .. } if matches!(root_cause(cause), Error::MemoryError(_)) => {
+            root_cause(cause)
         }
         error => error,
     }
@@ -164,20 +167,20 @@ fn root(error: &Error) -> &Error {
 
 /// Returns the text of an error raised in Rust, and whether the text has its own error code.
 fn text_of(error: &Error, budget: &Budget) -> (Vec<u8>, bool) {
-    match (root(error), root(error).downcast_ref::<Fault>()) {
+    match (root_cause(error), root_cause(error).downcast_ref::<Fault>()) {
         (_, Some(Fault(text))) => (text.clone(), true),
         (Error::RuntimeError(text), _) => (text.clone().into_bytes(), false),
-        (other, _) if budget.is_metered() => (own_text(other).into_bytes(), false),
+        (other, _) if budget.is_metered() => (stable_error_text(other).into_bytes(), false),
         (other, _) => (other.to_string().into_bytes(), false),
     }
 }
 
 /// Returns a text for an mlua error that stays the same across mlua versions.
-fn own_text(error: &Error) -> String {
+fn stable_error_text(error: &Error) -> String {
     const KINDS: [&str; 5] = ["nil", "boolean", "string", "table", "function"];
     match error {
         Error::BadArgument { pos, cause, .. } => {
-            let Error::FromLuaConversionError { from, to, .. } = root(cause) else {
+            let Error::FromLuaConversionError { from, to, .. } = root_cause(cause) else {
                 return format!("bad argument #{pos}");
             };
             let expected = if to.eq_ignore_ascii_case("string") { "string" } else { "number" };
@@ -202,7 +205,10 @@ fn own_text(error: &Error) -> String {
 fn is_out_of_memory(error: &Value) -> bool {
     match error {
         Value::Error(error) => {
-            matches!(root(error), Error::MemoryError(_) | Error::StackError | Error::BindError)
+            matches!(
+                root_cause(error),
+                Error::MemoryError(_) | Error::StackError | Error::BindError
+            )
         }
         Value::String(text) => *text == "not enough memory" || *text == "error in error handling",
         _ => false,
@@ -234,8 +240,8 @@ impl Runtime {
             sandbox += concat!(include_str!("meter.lua"), include_str!("portable.lua"));
         }
         if watches_tables {
-            let own = Rc::clone(&budget);
-            let set_sampling = move |_: &Lua, is_on| Ok(own.is_sampling.replace(is_on));
+            let shared_budget = Rc::clone(&budget);
+            let set_sampling = move |_: &Lua, is_on| Ok(shared_budget.is_sampling.replace(is_on));
             native.set("set_sampling", lua.create_function(set_sampling)?)?;
             let sampled = lua.create_table()?;
             native.set("sampled", &sampled)?;
@@ -274,33 +280,40 @@ impl Runtime {
         budget: &Rc<Budget>,
         line: &Rc<Cell<Option<usize>>>,
     ) -> mlua::Result<()> {
-        let own = Rc::clone(budget);
-        native.set("charge", lua.create_function(move |_, work: f64| own.charge(work as u64))?)?;
+        let shared_budget = Rc::clone(budget);
+        native.set(
+            "charge",
+            lua.create_function(move |_, work: f64| shared_budget.charge(work as u64))?,
+        )?;
         // C truncates larger numbers in ways that depend on the processor.
         let int = |lua: &Lua, number: f64| match number.abs() < f64::from(1 << 30) {
             true => Ok(number),
             false => Err(budget::fault(lua, "number has no integer representation below 2^30")),
         };
         native.set("int", lua.create_function(int)?)?;
-        let own = Rc::clone(budget);
+        let shared_budget = Rc::clone(budget);
         let explain = move |lua: &Lua, error: Value| {
             if is_out_of_memory(&error) {
-                return Err(own.abort(Abort::Memory));
+                return Err(shared_budget.abort(Abort::Memory));
             }
-            own.charge(1_000)?;
+            shared_budget.charge(1_000)?;
             match error {
-                Value::Error(error) => own.string(lua, &text_of(&error, &own).0).map(Value::String),
+                Value::Error(error) => {
+                    shared_budget.string(lua, &text_of(&error, &shared_budget).0).map(Value::String)
+                }
                 // Lua's `error` has formatted a NaN. Remove its sign, which depends on the processor.
                 Value::String(text)
-                    if own.is_metered()
+                    if shared_budget.is_metered()
                         && (text == "-nan" || text.as_bytes().ends_with(b": -nan")) =>
                 {
                     let text = text.as_bytes();
-                    own.string(lua, &[&text[..text.len() - 4], b"nan"].concat()).map(Value::String)
+                    shared_budget
+                        .string(lua, &[&text[..text.len() - 4], b"nan"].concat())
+                        .map(Value::String)
                 }
-                Value::String(text) => {
-                    own.meter(|meter| meter.string(&text.as_bytes())).map(|()| Value::String(text))
-                }
+                Value::String(text) => shared_budget
+                    .meter(|meter| meter.string(&text.as_bytes()))
+                    .map(|()| Value::String(text)),
                 // As in Redis, `pcall` unwraps an error reply.
                 Value::Table(table) => Ok(table.raw_get::<Value>("err")?)
                     .map(|it| if it.is_string() { it } else { Value::Table(table) }),
@@ -316,10 +329,10 @@ impl Runtime {
         native.set("locate", lua.create_function(locate)?)
     }
 
-    fn function(&mut self, invocation: &Invocation<'_>) -> mlua::Result<Function> {
+    fn load_function(&mut self, invocation: &Invocation<'_>) -> mlua::Result<Function> {
         let charge = |cost: Cost| {
             self.budget.meter(|meter| {
-                meter.allow_for(cost.worst);
+                meter.raise_hidden_work_max(cost.hidden_work_max);
                 cost.compiling
             })
         };
@@ -341,17 +354,17 @@ impl Runtime {
     }
 
     /// Builds the table `KEYS` or `ARGV`.
-    fn list(&self, words: &[Argument<'_>]) -> mlua::Result<Table> {
+    fn list(&self, values: &[Argument<'_>]) -> mlua::Result<Table> {
         let (lua, budget) = (&self.lua, &self.budget);
         if budget.is_exact() {
-            let elements: Vec<_> = words.iter().map(|word| Answer::bulk(word.0)).collect();
+            let elements: Vec<_> = values.iter().map(|argument| Answer::bulk(argument.0)).collect();
             if let Some(list) = lazy::list(lua, budget, &elements)? {
                 return Ok(list);
             }
         }
-        words.iter().try_for_each(|word| budget.meter(|meter| meter.string(word)))?;
-        let strings = words.iter().map(|word| mlua::LuaString::wrap(word.0));
-        let bytes = words.iter().map(|word| 1 + word.len()).sum();
+        values.iter().try_for_each(|argument| budget.meter(|meter| meter.string(argument)))?;
+        let strings = values.iter().map(|argument| mlua::LuaString::wrap(argument.0));
+        let bytes = values.iter().map(|argument| 1 + argument.len()).sum();
         budget::bounded(lua, bytes, || lua.create_sequence_from(strings))
     }
 
@@ -362,12 +375,12 @@ impl Runtime {
         invocation: &Invocation<'_>,
         is_trial: bool,
         spent: u64,
-    ) -> Ended {
+    ) -> ScriptResult {
         let longest = invocation
             .keys
             .iter()
             .chain(&invocation.arguments)
-            .map(|word| word.len())
+            .map(|argument| argument.len())
             .max()
             .unwrap_or(0);
         self.budget.start(is_trial);
@@ -382,7 +395,7 @@ impl Runtime {
         let error = match result {
             Ok(Ok(answer)) if self.budget.aborted().is_none() => {
                 cx.work += self.budget.work();
-                return Ended::Answered(answer);
+                return ScriptResult::Answered(answer);
             }
             Ok(Ok(_)) => Value::Nil,
             Ok(Err(error)) => error,
@@ -392,13 +405,13 @@ impl Runtime {
             self.budget.abort(Abort::Memory);
         }
         if let Some(why) = self.budget.aborted() {
-            return Ended::Aborted(why);
+            return ScriptResult::Aborted(why);
         }
         cx.work += self.budget.work();
         let text = self.describe(&error, invocation.sha);
         match text.starts_with(b"NEEDSSTRONG") {
-            true => Ended::NeedsStrong(Answer::Misread(text)),
-            false => Ended::Answered(Answer::Misread(text)),
+            true => ScriptResult::NeedsStrong(Answer::Misread(text)),
+            false => ScriptResult::Answered(Answer::Misread(text)),
         }
     }
 
@@ -415,7 +428,7 @@ impl Runtime {
         } else {
             MEMORY_BYTES_MAX
         })?;
-        let (function, lua) = (self.function(invocation)?, &self.lua);
+        let (function, lua) = (self.load_function(invocation)?, &self.lua);
         if is_trial {
             lua.set_memory_limit(REUSED_BYTES_MAX.min(lua.used_memory() + TRIAL_BYTES_MAX))?;
         }
@@ -423,14 +436,14 @@ impl Runtime {
         if let Some(reset) = &self.reset {
             budget::bounded(lua, 0, || reset.call::<()>(()))?;
         }
-        self.random.seed(cx.below(1 << 31) as u64);
+        self.random.seed(cx.random_below(1 << 31) as u64);
         self.budget.launch(lua.used_memory(), longest);
         let host = RefCell::new(Host::new(cx, invocation, &self.budget));
         lua.scope(|scope| {
             let host = &host;
             let call = |is_protected| {
-                move |lua: &Lua, words: MultiValue| {
-                    host.borrow_mut().call(lua, &words, is_protected)
+                move |lua: &Lua, values: MultiValue| {
+                    host.borrow_mut().call(lua, &values, is_protected)
                 }
             };
             budget::bounded(lua, 0, || {
@@ -457,16 +470,16 @@ impl Runtime {
             Value::Error(error) => text_of(error, &self.budget),
             other => convert::error_text(other),
         };
-        let place = self
+        let location = self
             .error_line
             .get()
             .map(|line| format!(" script: {sha}, on @user_script:{line}."))
             .unwrap_or_default();
-        [if has_code { b"" } else { &b"ERR "[..] }, &text, place.as_bytes()].concat()
+        [if has_code { b"" } else { &b"ERR "[..] }, &text, location.as_bytes()].concat()
     }
 
     /// Prepares a reused interpreter for its next run. Returns `None` if it is not worth keeping.
-    fn tidy(mut self) -> Option<Self> {
+    fn recycle(mut self) -> Option<Self> {
         // An aborted run may have grown the interpreter's stacks, which changes when they overflow.
         if self.budget.aborted().is_some() {
             return None;

@@ -6,7 +6,7 @@
 
 use memchr::memmem;
 
-use crate::protocol::command::parse::Misread;
+use crate::protocol::command::parse::CommandError;
 
 /// The global that checks a key. `prelude.lua` defines it.
 pub(super) const GUARD: &[u8] = b"__quorumor_key";
@@ -15,22 +15,24 @@ const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// Returns the flags of a first line such as `#!lua flags=no-writes`, and the source from the end of that line on.
-pub(super) fn split_shebang(body: &[u8]) -> Result<(Vec<&str>, &[u8]), Misread> {
+pub(super) fn split_shebang(body: &[u8]) -> Result<(Vec<&str>, &[u8]), CommandError> {
     if !body.starts_with(b"#!") {
         return Ok((Vec::new(), body));
     }
-    let invalid = || Misread::Text("ERR Invalid script shebang");
+    let invalid = || CommandError::Text("ERR Invalid script shebang");
     let (line, rest) = body.split_at(memchr::memchr(b'\n', body).ok_or_else(invalid)?);
-    let error =
-        |what: &str, word: &str| Misread::Owned(format!("ERR {what}: {word:.128}").into_bytes());
-    let mut words = str::from_utf8(line).map_err(|_| invalid())?.split_ascii_whitespace();
-    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
+    let error = |what: &str, token: &str| {
+        CommandError::Owned(format!("ERR {what}: {token:.128}").into_bytes())
+    };
+    let mut tokens = str::from_utf8(line).map_err(|_| invalid())?.split_ascii_whitespace();
+    if let Some(engine) = tokens.next().filter(|engine| *engine != "#!lua") {
         return Err(error("Unexpected engine in script shebang", engine));
     }
     let mut flags = Vec::new();
-    for word in words {
-        let listed =
-            word.strip_prefix("flags=").ok_or_else(|| error("Unknown lua shebang option", word))?;
+    for token in tokens {
+        let listed = token
+            .strip_prefix("flags=")
+            .ok_or_else(|| error("Unknown lua shebang option", token))?;
         flags.extend(listed.split_terminator(','));
     }
     match flags.iter().find(|flag| !FLAGS.contains(flag)) {
@@ -40,9 +42,9 @@ pub(super) fn split_shebang(body: &[u8]) -> Result<(Vec<&str>, &[u8]), Misread> 
 }
 
 /// Strips comments and indentation, and inserts the key guards. `source` must compile.
-pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, Misread> {
+pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, CommandError> {
     if memmem::find(source, GUARD).is_some() {
-        return Err(Misread::Text(
+        return Err(CommandError::Text(
             "ERR the name __quorumor_key is reserved; rename it in the script",
         ));
     }

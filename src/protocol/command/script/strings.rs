@@ -10,7 +10,7 @@ use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Val
 use super::budget::{Abort, Budget, Fault, MEMORY_BYTES_MAX, fault};
 use super::convert;
 use super::pattern::{Capture, Matcher, Stop};
-use super::portable::{Text, spelled};
+use super::portable::{Text, nan_to_string};
 
 /// How deeply `gsub` callbacks may nest: each level takes much of the thread's stack.
 const NESTING_MAX: usize = 8;
@@ -32,7 +32,7 @@ struct Search<'a> {
 }
 
 /// A match and its captures.
-struct Found {
+struct PatternMatch {
     range: Range<usize>,
     captures: Vec<Capture>,
 }
@@ -51,9 +51,9 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         };
         native.set(name, lua.create_function(search)?)?;
     }
-    let own = Rc::clone(budget);
+    let shared_budget = Rc::clone(budget);
     let seek = move |lua: &Lua, (text, pattern, from): (Text, Text, usize)| {
-        let search = Search { lua, budget: &own, text: &text.as_bytes() };
+        let search = Search { lua, budget: &shared_budget, text: &text.as_bytes() };
         let Some(found) = search.first(&pattern.as_bytes(), from, false)? else {
             return Ok(MultiValue::new());
         };
@@ -61,21 +61,23 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
             .into_lua_multi(lua)
     };
     native.set("seek", lua.create_function(seek)?)?;
-    let (own, nesting) = (Rc::clone(budget), Cell::new(0));
-    let gsub = move |lua: &Lua, (text, pattern, by, most): (Text, Text, Value, Option<f64>)| {
-        if nesting.get() == NESTING_MAX {
-            return Err(fault(lua, "C stack overflow"));
-        }
-        nesting.set(nesting.get() + 1);
-        let search = Search { lua, budget: &own, text: &text.as_bytes() };
-        let result = search.substitute(
-            &pattern.as_bytes(),
-            &by,
-            most.map_or(usize::MAX, |most| most as usize),
-        );
-        nesting.set(nesting.get() - 1);
-        result
-    };
+    let (shared_budget, nesting) = (Rc::clone(budget), Cell::new(0));
+    let gsub =
+        move |lua: &Lua,
+              (text, pattern, replacement, count_max): (Text, Text, Value, Option<f64>)| {
+            if nesting.get() == NESTING_MAX {
+                return Err(fault(lua, "C stack overflow"));
+            }
+            nesting.set(nesting.get() + 1);
+            let search = Search { lua, budget: &shared_budget, text: &text.as_bytes() };
+            let result = search.substitute(
+                &pattern.as_bytes(),
+                &replacement,
+                count_max.map_or(usize::MAX, |count_max| count_max as usize),
+            );
+            nesting.set(nesting.get() - 1);
+            result
+        };
     native.set("gsub", lua.create_function(gsub)?)
 }
 
@@ -85,7 +87,12 @@ fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
 
 impl Search<'_> {
     /// Returns the first match at or after `from`.
-    fn first(&self, pattern: &[u8], from: usize, is_anchored: bool) -> mlua::Result<Option<Found>> {
+    fn first(
+        &self,
+        pattern: &[u8],
+        from: usize,
+        is_anchored: bool,
+    ) -> mlua::Result<Option<PatternMatch>> {
         let steps = self.budget.left();
         let mut matcher = Matcher::new(self.text, pattern, steps);
         let mut starts =
@@ -94,7 +101,7 @@ impl Search<'_> {
             .find_map(|start| matcher.match_at(start).map(|end| Some(start..end?)).transpose());
         self.budget.charge(CALL_WORK + steps - matcher.steps_left)?;
         match found.transpose() {
-            Ok(range) => Ok(range.map(|range| Found { range, captures: matcher.captures })),
+            Ok(range) => Ok(range.map(|range| PatternMatch { range, captures: matcher.captures })),
             Err(Stop::Malformed(why)) => Err(fault(self.lua, why)),
             Err(Stop::OutOfSteps) => Err(self.budget.abort(Abort::Work)),
         }
@@ -112,7 +119,7 @@ impl Search<'_> {
     }
 
     /// Returns the captures as Lua values. With `or_whole`, returns the whole match if the pattern has no captures.
-    fn values(&self, found: &Found, or_whole: bool) -> mlua::Result<MultiValue> {
+    fn values(&self, found: &PatternMatch, or_whole: bool) -> mlua::Result<MultiValue> {
         let whole =
             (or_whole && found.captures.is_empty()).then(|| Capture::Text(found.range.clone()));
         found.captures.iter().chain(&whole).map(|capture| self.value(capture)).collect()
@@ -133,7 +140,7 @@ impl Search<'_> {
         {
             let start = memmem::find(&self.text[from..], pattern);
             self.budget.charge_bytes(start.unwrap_or(self.text.len() - from) + pattern.len())?;
-            start.map(|start| Found {
+            start.map(|start| PatternMatch {
                 range: from + start..from + start + pattern.len(),
                 captures: Vec::new(),
             })
@@ -154,25 +161,25 @@ impl Search<'_> {
     fn substitute(
         &self,
         pattern: &[u8],
-        by: &Value,
-        most: usize,
+        replacement: &Value,
+        count_max: usize,
     ) -> mlua::Result<(LuaString, usize)> {
         let (pattern, is_anchored) = split_anchor(pattern);
-        let template = self.lua.coerce_string(spelled(self.lua, by.clone())?)?;
-        if template.is_none() && !by.is_table() && !by.is_function() {
+        let template = self.lua.coerce_string(nan_to_string(self.lua, replacement.clone())?)?;
+        if template.is_none() && !replacement.is_table() && !replacement.is_function() {
             return Err(fault(
                 self.lua,
                 "bad argument #3 to 'gsub' (string/function/table expected)",
             ));
         }
         let (mut result, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
-        while count < most.min(if is_anchored { 1 } else { usize::MAX })
+        while count < count_max.min(if is_anchored { 1 } else { usize::MAX })
             && let Some(found) = self.first(pattern, from, is_anchored)?
         {
             result.extend_from_slice(&self.text[copied..found.range.start]);
             match &template {
                 Some(template) => self.expand(&template.as_bytes(), &found, &mut result)?,
-                None => self.replace(by, &found, &mut result)?,
+                None => self.replace(replacement, &found, &mut result)?,
             }
             (copied, from, count) =
                 (found.range.end, found.range.end + usize::from(found.range.is_empty()), count + 1);
@@ -191,7 +198,12 @@ impl Search<'_> {
     }
 
     /// Appends a replacement string, with `%0` to `%9` filled in.
-    fn expand(&self, template: &[u8], found: &Found, result: &mut Vec<u8>) -> mlua::Result<()> {
+    fn expand(
+        &self,
+        template: &[u8],
+        found: &PatternMatch,
+        result: &mut Vec<u8>,
+    ) -> mlua::Result<()> {
         self.budget.charge(template.len() as u64)?;
         let mut bytes = template.iter().copied();
         while let Some(byte) = bytes.next() {
@@ -221,11 +233,11 @@ impl Search<'_> {
     }
 
     /// Gets a replacement from a table or function in a protected call, and propagates an error as text.
-    fn call_protected(&self, by: &Value, captures: MultiValue) -> mlua::Result<Value> {
+    fn call_protected(&self, replacement: &Value, captures: MultiValue) -> mlua::Result<Value> {
         self.budget
             .meter(|meter| CALLBACK_WORK + captures.front().map_or(0, |it| meter.lookup(it)))?;
         let replace: Function = self.lua.named_registry_value(REPLACE)?;
-        match replace.call((by, captures))? {
+        match replace.call((replacement, captures))? {
             (true, value) => Ok(value),
             (_, Value::Error(error)) => Err(*error),
             (_, Value::String(text)) if text == "not enough memory" => {
@@ -239,10 +251,15 @@ impl Search<'_> {
     }
 
     /// Appends the replacement that a table or function returns for a match.
-    fn replace(&self, by: &Value, found: &Found, result: &mut Vec<u8>) -> mlua::Result<()> {
+    fn replace(
+        &self,
+        replacement: &Value,
+        found: &PatternMatch,
+        result: &mut Vec<u8>,
+    ) -> mlua::Result<()> {
         let mut values = self.values(found, true)?;
-        let value: Value = match by {
-            _ if self.budget.is_metered() => self.call_protected(by, values)?,
+        let value: Value = match replacement {
+            _ if self.budget.is_metered() => self.call_protected(replacement, values)?,
             Value::Function(function) => function.call(values)?,
             Value::Table(table) => table.get(values.pop_front())?,
             _ => Value::Nil,
@@ -254,7 +271,7 @@ impl Search<'_> {
         self.append(
             &self
                 .lua
-                .coerce_string(spelled(self.lua, value)?)?
+                .coerce_string(nan_to_string(self.lua, value)?)?
                 .ok_or_else(|| fault(self.lua, invalid))?
                 .as_bytes(),
             result,

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::protocol::command::context::Context;
-use crate::protocol::command::parse::{Call, Kept};
+use crate::protocol::command::parse::{Call, OwnedArguments};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
@@ -28,11 +28,12 @@ impl Replica {
         Self { level, ..Self::new(Mode::Strong) }
     }
 
-    fn ask(&mut self, words: &[&str]) -> Answer {
-        let kept: Kept = words.iter().map(|word| word.as_bytes()).collect();
-        let script = (words[0] == "eval").then(|| Script::compile(words[1].as_bytes()).unwrap());
+    fn execute(&mut self, arguments: &[&str]) -> Answer {
+        let owned: OwnedArguments = arguments.iter().map(|argument| argument.as_bytes()).collect();
+        let script =
+            (arguments[0] == "eval").then(|| Script::compile(arguments[1].as_bytes()).unwrap());
         let moment = Moment { wall: WallTime(1_000), dice: 7 };
-        let step = Call::new(kept.arguments())
+        let step = Call::new(owned.arguments())
             .unwrap()
             .step(moment.wall, script.as_ref())
             .unwrap()
@@ -59,11 +60,11 @@ impl Replica {
     }
 
     fn eval(&mut self, script: &str) -> Answer {
-        self.ask(&["eval", script, "0"])
+        self.execute(&["eval", script, "0"])
     }
 
     #[track_caller]
-    fn fails(&mut self, script: &str, part: &str) {
+    fn assert_fails(&mut self, script: &str, part: &str) {
         let answer = self.eval(script);
         let text = if let Answer::Misread(text) = &answer {
             String::from_utf8_lossy(text)
@@ -98,17 +99,19 @@ fn a_runaway_script_is_aborted_and_writes_nothing() {
             "memory",
         ),
     ] {
-        replica.fails(&format!("redis.call('set', 'k', 1) {script}"), limit);
+        replica.assert_fails(&format!("redis.call('set', 'k', 1) {script}"), limit);
         assert_eq!(replica.cells, 0, "{script}");
     }
-    replica.fails("local t = {} t[1] = t return t", "nested");
-    replica.fails("local function f() return 1 + f() end return f()", "stack overflow");
-    replica
-        .fails("local function f() return (('x'):gsub('.', f)) end return f()", "stack overflow");
+    replica.assert_fails("local t = {} t[1] = t return t", "nested");
+    replica.assert_fails("local function f() return 1 + f() end return f()", "stack overflow");
+    replica.assert_fails(
+        "local function f() return (('x'):gsub('.', f)) end return f()",
+        "stack overflow",
+    );
 }
 
 #[test]
-fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
+fn sandbox_blocks_system_access_and_global_state() {
     let mut replica = Replica::new(Mode::Strong);
     for name in [
         "os",
@@ -123,7 +126,7 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
         "newproxy",
         "print",
     ] {
-        replica.fails(&format!("return {name}"), "nonexistent global");
+        replica.assert_fails(&format!("return {name}"), "nonexistent global");
     }
     for script in [
         "_G.x = 1",
@@ -132,20 +135,20 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
         "rawset(math, 'pi', 3)",
         "cjson.null = 1",
     ] {
-        replica.fails(script, "readonly");
+        replica.assert_fails(script, "readonly");
     }
-    replica.fails("table.insert(string, 1)", "table expected");
-    replica.fails("getmetatable('').__index.len = 1", "attempt to index");
-    replica.fails("setmetatable(_G, nil)", "protected");
+    replica.assert_fails("table.insert(string, 1)", "table expected");
+    replica.assert_fails("getmetatable('').__index.len = 1", "attempt to index");
+    replica.assert_fails("setmetatable(_G, nil)", "protected");
     for script in [
         "local t = {} t[t] = 1",
         "return {[type] = 1}",
         "local t = {} t[ t ] --[[]] , t.x = 1, 2",
         "rawset({}, {}, 1)",
     ] {
-        replica.fails(script, "cannot be a table key");
+        replica.assert_fails(script, "cannot be a table key");
     }
-    replica.fails("return cmsgpack.unpack('\\129\\144\\1')", "key must be");
+    replica.assert_fails("return cmsgpack.unpack('\\129\\144\\1')", "key must be");
 }
 
 #[test]
@@ -158,7 +161,7 @@ fn a_run_that_outgrows_the_reused_interpreter_takes_effect_once() {
         )
     };
     assert_eq!(small.eval(&script(1)), large.eval(&script(50_000)));
-    assert_eq!(large.ask(&["get", "n"]), Answer::bulk("2"));
+    assert_eq!(large.execute(&["get", "n"]), Answer::bulk("2"));
 }
 
 #[test]
@@ -167,7 +170,7 @@ fn many_small_replies_reach_the_memory_limit() {
     let mut replica = Replica::new(Mode::Strong);
     let script = "local tables = cmsgpack.pack(cjson.decode('[' .. string.rep('[],', 2000) .. '[]]')) \
                   local kept = {} for i = 1, 1e6 do kept[i] = select(2, pcall(cmsgpack.unpack, tables)) end";
-    replica.fails(script, "64 MiB of memory");
+    replica.assert_fails(script, "64 MiB of memory");
 }
 
 #[test]
@@ -215,7 +218,7 @@ proptest! {
     /// In test builds a key with three cells counts as large, so these scripts exercise in-place changes of keys.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn a_script_does_what_its_commands_do_one_by_one(
+    fn script_matches_running_its_commands_separately(
         before in prop::collection::vec(command(), 0..40),
         inside in prop::collection::vec(command(), 1..30),
         is_strong: bool,
@@ -225,19 +228,19 @@ proptest! {
         let (mut scripted, mut plain) = (Replica::new(mode), Replica::new(mode));
         let call = |line: &String| format!("redis.pcall('{}')", line.replace(' ', "', '"));
         for line in &before {
-            let words: Vec<_> = line.split(' ').collect();
-            prop_assert_eq!(scripted.ask(&words), plain.ask(&words));
+            let arguments: Vec<_> = line.split(' ').collect();
+            prop_assert_eq!(scripted.execute(&arguments), plain.execute(&arguments));
         }
         let calls = inside.iter().map(call).collect::<Vec<_>>().join(", ");
         if is_aborted {
-            scripted.fails(&format!("local _ = {{{calls}}} return (''):rep(1e9)"), "steps");
+            scripted.assert_fails(&format!("local _ = {{{calls}}} return (''):rep(1e9)"), "steps");
         } else {
             let one_by_one = inside.iter().map(|line| plain.eval(&format!("return {}", call(line))));
             prop_assert_eq!(scripted.eval(&format!("return {{{calls}}}")), Answer::Array(one_by_one.collect()));
         }
         for line in ["lrange l 0 -1", "zrange z 0 -1", "ttl z", "smembers s", "scard s", "hgetall h", "hgetall g", "dbsize"] {
-            let words: Vec<_> = line.split(' ').collect();
-            prop_assert_eq!(scripted.ask(&words), plain.ask(&words), "{}", line);
+            let arguments: Vec<_> = line.split(' ').collect();
+            prop_assert_eq!(scripted.execute(&arguments), plain.execute(&arguments), "{}", line);
         }
     }
 }

@@ -13,7 +13,7 @@ use super::Log;
 use super::rewind::LogTime;
 use crate::protocol::command::operation::{Mode, Moment, Refused};
 use crate::protocol::command::script::SharedCode;
-use crate::protocol::command::task::{Performed, Task};
+use crate::protocol::command::task::{Task, TaskResult};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Cells, KEY_BYTES_MAX, VALUE_BYTES_MAX, Write};
 use crate::protocol::strong::late::LateBatch;
@@ -146,7 +146,7 @@ impl Log {
         origin: Origin,
         moment: Moment,
     ) -> (Outcome, Cells) {
-        let Performed { cells, answer, effects, work } =
+        let TaskResult { cells, answer, effects, work } =
             task.execute(state.store(), moment, Mode::Strong, origin, false);
         // Long scripts fill a slot as large writes do, so other voters' entries get their turn. A read runs at one
         // voter only and must not count.

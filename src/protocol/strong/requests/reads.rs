@@ -208,7 +208,7 @@ impl Requests {
                         prefetched = at + GROUP;
                     }
                     let outcome = match task {
-                        Some(task) => task.look(store, Moment { wall, ..call.moment }).into(),
+                        Some(task) => task.read_store(store, Moment { wall, ..call.moment }).into(),
                         None => Outcome::answered(Declined::Syntax.into()),
                     };
                     self.answer(*asker, outcome);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::protocol::command::context::Context;
-use crate::protocol::command::parse::{Call, Kept};
+use crate::protocol::command::parse::{Call, OwnedArguments};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::Task;
 use crate::protocol::model::database::Database;
@@ -17,7 +17,7 @@ impl Cluster {
             Context { database: Database::try_from(database).unwrap(), ..Context::default() };
         let moment = Moment { wall: self.wall(at), dice: 1 };
         for (token, line) in (first..).zip(lines) {
-            let kept: Kept = line.split('|').map(str::as_bytes).collect();
+            let kept: OwnedArguments = line.split('|').map(str::as_bytes).collect();
             let arguments = kept.arguments();
             let script =
                 line.starts_with("eval").then(|| Script::compile(arguments.at(1)).unwrap());

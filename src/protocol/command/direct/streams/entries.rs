@@ -3,13 +3,13 @@
 use super::id::Id;
 use super::layout::Stream;
 use crate::protocol::command::operation::{Answer, Execution, Refused};
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 
 /// The most entries that a trim with `~` removes without `LIMIT`: Redis' default.
 const APPROXIMATE_LIMIT: u64 = 10_000;
 
-const NOT_ABOVE_TOP: Misread = Misread::Text(
+const NOT_ABOVE_TOP: CommandError = CommandError::Text(
     "ERR The ID specified in XADD is equal or smaller than the target stream top item",
 );
 
@@ -42,26 +42,28 @@ struct Options {
 }
 
 impl Options {
-    fn parse(it: &Asked<'_>, is_add: bool) -> Result<Self, Misread> {
+    fn parse(request: &CommandRequest<'_>, is_add: bool) -> Result<Self, CommandError> {
         let (mut options, mut at) = (Self::default(), 2);
-        while at < it.len() {
-            let (word, values) = (it.word(at), it.len() - at - 1);
-            if (it.is(at, "maxlen") || it.is(at, "minid")) && values > 0 {
-                at = options.parse_threshold(it, at)?;
-            } else if it.is(at, "limit") && values > 0 {
+        while at < request.len() {
+            let (argument, values) = (request.argument(at), request.len() - at - 1);
+            if (request.is(at, "maxlen") || request.is(at, "minid")) && values > 0 {
+                at = options.parse_threshold(request, at)?;
+            } else if request.is(at, "limit") && values > 0 {
                 at += 1;
-                let limit = u64::try_from(it.integer(at)?);
-                options.limit =
-                    Some(limit.map_err(|_| Misread::Text("ERR The LIMIT argument must be >= 0."))?);
-            } else if is_add && it.is(at, "nomkstream") {
+                let limit = u64::try_from(request.integer(at)?);
+                options.limit = Some(
+                    limit
+                        .map_err(|_| CommandError::Text("ERR The LIMIT argument must be >= 0."))?,
+                );
+            } else if is_add && request.is(at, "nomkstream") {
                 options.must_exist = true;
             } else if is_add {
-                options.id = match word.strip_suffix(b"-*") {
-                    _ if *word == *b"*" => NewId::Automatic,
+                options.id = match argument.strip_suffix(b"-*") {
+                    _ if *argument == *b"*" => NewId::Automatic,
                     Some(milliseconds) if !milliseconds.contains(&b'-') => {
                         NewId::AutomaticAt(Id::parse(milliseconds)?.0)
                     }
-                    _ => NewId::Given(Id::parse(&word)?),
+                    _ => NewId::Given(Id::parse(&argument)?),
                 };
                 break;
             } else {
@@ -70,7 +72,7 @@ impl Options {
             at += 1;
         }
         options.fields_at = at + 1;
-        Err(Misread::Text(match (options.threshold, options.limit) {
+        Err(CommandError::Text(match (options.threshold, options.limit) {
             (None, Some(1..)) => {
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
             }
@@ -85,20 +87,25 @@ impl Options {
     }
 
     /// Parses `MAXLEN|MINID [=|~] threshold`. Returns the position of its last argument.
-    fn parse_threshold(&mut self, it: &Asked<'_>, at: usize) -> Result<usize, Misread> {
+    fn parse_threshold(
+        &mut self,
+        request: &CommandRequest<'_>,
+        at: usize,
+    ) -> Result<usize, CommandError> {
         if self.threshold.is_some() {
-            return Err(Misread::Text(
+            return Err(CommandError::Text(
                 "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
             ));
         }
-        let has_operator = at + 2 < it.len() && (it.is(at + 1, "~") || it.is(at + 1, "="));
-        self.is_approximate = has_operator && it.is(at + 1, "~");
+        let has_operator =
+            at + 2 < request.len() && (request.is(at + 1, "~") || request.is(at + 1, "="));
+        self.is_approximate = has_operator && request.is(at + 1, "~");
         let last = at + 1 + usize::from(has_operator);
-        self.threshold = Some(match it.is(at, "minid") {
-            true => Threshold::MinId(Id::parse(&it.word(last))?),
+        self.threshold = Some(match request.is(at, "minid") {
+            true => Threshold::MinId(Id::parse(&request.argument(last))?),
             false => Threshold::Length(
-                u64::try_from(it.integer(last)?)
-                    .map_err(|_| Misread::Text("ERR The MAXLEN argument must be >= 0."))?,
+                u64::try_from(request.integer(last)?)
+                    .map_err(|_| CommandError::Text("ERR The MAXLEN argument must be >= 0."))?,
             ),
         });
         Ok(last)
@@ -120,7 +127,7 @@ impl Options {
         let mut trimmed =
             if count > 0 { stream.ids(cx, (Id::MIN, last), false, count) } else { Vec::new() };
         trimmed
-            .pop_if(|id| matches!(self.threshold, Some(Threshold::MinId(least)) if least == *id));
+            .pop_if(|id| matches!(self.threshold, Some(Threshold::MinId(min_id)) if min_id == *id));
         stream.meta.length = stream.meta.length.saturating_sub(trimmed.len() as u64);
         if is_changed || !trimmed.is_empty() {
             stream.save(cx);
@@ -129,20 +136,23 @@ impl Options {
     }
 }
 
-pub(in crate::protocol::command) fn xadd(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (key, options) = (it.word(1), Options::parse(it, true)?);
-    let fields = it.words(options.fields_at);
+pub(in crate::protocol::command) fn xadd(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (key, options) = (request.argument(1), Options::parse(request, true)?);
+    let fields = request.arguments_from(options.fields_at);
     if fields.is_empty() || fields.len() % 2 == 1 {
-        return Err(Misread::Arity);
+        return Err(CommandError::Arity);
     } else if matches!(options.id, NewId::Given(Id::MIN)) {
-        return Err(Misread::Text("ERR The ID specified in XADD must be greater than 0-0"));
+        return Err(CommandError::Text("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let existing = Stream::open(cx, &key)?;
     if existing.is_none() && options.must_exist {
         return Ok(Answer::Nil);
     }
     let last = existing.map_or(Id::MIN, |stream| stream.meta.last);
-    let exhausted = Misread::Text(
+    let exhausted = CommandError::Text(
         "ERR The stream has exhausted the last possible ID, unable to add more items",
     );
     let next = last.next().ok_or(exhausted)?;
@@ -153,7 +163,7 @@ pub(in crate::protocol::command) fn xadd(cx: &mut Execution<'_>, it: &Asked<'_>)
         _ => return Err(NOT_ABOVE_TOP),
     };
     let mut stream = existing.unwrap_or_else(|| Stream::create(cx, &key));
-    cx.name_events("xadd", "xtrim");
+    cx.set_events("xadd", "xtrim");
     stream.add_entry(cx, id, &fields);
     (stream.meta.last, stream.meta.length, stream.meta.added) =
         (id, stream.meta.length + 1, stream.meta.added + 1);
@@ -161,29 +171,41 @@ pub(in crate::protocol::command) fn xadd(cx: &mut Execution<'_>, it: &Asked<'_>)
     Ok(id.into())
 }
 
-pub(in crate::protocol::command) fn xtrim(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (key, options) = (it.word(1), Options::parse(it, false)?);
-    cx.name_events("xtrim", "xtrim");
+pub(in crate::protocol::command) fn xtrim(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (key, options) = (request.argument(1), Options::parse(request, false)?);
+    cx.set_events("xtrim", "xtrim");
     Ok(Answer::count(Stream::open(cx, &key)?.map_or(0, |stream| options.trim(cx, stream, false))))
 }
 
-pub(in crate::protocol::command) fn xlen(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xlen(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
     Ok(Answer::Integer(
-        Stream::open(cx, &it.word(1))?.map_or(0, |stream| stream.meta.length.cast_signed()),
+        Stream::open(cx, &request.argument(1))?
+            .map_or(0, |stream| stream.meta.length.cast_signed()),
     ))
 }
 
 /// `XRANGE` and `XREVRANGE`.
-pub(in crate::protocol::command) fn xrange(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (key, is_reverse) = (it.word(1), it.is(0, "xrevrange"));
+pub(in crate::protocol::command) fn xrange(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (key, is_reverse) = (request.argument(1), request.is(0, "xrevrange"));
     let (start, end) = if is_reverse { (3, 2) } else { (2, 3) };
-    let (range, mut count) =
-        ((Id::parse_start(&it.word(start))?, Id::parse_end(&it.word(end))?), usize::MAX);
-    for at in (4..it.len()).step_by(2) {
-        if !it.is(at, "count") || at + 1 == it.len() {
+    let (range, mut count) = (
+        (Id::parse_start(&request.argument(start))?, Id::parse_end(&request.argument(end))?),
+        usize::MAX,
+    );
+    for at in (4..request.len()).step_by(2) {
+        if !request.is(at, "count") || at + 1 == request.len() {
             return Err(Refused::Syntax.into());
         }
-        count = usize::try_from(it.integer(at + 1)?).unwrap_or(0);
+        count = usize::try_from(request.integer(at + 1)?).unwrap_or(0);
     }
     Ok(match Stream::open(cx, &key)? {
         None => Answer::Array(Vec::new()),
@@ -192,11 +214,15 @@ pub(in crate::protocol::command) fn xrange(cx: &mut Execution<'_>, it: &Asked<'_
     })
 }
 
-pub(in crate::protocol::command) fn xdel(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let key = it.word(1);
+pub(in crate::protocol::command) fn xdel(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let key = request.argument(1);
     let Some(mut stream) = Stream::open(cx, &key)? else { return Ok(Answer::Integer(0)) };
-    let mut ids = it.words(2).iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()?;
-    cx.name_events("xdel", "xdel");
+    let mut ids =
+        request.arguments_from(2).iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()?;
+    cx.set_events("xdel", "xdel");
     ids.retain(|id| stream.remove_entry(cx, *id));
     if let Some(highest) = ids.iter().max() {
         stream.meta.max_deleted = stream.meta.max_deleted.max(*highest);
@@ -207,17 +233,21 @@ pub(in crate::protocol::command) fn xdel(cx: &mut Execution<'_>, it: &Asked<'_>)
 }
 
 /// `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`.
-pub(in crate::protocol::command) fn xsetid(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xsetid(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
     let (key, last, mut added, mut max_deleted) =
-        (it.word(1), Id::parse(&it.word(2))?, None, Id::MIN);
-    for at in (3..it.len()).step_by(2) {
-        if it.is(at, "entriesadded") && at + 1 < it.len() {
-            let count = u64::try_from(it.integer(at + 1)?);
-            added = Some(count.map_err(|_| Misread::Text("ERR entries_added must be positive"))?);
-        } else if it.is(at, "maxdeletedid") && at + 1 < it.len() {
-            max_deleted = Id::parse(&it.word(at + 1))?;
+        (request.argument(1), Id::parse(&request.argument(2))?, None, Id::MIN);
+    for at in (3..request.len()).step_by(2) {
+        if request.is(at, "entriesadded") && at + 1 < request.len() {
+            let count = u64::try_from(request.integer(at + 1)?);
+            added =
+                Some(count.map_err(|_| CommandError::Text("ERR entries_added must be positive"))?);
+        } else if request.is(at, "maxdeletedid") && at + 1 < request.len() {
+            max_deleted = Id::parse(&request.argument(at + 1))?;
             if last < max_deleted {
-                return Err(Misread::Text(
+                return Err(CommandError::Text(
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                 ));
             }
@@ -227,11 +257,11 @@ pub(in crate::protocol::command) fn xsetid(cx: &mut Execution<'_>, it: &Asked<'_
     }
     let mut stream = Stream::open(cx, &key)?.ok_or(Refused::NoKey)?;
     if stream.ids(cx, (Id::MIN, Id::MAX), true, 1).pop().is_some_and(|top| last < top) {
-        return Err(Misread::Text(
+        return Err(CommandError::Text(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
         ));
     } else if added.is_some_and(|added| added < stream.meta.length) {
-        return Err(Misread::Text(
+        return Err(CommandError::Text(
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
@@ -239,7 +269,7 @@ pub(in crate::protocol::command) fn xsetid(cx: &mut Execution<'_>, it: &Asked<'_
     if max_deleted != Id::MIN {
         stream.meta.max_deleted = max_deleted;
     }
-    cx.name_events("xsetid", "");
+    cx.set_events("xsetid", "");
     stream.save(cx);
     Ok(Answer::Ok)
 }

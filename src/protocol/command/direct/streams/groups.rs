@@ -1,13 +1,13 @@
 //! `XGROUP`, and the read progress of a consumer group.
 
 use super::id::Id;
-use super::layout::{Group, Meta, Stream, names_fit};
+use super::layout::{Group, Meta, Stream, check_name_lengths};
 use super::{error_with, no_group};
 use crate::protocol::command::operation::{Answer, Execution};
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 
-const NO_KEY: Misread = Misread::Text(
+const NO_KEY: CommandError = CommandError::Text(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
      option to create an empty stream automatically.",
 );
@@ -63,23 +63,25 @@ impl Progress {
 }
 
 /// Parses `[MKSTREAM] [ENTRIESREAD count]` after the ID.
-fn options(it: &Asked<'_>) -> Result<(bool, Option<u64>), Misread> {
+fn options(request: &CommandRequest<'_>) -> Result<(bool, Option<u64>), CommandError> {
     let (mut makes_stream, mut entries_read, mut at) = (false, None, 5);
-    while at < it.len() {
-        if it.is(1, "create") && it.is(at, "mkstream") {
+    while at < request.len() {
+        if request.is(1, "create") && request.is(at, "mkstream") {
             makes_stream = true;
-        } else if it.is(at, "entriesread") && at + 1 < it.len() {
+        } else if request.is(at, "entriesread") && at + 1 < request.len() {
             at += 1;
-            entries_read = match it.integer(at)? {
+            entries_read = match request.integer(at)? {
                 ..-1 => {
-                    return Err(Misread::Text("ERR value for ENTRIESREAD must be positive or -1"));
+                    return Err(CommandError::Text(
+                        "ERR value for ENTRIESREAD must be positive or -1",
+                    ));
                 }
                 count => u64::try_from(count).ok(),
             };
         } else {
             let text =
                 "ERR unknown subcommand or wrong number of arguments for '{}'. Try XGROUP HELP.{}";
-            return Err(error_with(text, [&it.word(1), b""]));
+            return Err(error_with(text, [&request.argument(1), b""]));
         }
         at += 1;
     }
@@ -87,13 +89,22 @@ fn options(it: &Asked<'_>) -> Result<(bool, Option<u64>), Misread> {
 }
 
 /// Opens the stream of `XGROUP subcommand key group`. Fails if the stream or the group does not exist.
-fn with_group<'k>(cx: &Execution<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
-    let stream = Stream::open(cx, it.word(2).0)?.ok_or(NO_KEY)?;
-    stream.group(cx, &it.word(3)).map(|_| stream).ok_or_else(|| no_group(stream.key, &it.word(3)))
+fn with_group<'k>(
+    cx: &Execution<'_>,
+    request: &CommandRequest<'k>,
+) -> Result<Stream<'k>, CommandError> {
+    let stream = Stream::open(cx, request.argument(2).0)?.ok_or(NO_KEY)?;
+    stream
+        .group(cx, &request.argument(3))
+        .map(|_| stream)
+        .ok_or_else(|| no_group(stream.key, &request.argument(3)))
 }
 
-pub(in crate::protocol::command) fn create(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (key, name, (makes_stream, entries_read)) = (it.word(2), it.word(3), options(it)?);
+pub(in crate::protocol::command) fn create(
+    cx: &mut Execution<'_>,
+    it: &CommandRequest<'_>,
+) -> DirectResult {
+    let (key, name, (makes_stream, entries_read)) = (it.argument(2), it.argument(3), options(it)?);
     let existing = Stream::open(cx, &key)?;
     if existing.is_none() && !makes_stream {
         return Err(NO_KEY);
@@ -101,55 +112,65 @@ pub(in crate::protocol::command) fn create(cx: &mut Execution<'_>, it: &Asked<'_
     let last_delivered = if it.is(4, "$") {
         existing.map_or(Id::MIN, |it| it.meta.last)
     } else {
-        Id::parse(&it.word(4))?
+        Id::parse(&it.argument(4))?
     };
-    names_fit(&name, b"")?;
+    check_name_lengths(&name, b"")?;
     if existing.and_then(|stream| stream.group(cx, &name)).is_some() {
-        return Err(Misread::Text("BUSYGROUP Consumer Group name already exists"));
+        return Err(CommandError::Text("BUSYGROUP Consumer Group name already exists"));
     }
     let stream = existing.unwrap_or_else(|| Stream::create(cx, &key));
-    cx.name_events("xgroup-create", "");
+    cx.set_events("xgroup-create", "");
     stream.save(cx);
     stream.save_group(cx, &name, Group { last_delivered, entries_read });
     Ok(Answer::Ok)
 }
 
-pub(in crate::protocol::command) fn setid(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let ((_, entries_read), stream) = (options(it)?, with_group(cx, it)?);
-    let last_delivered =
-        if it.is(4, "$") { stream.meta.last } else { Id::parse_bound(&it.word(4), 0)? };
-    cx.name_events("xgroup-setid", "");
-    stream.save_group(cx, &it.word(3), Group { last_delivered, entries_read });
+pub(in crate::protocol::command) fn setid(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let ((_, entries_read), stream) = (options(request)?, with_group(cx, request)?);
+    let last_delivered = if request.is(4, "$") {
+        stream.meta.last
+    } else {
+        Id::parse_bound(&request.argument(4), 0)?
+    };
+    cx.set_events("xgroup-setid", "");
+    stream.save_group(cx, &request.argument(3), Group { last_delivered, entries_read });
     Ok(Answer::Ok)
 }
 
-pub(in crate::protocol::command) fn destroy(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let stream = Stream::open(cx, it.word(2).0)?.ok_or(NO_KEY)?;
-    cx.name_events("", "xgroup-destroy");
-    Ok(Answer::flag(stream.remove_group(cx, &it.word(3))))
+pub(in crate::protocol::command) fn destroy(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let stream = Stream::open(cx, request.argument(2).0)?.ok_or(NO_KEY)?;
+    cx.set_events("", "xgroup-destroy");
+    Ok(Answer::flag(stream.remove_group(cx, &request.argument(3))))
 }
 
 pub(in crate::protocol::command) fn create_consumer(
     cx: &mut Execution<'_>,
-    it: &Asked<'_>,
-) -> Done {
-    let (stream, group, consumer) = (with_group(cx, it)?, it.word(3), it.word(4));
-    names_fit(&group, &consumer)?;
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (stream, group, consumer) =
+        (with_group(cx, request)?, request.argument(3), request.argument(4));
+    check_name_lengths(&group, &consumer)?;
     let is_new = !stream.has_consumer(cx, &group, &consumer);
     if is_new {
-        stream.see_consumer(cx, &group, &consumer);
+        stream.touch_consumer(cx, &group, &consumer);
     }
     Ok(Answer::flag(is_new))
 }
 
 pub(in crate::protocol::command) fn delete_consumer(
     cx: &mut Execution<'_>,
-    it: &Asked<'_>,
-) -> Done {
-    let (stream, group, consumer) = (with_group(cx, it)?, it.word(3), it.word(4));
+    it: &CommandRequest<'_>,
+) -> DirectResult {
+    let (stream, group, consumer) = (with_group(cx, it)?, it.argument(3), it.argument(4));
     let own = stream
         .pending_in(cx, &group, (Id::MIN, Id::MAX), usize::MAX, |it| **it.consumer == *consumer);
-    cx.name_events("", "xgroup-delconsumer");
+    cx.set_events("", "xgroup-delconsumer");
     stream.remove_consumer(cx, &group, &consumer);
     Ok(Answer::count(own.iter().filter(|(id, _)| stream.acknowledge(cx, &group, *id)).count()))
 }

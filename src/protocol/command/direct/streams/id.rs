@@ -5,10 +5,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::command::operation::Answer;
-use crate::protocol::command::parse::Misread;
+use crate::protocol::command::parse::CommandError;
 
-pub(super) const INVALID: Misread =
-    Misread::Text("ERR Invalid stream ID specified as stream command argument");
+pub(super) const INVALID: CommandError =
+    CommandError::Text("ERR Invalid stream ID specified as stream command argument");
 
 /// Milliseconds and a sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -19,12 +19,12 @@ impl Id {
     pub(super) const MAX: Self = Self(u64::MAX, u64::MAX);
 
     /// Parses `ms-seq`, or `ms` with the sequence number 0.
-    pub(super) fn parse(text: &[u8]) -> Result<Self, Misread> {
+    pub(super) fn parse(text: &[u8]) -> Result<Self, CommandError> {
         Self::with_default(text, 0)
     }
 
     /// Parses `ms-seq`, `ms` with `default_seq`, `-` or `+`.
-    pub(super) fn parse_bound(text: &[u8], default_seq: u64) -> Result<Self, Misread> {
+    pub(super) fn parse_bound(text: &[u8], default_seq: u64) -> Result<Self, CommandError> {
         match text {
             b"-" => Ok(Self::MIN),
             b"+" => Ok(Self::MAX),
@@ -33,19 +33,19 @@ impl Id {
     }
 
     /// Parses the first ID of a range. A leading `(` excludes the given ID.
-    pub(super) fn parse_start(text: &[u8]) -> Result<Self, Misread> {
+    pub(super) fn parse_start(text: &[u8]) -> Result<Self, CommandError> {
         let Some(text) = text.strip_prefix(b"(") else { return Self::parse_bound(text, 0) };
-        Self::parse(text)?.next().ok_or(Misread::Text("ERR invalid start ID for the interval"))
+        Self::parse(text)?.next().ok_or(CommandError::Text("ERR invalid start ID for the interval"))
     }
 
     /// Parses the last ID of a range. A leading `(` excludes the given ID.
-    pub(super) fn parse_end(text: &[u8]) -> Result<Self, Misread> {
+    pub(super) fn parse_end(text: &[u8]) -> Result<Self, CommandError> {
         let Some(text) = text.strip_prefix(b"(") else { return Self::parse_bound(text, u64::MAX) };
         let previous = Self::with_default(text, u64::MAX)?.number().checked_sub(1);
-        previous.map(Self::from).ok_or(Misread::Text("ERR invalid end ID for the interval"))
+        previous.map(Self::from).ok_or(CommandError::Text("ERR invalid end ID for the interval"))
     }
 
-    fn with_default(text: &[u8], seq: u64) -> Result<Self, Misread> {
+    fn with_default(text: &[u8], seq: u64) -> Result<Self, CommandError> {
         let text = str::from_utf8(text).map_err(|_| INVALID)?;
         let number = |text: &str| text.trim_ascii_start().parse().map_err(|_| INVALID);
         match text.split_once('-') {
@@ -68,7 +68,7 @@ impl Id {
     }
 
     /// Decodes the ID at the end of a field's name.
-    pub(super) fn ending(name: &[u8]) -> Self {
+    pub(super) fn from_field_suffix(name: &[u8]) -> Self {
         name.last_chunk().map_or(Self::MIN, |bytes| u128::from_be_bytes(*bytes).into())
     }
 }

@@ -8,8 +8,8 @@ use super::pending::by_consumer;
 use super::{error_with, no_group};
 use crate::protocol::command::direct::named;
 use crate::protocol::command::operation::{Answer, Execution, Refused};
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 
 const ALL: (Id, Id) = (Id::MIN, Id::MAX);
 
@@ -17,8 +17,8 @@ fn number(number: u64) -> Answer {
     Answer::Integer(number.cast_signed())
 }
 
-fn open<'k>(cx: &Execution<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
-    Ok(Stream::open(cx, it.word(2).0)?.ok_or(Refused::NoKey)?)
+fn open<'k>(cx: &Execution<'_>, request: &CommandRequest<'k>) -> Result<Stream<'k>, CommandError> {
+    Ok(Stream::open(cx, request.argument(2).0)?.ok_or(Refused::NoKey)?)
 }
 
 fn joined<const N: usize>(maps: [Answer; N]) -> Answer {
@@ -37,8 +37,11 @@ fn progress(cx: &Execution<'_>, stream: Stream<'_>, group: Group) -> Answer {
     ])
 }
 
-pub(in crate::protocol::command) fn groups(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let stream = open(cx, it)?;
+pub(in crate::protocol::command) fn groups(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let stream = open(cx, request)?;
     let describe = |(name, group): (Vec<u8>, Group)| {
         let (consumers, pending) =
             (stream.consumers(cx, &name).len(), stream.all_pending(cx, &name).len());
@@ -52,8 +55,11 @@ pub(in crate::protocol::command) fn groups(cx: &mut Execution<'_>, it: &Asked<'_
     Ok(Answer::Array(stream.groups(cx).into_iter().map(describe).collect()))
 }
 
-pub(in crate::protocol::command) fn consumers(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (stream, group) = (open(cx, it)?, it.word(3));
+pub(in crate::protocol::command) fn consumers(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (stream, group) = (open(cx, request)?, request.argument(3));
     stream.group(cx, &group).ok_or_else(|| no_group(stream.key, &group))?;
     let pending = stream.all_pending(cx, &group);
     let counts = by_consumer(&pending);
@@ -69,18 +75,21 @@ pub(in crate::protocol::command) fn consumers(cx: &mut Execution<'_>, it: &Asked
 }
 
 /// `XINFO STREAM key [FULL [COUNT count]]`.
-pub(in crate::protocol::command) fn stream(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let stream = open(cx, it)?;
-    let full = match it.len() {
+pub(in crate::protocol::command) fn stream(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let stream = open(cx, request)?;
+    let full = match request.len() {
         3 => None,
-        4 if it.is(3, "full") => Some(10),
-        6 if it.is(3, "full") && it.is(4, "count") => {
-            Some(usize::try_from(it.integer(5)?).unwrap_or(10))
+        4 if request.is(3, "full") => Some(10),
+        6 if request.is(3, "full") && request.is(4, "count") => {
+            Some(usize::try_from(request.integer(5)?).unwrap_or(10))
         }
         _ => {
             return Err(error_with(
                 "ERR unknown subcommand or wrong number of arguments for '{}'. Try XINFO HELP.{}",
-                [&it.word(1), b""],
+                [&request.argument(1), b""],
             ));
         }
     };

@@ -16,7 +16,7 @@ use serde_bytes::ByteBuf;
 
 use super::id::Id;
 use crate::msgpack;
-use crate::protocol::command::operation::{Answer, Argument, Execution, Refused, fits};
+use crate::protocol::command::operation::{Answer, Argument, Execution, Refused, check_names};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::role::STREAM;
 use crate::protocol::store::Kind;
@@ -89,16 +89,16 @@ fn entry_answer(id: Id, value: &[u8]) -> Answer {
 }
 
 /// Refuses a group and consumer whose names together do not fit a field.
-pub(super) fn names_fit(group: &[u8], consumer: &[u8]) -> Result<(), Refused> {
-    fits([pending_name(group, Id::MIN), consumer_name(group, consumer)])
+pub(super) fn check_name_lengths(group: &[u8], consumer: &[u8]) -> Result<(), Refused> {
+    check_names([pending_name(group, Id::MIN), consumer_name(group, consumer)])
 }
 
 impl<'k> Stream<'k> {
     pub(super) fn open(cx: &Execution<'_>, key: &'k [u8]) -> Result<Option<Self>, Refused> {
-        cx.look_for(key, Kind::Other, |shown| {
-            shown.kind().map(|_| Self {
+        cx.read_as(key, Kind::Other, |view| {
+            view.kind().map(|_| Self {
                 key,
-                meta: shown.value(&Field::new(&META)).map(decode).unwrap_or_default(),
+                meta: view.value(&Field::new(&META)).map(decode).unwrap_or_default(),
             })
         })
     }
@@ -110,7 +110,7 @@ impl<'k> Stream<'k> {
 
     /// Prepares an absent key for a new stream.
     pub(super) fn create(cx: &mut Execution<'_>, key: &'k [u8]) -> Self {
-        cx.begin_exclusive(key);
+        cx.prepare_new_key_exclusive(key);
         Self { key, meta: Meta::default() }
     }
 
@@ -120,7 +120,7 @@ impl<'k> Stream<'k> {
     }
 
     fn get<T>(&self, cx: &Execution<'_>, name: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        cx.look(self.key, |shown| shown.value(&Field::new(name)).map(read))
+        cx.read(self.key, |view| view.value(&Field::new(name)).map(read))
     }
 
     /// Deletes a cell. Returns whether it existed.
@@ -137,10 +137,10 @@ impl<'k> Stream<'k> {
         from: &[u8],
         to: &[u8],
     ) -> Vec<(Vec<u8>, T)> {
-        let own = |(name, value): (&[u8], &[u8])| {
+        let decode_entry = |(name, value): (&[u8], &[u8])| {
             (name.get(from.len()..).unwrap_or_default().to_vec(), decode(value))
         };
-        cx.look(self.key, |shown| shown.stream_range(from, to).map(own).collect())
+        cx.read(self.key, |view| view.stream_range(from, to).map(decode_entry).collect())
     }
 
     pub(super) fn add_entry(&self, cx: &mut Execution<'_>, id: Id, fields: &[Argument<'_>]) {
@@ -163,10 +163,10 @@ impl<'k> Stream<'k> {
         is_reverse: bool,
         read: impl FnOnce(&mut dyn Iterator<Item = (Id, &[u8])>) -> T,
     ) -> T {
-        cx.look(self.key, |shown| {
-            let mut all = shown
+        cx.read(self.key, |view| {
+            let mut all = view
                 .stream_range(&entry_name(first), &entry_name(last))
-                .map(|(name, it)| (Id::ending(name), it));
+                .map(|(name, it)| (Id::from_field_suffix(name), it));
             if is_reverse { read(&mut all.rev()) } else { read(&mut all) }
         })
     }
@@ -180,7 +180,7 @@ impl<'k> Stream<'k> {
         count: usize,
     ) -> Result<Vec<Answer>, Refused> {
         let answers = |all: &mut dyn Iterator<Item = (Id, &[u8])>| {
-            Answer::several(
+            Answer::collect_bounded(
                 Answer::Array,
                 all.take(count).map(|(id, value)| entry_answer(id, value)),
             )
@@ -238,11 +238,11 @@ impl<'k> Stream<'k> {
     }
 
     /// Creates a consumer, or updates its last-seen time.
-    pub(super) fn see_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
+    pub(super) fn touch_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
         let is_new = !self.has_consumer(cx, group, consumer);
-        cx.name_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
+        cx.set_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
         self.put(cx, &consumer_name(group, consumer), &cx.now().0);
-        cx.name_events("", "");
+        cx.set_events("", "");
     }
 
     pub(super) fn remove_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
@@ -262,9 +262,9 @@ impl<'k> Stream<'k> {
         count: usize,
         is_wanted: impl Fn(&Pending) -> bool,
     ) -> Vec<(Id, Pending)> {
-        cx.look(self.key, |shown| {
-            let all = shown.stream_range(&pending_name(group, first), &pending_name(group, last));
-            let all = all.map(|(name, value)| (Id::ending(name), decode(value)));
+        cx.read(self.key, |view| {
+            let all = view.stream_range(&pending_name(group, first), &pending_name(group, last));
+            let all = all.map(|(name, value)| (Id::from_field_suffix(name), decode(value)));
             all.filter(|(_, pending)| is_wanted(pending)).take(count).collect()
         })
     }

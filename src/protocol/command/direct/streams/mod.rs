@@ -11,16 +11,16 @@ mod layout;
 pub(in crate::protocol::command) mod pending;
 pub(in crate::protocol::command) mod reading;
 
-use crate::protocol::command::parse::Misread;
+use crate::protocol::command::parse::CommandError;
 
 /// The maximum length of a key or group name that is quoted in an error.
 const SHOWN_BYTES_MAX: usize = 1_024;
 
 /// Builds an error by replacing the two `{}` in `template` with names from the client.
-fn error_with(template: &str, names: [&[u8]; 2]) -> Misread {
+fn error_with(template: &str, names: [&[u8]; 2]) -> CommandError {
     let names =
         names.map(|name| &name[..name.len().min(SHOWN_BYTES_MAX)]).into_iter().chain([&b""[..]]);
-    Misread::Owned(
+    CommandError::Owned(
         template
             .split("{}")
             .zip(names)
@@ -29,10 +29,10 @@ fn error_with(template: &str, names: [&[u8]; 2]) -> Misread {
     )
 }
 
-fn no_key_or_group(key: &[u8], group: &[u8]) -> Misread {
+fn no_key_or_group(key: &[u8], group: &[u8]) -> CommandError {
     error_with("NOGROUP No such key '{}' or consumer group '{}'", [key, group])
 }
 
-fn no_group(key: &[u8], group: &[u8]) -> Misread {
+fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     error_with("NOGROUP No such consumer group '{}' for key name '{}'", [group, key])
 }

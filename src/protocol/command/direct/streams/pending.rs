@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::id::Id;
-use super::layout::{Group, Pending, Stream, names_fit};
+use super::layout::{Group, Pending, Stream, check_name_lengths};
 use super::{error_with, no_key_or_group};
 use crate::protocol::command::operation::{Answer, Argument, Execution, Refused, integer};
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 
 /// How many pending entries `XAUTOCLAIM` scans per entry that it may claim.
 const ATTEMPTS_PER_CLAIM: usize = 10;
@@ -23,13 +23,20 @@ struct Claim<'a> {
     wants_ids: bool,
 }
 
-fn integer_or(it: &Asked<'_>, at: usize, error: &'static str) -> Result<i64, Misread> {
-    integer(&it.word(at)).ok_or(Misread::Text(error))
+fn integer_or(
+    request: &CommandRequest<'_>,
+    at: usize,
+    error: &'static str,
+) -> Result<i64, CommandError> {
+    integer(&request.argument(at)).ok_or(CommandError::Text(error))
 }
 
 /// Opens the stream and the group of `command key group`.
-fn with_group<'k>(cx: &Execution<'_>, it: &Asked<'k>) -> Result<(Stream<'k>, Group), Misread> {
-    let (key, group) = (it.word(1), it.word(2));
+fn with_group<'k>(
+    cx: &Execution<'_>,
+    request: &CommandRequest<'k>,
+) -> Result<(Stream<'k>, Group), CommandError> {
+    let (key, group) = (request.argument(1), request.argument(2));
     let found =
         Stream::open(cx, key.0)?.and_then(|stream| Some((stream, stream.group(cx, &group)?)));
     found.ok_or_else(|| no_key_or_group(&key, &group))
@@ -44,13 +51,13 @@ impl Pending {
 impl<'a> Claim<'a> {
     fn new(
         cx: &Execution<'_>,
-        it: &Asked<'a>,
+        request: &CommandRequest<'a>,
         stream: Stream<'a>,
         min_idle: i64,
     ) -> Result<Self, Refused> {
         let (group, consumer, min_idle) =
-            (it.word(2), it.word(3), u64::try_from(min_idle).unwrap_or(0));
-        names_fit(&group, &consumer)?;
+            (request.argument(2), request.argument(3), u64::try_from(min_idle).unwrap_or(0));
+        check_name_lengths(&group, &consumer)?;
         Ok(Self {
             stream,
             group,
@@ -72,26 +79,33 @@ impl<'a> Claim<'a> {
             delivered_at: self.delivered_at,
             deliveries,
         };
-        self.stream.see_consumer(cx, &self.group, &self.consumer);
+        self.stream.touch_consumer(cx, &self.group, &self.consumer);
         self.stream.save_pending(cx, &self.group, id, &claimed);
         if self.wants_ids { id.into() } else { entry }
     }
 }
 
-pub(in crate::protocol::command) fn xack(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let (key, group) = (it.word(1), it.word(2));
+pub(in crate::protocol::command) fn xack(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let (key, group) = (request.argument(1), request.argument(2));
     let Some(stream) = Stream::open(cx, &key)?.filter(|stream| stream.group(cx, &group).is_some())
     else {
         return Ok(Answer::Integer(0));
     };
-    let ids = it.words(3).iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()?;
+    let ids =
+        request.arguments_from(3).iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()?;
     Ok(Answer::count(ids.into_iter().filter(|id| stream.acknowledge(cx, &group, *id)).count()))
 }
 
 /// `XPENDING key group [[IDLE ms] start end count [consumer]]`.
-pub(in crate::protocol::command) fn xpending(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xpending(
+    cx: &mut Execution<'_>,
+    it: &CommandRequest<'_>,
+) -> DirectResult {
     if it.len() == 3 {
-        return Ok(summary(&with_group(cx, it)?.0.all_pending(cx, &it.word(2))));
+        return Ok(summary(&with_group(cx, it)?.0.all_pending(cx, &it.argument(2))));
     } else if !(6..=9).contains(&it.len()) {
         return Err(Refused::Syntax.into());
     }
@@ -101,18 +115,18 @@ pub(in crate::protocol::command) fn xpending(cx: &mut Execution<'_>, it: &Asked<
         return Err(Refused::Syntax.into());
     }
     let count = usize::try_from(it.integer(at + 2)?).unwrap_or(0);
-    let range = (Id::parse_start(&it.word(at))?, Id::parse_end(&it.word(at + 1))?);
-    let consumer = (at + 3 < it.len()).then(|| it.word(at + 3));
+    let range = (Id::parse_start(&it.argument(at))?, Id::parse_end(&it.argument(at + 1))?);
+    let consumer = (at + 3 < it.len()).then(|| it.argument(at + 3));
     let is_wanted = |it: &Pending| {
         it.idle(cx) >= min_idle && consumer.is_none_or(|name| **it.consumer == *name)
     };
-    let listed = with_group(cx, it)?.0.pending_in(cx, &it.word(2), range, count, is_wanted);
+    let listed = with_group(cx, it)?.0.pending_in(cx, &it.argument(2), range, count, is_wanted);
     let row = |(id, it): (Id, Pending)| {
         let numbers =
             [it.idle(cx), it.deliveries].map(|number| Answer::Integer(number.cast_signed()));
         Answer::Array([id.into(), Answer::bulk(&it.consumer)].into_iter().chain(numbers).collect())
     };
-    Ok(Answer::several(Answer::Array, listed.into_iter().map(row)))
+    Ok(Answer::collect_bounded(Answer::Array, listed.into_iter().map(row)))
 }
 
 /// Counts each consumer's pending entries.
@@ -137,7 +151,10 @@ fn summary(all: &[(Id, Pending)]) -> Answer {
     ])
 }
 
-pub(in crate::protocol::command) fn xclaim(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xclaim(
+    cx: &mut Execution<'_>,
+    it: &CommandRequest<'_>,
+) -> DirectResult {
     let (stream, mut state) = with_group(cx, it)?;
     let mut claim = Claim::new(
         cx,
@@ -145,11 +162,11 @@ pub(in crate::protocol::command) fn xclaim(cx: &mut Execution<'_>, it: &Asked<'_
         stream,
         integer_or(it, 4, "ERR Invalid min-idle-time argument for XCLAIM")?,
     )?;
-    let ids: Vec<_> = it.words(5).iter().map_while(|id| Id::parse(id).ok()).collect();
+    let ids: Vec<_> = it.arguments_from(5).iter().map_while(|id| Id::parse(id).ok()).collect();
     let (now, mut is_forced, mut last, mut at) = (cx.now().0, false, Id::MIN, 5 + ids.len());
     let in_the_past = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
     while at < it.len() {
-        let (option, has_value) = (it.word(at).to_ascii_lowercase(), at + 1 < it.len());
+        let (option, has_value) = (it.argument(at).to_ascii_lowercase(), at + 1 < it.len());
         at += if matches!(&option[..], b"force" | b"justid") { 1 } else { 2 };
         match (&option[..], has_value) {
             (b"force", _) => is_forced = true,
@@ -171,11 +188,11 @@ pub(in crate::protocol::command) fn xclaim(cx: &mut Execution<'_>, it: &Asked<'_
                         .try_into()
                         .ok();
             }
-            (b"lastid", true) => last = Id::parse(&it.word(at - 1))?,
+            (b"lastid", true) => last = Id::parse(&it.argument(at - 1))?,
             _ => {
                 return Err(error_with(
                     "ERR Unrecognized XCLAIM option '{}'{}",
-                    [&it.word(at - 2), b""],
+                    [&it.argument(at - 2), b""],
                 ));
             }
         }
@@ -195,27 +212,31 @@ pub(in crate::protocol::command) fn xclaim(cx: &mut Execution<'_>, it: &Asked<'_
         };
         Some(claim.take(cx, id, &pending?, entry))
     });
-    Ok(Answer::several(Answer::Array, claimed))
+    Ok(Answer::collect_bounded(Answer::Array, claimed))
 }
 
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`.
-pub(in crate::protocol::command) fn xautoclaim(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let min_idle = integer_or(it, 4, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (start, mut count, mut wants_ids, mut at) = (Id::parse_start(&it.word(5))?, 100, false, 6);
-    while at < it.len() {
-        if it.is(at, "count") && at + 1 < it.len() {
+pub(in crate::protocol::command) fn xautoclaim(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let min_idle = integer_or(request, 4, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let (start, mut count, mut wants_ids, mut at) =
+        (Id::parse_start(&request.argument(5))?, 100, false, 6);
+    while at < request.len() {
+        if request.is(at, "count") && at + 1 < request.len() {
             at += 1;
-            count =
-                usize::try_from(it.at_least(1, at, "ERR COUNT must be > 0")?).unwrap_or(usize::MAX);
-        } else if it.is(at, "justid") {
+            count = usize::try_from(request.at_least(1, at, "ERR COUNT must be > 0")?)
+                .unwrap_or(usize::MAX);
+        } else if request.is(at, "justid") {
             wants_ids = true;
         } else {
             return Err(Refused::Syntax.into());
         }
         at += 1;
     }
-    let (stream, _) = with_group(cx, it)?;
-    let claim = Claim { wants_ids, ..Claim::new(cx, it, stream, min_idle)? };
+    let (stream, _) = with_group(cx, request)?;
+    let claim = Claim { wants_ids, ..Claim::new(cx, request, stream, min_idle)? };
     let attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM);
     let mut listed = stream
         .pending_in(cx, &claim.group, (start, Id::MAX), attempts.saturating_add(1), |_| true)
@@ -237,7 +258,7 @@ pub(in crate::protocol::command) fn xautoclaim(cx: &mut Execution<'_>, it: &Aske
         }
     }
     let cursor = listed.next().map_or(Id::MIN, |(id, _)| id);
-    Ok(Answer::several(
+    Ok(Answer::collect_bounded(
         Answer::Array,
         [cursor.into(), Answer::Array(claimed), Answer::Array(deleted)],
     ))

@@ -5,14 +5,14 @@ use std::time::Duration;
 use super::error_with;
 use super::groups::Progress;
 use super::id::Id;
-use super::layout::{Pending, Stream, names_fit};
+use super::layout::{Pending, Stream, check_name_lengths};
 use crate::protocol::command::context::Blocked;
 use crate::protocol::command::direct::blocking::block_on_nil;
 use crate::protocol::command::operation::{
     ANSWER_BYTES_MAX, Answer, Argument, Execution, Refused, integer,
 };
-use crate::protocol::command::parse::Done;
-use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::parse::DirectResult;
+use crate::protocol::command::parse::{CommandError, CommandRequest};
 
 #[derive(Default)]
 struct Options<'a> {
@@ -36,32 +36,35 @@ enum Position {
 }
 
 impl<'a> Options<'a> {
-    fn parse(it: &Asked<'a>) -> Result<Self, Misread> {
-        let is_group = it.is(0, "xreadgroup");
+    fn parse(request: &CommandRequest<'a>) -> Result<Self, CommandError> {
+        let is_group = request.is(0, "xreadgroup");
         let (mut options, mut at) = (Self { count: usize::MAX, ..Self::default() }, 1);
         loop {
-            at += match (&it.word(at).to_ascii_lowercase()[..], it.len().saturating_sub(at + 1)) {
+            at += match (
+                &request.argument(at).to_ascii_lowercase()[..],
+                request.len().saturating_sub(at + 1),
+            ) {
                 (b"block", 1..) => {
-                    let text = Misread::Text("ERR timeout is not an integer or out of range");
-                    let timeout = u64::try_from(integer(&it.word(at + 1)).ok_or(text)?);
+                    let text = CommandError::Text("ERR timeout is not an integer or out of range");
+                    let timeout = u64::try_from(integer(&request.argument(at + 1)).ok_or(text)?);
                     options.block = Some(Duration::from_millis(
-                        timeout.map_err(|_| Misread::Text("ERR timeout is negative"))?,
+                        timeout.map_err(|_| CommandError::Text("ERR timeout is negative"))?,
                     ));
                     2
                 }
                 (b"count", 1..) => {
-                    let count = usize::try_from(it.integer(at + 1)?).ok();
+                    let count = usize::try_from(request.integer(at + 1)?).ok();
                     options.count = count.filter(|count| *count > 0).unwrap_or(usize::MAX);
                     2
                 }
                 (b"streams", values @ 1..) if values % 2 == 1 => {
-                    return Err(Misread::Text(
+                    return Err(CommandError::Text(
                         "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
                     ));
                 }
                 (b"streams", values @ 1..) => break options.streams = (at + 1, values / 2),
                 (b"group", 2..) if is_group => {
-                    options.reader = Some((it.word(at + 1), it.word(at + 2)));
+                    options.reader = Some((request.argument(at + 1), request.argument(at + 2)));
                     3
                 }
                 (b"noack", _) if is_group => {
@@ -69,12 +72,12 @@ impl<'a> Options<'a> {
                     1
                 }
                 (b"group", 2..) => {
-                    return Err(Misread::Text(
+                    return Err(CommandError::Text(
                         "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
                     ));
                 }
                 (b"noack", _) => {
-                    return Err(Misread::Text(
+                    return Err(CommandError::Text(
                         "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
                     ));
                 }
@@ -83,15 +86,20 @@ impl<'a> Options<'a> {
         }
         match options.reader {
             None if is_group => {
-                return Err(Misread::Text("ERR Missing GROUP option for XREADGROUP"));
+                return Err(CommandError::Text("ERR Missing GROUP option for XREADGROUP"));
             }
-            Some((group, consumer)) => names_fit(&group, &consumer)?,
+            Some((group, consumer)) => check_name_lengths(&group, &consumer)?,
             None => {}
         }
         Ok(options)
     }
 
-    fn position(&self, cx: &Execution<'_>, key: &[u8], id: &[u8]) -> Result<Position, Misread> {
+    fn position(
+        &self,
+        cx: &Execution<'_>,
+        key: &[u8],
+        id: &[u8],
+    ) -> Result<Position, CommandError> {
         let stream = Stream::open(cx, key)?;
         if let Some((group, _)) = self.reader
             && stream.and_then(|stream| stream.group(cx, &group)).is_none()
@@ -103,12 +111,12 @@ impl<'a> Options<'a> {
         match (id, self.reader.is_some()) {
             (b"$", false) => Ok(Position::After(stream.map_or(Id::MIN, |stream| stream.meta.last))),
             (b">", true) => Ok(Position::Undelivered),
-            (b"$", true) => Err(Misread::Text(
+            (b"$", true) => Err(CommandError::Text(
                 "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this \
                  consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return \
                  an empty result set.",
             )),
-            (b">", false) => Err(Misread::Text(
+            (b">", false) => Err(CommandError::Text(
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
             )),
             (id, true) => Id::parse(id).map(Position::History),
@@ -139,7 +147,7 @@ impl<'a> Options<'a> {
         } else if matches!(position, Position::Undelivered) {
             let (ids, progress) =
                 (stream.ids(cx, range, false, entries.len()), Progress::of(cx, stream));
-            stream.see_consumer(cx, &group, &consumer);
+            stream.touch_consumer(cx, &group, &consumer);
             stream.save_group(
                 cx,
                 &group,
@@ -165,7 +173,7 @@ impl<'a> Options<'a> {
         consumer: &[u8],
         after: Id,
     ) -> Vec<Answer> {
-        stream.see_consumer(cx, group, consumer);
+        stream.touch_consumer(cx, group, consumer);
         let Some(first) = after.next() else { return Vec::new() };
         let own = stream
             .pending_in(cx, group, (first, Id::MAX), self.count, |it| *it.consumer == *consumer);
@@ -186,14 +194,19 @@ impl<'a> Options<'a> {
 }
 
 /// `XREAD` and `XREADGROUP`.
-pub(in crate::protocol::command) fn xread(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
-    let options = Options::parse(it)?;
+pub(in crate::protocol::command) fn xread(
+    cx: &mut Execution<'_>,
+    request: &CommandRequest<'_>,
+) -> DirectResult {
+    let options = Options::parse(request)?;
     let (first, count) = options.streams;
-    let position = |at| Ok((at, options.position(cx, &it.word(at), &it.word(at + count))?));
-    let positions = (first..first + count).map(position).collect::<Result<Vec<_>, Misread>>()?;
+    let position =
+        |at| Ok((at, options.position(cx, &request.argument(at), &request.argument(at + count))?));
+    let positions =
+        (first..first + count).map(position).collect::<Result<Vec<_>, CommandError>>()?;
     let (mut found, mut bytes) = (Vec::new(), 0);
     for &(at, position) in &positions {
-        let key = it.word(at);
+        let key = request.argument(at);
         let Some(stream) = Stream::open(cx, &key)? else { continue };
         if let Some(entries) = options.read(cx, stream, position)?.map(Answer::Array) {
             bytes += entries.bytes();

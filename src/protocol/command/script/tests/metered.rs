@@ -13,9 +13,9 @@ fn jobs(count: usize) -> Vec<String> {
 }
 
 fn with_jobs(mut replica: Replica, jobs: &[String]) -> Replica {
-    for some in jobs.chunks(5_000) {
-        let push = ["rpush", "jobs"].into_iter().chain(some.iter().map(String::as_str));
-        replica.ask(&push.collect::<Vec<_>>());
+    for chunk in jobs.chunks(5_000) {
+        let push = ["rpush", "jobs"].into_iter().chain(chunk.iter().map(String::as_str));
+        replica.execute(&push.collect::<Vec<_>>());
     }
     replica
 }
@@ -27,7 +27,7 @@ fn colliding_jobs_can_be_read_one_by_one_but_not_kept() {
     let read = "local sum, jobs = 0, redis.call('lrange', 'jobs', 0, -1) ";
     let sum = "for _, job in ipairs(jobs) do sum = sum + cjson.decode(job).id end return sum";
     assert_eq!(replica.eval(&format!("{read} {sum}")), Answer::Integer(449_985_000));
-    replica.fails(&format!("{read} table.sort(jobs)"), "steps");
+    replica.assert_fails(&format!("{read} table.sort(jobs)"), "steps");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn work_inside_one_instruction_is_charged() {
         "local t = {} for i = 1, 1e5 do t[-i] = i end while next(t) do t[next(t)] = nil end"
             .to_owned(),
     ] {
-        replica.fails(&script, "steps");
+        replica.assert_fails(&script, "steps");
     }
 }
 
@@ -64,9 +64,10 @@ fn work_inside_one_instruction_is_charged() {
 fn a_source_that_compiles_slowly_is_refused() {
     let constants: String =
         (10_000..19_000).map(|id| format!("'{id}{}',", "x".repeat(102))).collect();
-    let alike: String = (10_000..19_000).map(|id| format!("'{id}{}',", "x".repeat(6))).collect();
+    let short_constants: String =
+        (10_000..19_000).map(|id| format!("'{id}{}',", "x".repeat(6))).collect();
     let is_refused = |source: String| Script::compile(source.as_bytes()).is_err();
-    assert!(!is_refused(format!("return {{{alike}}}")));
+    assert!(!is_refused(format!("return {{{short_constants}}}")));
     assert!(is_refused(format!("return {{{constants}}}")));
     assert!(is_refused(format!("local a return a{}", " and a".repeat(10_000))));
     assert!(is_refused(format!("local a if a then {} end", "elseif a then ".repeat(10_000))));
@@ -119,9 +120,10 @@ fn a_lazy_list_behaves_like_a_table() {
             "return {map = t}",
         ] {
             let script = format!("{FORCE_EXACT} local t = {source} {script}");
-            let words = ["eval", &script, "0"].into_iter().chain(jobs.iter().map(String::as_str));
-            let words: Vec<_> = words.collect();
-            assert!(metered.ask(&words) == plain.ask(&words), "{script}");
+            let arguments =
+                ["eval", &script, "0"].into_iter().chain(jobs.iter().map(String::as_str));
+            let arguments: Vec<_> = arguments.collect();
+            assert!(metered.execute(&arguments) == plain.execute(&arguments), "{script}");
         }
     }
 }
@@ -191,7 +193,7 @@ fn rebuilding_a_table_is_charged() {
         ("o.inner.items[old] = nil o[1][new] = i o[i - i] = i", Mode::Strong),
         ("rawset(t, old, nil) rawset(t, new, i)", Mode::Strong),
     ] {
-        Replica::new(mode).fails(&churn(4_096, body), "steps");
+        Replica::new(mode).assert_fails(&churn(4_096, body), "steps");
         assert_eq!(Replica::new(mode).eval(&churn(3_000, body)), Answer::Integer(1), "{body}");
     }
 }
@@ -209,7 +211,7 @@ fn a_chain_of_metatables_is_charged() {
         "setmetatable(all[i], {__index = all[i - 1]})",
         "local meta = {} setmetatable(all[i - 1], meta) meta.__index = all[i]",
     ] {
-        Replica::new(Mode::Strong).fails(&lookups(90, link), "steps");
+        Replica::new(Mode::Strong).assert_fails(&lookups(90, link), "steps");
         assert_eq!(Replica::new(Mode::Strong).eval(&lookups(5, link)), Answer::Integer(1));
         assert_eq!(Replica::at_level(LEVEL_0_3).eval(&lookups(90, link)), Answer::Integer(1));
     }

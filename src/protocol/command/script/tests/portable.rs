@@ -14,18 +14,18 @@ fn in_both_passes(script: &str) -> Answer {
 }
 
 #[test]
-fn the_known_answers_are_given() {
+fn known_answer_script_matches() {
     let Answer::Bulk(text) = in_both_passes(KNOWN) else { panic!("{:?}", in_both_passes(KNOWN)) };
     let cases: Vec<_> = KNOWN.lines().filter_map(|line| line.split_once(" --> ")).collect();
-    let given: Vec<_> = str::from_utf8(&text).expect("text").lines().collect();
+    let actual: Vec<_> = str::from_utf8(&text).expect("text").lines().collect();
     let wrong: Vec<_> =
-        cases.iter().zip(&given).filter(|(case, given)| case.1 != **given).collect();
-    assert!(wrong.is_empty() && given.len() == cases.len(), "{wrong:#?}");
+        cases.iter().zip(&actual).filter(|(case, actual)| case.1 != **actual).collect();
+    assert!(wrong.is_empty() && actual.len() == cases.len(), "{wrong:#?}");
 }
 
 /// Voters with another fingerprint refuse scripts. After a release, change the sandbox only at a new wire level.
 #[test]
-fn the_fingerprint_is_that_of_every_tested_platform() {
+fn fingerprint_is_equal_on_all_platforms() {
     assert_eq!(fingerprint(), 10_858_146_644_534_677_289);
 }
 
@@ -53,9 +53,13 @@ fn an_operator_reports_its_error_at_the_line_of_the_script() {
     let mut replica = Replica::new(Mode::Strong);
     for operation in ["a % 2", "2 ^ a", "'1' % a"] {
         let script = format!("local a\nreturn {operation}");
-        replica.fails(&script, "user_script:2: attempt to perform arithmetic on a nil value");
+        replica
+            .assert_fails(&script, "user_script:2: attempt to perform arithmetic on a nil value");
     }
-    replica.fails("local a\nreturn 'x' .. a", "user_script:2: attempt to concatenate local 'a'");
+    replica.assert_fails(
+        "local a\nreturn 'x' .. a",
+        "user_script:2: attempt to concatenate local 'a'",
+    );
 }
 
 /// Compares with the C functions, which wire level 21 still calls. They are the reference only on this platform.
@@ -95,7 +99,7 @@ mod beside_c {
     }
 
     #[test]
-    fn near_ties_are_rounded_alike() {
+    fn rounding_near_ties_matches_c() {
         assert_same("('%.3e %g %#.0e %G'):format(17665e-7, 4543465e-9, 25, 1e-10)");
     }
 
@@ -104,7 +108,7 @@ mod beside_c {
 
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
-        fn numbers_are_formatted_alike(
+        fn number_formatting_matches_c(
             shape in r"[-+ #0]{0,3}([1-9][0-9]?)?(\.[0-9]{0,2})?[cdiouxXeEfgGsq]",
             number in number(),
         ) {
@@ -113,7 +117,7 @@ mod beside_c {
 
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
-        fn texts_are_treated_alike(
+        fn string_functions_match_c(
             text in r"([ a-cZ%09.+xs-]|\\0|\\n|0x|ffffffff){0,6}",
             one in number(),
             other in number(),
