@@ -20,9 +20,9 @@ use super::client::{Endpoint, FetchError, HttpArgs, fetch};
 use super::exit::print;
 use super::join::JoiningProgram;
 use super::settings::{Interval, Settings};
-use super::stored::Stored;
+use super::stored::JoinFiles;
 use crate::api::http::HttpListener;
-use crate::embed::joined::{CODE_LIFETIME_MAX, Terms};
+use crate::embed::joined::{CODE_LIFETIME_MAX, InvitationPayload};
 use crate::net::Secret;
 use crate::net::invitation::{Code, End, GUESSES_MAX, Invitation};
 use crate::server::Node;
@@ -81,8 +81,8 @@ impl InvitingMember {
     fn of(node: &Node, settings: &Settings, guest: JoiningProgram) -> Option<Self> {
         let (config, file) = (node.config(), settings.secret_file.clone()?);
         let merged =
-            settings.data_directory().filter(|data| file == Stored::MERGING.secret_file(data));
-        let file = merged.map_or(file, |data| Stored::JOINED.secret_file(data));
+            settings.data_directory().filter(|data| file == JoinFiles::MERGING.secret_file(data));
+        let file = merged.map_or(file, |data| JoinFiles::JOINED.secret_file(data));
         let data = settings.data_directory().and_then(|it| std::path::absolute(it).ok());
         Some(Self {
             cluster: config.cluster.clone(),
@@ -249,7 +249,7 @@ fn terms(member: &InvitingMember) -> Result<Vec<u8>, Exit> {
             member.secret_file.display()
         )));
     }
-    Ok(Terms::encode(&secret, &member.settings))
+    Ok(InvitationPayload::encode(&secret, &member.settings))
 }
 
 fn instructions(

@@ -9,7 +9,7 @@ use super::Exit;
 use super::instance::Instance;
 use super::node::siblings;
 use super::settings::{LookOnLan, Settings};
-use super::stored::{self, Stored};
+use super::stored::{self, JoinFiles};
 pub(super) use crate::embed::joined::heading;
 use crate::embed::joined::{self, Admission, JoinError};
 use crate::net::invitation::Code;
@@ -39,17 +39,17 @@ pub(super) async fn resolve_settings(
 ) -> Result<Settings, Exit> {
     let stored = match code {
         Some(code) => join(&settings, code, program).await?,
-        None => Stored::JOINED,
+        None => JoinFiles::JOINED,
     };
     stored.complete(settings)
 }
 
 /// Whether the settings stored in `data` contain `line`.
 pub(super) fn is_marked(data: &Path, line: &str) -> bool {
-    Stored::JOINED.has_line(data, line)
+    JoinFiles::JOINED.has_line(data, line)
 }
 
-async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Result<Stored, Exit> {
+async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Result<JoinFiles, Exit> {
     if settings.secret_file.is_some() {
         return Err(
             Exit::Usage.because("--join obtains the secret: remove --join or --secret-file")
@@ -59,10 +59,10 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     // Recognize a code that was already redeemed, so that the same command restarts the node long after the code has
     // expired.
     let heading = heading(code);
-    let replaces = settings.merge && Stored::JOINED.secret_file(data).exists();
-    let target = if replaces { Stored::MERGING } else { Stored::JOINED };
-    let has_code = |it: &Stored| it.has_line(data, &heading) && it.secret_file(data).exists();
-    if let Some(stored) = [Stored::JOINED, target].into_iter().find(has_code) {
+    let replaces = settings.merge && JoinFiles::JOINED.secret_file(data).exists();
+    let target = if replaces { JoinFiles::MERGING } else { JoinFiles::JOINED };
+    let has_code = |it: &JoinFiles| it.has_line(data, &heading) && it.secret_file(data).exists();
+    if let Some(stored) = [JoinFiles::JOINED, target].into_iter().find(has_code) {
         return Ok(stored);
     }
     // Check the directory first, so that a failure does not use up the code.

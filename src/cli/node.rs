@@ -25,7 +25,7 @@ use super::exit::{print, with_sources};
 use super::join::JoiningProgram;
 use super::settings::{HttpAuth, OnOff, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
-use super::stored::{self, Stored};
+use super::stored::{self, JoinFiles};
 use super::{Exit, invite, join};
 use crate::api::http::{HttpAccess, HttpListener, HttpSettings};
 use crate::api::resp::listener::RespListener;
@@ -205,7 +205,7 @@ fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exi
     let brings_secret = creates || joins || settings.secret_file.is_some();
     let is_locked = data.and_then(lock_holder).is_some();
     let has_secret =
-        brings_secret || data.is_some_and(|it| Stored::JOINED.secret_file(it).exists());
+        brings_secret || data.is_some_and(|it| JoinFiles::JOINED.secret_file(it).exists());
     let addresses = |it: &Settings| {
         [("--listen", it.listen_with(has_secret)), ("--resp", it.resp()), ("--http", it.http())]
     };

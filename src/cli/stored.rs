@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Exit;
 use super::node::{name_problem, occupied};
 use super::settings::{Settings, parse};
-pub(super) use crate::embed::joined::{Stored, is_used};
+pub(super) use crate::embed::joined::{JoinFiles, is_used};
 use crate::embed::joined::{hides_secret, knows_members, toml_line};
 use crate::net::Secret;
 use crate::server::Node;
@@ -18,7 +18,7 @@ use crate::{system, task};
 /// How often a merging node checks whether it has linked with its new cluster.
 const MERGE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Stored {
+impl JoinFiles {
     /// Fills unset `settings` from the stored secret and settings.
     pub(super) fn complete(self, settings: Settings) -> Result<Settings, Exit> {
         let Some(data) = settings.data_directory().filter(|it| self.secret_file(it).exists())
@@ -61,7 +61,7 @@ impl Stored {
 /// it would make every later start fail.
 pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
     let stored = || {
-        let text = fs::read_to_string(Stored::JOINED.settings_file(data)).ok()?;
+        let text = fs::read_to_string(JoinFiles::JOINED.settings_file(data)).ok()?;
         toml::from_str::<Settings>(&text).ok()?.name
     };
     let name = settings.name.clone().filter(|it| name_problem("--name", Some(it)).is_none());
@@ -101,7 +101,7 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
         return Err(invalid.into());
     }
     let data = directory_for("--create", settings)?;
-    if Stored::JOINED.secret_file(data).exists() {
+    if JoinFiles::JOINED.secret_file(data).exists() {
         refuse_differences(settings, data)?;
     } else {
         if let Some(why) = missing_secret(settings) {
@@ -115,7 +115,7 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
         // A directory that has been used keeps its own layout.
         let layout = layout.filter(|_| !directory.has_journal().unwrap_or(true));
         let text = heading.to_owned() + &name_toml(settings, data) + &settings.shared_toml(layout);
-        Stored::JOINED
+        JoinFiles::JOINED
             .write(&directory, &secret, &text)
             .map_err(|why| Exit::Failed.because(why))?;
     }
@@ -125,7 +125,8 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
 /// Refuses a `--create` whose secret or shared settings differ from the stored ones, which the next plain start would
 /// use.
 fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
-    let (secret, shared) = (Stored::JOINED.secret_file(data), Stored::JOINED.settings_file(data));
+    let (secret, shared) =
+        (JoinFiles::JOINED.secret_file(data), JoinFiles::JOINED.settings_file(data));
     let refuse = |flag: &str, file: &Path| {
         Err(Exit::Refused.because(format!(
             "this directory has a cluster already, stored without that --{flag}. Leave the flag out, change {}, \
@@ -165,7 +166,7 @@ pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
 /// because a scratch node could then retire that member and write to its cluster.
 fn ignored_member(settings: &Settings) -> Option<String> {
     let data = settings.instance().directory(settings.first_directory());
-    let secret = Stored::JOINED.secret_file(&data);
+    let secret = JoinFiles::JOINED.secret_file(&data);
     (secret.exists() && knows_members(&data) && lock_holder(&data).is_none()).then(|| {
         format!(
             "--durability none ignores {}, which holds this member's secret and data, so the node has no peers. \
@@ -177,7 +178,8 @@ fn ignored_member(settings: &Settings) -> Option<String> {
 
 /// Replaces the stored secret with the one from `--join --merge`, once the node replicates with a peer that has it.
 pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
-    let is_merging = |data: &&Path| settings.secret_file == Some(Stored::MERGING.secret_file(data));
+    let is_merging =
+        |data: &&Path| settings.secret_file == Some(JoinFiles::MERGING.secret_file(data));
     let Some(data) = settings.data_directory().filter(is_merging) else { return };
     let is_replicating = || {
         let guard = node.home().lock();
@@ -187,9 +189,10 @@ pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
     while !is_replicating() {
         task::sleep(MERGE_POLL_INTERVAL).await;
     }
-    let renamed = [Stored::secret_file, Stored::settings_file].into_iter().try_for_each(|file| {
-        system::rename(file(Stored::MERGING, data), file(Stored::JOINED, data))
-    });
+    let renamed =
+        [JoinFiles::secret_file, JoinFiles::settings_file].into_iter().try_for_each(|file| {
+            system::rename(file(JoinFiles::MERGING, data), file(JoinFiles::JOINED, data))
+        });
     match renamed.and_then(|()| system::sync_directory(data)) {
         Ok(()) => log::info!("merged; later starts need neither --join nor --merge"),
         Err(error) => log::error!("cannot store the new secret in {}: {error}", data.display()),

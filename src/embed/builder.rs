@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use self::entrance::Entrance;
+use self::entrance::Enrollment;
 use super::db::{Db, Listeners};
 use super::error::Error;
 use super::inviter::Inviter;
@@ -41,7 +41,7 @@ pub struct Builder {
     syncs_every_write: bool,
     merges: bool,
     secret_file: Option<PathBuf>,
-    entrance: Option<Entrance>,
+    enrollment: Option<Enrollment>,
     clock: Option<Clock>,
     is_eager: bool,
     /// Has no setter: it comes only from the settings of a joined cluster.
@@ -68,7 +68,7 @@ impl Builder {
             syncs_every_write: false,
             merges: false,
             secret_file: None,
-            entrance: None,
+            enrollment: None,
             clock: None,
             is_eager: true,
             conditional_writes: None,
@@ -106,7 +106,7 @@ impl Builder {
     ///
     /// The node then listens on `0.0.0.0:7400` and discovers peers on the LAN by default.
     pub fn create(self) -> Self {
-        Self { entrance: Some(Entrance::Create), ..self }
+        Self { enrollment: Some(Enrollment::Create), ..self }
     }
 
     /// Joins a cluster with a code from [`Db::invite`] or `quorumor invite`, and takes its secret and shared settings.
@@ -115,7 +115,7 @@ impl Builder {
     /// A [data directory](Self::data_dir) keeps them, so later starts work offline, with or without the code.
     pub fn join(self, code: impl AsRef<str>) -> Self {
         let code = code.as_ref().parse().map_err(|why| format!("the code cannot be used: {why}"));
-        Self { entrance: Some(Entrance::Join(code)), ..self }
+        Self { enrollment: Some(Enrollment::Join(code)), ..self }
     }
 
     /// Sets the clock that stamps writes in eventual mode. All members should have the same.
@@ -212,7 +212,7 @@ impl Builder {
     /// [`Error::Invalid`] for a bad setting, and [`Error::Start`] if a file, a port or the code cannot be used.
     /// Nothing is left running or locked.
     pub async fn start(mut self) -> Result<Db, Error> {
-        self.entrance = self.entrance.take().or_else(|| self.earlier_entrance());
+        self.enrollment = self.enrollment.take().or_else(|| self.stored_enrollment());
         self.check().map_err(Error::Invalid)?;
         let secret = Box::pin(self.obtain_secret()).await?;
         // Check again, now that the cluster's shared settings are filled in.
@@ -248,7 +248,7 @@ impl Builder {
     }
 
     fn has_secret(&self) -> bool {
-        self.secret_file.is_some() || self.entrance.is_some()
+        self.secret_file.is_some() || self.enrollment.is_some()
     }
 
     fn has_discovery(&self) -> bool {
@@ -271,7 +271,7 @@ impl Builder {
         let problem = if !is_loopback && !self.has_secret() {
             "other machines can reach the `listen` address: use `create`, `join` or `secret_file`, or listen on \
              127.0.0.1"
-        } else if self.secret_file.is_some() && self.entrance.is_some() {
+        } else if self.secret_file.is_some() && self.enrollment.is_some() {
             "`create` and `join` obtain the secret: remove `secret_file`"
         } else if is_loopback && self.discovery == Some(true) {
             "discovery needs `create`, `join` or `secret_file`, and a `listen` address that is not loopback"

@@ -63,7 +63,7 @@ impl Client {
 
     /// Returns the string at `key`.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
-        optional(self.execute(&Operation::Text(Text::Get(word(&key)))).await?)
+        optional(self.execute(&Operation::Text(Text::Get(argument(&key)))).await?)
     }
 
     /// Replaces whatever `key` holds with a string, and removes its TTL.
@@ -72,7 +72,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Receipt, Error> {
-        self.put(word(&key), word(&value), Expiry::None).await
+        self.put(argument(&key), argument(&value), Expiry::None).await
     }
 
     /// Returns the value that [`set_typed`](Self::set_typed) wrote, up to 128 levels deep, or 384 if
@@ -120,12 +120,12 @@ impl Client {
                 "a TTL of {ttl:?} is out of range: give at least 1 ms, or use `set` for no expiry"
             )));
         };
-        self.put(word(&key), word(&value), Expiry::Ends(Ends::After(ms))).await
+        self.put(argument(&key), argument(&value), Expiry::Ends(Ends::After(ms))).await
     }
 
     /// Deletes a key of any type, and returns whether it existed.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
-        self.flag(Operation::Keys(Keys::Delete(vec![word(&key)]))).await
+        self.execute_bool(Operation::Keys(Keys::Delete(vec![argument(&key)]))).await
     }
 
     /// Sets `key` if it holds `expected`, and returns whether it did. `None` expects no key.
@@ -138,7 +138,7 @@ impl Client {
         expected: Option<&[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<bool, Error> {
-        let (key, value) = (word(&key), word(&value));
+        let (key, value) = (argument(&key), argument(&value));
         for _ in 0..COMPARE_ATTEMPTS_MAX {
             let (current, version) = self.versioned(key).await?;
             if self.0.node.mode() == Mode::Eventual {
@@ -161,7 +161,9 @@ impl Client {
     ///
     /// In eventual mode concurrent increments all count, but two nodes may return the same value.
     pub async fn increment(&self, key: impl AsRef<[u8]>, amount: i64) -> Result<i64, Error> {
-        integer(self.execute(&Operation::Text(Text::Add { key: word(&key), by: amount })).await?)
+        integer(
+            self.execute(&Operation::Text(Text::Add { key: argument(&key), by: amount })).await?,
+        )
     }
 
     /// Returns a counter's value, or 0 if there is no such key.
@@ -177,7 +179,11 @@ impl Client {
         field: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<bool, Error> {
-        self.flag(Operation::Hash(Hash::Set(word(&key), vec![(word(&field), word(&value))]))).await
+        self.execute_bool(Operation::Hash(Hash::Set(
+            argument(&key),
+            vec![(argument(&field), argument(&value))],
+        )))
+        .await
     }
 
     /// Returns a field of a hash.
@@ -186,7 +192,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         field: impl AsRef<[u8]>,
     ) -> Result<Option<Vec<u8>>, Error> {
-        optional(self.execute(&Operation::Hash(Hash::Get(word(&key), word(&field)))).await?)
+        optional(self.execute(&Operation::Hash(Hash::Get(argument(&key), argument(&field)))).await?)
     }
 
     /// Removes a field of a hash, and returns whether it existed.
@@ -195,7 +201,8 @@ impl Client {
         key: impl AsRef<[u8]>,
         field: impl AsRef<[u8]>,
     ) -> Result<bool, Error> {
-        self.flag(Operation::Hash(Hash::Delete(word(&key), vec![word(&field)]))).await
+        self.execute_bool(Operation::Hash(Hash::Delete(argument(&key), vec![argument(&field)])))
+            .await
     }
 
     /// Returns all fields of a hash with their values.
@@ -203,7 +210,7 @@ impl Client {
         &self,
         key: impl AsRef<[u8]>,
     ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
-        let answer = self.execute(&Operation::Hash(Hash::All(word(&key)))).await?;
+        let answer = self.execute(&Operation::Hash(Hash::All(argument(&key)))).await?;
         let mut flat = strings(answer)?.into_iter();
         Ok(std::iter::from_fn(|| flat.next().zip(flat.next())).collect())
     }
@@ -214,7 +221,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         element: impl AsRef<[u8]>,
     ) -> Result<usize, Error> {
-        let (key, elements) = (word(&key), vec![word(&element)]);
+        let (key, elements) = (argument(&key), vec![argument(&element)]);
         let push = Operation::Lists(Lists::Push { key, elements, end: End::Right, present: false });
         usize::try_from(integer(self.execute(&push).await?)?).map_err(|_| Error::malformed())
     }
@@ -222,7 +229,7 @@ impl Client {
     /// Removes and returns the first element of a list. In eventual mode it fails with
     /// [`Error::NeedsStrong`].
     pub async fn list_pop(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
-        let pop = Lists::Pop { key: word(&key), end: End::Left, count: None };
+        let pop = Lists::Pop { key: argument(&key), end: End::Left, count: None };
         optional(self.execute(&Operation::Lists(pop)).await?)
     }
 
@@ -234,7 +241,7 @@ impl Client {
         first: i64,
         last: i64,
     ) -> Result<Vec<Vec<u8>>, Error> {
-        strings(self.execute(&Operation::Lists(Lists::Range(word(&key), first, last))).await?)
+        strings(self.execute(&Operation::Lists(Lists::Range(argument(&key), first, last))).await?)
     }
 
     /// Adds a member to a set, and returns whether it is new.
@@ -243,7 +250,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         member: impl AsRef<[u8]>,
     ) -> Result<bool, Error> {
-        self.flag(Operation::Sets(Sets::Add(word(&key), vec![word(&member)]))).await
+        self.execute_bool(Operation::Sets(Sets::Add(argument(&key), vec![argument(&member)]))).await
     }
 
     /// Removes a member from a set, and returns whether it was there.
@@ -252,7 +259,8 @@ impl Client {
         key: impl AsRef<[u8]>,
         member: impl AsRef<[u8]>,
     ) -> Result<bool, Error> {
-        self.flag(Operation::Sets(Sets::Remove(word(&key), vec![word(&member)]))).await
+        self.execute_bool(Operation::Sets(Sets::Remove(argument(&key), vec![argument(&member)])))
+            .await
     }
 
     /// Returns whether a set has this member.
@@ -261,12 +269,12 @@ impl Client {
         key: impl AsRef<[u8]>,
         member: impl AsRef<[u8]>,
     ) -> Result<bool, Error> {
-        self.flag(Operation::Sets(Sets::Contains(word(&key), word(&member)))).await
+        self.execute_bool(Operation::Sets(Sets::Contains(argument(&key), argument(&member)))).await
     }
 
     /// Returns all members of a set.
     pub async fn set_members(&self, key: impl AsRef<[u8]>) -> Result<BTreeSet<Vec<u8>>, Error> {
-        let answer = self.execute(&Operation::Sets(Sets::Members(word(&key)))).await?;
+        let answer = self.execute(&Operation::Sets(Sets::Members(argument(&key)))).await?;
         Ok(strings(answer)?.into_iter().collect())
     }
 
@@ -292,7 +300,7 @@ impl Client {
         Ok(Receipt(written.map(|(stamp, _)| stamp)))
     }
 
-    async fn flag(&self, operation: Operation<'_>) -> Result<bool, Error> {
+    async fn execute_bool(&self, operation: Operation<'_>) -> Result<bool, Error> {
         Ok(integer(self.execute(&operation).await?)? > 0)
     }
 
@@ -307,7 +315,7 @@ impl Client {
     }
 }
 
-fn word(bytes: &impl AsRef<[u8]>) -> Argument<'_> {
+fn argument(bytes: &impl AsRef<[u8]>) -> Argument<'_> {
     Argument(bytes.as_ref())
 }
 

@@ -192,10 +192,10 @@ impl Db {
                 task::sleep(POLL_INTERVAL).await;
             }
         };
-        let outcome = self.within(within, ready).await?;
+        let outcome = self.with_timeout(within, ready).await?;
         outcome.ok_or_else(|| {
-            let verdict = verdict::of(self.node().admin());
-            let reason = if verdict.is_serving() { reason } else { verdict.to_string() };
+            let diagnosis = verdict::of(self.node().admin());
+            let reason = if diagnosis.is_serving() { reason } else { diagnosis.to_string() };
             Error::Timeout(format!("the node is not ready: {reason}"))
         })
     }
@@ -205,7 +205,7 @@ impl Db {
         let linked = async {
             while self.node().meet(count, Some(Instant::now() + POLL_INTERVAL)).await < count {}
         };
-        let outcome = self.within(within, linked).await?;
+        let outcome = self.with_timeout(within, linked).await?;
         outcome.ok_or_else(|| Error::Timeout(format!("fewer than {count} peers are linked")))
     }
 
@@ -221,7 +221,7 @@ impl Db {
                 self.node().requests().wait_copies(&writes, peers, None).await;
             }
         };
-        let outcome = self.within(within, replicated).await?;
+        let outcome = self.with_timeout(within, replicated).await?;
         outcome.ok_or_else(|| Error::Timeout(format!("fewer than {peers} peers have the writes")))
     }
 
@@ -231,7 +231,7 @@ impl Db {
         let converged = async {
             while !self.node().agreement(Instant::now() + AGREEMENT_TIME).await.is_unanimous() {}
         };
-        let outcome = self.within(within, converged).await?;
+        let outcome = self.with_timeout(within, converged).await?;
         outcome.ok_or_else(|| Error::Timeout("the peers differ, or none is linked".to_owned()))
     }
 
@@ -308,7 +308,7 @@ impl Db {
     }
 
     /// Runs `wait`. Returns `None` if the time runs out.
-    async fn within(
+    async fn with_timeout(
         &self,
         time: Duration,
         wait: impl Future<Output = ()>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_lock::{Mutex, MutexGuard};
 
 use super::error::Error;
-use super::joined::{CODE_LIFETIME_MAX, Terms};
+use super::joined::{CODE_LIFETIME_MAX, InvitationPayload};
 use super::replica::Replica;
 use crate::net::invitation::{Code, End, GUESSES_MAX, Invitation};
 use crate::task::{self, JoinHandle};
@@ -47,9 +47,9 @@ impl Inviter {
                 "cannot listen on TCP {address}: {why}; free that port, or set `listen`"
             ))
         })?;
-        let terms = Terms::encode(secret, &self.settings);
+        let payload = InvitationPayload::encode(secret, &self.settings);
         *serving = Some(task::spawn(async move {
-            let served = invitation.serve(&terms, machines, |(name, address)| match name {
+            let served = invitation.serve(&payload, machines, |(name, address)| match name {
                 Some(name) => log::info!("admitted {name:?} at {}", address.ip()),
                 None => log::warn!("a wrong code from {}", address.ip()),
             });

@@ -29,7 +29,7 @@ const SEARCHES: usize = 3;
 
 /// The payload of an invitation, encoded as MessagePack with field names.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Terms {
+pub(crate) struct InvitationPayload {
     secret: String,
     /// The settings that all members must share, as TOML.
     settings: String,
@@ -58,9 +58,9 @@ pub(crate) enum JoinError {
 
 /// A secret file and a settings file in the data directory, identified by their common stem.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stored(&'static str);
+pub(crate) struct JoinFiles(&'static str);
 
-impl Stored {
+impl JoinFiles {
     /// The files that a normal start uses.
     pub(crate) const JOINED: Self = Self("joined");
     /// The files from `--join --merge`. They replace `JOINED` once the merge has succeeded.
@@ -96,43 +96,45 @@ impl Stored {
     }
 }
 
-impl Terms {
+impl InvitationPayload {
     pub(crate) fn encode(secret: &Secret, settings: &str) -> Vec<u8> {
-        let terms = Self { secret: secret.to_text(), settings: settings.to_owned() };
-        rmp_serde::to_vec_named(&terms).expect("two strings can be encoded")
+        let payload = Self { secret: secret.to_text(), settings: settings.to_owned() };
+        rmp_serde::to_vec_named(&payload).expect("two strings can be encoded")
     }
 }
 
-/// Redeems `code` at the inviter. It tries `addresses` and the speculative addresses in `guesses`, and then searches
+/// Redeems `code` at the inviter. It tries `addresses` and the speculative addresses in `likely_addresses`, and then searches
 /// the LAN of a node that listens at `lan`. The error mentions a speculative address only if an inviter answered there.
 pub(crate) async fn redeem(
     code: Code,
     name: &str,
-    mut guesses: Vec<SocketAddr>,
+    mut likely_addresses: Vec<SocketAddr>,
     mut addresses: Vec<SocketAddr>,
     lan: Option<SocketAddr>,
 ) -> Result<Admission, JoinError> {
     let mut searches = lan.into_iter().cycle().take(SEARCHES);
-    let mut misses = Misses::default();
-    let (inviter, terms) = loop {
-        let tried = [std::mem::take(&mut guesses), addresses.clone()].concat();
+    let mut failures = Misses::default();
+    let (inviter, payload) = loop {
+        let tried = [std::mem::take(&mut likely_addresses), addresses.clone()].concat();
         match invitation::redeem(code, name, &tried).await {
             Ok(redeemed) => break redeemed,
             Err(Refused::WrongCode) => return Err(JoinError::WrongCode),
             Err(Refused::NoInviter(Misses(mut more))) => {
-                more.retain(|address, miss| addresses.contains(address) || miss.is_of_inviter());
-                misses.0.extend(more);
+                more.retain(|address, failure| {
+                    addresses.contains(address) || failure.is_of_inviter()
+                });
+                failures.0.extend(more);
             }
         }
         let Some(listen) = searches.next() else {
             let is_denied =
-                !misses.0.values().any(Miss::is_of_inviter) && lan.is_some_and(is_lan_denied);
-            return Err(if is_denied { JoinError::Denied } else { JoinError::NoInviter(misses) });
+                !failures.0.values().any(Miss::is_of_inviter) && lan.is_some_and(is_lan_denied);
+            return Err(if is_denied { JoinError::Denied } else { JoinError::NoInviter(failures) });
         };
         addresses = invitation::browse(listen).await;
     };
-    let Terms { secret, mut settings } =
-        crate::msgpack::decode_named(&terms).map_err(|_| JoinError::Unreadable)?;
+    let InvitationPayload { secret, mut settings } =
+        crate::msgpack::decode_named(&payload).map_err(|_| JoinError::Unreadable)?;
     if inviter.is_ipv4() || !is_link_local(inviter.ip()) {
         settings =
             format!("peer = [\"{}\"]\n{settings}", SocketAddr::new(inviter.ip(), inviter.port()));

@@ -168,12 +168,12 @@ impl Replica {
             return false;
         }
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
-        let entered = self.node.enter();
-        match entered.shard().unready(now) {
+        let guard = self.node.enter();
+        match guard.shard().unready(now) {
             Some(Unready::Behind) => true,
             Some(Unready::Alone) if self.began_empty => expects_peers,
             Some(Unready::Alone | Unready::Linking) => {
-                expects_peers && entered.shard().store().keys_live() == 0
+                expects_peers && guard.shard().store().keys_live() == 0
             }
             _ => {
                 self.has_caught_up.store(true, Ordering::Relaxed);

@@ -34,7 +34,7 @@ use super::Exit;
 use super::exit::{json_text, print};
 use super::node::problems;
 use super::settings::{Settings, parse};
-use super::stored::{self, Stored};
+use super::stored::{self, JoinFiles};
 use crate::text::printable;
 
 /// How long an external program, such as `nft`, may run.
@@ -144,7 +144,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     let running = queried.ok();
     let settings = match &running {
         Some(node) => node.resolve_settings(given),
-        None => Stored::JOINED.complete(given),
+        None => JoinFiles::JOINED.complete(given),
     };
     let settings = match settings {
         Ok(settings) => settings,

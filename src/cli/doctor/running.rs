@@ -14,7 +14,7 @@ use crate::cli::client::{Endpoint, FetchError, REMOTE_ADVICE, fetch};
 use crate::cli::instance::Instance;
 use crate::cli::settings::Settings;
 use crate::cli::settings::parse::Listen;
-use crate::cli::stored::Stored;
+use crate::cli::stored::JoinFiles;
 use crate::protocol::config::Durability;
 use crate::protocol::model::estimate::LOSS_NOTABLE;
 use crate::storage::lock_holder;
@@ -50,7 +50,7 @@ impl RunningNode {
     /// the user has named a directory.
     pub(super) fn resolve_settings(&self, mut given: Settings) -> Result<Settings, Exit> {
         if given.data.is_some() || given.data_directory().is_none() {
-            return Stored::JOINED.complete(given).map(|it| self.complete(it));
+            return JoinFiles::JOINED.complete(given).map(|it| self.complete(it));
         }
         // Prefer the first path, because the second may be relative to another working directory.
         let paths = [&self.invitation["data"], &self.status["storage"]["directory"]];
@@ -60,7 +60,7 @@ impl RunningNode {
             // The node runs in memory, or this account cannot read its directory.
             (given.durability, given.salvage) = (Some(Durability::None), false);
         }
-        Stored::JOINED.complete(self.complete(given))
+        JoinFiles::JOINED.complete(self.complete(given))
     }
 
     pub(super) fn has_secret(&self) -> bool {

@@ -10,7 +10,7 @@ use crate::cli::Exit;
 use crate::cli::join::{self, BY_FACETWIT, JoiningProgram};
 use crate::cli::node::occupied;
 use crate::cli::settings::Settings;
-use crate::cli::stored::{self, Stored, is_used};
+use crate::cli::stored::{self, JoinFiles, is_used};
 use crate::net::Secret;
 use crate::net::invitation::Code;
 use crate::server::admin::cluster_file::ClusterRecord;
@@ -25,7 +25,7 @@ const CREATED: &str = "# The settings of the group that was created here.\n";
 /// Creates a group, or resumes the last one that was created here. Also returns whether to print an invitation code.
 pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
     let first = stored::directory_for("--create", &settings)?;
-    let is_taken = |it: &Path| is_used(it) || Stored::JOINED.secret_file(it).exists();
+    let is_taken = |it: &Path| is_used(it) || JoinFiles::JOINED.secret_file(it).exists();
     let created = latest(first, |it| join::is_marked(it, CREATED));
     let data = Some(created.unwrap_or_else(|| next_free(first, is_taken)));
     let settings = Settings { data, ..settings };
@@ -35,7 +35,7 @@ pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
             "resuming this folder's group; `quorumor invite` adds a laptop. For a new group, use a new folder"
         );
     }
-    Ok((Stored::JOINED.complete(settings)?, invites))
+    Ok((JoinFiles::JOINED.complete(settings)?, invites))
 }
 
 /// Joins with `code` unless that was done before, and chooses the directory for the secret.

@@ -12,7 +12,7 @@ use crate::cli::addresses::as_peers;
 use crate::cli::defaults::{DATA_DIRECTORY, HTTP_PORT, http_flag};
 use crate::cli::instance::Instance;
 use crate::cli::settings::{HttpAuth, Settings, YesNo, tls};
-use crate::cli::stored::{self, Stored};
+use crate::cli::stored::{self, JoinFiles};
 use crate::protocol::config::Durability;
 use crate::server::Node;
 use crate::server::admin::cluster_file::ClusterRecord;
@@ -36,7 +36,7 @@ pub(super) fn kept_by_create(data: &Path) -> Option<String> {
     if !stored::is_used(data) {
         return None;
     }
-    let secret = match Stored::JOINED.secret_file(data).exists() {
+    let secret = match JoinFiles::JOINED.secret_file(data).exists() {
         true => "kept the secret,",
         false => "stored a secret and kept",
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use crate::cli::settings::Settings;
-use crate::cli::stored::Stored;
+use crate::cli::stored::JoinFiles;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::storage::{self, Examined};
 use crate::system::{self, advice::quoted};
@@ -27,7 +27,7 @@ impl PreviousDirectory {
         let own = settings.first_directory().canonicalize().ok();
         let path = text::read(&record_path()?, SMALL_FILE_BYTES_MAX).ok()?;
         let other = Path::new(&path).canonicalize().ok().filter(|it| Some(it) != own.as_ref())?;
-        let has_secret = Stored::JOINED.secret_file(&other).exists()
+        let has_secret = JoinFiles::JOINED.secret_file(&other).exists()
             || ClusterRecord::read(&other).is_some_and(|it| it.had_secret());
         Some(Self { path, is_preferred: has_secret && settings.secret_file.is_none() })
     }

@@ -18,7 +18,7 @@ use super::earlier::is_new;
 use crate::cli::Exit;
 use crate::cli::instance::Instance;
 use crate::cli::settings::{PeerAddress, Settings};
-use crate::cli::stored::{self, Stored};
+use crate::cli::stored::{self, JoinFiles};
 use crate::embed::PEER_PORT;
 use crate::protocol::id::NodeId;
 use crate::server::Node;
@@ -50,7 +50,7 @@ impl Record {
 
     /// Updates `secret_file` to the secret's current path, in case `directory` or its parent was moved.
     fn relocated(self, directory: &Path) -> Self {
-        let stored = Stored::JOINED.secret_file(directory);
+        let stored = JoinFiles::JOINED.secret_file(directory);
         let name = self.secret_file.as_deref().and_then(Path::file_name);
         let in_folder = self.secret_in_folder.as_ref().map(|it| directory.with_file_name(it));
         let candidates = [in_folder, Some(stored).filter(|it| it.file_name() == name)];
@@ -159,7 +159,7 @@ fn shared(settings: &Settings) -> Option<Settings> {
 /// directory.
 pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
     let lacks_secret =
-        |data| settings.secret_file.is_none() && !Stored::JOINED.secret_file(data).exists();
+        |data| settings.secret_file.is_none() && !JoinFiles::JOINED.secret_file(data).exists();
     if settings.data_directory().is_some_and(lacks_secret)
         && let Some(shared) = shared(settings).filter(|it| it.secret_file.is_some())
     {

@@ -11,7 +11,7 @@ use toml::{Table, Value};
 
 use super::{Builder, PEER_PORT};
 use crate::embed::error::Error;
-use crate::embed::joined::{self, Admission, JoinError, Stored};
+use crate::embed::joined::{self, Admission, JoinError, JoinFiles};
 use crate::net::Secret;
 use crate::net::invitation::Code;
 use crate::server::Layout;
@@ -21,11 +21,11 @@ use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
 /// Marks a settings file that a `Builder` has written. A file written by the command line is used only after `create`
 /// or `join`, because a program that just opens such a directory must not begin to listen on the LAN.
-const BY_BUILDER: &str = "# A program that embeds a node starts as this member.\n";
+const BUILDER_MARKER: &str = "# A program that embeds a node starts as this member.\n";
 
 /// How a node without a secret file gets its secret. `Join` holds the code, or its parse error for `start` to report.
 #[derive(Clone, Debug)]
-pub(super) enum Entrance {
+pub(super) enum Enrollment {
     Create,
     Join(Result<Code, String>),
 }
@@ -33,16 +33,16 @@ pub(super) enum Entrance {
 impl Builder {
     /// Returns `Create` if an earlier start through a `Builder` has stored a secret, so that the node resumes that
     /// cluster.
-    pub(super) fn earlier_entrance(&self) -> Option<Entrance> {
+    pub(super) fn stored_enrollment(&self) -> Option<Enrollment> {
         let data = self.data_dir.as_deref().filter(|_| self.secret_file.is_none())?;
-        let is_stored =
-            Stored::JOINED.secret_file(data).exists() && Stored::JOINED.has_line(data, BY_BUILDER);
-        is_stored.then_some(Entrance::Create)
+        let is_stored = JoinFiles::JOINED.secret_file(data).exists()
+            && JoinFiles::JOINED.has_line(data, BUILDER_MARKER);
+        is_stored.then_some(Enrollment::Create)
     }
 
     /// Returns the secret, and fills in the settings that come with it.
     pub(super) async fn obtain_secret(&mut self) -> Result<Option<Secret>, Error> {
-        let code = match self.entrance.clone() {
+        let code = match self.enrollment.clone() {
             None => {
                 return self
                     .secret_file
@@ -51,13 +51,13 @@ impl Builder {
                     .transpose()
                     .map_err(Error::start);
             }
-            Some(Entrance::Create) => None,
-            Some(Entrance::Join(code)) => Some(code.map_err(Error::Invalid)?),
+            Some(Enrollment::Create) => None,
+            Some(Enrollment::Join(code)) => Some(code.map_err(Error::Invalid)?),
         };
         let (data, heading) =
             (self.data_dir.clone(), code.map(joined::heading).unwrap_or_default());
-        if let Some(data) = data.as_deref().filter(|it| Stored::JOINED.secret_file(it).exists())
-            && (code.is_none() || Stored::JOINED.has_line(data, &heading))
+        if let Some(data) = data.as_deref().filter(|it| JoinFiles::JOINED.secret_file(it).exists())
+            && (code.is_none() || JoinFiles::JOINED.has_line(data, &heading))
         {
             return self.resume(data).map(Some);
         }
@@ -78,9 +78,11 @@ impl Builder {
         };
         self.adopt(&settings, true).map_err(|_| Error::start(JoinError::Unreadable))?;
         if let Some(directory) = directory {
-            let text =
-                heading + BY_BUILDER + &joined::toml_line("name", self.name.clone()) + &settings;
-            Stored::JOINED.write(&directory, &secret, &text).map_err(Error::start)?;
+            let text = heading
+                + BUILDER_MARKER
+                + &joined::toml_line("name", self.name.clone())
+                + &settings;
+            JoinFiles::JOINED.write(&directory, &secret, &text).map_err(Error::start)?;
         }
         Ok(Some(secret))
     }
@@ -100,20 +102,20 @@ impl Builder {
     }
 
     fn resume(&mut self, data: &Path) -> Result<Secret, Error> {
-        let file = Stored::JOINED.settings_file(data);
+        let file = JoinFiles::JOINED.settings_file(data);
         let text = text::read(&file, SMALL_FILE_BYTES_MAX).map_err(|why| why.to_string());
         // The inviter is needed as a peer only until the first link. Before that the node knows no other member, and
         // would start a cluster of its own.
         let adopted = text.and_then(|text| self.adopt(&text, !joined::knows_members(data)));
         adopted.map_err(|why| Error::start(format!("{}: {why}", file.display())))?;
-        Secret::read(&Stored::JOINED.secret_file(data)).map_err(Error::start)
+        Secret::read(&JoinFiles::JOINED.secret_file(data)).map_err(Error::start)
     }
 
     /// Opens the data directory, and checks that a new secret may be stored in it.
     fn open_unused(&self, data: &Path, joins: bool) -> Result<Directory, Error> {
         let directory = Directory::open(data).map_err(Error::start)?;
         let is_used = joined::is_used(data);
-        let problem = if joins && is_used && Stored::JOINED.secret_file(data).exists() {
+        let problem = if joins && is_used && JoinFiles::JOINED.secret_file(data).exists() {
             "already belongs to a cluster: start without the code to stay in it, or join with a new `data_dir`"
         } else if joins && is_used && !self.merges {
             "already has data: join with a new `data_dir`, or set `merge` to bring the data along"
@@ -146,12 +148,12 @@ impl Builder {
     /// Fills the settings that the program has not set from `toml`.
     fn adopt(&mut self, toml: &str, needs_peers: bool) -> Result<(), String> {
         let table: Table = toml::from_str(toml).map_err(|why| why.to_string())?;
-        fill(&mut self.cluster, &table, "cluster")?;
-        fill(&mut self.conditional_writes, &table, "conditional-writes")?;
-        fill(&mut self.clock, &table, "clock")?;
-        fill(&mut self.voters, &table, "voters")?;
-        fill(&mut self.shards, &table, "shards")?;
-        fill(&mut self.replicas, &table, "replicas")?;
+        set_if_unset(&mut self.cluster, &table, "cluster")?;
+        set_if_unset(&mut self.conditional_writes, &table, "conditional-writes")?;
+        set_if_unset(&mut self.clock, &table, "clock")?;
+        set_if_unset(&mut self.voters, &table, "voters")?;
+        set_if_unset(&mut self.shards, &table, "shards")?;
+        set_if_unset(&mut self.replicas, &table, "replicas")?;
         if let Some(peers) = table.get("peer").filter(|_| needs_peers && self.peers.is_empty()) {
             let peers = peers.as_array().map_or(std::slice::from_ref(peers), Vec::as_slice);
             self.peers.extend(peers.iter().filter_map(Value::as_str).map(str::to_owned));
@@ -160,7 +162,7 @@ impl Builder {
     }
 }
 
-fn fill<T: FromStr<Err: Display>>(
+fn set_if_unset<T: FromStr<Err: Display>>(
     setting: &mut Option<T>,
     table: &Table,
     name: &str,
