@@ -19,8 +19,8 @@ struct State {
     /// The steps that have reached their end.
     finished: Vec<Step>,
     /// The ids of the latest step and of the latest prompt.
-    runs: u32,
-    turns: u32,
+    last_run_id: u32,
+    last_prompt_id: u32,
 }
 
 #[derive(Debug, Serialize)]
@@ -65,8 +65,8 @@ impl Guide {
     /// Starts a new report and returns its id. This cancels a step that is waiting at a prompt.
     pub(super) fn begin(&self, step: Step) -> u32 {
         let mut state = self.0.lock();
-        let id = state.runs.wrapping_add(1);
-        state.runs = id;
+        let id = state.last_run_id.wrapping_add(1);
+        state.last_run_id = id;
         state.report = Some(Report { id, step, running: true, lines: Vec::new(), prompt: None });
         id
     }
@@ -75,18 +75,23 @@ impl Guide {
         self.0.lock().report = None;
     }
 
-    pub(super) fn say(&self, id: u32, line: Line) {
+    pub(super) fn add_line(&self, id: u32, line: Line) {
         if let Some(report) = self.0.lock().report.as_mut().filter(|it| it.id == id) {
             report.lines.push(line);
         }
     }
 
     /// Shows a prompt. The channel closes without a reply if another step begins.
-    pub(super) fn ask(&self, id: u32, text: String, choices: Vec<String>) -> Receiver<Reply> {
+    pub(super) fn show_prompt(
+        &self,
+        id: u32,
+        text: String,
+        choices: Vec<String>,
+    ) -> Receiver<Reply> {
         let ((reply, receiver), state) = (channel::bounded(1), &mut *self.0.lock());
         if let Some(report) = state.report.as_mut().filter(|it| it.id == id) {
-            state.turns = state.turns.wrapping_add(1);
-            report.prompt = Some(Prompt { turn: state.turns, text, choices, reply });
+            state.last_prompt_id = state.last_prompt_id.wrapping_add(1);
+            report.prompt = Some(Prompt { turn: state.last_prompt_id, text, choices, reply });
         }
         receiver
     }

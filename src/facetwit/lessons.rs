@@ -25,26 +25,26 @@ const WINNERS: usize = 5;
 
 /// Compares the loss of a peer in a partitioned and in a replicated cluster.
 pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
-    script.say(Action(
+    script.add_line(Action(
         "Start a second real cluster, which splits the profiles: one copy of each.".into(),
     ));
-    let split = start(Layout::new(3, 1).ok()).await?;
+    let partitioned = start(Layout::new(3, 1).ok()).await?;
     // On a LAN the page cannot stop another laptop, so it starts a local cluster instead.
-    let copied = match script.cluster().is_local() {
+    let replicated = match script.cluster().is_local() {
         true => script.prepare(Mode::Eventual).await.map(|()| script.cluster().clone()),
         false => start(None).await,
     };
-    let result = match copied {
-        Ok(copied) => {
-            let result = compare(script, &split, &copied).await;
+    let result = match replicated {
+        Ok(replicated) => {
+            let result = compare(script, &partitioned, &replicated).await;
             if !script.cluster().is_local() {
-                copied.close().await;
+                replicated.close().await;
             }
             result
         }
         Err(error) => Err(error),
     };
-    split.close().await;
+    partitioned.close().await;
     result
 }
 
@@ -55,11 +55,15 @@ async fn start(layout: Option<Layout>) -> Result<Cluster, Error> {
     started.map_err(|error| Error::Unavailable(format!("Cannot start a cluster: {error}.")))
 }
 
-async fn compare(script: &Script, split: &Cluster, copied: &Cluster) -> Result<(), Error> {
-    let profiles = script.until("the partitioned cluster", || spread(split)).await?;
+async fn compare(
+    script: &Script,
+    partitioned: &Cluster,
+    replicated: &Cluster,
+) -> Result<(), Error> {
+    let profiles = script.until("the partitioned cluster", || pick_profiles(partitioned)).await?;
     let count = profiles.len();
-    for cluster in [split, copied] {
-        let [first, ..] = trio(cluster)?;
+    for cluster in [partitioned, replicated] {
+        let [first, ..] = three_peers(cluster)?;
         for (profile, _) in &profiles {
             let written = || async {
                 store::comment(cluster, first.id, profile, "Visitor", "Hello").await.ok()
@@ -67,31 +71,37 @@ async fn compare(script: &Script, split: &Cluster, copied: &Cluster) -> Result<(
             script.until("a comment", written).await?;
         }
     }
-    script.say(Action(format!("Comment on {count} profiles, in both clusters.")));
+    script.add_line(Action(format!("Comment on {count} profiles, in both clusters.")));
     let headings = ["Profile", "Split", "Copied"].map(str::to_owned);
-    let places = profiles
+    let placements = profiles
         .iter()
         .map(|(name, holder)| vec![name.clone(), format!("on {holder}"), "on A, B, C".to_owned()]);
-    script.say(Table([headings.to_vec()].into_iter().chain(places).collect()));
+    script.add_line(Table([headings.to_vec()].into_iter().chain(placements).collect()));
     let question = format!("C fails in both. How many of the {count} profiles can you still read?");
     let choices = ["All, in both", "All if copied, fewer if split", "Fewer, in both"];
     let prediction = script.predict(&question, &choices).await?;
     script.next("Stop C in both clusters, and read every profile at A.".to_owned()).await?;
-    let (in_split, in_copied) =
-        (readable(split, &profiles).await?, readable(copied, &profiles).await?);
+    let (in_partitioned, in_replicated) =
+        (readable(partitioned, &profiles).await?, readable(replicated, &profiles).await?);
 
-    let word = |is_read: &bool| if *is_read { "✓ read" } else { "✕ down" }.to_owned();
-    let rows =
-        profiles.iter().zip(&in_split).zip(&in_copied).map(|(((name, holder), split), copied)| {
-            vec![name.clone(), format!("on {holder}: {}", word(split)), word(copied)]
-        });
-    script.say(Table([headings.to_vec()].into_iter().chain(rows).collect()));
-    let [split, copied] = [in_split, in_copied].map(|all| all.iter().filter(|it| **it).count());
-    if split == count || copied < count {
+    let status_label = |is_read: &bool| if *is_read { "✓ read" } else { "✕ down" }.to_owned();
+    let rows = profiles.iter().zip(&in_partitioned).zip(&in_replicated).map(
+        |(((name, holder), partitioned), replicated)| {
+            vec![
+                name.clone(),
+                format!("on {holder}: {}", status_label(partitioned)),
+                status_label(replicated),
+            ]
+        },
+    );
+    script.add_line(Table([headings.to_vec()].into_iter().chain(rows).collect()));
+    let [partitioned, replicated] =
+        [in_partitioned, in_replicated].map(|all| all.iter().filter(|it| **it).count());
+    if partitioned == count || replicated < count {
         return Err(unexpected("The reads did not depend on the layout."));
     }
     let conclusion = format!(
-        "Split, each peer stores a third, and {split} of {count} profiles outlive C. Copied, each \
+        "Split, each peer stores a third, and {partitioned} of {count} profiles outlive C. Copied, each \
          peer stores everything, and all {count} do. Partitioning adds capacity; replication adds \
          fault tolerance. Large systems do both."
     );
@@ -101,7 +111,7 @@ async fn compare(script: &Script, split: &Cluster, copied: &Cluster) -> Result<(
 
 /// Picks profiles that are spread evenly over the peers, as (profile, name of the peer that holds it). Returns `None`
 /// until every peer holds enough.
-async fn spread(cluster: &Cluster) -> Option<Vec<(String, String)>> {
+async fn pick_profiles(cluster: &Cluster) -> Option<Vec<(String, String)>> {
     cluster.nodes().first()?.shards_status().await.filter(|status| status.at_rest)?;
     let (mut found, peers) = (Vec::<(String, String)>::new(), cluster.peers());
     for profile in (1..=CANDIDATES).map(|number| format!("user{number}")) {
@@ -117,20 +127,20 @@ async fn spread(cluster: &Cluster) -> Option<Vec<(String, String)>> {
 
 /// Stops the last peer, and returns for each profile whether the first peer still serves its comment.
 async fn readable(cluster: &Cluster, profiles: &[(String, String)]) -> Result<Vec<bool>, Error> {
-    let [first, _, last] = trio(cluster)?;
+    let [first, _, last] = three_peers(cluster)?;
     cluster.stop(last.id)?;
     let reads = profiles.iter().map(|(profile, _)| store::read_comment(cluster, first.id, profile));
     Ok(join_all(reads).await.iter().map(|read| matches!(read, Ok(Some(_)))).collect())
 }
 
-fn trio(cluster: &Cluster) -> Result<[Peer; 3], Error> {
+fn three_peers(cluster: &Cluster) -> Result<[Peer; 3], Error> {
     cluster.peers().try_into().map_err(|_| unexpected("A cluster has lost a peer."))
 }
 
 /// Applies one random operation at three replicas: in a model that lets each choose, and in the real log.
 pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Strong).await?;
-    let (peers, cluster) = (script.cast()?, script.cluster());
+    let (peers, cluster) = (script.pick_three_peers()?, script.cluster());
     let question = format!(
         "Three replicas run the same log entry: “remove {WINNERS} of the tickets 0 to 9 at random”. \
          Each rolls its own dice. Do they keep the same tickets?"
@@ -143,7 +153,7 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
         let mut tickets = ENTRANTS;
         fastrand::shuffle(&mut tickets);
         let left = sorted(tickets.into_iter().skip(WINNERS));
-        script.say(Model(format!("{} keeps {left}.", peer.name)));
+        script.add_line(Model(format!("{} keeps {left}.", peer.name)));
         left
     });
     if modelled.iter().all(|left| *left == modelled[0]) {
@@ -182,7 +192,7 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
         .zip(&real)
         .map(|((peer, model), real)| vec![peer.name.clone(), model, real.clone()]);
     let headings = ["Replica", "Model", "Real cluster"].map(str::to_owned);
-    script.say(Table([headings.to_vec()].into_iter().chain(rows).collect()));
+    script.add_line(Table([headings.to_vec()].into_iter().chain(rows).collect()));
     if real.iter().any(|left| *left != real[0]) {
         return Err(unexpected("The real replicas differ."));
     }

@@ -116,23 +116,23 @@ impl Viewer {
 }
 
 /// The mode, the peers and the latest step.
-pub(super) fn overview(App { cluster, setting, guide, .. }: &App, links: &[Link]) -> Value {
+pub(super) fn overview(App { cluster, page_config, guide, .. }: &App, links: &[Link]) -> Value {
     let status = control::status(cluster, links);
     let mode = status.as_ref().map(|status| status.mode.as_str());
     let primary = status.as_ref().and_then(|status| status.primary.clone());
     let peers = cluster.peers().into_iter().map(|peer| {
-        let leads = peer.presence == Presence::Up && primary == Some(peer.id.to_string());
+        let is_primary = peer.presence == Presence::Up && primary == Some(peer.id.to_string());
         json!({
             "id": peer.id.to_string(),
             "name": peer.name,
             "presence": peer.presence,
-            "primary": leads && mode == Some("strong"),
+            "primary": is_primary && mode == Some("strong"),
             "cut": control::is_cut_off(cluster, links, peer.id),
             "local": control::node(cluster, peer.id).is_some(),
         })
     });
     let step = |(id, title)| json!({ "id": id, "title": title, "done": guide.has_finished(id) });
-    let mut overview = setting.clone();
+    let mut overview = page_config.clone();
     overview["mode"] = json!(mode);
     overview["lan"] = json!(!cluster.is_local());
     overview["delay"] =

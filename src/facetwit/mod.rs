@@ -42,7 +42,7 @@ const TRANSFERS_MAX: usize = 6;
 pub(crate) struct App {
     cluster: Cluster,
     /// Added to every overview: where the dashboard is, and which room of a class this is.
-    setting: Value,
+    page_config: Value,
     guide: guide::Guide,
     /// Held by the one step or control that may change the cluster at a time.
     control: Permits,
@@ -71,8 +71,8 @@ pub(crate) enum Error {
 }
 
 impl App {
-    /// Starts FaceTwit on `cluster`. `setting` is a JSON object that is passed to the page.
-    pub(crate) async fn start(cluster: Cluster, setting: Value) -> Arc<Self> {
+    /// Starts FaceTwit on `cluster`. `page_config` is a JSON object that is passed to the page.
+    pub(crate) async fn start(cluster: Cluster, page_config: Value) -> Arc<Self> {
         // Only a local cluster resets the demo profile. On a LAN, every laptop that starts would overwrite the class's
         // post.
         if cluster.is_local()
@@ -83,7 +83,7 @@ impl App {
         }
         Arc::new(Self {
             cluster,
-            setting,
+            page_config,
             guide: guide::Guide::default(),
             control: Permits::new(1),
             uploads: Permits::new(TRANSFERS_MAX),

@@ -68,8 +68,8 @@ impl Script {
         &self.app.cluster
     }
 
-    pub(super) fn say(&self, line: Line) {
-        self.app.guide.say(self.id, line);
+    pub(super) fn add_line(&self, line: Line) {
+        self.app.guide.add_line(self.id, line);
     }
 
     /// Asks what will happen, and waits for the answer.
@@ -80,7 +80,7 @@ impl Script {
     ) -> Result<Prediction, Error> {
         let choice = self.prompt(question, choices).await?;
         if let Some(answer) = choice.and_then(|choice| choices.get(choice)) {
-            self.say(Line::Prediction(format!("{question} You predict: {answer}.")));
+            self.add_line(Line::Prediction(format!("{question} You predict: {answer}.")));
         }
         Ok(Prediction(choice))
     }
@@ -88,18 +88,18 @@ impl Script {
     /// Announces an action, and waits for Next.
     pub(super) async fn next(&self, action: String) -> Result<(), Error> {
         self.prompt(&action, &[]).await?;
-        self.say(Line::Action(action));
+        self.add_line(Line::Action(action));
         Ok(())
     }
 
     /// States the conclusion. `observed` is the choice that came true, if one did.
     pub(super) fn conclude(&self, prediction: Prediction, observed: Option<usize>, text: &str) {
-        let verdict = match prediction.0.zip(observed) {
+        let feedback = match prediction.0.zip(observed) {
             Some((predicted, observed)) if predicted == observed => "As you predicted. ",
             Some(_) => "Not as you predicted. ",
             None => "",
         };
-        self.say(Line::Conclusion(format!("{verdict}{text}")));
+        self.add_line(Line::Conclusion(format!("{feedback}{text}")));
     }
 
     async fn prompt(&self, text: &str, choices: &[&str]) -> Result<Option<usize>, Error> {
@@ -108,7 +108,7 @@ impl Script {
         }
         self.permit.lock().take();
         let choices = choices.iter().map(|it| (*it).to_owned()).collect();
-        let reply = self.app.guide.ask(self.id, text.to_owned(), choices).recv().await;
+        let reply = self.app.guide.show_prompt(self.id, text.to_owned(), choices).recv().await;
         let (choice, permit) =
             reply.map_err(|_| Error::Unavailable("The step was left.".into()))?;
         *self.permit.lock() = Some(permit);
@@ -129,7 +129,7 @@ impl Script {
 
     /// Brings the cluster from any state to a healthy one in `mode`, so that steps run in any order.
     pub(super) async fn prepare(&self, mode: Mode) -> Result<(), Error> {
-        self.say(Line::Action(format!("Start from a healthy cluster in {mode} mode.")));
+        self.add_line(Line::Action(format!("Start from a healthy cluster in {mode} mode.")));
         self.repair().await?;
         let nodes = self.cluster().nodes();
         let agree = || async {
@@ -165,7 +165,7 @@ impl Script {
     }
 
     /// Picks three reachable replicas for a step. The last one runs in this process, so it can be read behind a cut.
-    pub(super) fn cast(&self) -> Result<[Peer; 3], Error> {
+    pub(super) fn pick_three_peers(&self) -> Result<[Peer; 3], Error> {
         let mut peers = self.reachable();
         peers.sort_by_key(|peer| control::node(self.cluster(), peer.id).is_some());
         peers.last_chunk().cloned().ok_or_else(|| {
@@ -191,7 +191,7 @@ impl Script {
             Step::Concurrent | Step::Heal => format!("as Lamport\u{a0}{}", stamp.lamport.0),
             _ => format!("in {}", duration(took)),
         };
-        self.say(Line::Observation(format!("{} accepts “{text}” {detail}.", at.name)));
+        self.add_line(Line::Observation(format!("{} accepts “{text}” {detail}.", at.name)));
         Ok(Written { text: text.to_owned(), stamp, took })
     }
 
@@ -204,7 +204,7 @@ impl Script {
         let what = format!("an answer from {}", at.name);
         let read = self.until(&what, || async { self.read(at).await.ok() }).await?;
         let shown = quote(read.as_ref());
-        self.say(Line::Observation(format!("A read at {} returns {shown}.", at.name)));
+        self.add_line(Line::Observation(format!("A read at {} returns {shown}.", at.name)));
         Ok(read.is_some_and(|comment| comment.text == written.text))
     }
 

@@ -52,8 +52,8 @@ const STRONG_DELAY: Duration = Duration::from_millis(100);
 const MISSED: usize = 3;
 
 pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
-    if let Some(instructions) = by_hand(script, step) {
-        script.say(Manual(instructions.to_owned()));
+    if let Some(instructions) = manual_instructions(script, step) {
+        script.add_line(Manual(instructions.to_owned()));
         return Ok(());
     }
     match step {
@@ -72,7 +72,7 @@ pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
 }
 
 /// Returns manual instructions if this process cannot carry out the step, as on a LAN of laptops.
-fn by_hand(script: &Script, step: Step) -> Option<&'static str> {
+fn manual_instructions(script: &Script, step: Step) -> Option<&'static str> {
     match step {
         _ if script.cluster().is_local() => None,
         Step::Layouts | Step::Determinism | Step::Reset => None,
@@ -98,8 +98,8 @@ fn by_hand(script: &Script, step: Step) -> Option<&'static str> {
 
 async fn stale(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
-    let [a, b, _] = script.cast()?;
-    script.say(Action(format!("Delay the links of {} by {}.", b.name, duration(SLOW_DELAY))));
+    let [a, b, _] = script.pick_three_peers()?;
+    script.add_line(Action(format!("Delay the links of {} by {}.", b.name, duration(SLOW_DELAY))));
     // On a LAN the read itself travels over this laptop's link, which must stay fast.
     let is_slow = |x, y| match script.cluster().is_local() {
         true => [x, y].contains(&b.id),
@@ -122,7 +122,7 @@ async fn stale(script: &Script) -> Result<(), Error> {
     }
     let arrived = || async { script.read(&b).await.ok()?.filter(|comment| comment.text == text) };
     script.until("the comment to arrive", arrived).await?;
-    script.say(Observation(format!("{} has it {} after the write.", b.name, since(issued))));
+    script.add_line(Observation(format!("{} has it {} after the write.", b.name, since(issued))));
     let conclusion = format!(
         "That read was stale: {} replied to the writer before {} had the comment.",
         a.name, b.name
@@ -133,7 +133,7 @@ async fn stale(script: &Script) -> Result<(), Error> {
 
 async fn concurrent(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
-    let [a, _, c] = script.cast()?;
+    let [a, _, c] = script.pick_three_peers()?;
     let question = format!("{} loses its links. What does it do with a new comment?", c.name);
     let prediction = script
         .predict(&question, &["It accepts it", "It refuses it", "It waits for the others"])
@@ -142,7 +142,7 @@ async fn concurrent(script: &Script) -> Result<(), Error> {
     control::cut(script.cluster(), c.id, true).await?;
     if !script.cluster().is_local() {
         script.comment(&c, "Hello from behind the cut").await?;
-        script.say(Manual(
+        script.add_line(Manual(
             "This page cannot reach the other side now. Comment on another laptop, compare the two \
              sequence numbers, then run Healing."
                 .to_owned(),
@@ -167,7 +167,7 @@ async fn concurrent(script: &Script) -> Result<(), Error> {
 async fn heal(script: &Script) -> Result<(), Error> {
     let cluster = script.cluster();
     if !cluster.links().await.iter().any(|link| link.fault.cut) {
-        script.say(Action("No link is cut, so run step 2 first.".to_owned()));
+        script.add_line(Action("No link is cut, so run step 2 first.".to_owned()));
         concurrent(script).await?;
         if !cluster.is_local() {
             return Ok(());
@@ -190,7 +190,7 @@ async fn heal(script: &Script) -> Result<(), Error> {
     };
     let (count, comment) = script.until("the replicas to agree", agreed).await?;
     let (shown, took) = (quote(comment.as_ref()), since(started));
-    script.say(Observation(format!("After {took}, all {count} replicas show {shown}.")));
+    script.add_line(Observation(format!("After {took}, all {count} replicas show {shown}.")));
 
     stamps.extend(store::stamps(cluster, &script.profile).await);
     let winner = comment.and_then(|comment| stamps.remove(&comment.id));
@@ -216,7 +216,7 @@ async fn heal(script: &Script) -> Result<(), Error> {
 
 async fn strong(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
-    let ([a, b, c], cluster) = (script.cast()?, script.cluster());
+    let ([a, b, c], cluster) = (script.pick_three_peers()?, script.cluster());
     let question = "In strong mode, a replica is cut off. What does it do with a new comment?";
     let prediction = script.predict(question, &["It accepts it", "It refuses it"]).await?;
     script
@@ -250,7 +250,7 @@ async fn strong(script: &Script) -> Result<(), Error> {
         Err(error) => return Err(error),
         Ok(_) => return Err(unexpected("The replica behind the cut accepted a comment.")),
     };
-    script.say(Observation(format!("{} refuses after {}: {refusal}", c.name, since(started))));
+    script.add_line(Observation(format!("{} refuses after {}: {refusal}", c.name, since(started))));
     let missed = match cluster.is_local() {
         true => Some(script.comment(&a, "The majority goes on").await?),
         false => None,
@@ -278,7 +278,7 @@ async fn strong(script: &Script) -> Result<(), Error> {
 
 async fn log(script: &Script) -> Result<(), Error> {
     let [primary, ..] = prepare_strong(script).await?;
-    script.say(Action(format!("Delay the links by {}.", duration(SLOW_DELAY))));
+    script.add_line(Action(format!("Delay the links by {}.", duration(SLOW_DELAY))));
     control::delay(script.cluster(), SLOW_DELAY).await?;
     let question = format!("You comment at {}, the primary. When does it reply?", primary.name);
     let choices = ["At once", "After one round trip", "After two round trips or more"];
@@ -344,7 +344,7 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
     }
     let last = script.comment(&primary, &format!("Comment {MISSED} of {MISSED}")).await?;
     let (from, to) = (applied(&backup)?, applied(&primary)?);
-    script.say(Observation(format!(
+    script.add_line(Observation(format!(
         "{} has applied the log up to slot {to}, {} up to slot {from}.",
         primary.name, backup.name
     )));
@@ -353,7 +353,11 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
     let started = Instant::now();
     let caught_up = || async { applied(&backup).ok().filter(|slot| *slot >= to) };
     let slot = script.until("the backup to catch up", caught_up).await?;
-    script.say(Observation(format!("{} is at slot {slot} after {}.", backup.name, since(started))));
+    script.add_line(Observation(format!(
+        "{} is at slot {slot} after {}.",
+        backup.name,
+        since(started)
+    )));
     script.must_show(&backup, &last).await?;
     script.conclude(
         prediction,
@@ -369,7 +373,7 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
 
 async fn flip_flop(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Strong).await?;
-    let [a, b, c] = script.cast()?;
+    let [a, b, c] = script.pick_three_peers()?;
     let question = format!(
         "{} and {} are never up together. Can each read the other's comment?",
         a.name, b.name
@@ -403,7 +407,7 @@ async fn reset(script: &Script) -> Result<(), Error> {
     let node = script.cluster().nodes().first().ok_or(PeerError::Unreachable)?;
     store::reset(script.cluster(), node.id(), &script.profile).await?;
     let away = script.cluster().peers().iter().filter(|it| it.presence != Presence::Up).count();
-    script.say(Conclusion(match away {
+    script.add_line(Conclusion(match away {
         0 => "The profile has its first post again, and no comment.".to_owned(),
         _ => format!("The profile is reset. Replicas that are still unreachable: {away}."),
     }));
@@ -413,7 +417,7 @@ async fn reset(script: &Script) -> Result<(), Error> {
 /// Prepares strong mode and returns the replicas, the primary first.
 async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
     script.prepare(Mode::Strong).await?;
-    let mut peers = script.cast()?;
+    let mut peers = script.pick_three_peers()?;
     // A read brings the replica up to date, so that it knows the current primary.
     let known = || async {
         script.read(&peers[0]).await.ok()?;
