@@ -252,8 +252,13 @@ impl ReplicaAgent {
 /// Returns the state that the node's route needs about its local replica, or `None` if that holds no usable writes.
 fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
     // The table may be stale too, so only a handshake proves that the replica has missed no mode switch.
-    let has_handshake =
-        |node| shard.gossip().peers().live(node).is_some_and(|link| link.takes || link.gives);
+    let has_handshake = |node| {
+        shard
+            .gossip()
+            .peers()
+            .live(node)
+            .is_some_and(|link| link.accepts_writes || link.sends_writes)
+    };
     let is_returning = placement.role(shard.config().node) != Some(Role::Serving)
         && !shard.roster().is_leaving()
         && !placement.serving().any(has_handshake);

@@ -9,7 +9,7 @@
 //! 2. The sender captures its vector when the exchange begins. The receiver merges that vector only after every chunk
 //!    has arrived, and every cell that it refused has come through the log.
 //! 3. For every cell that was live at the capture, the exchange carries that cell or its replacement.
-//!    `Outgoing::displaced` is called for every cell that is overwritten during the exchange, and queues the
+//!    `Outgoing::on_displaced` is called for every cell that is overwritten during the exchange, and queues the
 //!    replacements to be sent last.
 //!
 //! A cell that lost its value because its key expired (`store::ends`) is sent together with the cell that records the
@@ -83,7 +83,7 @@ pub const STALL: Duration = Duration::from_millis(500);
 const RESTART_AFTER: Duration = Duration::from_secs(3);
 
 /// How many sent digests are remembered. This covers the exchange timeout at up to 100 rounds per second.
-const TOLD_MAX: usize = 1_024;
+const SENT_DIGESTS_MAX: usize = 1_024;
 
 /// The sending end of an exchange.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ pub(crate) struct Outgoing {
     /// When the exchange is aborted unless credit arrives.
     pub(crate) deadline: Time,
     id: ExchangeId,
-    against: DigestHash,
+    digest_hash: DigestHash,
     captured: Option<Captured>,
     /// The dots that the receiver lacks and that are not sent yet, as inclusive (origin, first, last) ranges.
     ranges: VecDeque<(Origin, u64, u64)>,
@@ -105,7 +105,7 @@ pub(crate) struct Outgoing {
     overrun: bool,
     load: Option<Load>,
     /// Whether the receiver is resyncing.
-    fills: bool,
+    is_full_copy: bool,
 }
 
 /// The receiving end of an exchange.
@@ -118,11 +118,11 @@ pub(crate) struct Incoming {
     pub(crate) writes: usize,
     /// The received dots that this replica accepts only from the log.
     pub(super) refused: VersionVector,
-    brought: Load,
+    received: Load,
     expected: Option<Load>,
     since: Time,
     /// When the latest chunk arrived.
-    heard: Time,
+    last_chunk_at: Time,
     id: ExchangeId,
     /// The numbers of the applied chunks, each incremented by one.
     arrived: Intervals,
@@ -136,7 +136,7 @@ pub(crate) struct Exchanges {
     pub(crate) outgoing: Vec<(NodeId, Outgoing)>,
     pub(crate) incoming: Vec<(NodeId, Incoming)>,
     /// The digests that this node has sent. The peer may answer each with one delta.
-    told: VecDeque<(NodeId, RoundId, DigestHash)>,
+    sent_digests: VecDeque<(NodeId, RoundId, DigestHash)>,
     /// The peers to request a delta from once the incoming multi-chunk delta ends.
     postponed: BTreeSet<NodeId>,
     /// Whether all peers are postponed, because the log is bringing the missing writes.
@@ -154,13 +154,13 @@ pub(super) struct Deferred {
 
 /// How to handle a received chunk, besides applying its writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Followed {
+pub(crate) enum ChunkAction {
     /// Track it in the incoming delta at this index.
-    By(usize),
+    Track(usize),
     /// Ask the sender to stop sending the delta.
     Declined,
     /// Do nothing else.
-    No,
+    Ignore,
 }
 
 impl Exchanges {
@@ -171,7 +171,7 @@ impl Exchanges {
     }
 
     /// Extends the deadline of every exchange to at least `until`.
-    pub(crate) fn postpone(&mut self, until: Time) {
+    pub(crate) fn extend_deadlines(&mut self, until: Time) {
         let outgoing = self.outgoing.iter_mut().map(|(_, it)| &mut it.deadline);
         for deadline in outgoing.chain(self.incoming.iter_mut().map(|(_, it)| &mut it.deadline)) {
             *deadline = until.max(*deadline);
@@ -184,11 +184,11 @@ impl Exchanges {
     }
 
     /// Records that this node is sending `peer` a digest with this hash.
-    pub(crate) fn tell(&mut self, peer: NodeId, round: RoundId, hash: DigestHash) {
-        if self.told.len() == TOLD_MAX {
-            self.told.pop_front();
+    pub(crate) fn record_sent_digest(&mut self, peer: NodeId, round: RoundId, hash: DigestHash) {
+        if self.sent_digests.len() == SENT_DIGESTS_MAX {
+            self.sent_digests.pop_front();
         }
-        self.told.push_back((peer, round, hash));
+        self.sent_digests.push_back((peer, round, hash));
     }
 
     /// Finds or starts the incoming exchange that `chunk` belongs to.
@@ -196,54 +196,61 @@ impl Exchanges {
     /// A first chunk starts an exchange, at most once for each digest sent to the peer. A multi-chunk delta is declined
     /// if another one is arriving, or if there are too many exchanges. The writes of a declined chunk are still
     /// applied.
-    pub(crate) fn follow(
+    pub(crate) fn track_chunk(
         &mut self,
         peer: NodeId,
         round: RoundId,
         chunk: &Chunk,
         now: Time,
-    ) -> Followed {
+    ) -> ChunkAction {
         let id = chunk.exchange;
-        let is_it = |(from, one): &(NodeId, Incoming)| *from == peer && one.round == round;
-        if let Some(at) = self.incoming.iter().position(is_it) {
+        let is_same_round =
+            |(from, entry): &(NodeId, Incoming)| *from == peer && entry.round == round;
+        if let Some(at) = self.incoming.iter().position(is_same_round) {
             return match self.incoming[at].1.id == id {
-                true => Followed::By(at),
-                false => Followed::No,
+                true => ChunkAction::Track(at),
+                false => ChunkAction::Ignore,
             };
         }
-        let told = (peer, round, chunk.against);
-        let Some(told) = self.told.iter().position(|one| *one == told) else {
-            return Followed::No;
+        let sent_digest = (peer, round, chunk.against);
+        let Some(sent_digest) = self.sent_digests.iter().position(|entry| *entry == sent_digest)
+        else {
+            return ChunkAction::Ignore;
         };
-        self.told.remove(told);
-        let is_busy = self.is_served(now) || self.is_served_by(peer, now);
+        self.sent_digests.remove(sent_digest);
+        let is_busy = self.is_receiving_bulk(now) || self.is_receiving_bulk_from(peer, now);
         if !chunk.is_only() && (is_busy || self.incoming.len() >= EXCHANGES_MAX) {
             self.postponed.insert(peer);
-            return Followed::Declined;
+            return ChunkAction::Declined;
         }
         self.incoming.push((peer, Incoming::new(round, id, now)));
-        Followed::By(self.incoming.len() - 1)
+        ChunkAction::Track(self.incoming.len() - 1)
     }
 
     /// Whether a multi-chunk delta is arriving and has not stalled. No other delta is requested meanwhile.
-    pub(crate) fn is_served(&self, now: Time) -> bool {
-        let comes = |one: &Incoming| one.expected.is_some() && now < one.heard + STALL;
-        self.incoming.iter().any(|(_, one)| comes(one))
+    pub(crate) fn is_receiving_bulk(&self, now: Time) -> bool {
+        let is_active =
+            |entry: &Incoming| entry.expected.is_some() && now < entry.last_chunk_at + STALL;
+        self.incoming.iter().any(|(_, entry)| is_active(entry))
     }
 
     /// Whether a multi-chunk delta is arriving from `peer`, even slowly.
-    fn is_served_by(&self, peer: NodeId, now: Time) -> bool {
-        let comes = |one: &Incoming| one.expected.is_some() && now < one.heard + RESTART_AFTER;
-        self.incoming.iter().any(|(from, one)| *from == peer && comes(one))
+    fn is_receiving_bulk_from(&self, peer: NodeId, now: Time) -> bool {
+        let is_active = |entry: &Incoming| {
+            entry.expected.is_some() && now < entry.last_chunk_at + RESTART_AFTER
+        };
+        self.incoming.iter().any(|(from, entry)| *from == peer && is_active(entry))
     }
 
     /// Whether a delta may be requested from `peer` now. If not, adds the peer to `postponed`.
-    pub(crate) fn may_ask(&mut self, peer: NodeId, now: Time) -> bool {
-        let may = !self.is_paused && !self.is_served(now) && !self.is_served_by(peer, now);
-        if !may {
+    pub(crate) fn may_request(&mut self, peer: NodeId, now: Time) -> bool {
+        let is_allowed = !self.is_paused
+            && !self.is_receiving_bulk(now)
+            && !self.is_receiving_bulk_from(peer, now);
+        if !is_allowed {
             self.postponed.insert(peer);
         }
-        may
+        is_allowed
     }
 
     /// Removes and returns the postponed peers.
@@ -257,57 +264,63 @@ impl Exchanges {
         at.map(|at| self.outgoing.swap_remove(at)).is_some()
     }
 
-    /// Whether `chunk` belongs to an incoming exchange or answers a sent digest; see [`Exchanges::follow`].
-    pub(crate) fn would_follow(&self, peer: NodeId, round: RoundId, chunk: &Chunk) -> bool {
-        let is_it = |(from, one): &&(NodeId, Incoming)| *from == peer && one.round == round;
-        match self.incoming.iter().find(is_it) {
-            Some((_, one)) => one.id == chunk.exchange,
-            None => self.told.contains(&(peer, round, chunk.against)),
+    /// Whether `chunk` belongs to an incoming exchange or answers a sent digest; see [`Exchanges::track_chunk`].
+    pub(crate) fn expects_chunk(&self, peer: NodeId, round: RoundId, chunk: &Chunk) -> bool {
+        let is_same_round =
+            |(from, entry): &&(NodeId, Incoming)| *from == peer && entry.round == round;
+        match self.incoming.iter().find(is_same_round) {
+            Some((_, entry)) => entry.id == chunk.exchange,
+            None => self.sent_digests.contains(&(peer, round, chunk.against)),
         }
     }
 
     /// Returns the progress of the largest incoming multi-chunk delta.
     pub(crate) fn progress(&self) -> Option<Progress> {
-        let under_way = self.incoming.iter().filter_map(|(from, delta)| {
-            let (brought, since) = (delta.brought, delta.since);
-            delta.expected.map(|expected| Progress { from: *from, brought, expected, since })
+        let in_flight = self.incoming.iter().filter_map(|(from, delta)| {
+            let (received, since) = (delta.received, delta.since);
+            delta.expected.map(|expected| Progress {
+                from: *from,
+                brought: received,
+                expected,
+                since,
+            })
         });
-        under_way.max_by_key(|progress| progress.expected.cells)
+        in_flight.max_by_key(|progress| progress.expected.cells)
     }
 
     /// Forgets the digests sent to `peer`, and its deferred vector.
     pub(crate) fn forget(&mut self, peer: NodeId) {
-        self.told.retain(|(told, ..)| *told != peer);
+        self.sent_digests.retain(|(recipient, ..)| *recipient != peer);
         self.deferred.remove(&peer);
     }
 
     /// Whether another multi-chunk delta may be sent to `peer`.
     pub(crate) fn has_room(&self, peer: NodeId, now: Time) -> bool {
-        let is_active = |one: &Outgoing| now + PATIENCE < one.deadline + RESTART_AFTER;
+        let is_active = |entry: &Outgoing| now + PATIENCE < entry.deadline + RESTART_AFTER;
         self.outgoing.len() < EXCHANGES_MAX
-            && !self.outgoing.iter().any(|(to, one)| *to == peer && is_active(one))
+            && !self.outgoing.iter().any(|(to, entry)| *to == peer && is_active(entry))
     }
 
     /// Whether any outgoing delta goes to a resyncing peer.
-    pub(crate) fn fills(&self) -> bool {
-        self.outgoing.iter().any(|(_, one)| one.fills)
+    pub(crate) fn is_sending_full_copy(&self) -> bool {
+        self.outgoing.iter().any(|(_, entry)| entry.is_full_copy)
     }
 
     /// Whether an outgoing delta has yet to send any of `dots`.
-    pub(crate) fn owe(&self, dots: &[Dot]) -> bool {
-        self.outgoing.iter().any(|(_, one)| one.owes(dots))
+    pub(crate) fn has_unsent(&self, dots: &[Dot]) -> bool {
+        self.outgoing.iter().any(|(_, entry)| entry.has_unsent(dots))
     }
 
     /// Aborts the outgoing deltas that have yet to send any of `dots`. Returns their number.
-    pub(crate) fn give_up_owing(&mut self, dots: &[Dot]) -> u64 {
-        self.outgoing.extract_if(.., |(_, one)| one.owes(dots)).count() as u64
+    pub(crate) fn abort_with_unsent(&mut self, dots: &[Dot]) -> u64 {
+        self.outgoing.extract_if(.., |(_, entry)| entry.has_unsent(dots)).count() as u64
     }
 
-    /// Notifies the outgoing deltas that a write with the dots `by` has overwritten the given cells.
+    /// Notifies the outgoing deltas that a write with the dots `new_dots` has overwritten the given cells.
     #[inline]
-    pub(crate) fn displaced(&mut self, displaced: &[Dot], by: RangeInclusive<Dot>) {
+    pub(crate) fn on_displaced(&mut self, displaced: &[Dot], new_dots: RangeInclusive<Dot>) {
         for (_, exchange) in &mut self.outgoing {
-            exchange.displaced(displaced, &by);
+            exchange.on_displaced(displaced, &new_dots);
         }
     }
 
@@ -321,15 +334,17 @@ impl Exchanges {
         }
     }
 
-    /// Removes the exchanges for whose peer and deadline `hopeless` returns true. Returns their peers and rounds.
+    /// Removes the exchanges for whose peer and deadline `should_remove` returns true. Returns their peers and rounds.
     pub(crate) fn remove(
         &mut self,
-        hopeless: impl Fn(NodeId, Time) -> bool,
+        should_remove: impl Fn(NodeId, Time) -> bool,
     ) -> Vec<(NodeId, RoundId)> {
-        let outgoing = self.outgoing.extract_if(.., |(to, one)| hopeless(*to, one.deadline));
-        let mut removed: Vec<_> = outgoing.map(|(peer, one)| (peer, one.round)).collect();
-        let incoming = self.incoming.extract_if(.., |(from, one)| hopeless(*from, one.deadline));
-        removed.extend(incoming.map(|(peer, one)| (peer, one.round)));
+        let outgoing =
+            self.outgoing.extract_if(.., |(to, entry)| should_remove(*to, entry.deadline));
+        let mut removed: Vec<_> = outgoing.map(|(peer, entry)| (peer, entry.round)).collect();
+        let incoming =
+            self.incoming.extract_if(.., |(from, entry)| should_remove(*from, entry.deadline));
+        removed.extend(incoming.map(|(peer, entry)| (peer, entry.round)));
         removed
     }
 }
@@ -350,12 +365,12 @@ impl Outgoing {
                 ranges.into_iter().map(move |(first, last)| (origin, first, last))
             })
             .collect();
-        let fills = ours.horizon.is_some();
-        (!ranges.is_empty() || fills).then(|| Self {
+        let is_full_copy = ours.horizon.is_some();
+        (!ranges.is_empty() || is_full_copy).then(|| Self {
             round,
             deadline,
             id,
-            against: DigestHash::of(theirs),
+            digest_hash: DigestHash::of(theirs),
             captured: Some(ours),
             ranges,
             replacing: BTreeSet::new(),
@@ -365,7 +380,7 @@ impl Outgoing {
             credit: 1,
             overrun: false,
             load: None,
-            fills,
+            is_full_copy,
         })
     }
 
@@ -377,28 +392,28 @@ impl Outgoing {
         self.ranges.make_contiguous().sort_unstable();
     }
 
-    /// Records that a write with the dots `by` has overwritten the given cells.
+    /// Records that a write with the dots `new_dots` has overwritten the given cells.
     ///
     /// If one of those cells was still unsent, the receiver gets that write instead.
-    pub(crate) fn displaced(&mut self, displaced: &[Dot], by: &RangeInclusive<Dot>) {
-        let mut owed = false;
+    pub(crate) fn on_displaced(&mut self, displaced: &[Dot], new_dots: &RangeInclusive<Dot>) {
+        let mut was_unsent = false;
         for dot in displaced {
-            owed |= self.is_ahead(*dot) | self.replacing.remove(dot);
+            was_unsent |= self.is_in_unsent_range(*dot) | self.replacing.remove(dot);
         }
-        if owed {
-            let origin = by.start().origin;
-            let seqs = by.start().seq..=by.end().seq;
+        if was_unsent {
+            let origin = new_dots.start().origin;
+            let seqs = new_dots.start().seq..=new_dots.end().seq;
             self.replacing.extend(seqs.map(|seq| Dot { origin, seq }));
             self.overrun |= self.replacing.len() > REPLACING_MAX;
         }
     }
 
-    fn owes(&self, dots: &[Dot]) -> bool {
-        dots.iter().any(|dot| self.is_ahead(*dot) || self.replacing.contains(dot))
+    fn has_unsent(&self, dots: &[Dot]) -> bool {
+        dots.iter().any(|dot| self.is_in_unsent_range(*dot) || self.replacing.contains(dot))
     }
 
     /// Whether `dot` is in one of the unsent ranges.
-    fn is_ahead(&self, dot: Dot) -> bool {
+    fn is_in_unsent_range(&self, dot: Dot) -> bool {
         // The ranges are in the order of the dots.
         let at = self.ranges.partition_point(|range| (range.0, range.2) < (dot.origin, dot.seq));
         self.ranges.get(at).is_some_and(|range| range.0 == dot.origin && range.1 <= dot.seq)
@@ -422,8 +437,8 @@ impl Outgoing {
     pub(crate) fn next_chunk(&mut self, store: &Store, bytes_max: usize) -> Option<Chunk> {
         self.credit = self.credit.checked_sub(1)?;
         self.completed = None;
-        let (mut writes, mut ended_by): (Vec<Write>, Vec<Write>) = Default::default();
-        let mut ends = BTreeSet::new();
+        let (mut writes, mut expiry_writes): (Vec<Write>, Vec<Write>) = Default::default();
+        let mut expiry_dots = BTreeSet::new();
         let mut bytes = 0;
         while let Some(dot) = self.next_dot(store) {
             let full = bytes >= bytes_max;
@@ -440,24 +455,25 @@ impl Outgoing {
                 break;
             }
             let Some((stamp, cell)) = store.cell(dot) else { break };
-            self.pass(dot);
+            self.advance_past(dot);
             // Include the cell that records the key's expiry. The rest of that cell's write may come later, because an
             // expired key is invisible anyway.
             if cell.content == Content::Tombstone
                 && let Some(end) = store.end_over(dot)
-                && let Some((of, cell)) = store.cell(end).filter(|_| ends.insert(end))
+                && let Some((expiry_stamp, cell)) =
+                    store.cell(end).filter(|_| expiry_dots.insert(end))
             {
-                bytes += add(&mut ended_by, of, end, cell);
+                bytes += append_cell(&mut expiry_writes, expiry_stamp, end, cell);
             }
-            bytes += add(&mut writes, stamp, dot, cell);
+            bytes += append_cell(&mut writes, stamp, dot, cell);
         }
-        writes.splice(..0, ended_by);
+        writes.splice(..0, expiry_writes);
         let number = self.next_number;
         self.next_number += 1;
         let is_last = self.next_dot(store).is_none();
         let captured = if is_last { self.captured.take() } else { None };
         let load = self.load.filter(|_| number == 0 && !is_last);
-        Some(Chunk { exchange: self.id, against: self.against, number, writes, captured, load })
+        Some(Chunk { exchange: self.id, against: self.digest_hash, number, writes, captured, load })
     }
 
     /// Estimates the delta's total size. It may have fewer cells than the receiver lacks dots, because many cells may
@@ -505,7 +521,7 @@ impl Outgoing {
     }
 
     /// Advances past `dot`, which is being sent.
-    fn pass(&mut self, dot: Dot) {
+    fn advance_past(&mut self, dot: Dot) {
         match self.ranges.front_mut() {
             Some(range) if range.2 > dot.seq => range.1 = dot.seq + 1,
             Some(_) => drop(self.ranges.pop_front()),
@@ -516,7 +532,7 @@ impl Outgoing {
 
 /// Appends a cell to `writes`, extending the last write if the cell continues it. Returns the approximate number of
 /// bytes added.
-fn add(writes: &mut Vec<Write>, stamp: Stamp, dot: Dot, cell: CellWrite) -> usize {
+fn append_cell(writes: &mut Vec<Write>, stamp: Stamp, dot: Dot, cell: CellWrite) -> usize {
     let bytes = cell.bytes();
     match writes.last_mut() {
         Some(write) if write.stamp == stamp && write.next_seq() == Some(dot.seq) => {
@@ -546,10 +562,10 @@ impl Incoming {
             deadline: now + PATIENCE,
             writes: 0,
             refused: VersionVector::default(),
-            brought: Load::default(),
+            received: Load::default(),
             expected: None,
             since: now,
-            heard: now,
+            last_chunk_at: now,
             id,
             arrived: Intervals::default(),
             end: None,
@@ -557,25 +573,25 @@ impl Incoming {
     }
 
     /// Whether the delta has several chunks.
-    pub(crate) fn is_long(&self) -> bool {
+    pub(crate) fn is_multi_chunk(&self) -> bool {
         self.expected.is_some()
     }
 
     /// Records the size of a received chunk, and the delta's total size if the chunk announces it.
-    pub(crate) fn brought(&mut self, load: Load, expected: Option<Load>) {
-        self.brought.cells = self.brought.cells.saturating_add(load.cells);
-        self.brought.bytes = self.brought.bytes.saturating_add(load.bytes);
+    pub(crate) fn received(&mut self, load: Load, expected: Option<Load>) {
+        self.received.cells = self.received.cells.saturating_add(load.cells);
+        self.received.bytes = self.received.bytes.saturating_add(load.bytes);
         self.expected = expected.or(self.expected);
     }
 
     /// Records that chunk `number` was applied. Returns the sender's vector once all chunks are applied.
-    pub(crate) fn applied(
+    pub(crate) fn record_applied(
         &mut self,
         number: u32,
         captured: Option<Captured>,
         now: Time,
     ) -> Option<Captured> {
-        (self.heard, self.deadline) = (now, now + PATIENCE);
+        (self.last_chunk_at, self.deadline) = (now, now + PATIENCE);
         if self.arrived.ranges().len() < GAPS_MAX {
             self.arrived.insert(u64::from(number) + 1);
         }
@@ -605,7 +621,7 @@ mod tests {
     /// A write whose third cell was overwritten arrives as two pieces. Only the first piece replaces an unsent cell,
     /// but the second is sent in the same chunk.
     #[test]
-    fn what_is_left_of_a_write_goes_together() {
+    fn surviving_cells_of_a_write_share_a_chunk() {
         let mut store = Store::new(7);
         let mut ours = VersionVector::default();
         for (seq, key) in [(1, "a"), (2, "b")] {
@@ -623,7 +639,7 @@ mod tests {
         for (first, keys) in [(1, ["b", "c"]), (4, ["d", "e"])] {
             let dots: Vec<_> =
                 (first..).zip(keys).map(|(seq, key)| put(&mut store, (2, seq), 9, key)).collect();
-            exchange.displaced(store.displaced(), &(dots[0]..=dots[1]));
+            exchange.on_displaced(store.displaced(), &(dots[0]..=dots[1]));
             store.forget_displaced();
         }
         let chunk = exchange.next_chunk(&store, 1).unwrap();
@@ -635,7 +651,7 @@ mod tests {
 
     /// If a string expires after a delta has begun, the receiver also gets the cell that records the expiry.
     #[test]
-    fn what_has_ended_travels_with_its_end() {
+    fn expired_cell_is_sent_with_its_expiry_marker() {
         let (mut store, mut ours) = (Store::new(7), VersionVector::default());
         let merge = |store: &mut Store, origin, field, content| {
             let cell = CellWrite { key: "k".into(), field, content, seen: Seen::default() };

@@ -95,8 +95,9 @@ impl Lag {
     /// Returns the peers, linked or not, that were ahead when this node returned and whose targets are still far from
     /// reached.
     fn far_ahead(&self, ours: &VersionVector) -> impl Iterator<Item = NodeId> {
-        let much = FAR_DOTS.min(ours.dots() / HELD_PER_MISSING + 1);
-        let ahead = self.unreached.iter().filter(move |(_, it)| it.without(ours).dots() >= much);
+        let threshold = FAR_DOTS.min(ours.dots() / HELD_PER_MISSING + 1);
+        let ahead =
+            self.unreached.iter().filter(move |(_, it)| it.without(ours).dots() >= threshold);
         ahead.map(|(peer, _)| *peer)
     }
 

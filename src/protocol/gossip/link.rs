@@ -19,22 +19,22 @@ use crate::protocol::wire::member::{Clearance, Handshake};
 
 /// The maximum number of uncleared peers from which a handshake is requested in one interval. It matches the fan-out of
 /// a push.
-const UNCLEARED_ASKED_MAX: usize = 16;
+const HANDSHAKE_REQUESTS_MAX: usize = 16;
 
 /// How often the backoff between handshake requests to one peer doubles. It reaches about a minute if rounds run every
 /// second.
-const ASK_DOUBLINGS_MAX: u32 = 6;
+const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
 /// How often this node rewrites its roster entry for a peer that does not know the entry although their Lamport
 /// counters tie. The entry may have lost to another node's write, and so may the next one if a member retires this node
 /// meanwhile. Retries are limited because a peer with a full roster accepts none of them.
-const EVEN_MAX: u8 = 4;
+const COUNTER_TIES_MAX: u8 = 4;
 
 /// What a handshake has changed on a link.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Opened {
+pub(crate) struct HandshakeEffect {
     /// Whether the peer has yet to be sent its current clearance.
-    pub(crate) is_untold: bool,
+    pub(crate) must_send_clearance: bool,
     /// Whether the link is open both ways, and was not before.
     pub(crate) is_newly_open: bool,
 }
@@ -50,45 +50,49 @@ impl Gossip {
         handshake: &Handshake,
         clearance: Clearance,
         is_later_incarnation: bool,
-    ) -> Option<Opened> {
-        let is_filling = self.is_filling(state, peer);
+    ) -> Option<HandshakeEffect> {
+        let awaits_full_copy = self.awaits_full_copy(state, peer);
         let link = self.peers.live_mut(peer)?;
-        (link.clearance, link.filling, link.start) =
+        (link.clearance, link.awaits_full_copy, link.start) =
             (clearance, handshake.filling, handshake.start);
         // A peer aborts its deltas when it folds.
         let has_folded = link.floor != handshake.digest.0.floor();
         (link.floor, link.is_stale) = (handshake.digest.0.floor(), false);
-        let before = (link.takes, link.gives);
-        let has_released =
+        let before = (link.accepts_writes, link.sends_writes);
+        let has_resumed_sending =
             std::mem::replace(&mut link.withholds, !handshake.gives()) && handshake.gives();
         let cleared = clearance == Clearance::Active;
         let knows_us = handshake.standing_of(state.config().origin) == Some(Clearance::Active);
-        link.takes = cleared && !handshake.filling;
+        link.accepts_writes = cleared && !handshake.filling;
         // If part of the journal is lost, this node's vector may list writes that it no longer has.
-        let may_give = state.may(Duty::Vouch) && state.store().late().is_none();
-        link.gives = cleared && !is_filling && may_give && knows_us;
-        let (takes, gives) = (link.takes, link.gives);
-        if takes && gives || is_later_incarnation {
-            link.asked_in_vain = 0;
+        let may_send = state.may(Duty::Vouch) && state.store().late().is_none();
+        link.sends_writes = cleared && !awaits_full_copy && may_send && knows_us;
+        let (accepts_writes, sends_writes) = (link.accepts_writes, link.sends_writes);
+        if accepts_writes && sends_writes || is_later_incarnation {
+            link.handshake_requests = 0;
         }
-        let is_untold = link.told != Some((origin, clearance, is_filling));
-        let has_changed = before != (takes, gives);
-        if takes && !before.0 && state.store().tombstones() > 0 {
+        let must_send_clearance =
+            link.sent_clearance != Some((origin, clearance, awaits_full_copy));
+        let has_changed = before != (accepts_writes, sends_writes);
+        if accepts_writes && !before.0 && state.store().tombstones() > 0 {
             link.held.clone_from(&handshake.digest.0);
         }
         if has_changed || has_folded {
             self.pushes.reroute();
-            self.exchanges.drop_directions(peer, !takes || has_folded, !gives);
+            self.exchanges.drop_directions(peer, !accepts_writes || has_folded, !sends_writes);
         }
         if !knows_us {
             // The peer has closed its side of the link, and will not finish the deltas that it was sending.
             self.exchanges.drop_directions(peer, true, false);
         }
-        Some(Opened { is_untold, is_newly_open: (has_changed || has_released) && takes && gives })
+        Some(HandshakeEffect {
+            must_send_clearance,
+            is_newly_open: (has_changed || has_resumed_sending) && accepts_writes && sends_writes,
+        })
     }
 
     /// Sets a peer's catch-up target from its handshake, if this node can catch up from that peer.
-    pub(crate) fn note_target(
+    pub(crate) fn record_target(
         &mut self,
         state: &Replicated,
         peer: NodeId,
@@ -105,14 +109,14 @@ impl Gossip {
     }
 
     /// Records the origin under which a peer knows this node.
-    pub(crate) fn note_known_as(&mut self, peer: NodeId, handshake: &Handshake) {
+    pub(crate) fn record_known_as(&mut self, peer: NodeId, handshake: &Handshake) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.knows_as = handshake.you.map(|(origin, _)| origin);
         }
     }
 
     /// Records the hash of the vector that was reported to a peer.
-    pub(crate) fn note_report(&mut self, peer: NodeId, hash: DigestHash) {
+    pub(crate) fn record_report(&mut self, peer: NodeId, hash: DigestHash) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.reported = Some(hash);
         }
@@ -167,7 +171,7 @@ impl Gossip {
         output: &mut Output,
     ) {
         self.quarantined.remove(&peer);
-        self.part_from(state, peer, output);
+        self.remove_peer(state, peer, output);
         self.peers.update_slack(now);
     }
 
@@ -180,14 +184,14 @@ impl Gossip {
         output: &mut Output,
     ) {
         state.counters_mut().quarantined += 1;
-        self.part_from(state, peer, output);
+        self.remove_peer(state, peer, output);
         self.quarantined.insert(peer);
         output.events.push(Event::Quarantined { peer, why });
     }
 
     /// Removes a peer, and drops everything in flight with it.
-    fn part_from(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
-        self.give_up(state, |other, _| other == peer, output);
+    fn remove_peer(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
+        self.abort_exchanges(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
         self.source.take_if(|source| *source == peer);
         self.lag.forget(peer);
@@ -203,12 +207,12 @@ impl Gossip {
 
     /// Stops exchanging data with a peer in both directions, until it is cleared again.
     pub(crate) fn close(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
-        self.give_up(state, |other, _| other == peer, output);
+        self.abort_exchanges(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
         self.source.take_if(|source| *source == peer);
         self.pushes.reroute();
         if let Some(link) = self.peers.live_mut(peer) {
-            (link.takes, link.gives) = (false, false);
+            (link.accepts_writes, link.sends_writes) = (false, false);
             (link.clearance, link.reported) = (Clearance::Unknown, None);
             link.held = VersionVector::default();
         }
@@ -235,8 +239,8 @@ impl Gossip {
     }
 
     /// Stops sending data to each peer until its next handshake.
-    pub(crate) fn stop_giving(&mut self) {
-        self.peers.all_mut().for_each(|link| link.gives = false);
+    pub(crate) fn stop_sending(&mut self) {
+        self.peers.all_mut().for_each(|link| link.sends_writes = false);
         self.pushes.reroute();
     }
 
@@ -247,27 +251,28 @@ impl Gossip {
     }
 
     /// Records that a handshake is being sent to a live peer, and returns the peer's clearance.
-    pub(crate) fn note_handshake(
+    pub(crate) fn record_sent_handshake(
         &mut self,
         state: &Replicated,
         now: Time,
         peer: NodeId,
         origin: Option<Origin>,
-        asks: bool,
+        requests_reply: bool,
     ) -> Option<Clearance> {
-        let is_filling = self.is_filling(state, peer);
+        let awaits_full_copy = self.awaits_full_copy(state, peer);
         let link = self.peers.live_mut(peer)?;
-        link.told = origin.map(|origin| (origin, link.clearance, is_filling));
-        if asks {
-            (link.asked, link.asked_in_vain) = (Some(now), link.asked_in_vain.saturating_add(1));
+        link.sent_clearance = origin.map(|origin| (origin, link.clearance, awaits_full_copy));
+        if requests_reply {
+            (link.handshake_requested_at, link.handshake_requests) =
+                (Some(now), link.handshake_requests.saturating_add(1));
         }
         Some(link.clearance)
     }
 
     /// Whether a live peer was not asked for a handshake within the last interval.
     pub(crate) fn is_handshake_due(&self, state: &Replicated, now: Time, peer: NodeId) -> bool {
-        let is_due = |asked| now.since(asked) >= state.config().interval;
-        self.peers.live(peer).is_some_and(|link| link.asked.is_none_or(is_due))
+        let is_due = |requested_at| now.since(requested_at) >= state.config().interval;
+        self.peers.live(peer).is_some_and(|link| link.handshake_requested_at.is_none_or(is_due))
     }
 
     /// Returns the peers whose links are not open both ways and that are due for another handshake request.
@@ -275,13 +280,16 @@ impl Gossip {
         let interval = state.config().interval;
         let due = |peer: &NodeId| {
             self.peers.live(*peer).is_some_and(|link| {
-                let pause = interval * (1 << link.asked_in_vain.min(ASK_DOUBLINGS_MAX));
-                !(link.takes && link.gives) && link.asked.is_none_or(|at| now.since(at) >= pause)
+                let backoff = interval * (1 << link.handshake_requests.min(BACKOFF_DOUBLINGS_MAX));
+                !(link.accepts_writes && link.sends_writes)
+                    && link.handshake_requested_at.is_none_or(|at| now.since(at) >= backoff)
             })
         };
         let mut peers: Vec<_> = self.peers.ids().filter(due).collect();
-        peers.sort_by_key(|peer| self.peers.live(*peer).and_then(|link| link.asked));
-        peers.truncate(UNCLEARED_ASKED_MAX);
+        peers.sort_by_key(|peer| {
+            self.peers.live(*peer).and_then(|link| link.handshake_requested_at)
+        });
+        peers.truncate(HANDSHAKE_REQUESTS_MAX);
         peers
     }
 
@@ -289,8 +297,8 @@ impl Gossip {
     /// the entry again.
     pub(crate) fn count_tie(&mut self, peer: NodeId) -> bool {
         self.peers.live_mut(peer).is_some_and(|link| {
-            link.even = link.even.saturating_add(1);
-            link.even <= EVEN_MAX
+            link.counter_ties = link.counter_ties.saturating_add(1);
+            link.counter_ties <= COUNTER_TIES_MAX
         })
     }
 

@@ -55,8 +55,8 @@ pub(crate) struct Gossip {
     exchanges: Exchanges,
     /// The peer whose full copy this node is fetching. Closing the link cancels the fetch.
     source: Option<NodeId>,
-    pub(crate) questions: questions::Questions,
-    sync: Option<source::SyncWatch>,
+    pub(crate) questions: questions::DotQueries,
+    sync: Option<source::SyncMonitor>,
     repair: Repair,
     lag: Lag,
     overlay: Overlay,
@@ -75,16 +75,22 @@ impl Gossip {
 
     /// Returns the next time at which a delta times out, a push is due, a round begins or a full sync is reviewed.
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
-        let stalls = self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(now));
-        [stalls, self.pushes.deadline(), self.next_round, self.sync.as_ref().map(|it| it.review_at)]
-            .into_iter()
-            .flatten()
-            .min()
+        let delta_deadline =
+            self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(now));
+        [
+            delta_deadline,
+            self.pushes.deadline(),
+            self.next_round,
+            self.sync.as_ref().map(|it| it.review_at),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Moves held-back pushes into `output`, so that later writes can be batched with them.
-    pub(crate) fn take_up_pushes(&mut self, output: &mut Output) {
-        self.pushes.take_up(output);
+    pub(crate) fn restore_held_pushes(&mut self, output: &mut Output) {
+        self.pushes.restore_held(output);
     }
 
     /// Holds back the pushes in `output` if other pushes were sent very recently.
@@ -104,14 +110,14 @@ impl Gossip {
     }
 
     /// Notifies the outgoing deltas of the cells that the write with `dots` has overwritten.
-    pub(crate) fn displaced(&mut self, state: &mut Replicated, dots: RangeInclusive<Dot>) {
-        self.exchanges.displaced(state.store().displaced(), dots);
+    pub(crate) fn on_displaced(&mut self, state: &mut Replicated, dots: RangeInclusive<Dot>) {
+        self.exchanges.on_displaced(state.store().displaced(), dots);
         state.store_mut().forget_displaced();
     }
 
     /// Whether a chunk belongs to a delta that this node has requested.
-    pub(crate) fn would_follow(&self, peer: NodeId, round: RoundId, chunk: &Chunk) -> bool {
-        self.exchanges.would_follow(peer, round, chunk)
+    pub(crate) fn expects_chunk(&self, peer: NodeId, round: RoundId, chunk: &Chunk) -> bool {
+        self.exchanges.expects_chunk(peer, round, chunk)
     }
 
     pub(crate) fn is_receiving_from(&self, peer: NodeId) -> bool {
@@ -127,7 +133,7 @@ impl Gossip {
     }
 
     /// Whether this node is waiting for a full copy, so that it accepts no other data from `peer` and sends it none.
-    pub(crate) fn is_filling(&self, state: &Replicated, peer: NodeId) -> bool {
+    pub(crate) fn awaits_full_copy(&self, state: &Replicated, peer: NodeId) -> bool {
         state.integrity().is_resyncing() || self.source == Some(peer)
     }
 
@@ -137,18 +143,18 @@ impl Gossip {
     }
 
     /// Whether a peer is being sent a full copy.
-    pub(crate) fn is_donor(&self) -> bool {
-        self.exchanges.fills()
+    pub(crate) fn is_sending_full_copy(&self) -> bool {
+        self.exchanges.is_sending_full_copy()
     }
 
     /// Whether an outgoing delta has yet to send any of the cells with these dots.
-    pub(crate) fn owes(&self, dots: &[Dot]) -> bool {
-        self.exchanges.owe(dots)
+    pub(crate) fn has_unsent(&self, dots: &[Dot]) -> bool {
+        self.exchanges.has_unsent(dots)
     }
 
     /// Aborts the deltas that have yet to send any of these dots. Returns the number of aborted deltas.
-    pub(crate) fn give_up_owing(&mut self, dots: &[Dot]) -> u64 {
-        self.exchanges.give_up_owing(dots)
+    pub(crate) fn abort_deltas_with_unsent(&mut self, dots: &[Dot]) -> u64 {
+        self.exchanges.abort_with_unsent(dots)
     }
 
     /// Drops all deltas in flight, because the store that they refer to has been replaced.

@@ -61,11 +61,11 @@ pub(crate) enum Carrier {
 }
 
 /// The parts of a received message that the overlay still needs after the writes are merged.
-pub(crate) struct Incoming {
+pub(crate) struct ReceivedWrites {
     from: NodeId,
     carrier: Carrier,
     stamps: Vec<Stamp>,
-    to_pass_on: Vec<Write>,
+    to_forward: Vec<Write>,
 }
 
 impl Overlay {
@@ -100,7 +100,7 @@ impl Overlay {
         let (mut seen, mut open, mut found) = (BTreeSet::from([me]), vec![me], Vec::new());
         while let Some(node) = open.pop() {
             for next in graph.neighbours(node).iter().filter(|next| seen.insert(**next)) {
-                let is_live = |id: &&NodeId| peers.live(**id).is_some_and(|peer| peer.gives);
+                let is_live = |id: &&NodeId| peers.live(**id).is_some_and(|peer| peer.sends_writes);
                 match self.ids.get(*next).filter(is_live) {
                     Some(id) => found.push(*id),
                     None => open.push(*next),
@@ -136,7 +136,7 @@ impl Gossip {
             (false, Some(_)) => 1,
             (true, _) => state.config().fanout,
         };
-        self.peers.met(drawn);
+        self.peers.record_round(drawn);
         let partners = self.random_neighbours(state, count);
         for partner in partners.iter().chain(partners.is_empty().then_some(&drawn)) {
             self.open_round(state, now, *partner, output);
@@ -150,42 +150,42 @@ impl Gossip {
         }
     }
 
-    /// Saves the data that [`Self::follow`] needs after the merge. A graph also forwards a short delta, because it may
+    /// Saves the data that [`Self::after_merge`] needs after the merge. A graph also forwards a short delta, because it may
     /// have overtaken a push.
-    pub(crate) fn expect(
+    pub(crate) fn before_merge(
         &self,
         state: &Replicated,
         from: NodeId,
         carrier: Carrier,
         writes: &[Write],
-        may_pass_on: bool,
-    ) -> Incoming {
+        may_forward: bool,
+    ) -> ReceivedWrites {
         let overlay = &self.overlay;
         let is_rumor_over = overlay.rumor.is_some() && carrier == Carrier::Round;
         let is_eager = match carrier {
             Carrier::Push => self.pushes_upkeep(state.config()),
             Carrier::Round => state.config().eager,
         };
-        let passes_on = may_pass_on && is_eager && !overlay.is_plain() && !is_rumor_over;
+        let forwards = may_forward && is_eager && !overlay.is_plain() && !is_rumor_over;
         let stamps =
             writes.iter().take_while(|_| overlay.keeps_arrivals).map(|it| it.stamp).collect();
-        let to_pass_on = if passes_on { writes.to_vec() } else { Vec::new() };
-        Incoming { from, carrier, stamps, to_pass_on }
+        let to_forward = if forwards { writes.to_vec() } else { Vec::new() };
+        ReceivedWrites { from, carrier, stamps, to_forward }
     }
 
     /// Records the arrival of merged writes, and forwards them along the overlay.
-    pub(crate) fn follow(
+    pub(crate) fn after_merge(
         &mut self,
         state: &mut Replicated,
-        incoming: Incoming,
+        incoming: ReceivedWrites,
         merged: &[Merge],
         output: &mut Output,
     ) {
-        let Incoming { from, carrier, stamps, to_pass_on } = incoming;
+        let ReceivedWrites { from, carrier, stamps, to_forward } = incoming;
         let new = stamps.into_iter().zip(merged).filter(|(_, merge)| **merge != Merge::Known);
         let new = new.take(ARRIVALS_MAX - self.arrivals.len());
         self.arrivals.extend(new.map(|(stamp, _)| Arrival { stamp, from, carrier }));
-        if to_pass_on.is_empty() {
+        if to_forward.is_empty() {
             return;
         }
         let others: Arc<[_]> = self
@@ -197,18 +197,18 @@ impl Gossip {
             .collect();
         // As in a relay, forward only writes that won here: a write that lost to a tombstone must not outlive that
         // tombstone elsewhere.
-        for (write, merge) in to_pass_on.into_iter().zip(merged) {
+        for (write, merge) in to_forward.into_iter().zip(merged) {
             match (self.overlay.rumor, merge) {
                 (None, Merge::Stands) if !others.is_empty() => {
                     self.push_to(state, &others, &write, output)
                 }
                 (Some(_), Merge::Stands) => {
-                    (0..2).for_each(|_| self.tell_rumor(state, &write, output))
+                    (0..2).for_each(|_| self.send_rumor(state, &write, output))
                 }
                 (Some(k), Merge::Known)
-                    if state.rng().u8(..k.max(1)) > 0 && stands(state, &write) =>
+                    if state.rng().u8(..k.max(1)) > 0 && is_latest(state, &write) =>
                 {
-                    self.tell_rumor(state, &write, output);
+                    self.send_rumor(state, &write, output);
                 }
                 _ => {}
             }
@@ -216,7 +216,7 @@ impl Gossip {
     }
 
     /// Sends a write to one random neighbour.
-    pub(super) fn tell_rumor(
+    pub(super) fn send_rumor(
         &mut self,
         state: &mut Replicated,
         write: &Write,
@@ -236,7 +236,7 @@ impl Gossip {
 }
 
 /// Whether a write of whole keys is still the latest write to each of its keys.
-fn stands(state: &Replicated, write: &Write) -> bool {
+fn is_latest(state: &Replicated, write: &Write) -> bool {
     let stamp = |key| state.store().reader().stamp(key).map(|(stamp, _)| stamp);
     write.cells.iter().all(|cell| stamp(&cell.key) == Some(write.stamp))
 }

@@ -36,34 +36,34 @@ const RELAY_WINDOW_MIN: Duration = Duration::from_millis(1);
 const RELAY_WINDOW_MAX: Duration = Duration::from_millis(100);
 
 /// The maximum number of partners in one permutation. More peers are split into groups, which take turns.
-const DEAL_MAX: usize = 256;
+const SHUFFLE_GROUP_MAX: usize = 256;
 
 /// A live peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     /// Whether this node has had a round with the peer.
-    met: bool,
+    has_had_round: bool,
     pub(crate) round_trip: Duration,
     /// Whether this node accepts writes from the peer, and whether it sends writes to the peer.
-    pub(crate) takes: bool,
-    pub(crate) gives: bool,
+    pub(crate) accepts_writes: bool,
+    pub(crate) sends_writes: bool,
     /// This node's origin in the peer's last handshake. The peer drops requests from any other origin.
     pub(crate) knows_as: Option<Origin>,
     /// Whether the peer is waiting for a full copy. It sends no data meanwhile.
-    pub(crate) filling: bool,
+    pub(crate) awaits_full_copy: bool,
     /// Whether the peer sends no data, because it is waiting for a full copy or has late writes.
     pub(crate) withholds: bool,
     /// This node's decision on whether to gossip with the peer under its current origin.
     pub(crate) clearance: Clearance,
     /// The content of our last handshake to the peer: its origin, its clearance, and whether this node was waiting for
     /// a full copy.
-    pub(crate) told: Option<(Origin, Clearance, bool)>,
+    pub(crate) sent_clearance: Option<(Origin, Clearance, bool)>,
     /// When this node last requested a handshake from the peer.
-    pub(crate) asked: Option<Time>,
+    pub(crate) handshake_requested_at: Option<Time>,
     /// The number of handshake requests since the link was last open both ways.
-    pub(crate) asked_in_vain: u32,
+    pub(crate) handshake_requests: u32,
     /// How often the peer did not know this node's roster entry although its Lamport counter equalled the entry's.
-    pub(crate) even: u8,
+    pub(crate) counter_ties: u8,
     /// The mode in which the cluster is to start, according to the peer's last handshake.
     pub(crate) start: Start,
     /// The floor of the peer's vector at its last handshake, which identifies its latest fold.
@@ -94,7 +94,7 @@ pub(crate) struct Peers {
     round_trips: BTreeMap<Duration, usize>,
     /// The remaining partners of the current group, and that group's index.
     permutation: Vec<NodeId>,
-    deal: Option<usize>,
+    shuffle_group: Option<usize>,
     pub(crate) slack: Slack,
     /// When the newest link came up.
     pub(crate) last_up: Option<Time>,
@@ -106,24 +106,24 @@ pub(crate) struct Leg {
     pub(crate) to: Arc<[NodeId]>,
     pub(crate) relay: Option<Span>,
     /// Whether the message waits for the relay window, because a hub sends it to its own span.
-    pub(crate) gathers: bool,
+    pub(crate) is_batched: bool,
 }
 
 impl Peer {
     fn new(round_trip: Duration, cleared: bool) -> Self {
         Self {
-            met: false,
+            has_had_round: false,
             round_trip,
-            takes: cleared,
-            gives: cleared,
+            accepts_writes: cleared,
+            sends_writes: cleared,
             knows_as: None,
-            filling: false,
+            awaits_full_copy: false,
             withholds: false,
             clearance: Clearance::Unknown,
-            told: None,
-            asked: None,
-            asked_in_vain: 0,
-            even: 0,
+            sent_clearance: None,
+            handshake_requested_at: None,
+            handshake_requests: 0,
+            counter_ties: 0,
             start: Start::Untold,
             floor: 0,
             held: VersionVector::default(),
@@ -142,7 +142,7 @@ impl Peers {
             round_trips: (ids.len() > 1).then(|| (round_trip, ids.len() - 1)).into_iter().collect(),
             ids,
             links: [(me, None)].into(),
-            assumed: Some(Peer { met: true, ..Peer::new(round_trip, true) }),
+            assumed: Some(Peer { has_had_round: true, ..Peer::new(round_trip, true) }),
             ..Self::default()
         }
     }
@@ -152,7 +152,7 @@ impl Peers {
         *self.round_trips.entry(round_trip).or_default() += 1;
         if let Some(link) = self.live_mut(peer) {
             let former = std::mem::replace(&mut link.round_trip, round_trip);
-            self.uncount(former);
+            self.remove_round_trip(former);
             return false;
         }
         if let Err(at) = self.ids.binary_search(&peer) {
@@ -162,7 +162,7 @@ impl Peers {
         true
     }
 
-    fn uncount(&mut self, round_trip: Duration) {
+    fn remove_round_trip(&mut self, round_trip: Duration) {
         if let Some(count @ 2..) = self.round_trips.remove(&round_trip) {
             self.round_trips.insert(round_trip, count - 1);
         }
@@ -212,11 +212,11 @@ impl Peers {
 
     /// Returns the live peers to which this node sends writes.
     pub(crate) fn receivers(&self) -> impl Iterator<Item = NodeId> {
-        self.all().filter(|(_, peer)| peer.gives).map(|(id, _)| id)
+        self.all().filter(|(_, peer)| peer.sends_writes).map(|(id, _)| id)
     }
 
     fn is_receiver(&self, peer: NodeId) -> bool {
-        self.live(peer).is_some_and(|it| it.gives)
+        self.live(peer).is_some_and(|it| it.sends_writes)
     }
 
     /// Returns `count` distinct receivers chosen uniformly at random, or all receivers if there are fewer.
@@ -234,7 +234,7 @@ impl Peers {
     /// Removes a peer. Returns whether it was up.
     pub(crate) fn down(&mut self, peer: NodeId) -> bool {
         let Some(round_trip) = self.live(peer).map(|it| it.round_trip) else { return false };
-        self.uncount(round_trip);
+        self.remove_round_trip(round_trip);
         if self.assumed.is_some() {
             self.links.insert(peer, None);
         } else {
@@ -253,25 +253,25 @@ impl Peers {
     }
 
     /// Records that a round with `peer` has begun.
-    pub(crate) fn met(&mut self, peer: NodeId) {
+    pub(crate) fn record_round(&mut self, peer: NodeId) {
         if let Some(Some(peer)) = self.links.get_mut(&peer) {
-            peer.met = true;
+            peer.has_had_round = true;
         }
     }
 
     /// Picks the partner for the next round.
     pub(crate) fn next_partner(&mut self, rng: &mut fastrand::Rng) -> Option<NodeId> {
-        let strangers: Vec<_> = self
+        let new_peers: Vec<_> = self
             .links
             .iter()
-            .filter_map(|(id, link)| (!link.as_ref()?.met).then_some(*id))
+            .filter_map(|(id, link)| (!link.as_ref()?.has_had_round).then_some(*id))
             .collect();
-        if let Some(stranger) = rng.choice(strangers) {
-            return Some(stranger);
+        if let Some(new_peer) = rng.choice(new_peers) {
+            return Some(new_peer);
         }
         while !self.is_empty() {
             if self.permutation.is_empty() {
-                self.deal(rng);
+                self.shuffle_next_group(rng);
             }
             if let Some(partner) = self.permutation.pop().filter(|it| self.live(*it).is_some()) {
                 return Some(partner);
@@ -280,14 +280,14 @@ impl Peers {
         None
     }
 
-    fn deal(&mut self, rng: &mut fastrand::Rng) {
-        let deals = self.ids.len().div_ceil(DEAL_MAX);
-        let deal = match self.deal {
-            None if deals > 1 => rng.usize(..deals),
-            last => last.map_or(0, |it| (it + 1) % deals),
+    fn shuffle_next_group(&mut self, rng: &mut fastrand::Rng) {
+        let groups = self.ids.len().div_ceil(SHUFFLE_GROUP_MAX);
+        let shuffle_group = match self.shuffle_group {
+            None if groups > 1 => rng.usize(..groups),
+            last => last.map_or(0, |it| (it + 1) % groups),
         };
-        self.deal = Some(deal);
-        self.permutation = self.ids.iter().skip(deal).step_by(deals).copied().collect();
+        self.shuffle_group = Some(shuffle_group);
+        self.permutation = self.ids.iter().skip(shuffle_group).step_by(groups).copied().collect();
         rng.shuffle(&mut self.permutation);
     }
 
@@ -304,9 +304,9 @@ impl Peers {
         if receivers.len() <= fanout {
             return Leg::direct(receivers, false);
         }
-        let mut everybody: Vec<_> = receivers.into_iter().chain([me]).collect();
-        everybody.sort_unstable();
-        Self::spans(me, &everybody, fanout)
+        let mut nodes: Vec<_> = receivers.into_iter().chain([me]).collect();
+        nodes.sort_unstable();
+        Self::spans(me, &nodes, fanout)
     }
 
     /// Returns the messages with which `me` relays a push to `span`.
@@ -336,7 +336,7 @@ impl Peers {
                 });
             } else {
                 let relay = rest.last().map(|last| Span { first: rest[0], last: *last });
-                legs.push(Leg { to: [hub].into(), relay, gathers: false });
+                legs.push(Leg { to: [hub].into(), relay, is_batched: false });
             }
         }
         legs
@@ -344,11 +344,11 @@ impl Peers {
 }
 
 impl Leg {
-    pub(super) fn direct(to: Vec<NodeId>, gathers: bool) -> Vec<Self> {
+    pub(super) fn direct(to: Vec<NodeId>, is_batched: bool) -> Vec<Self> {
         if to.is_empty() {
             return Vec::new();
         }
-        vec![Self { to: to.into(), relay: None, gathers }]
+        vec![Self { to: to.into(), relay: None, is_batched }]
     }
 }
 
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_push_reaches_everybody_else() {
+    fn push_reaches_every_peer() {
         for (count, fanout) in
             [(2, 16), (17, 16), (25, 16), (100, 16), (1_000, 16), (40, 2), (9, 1)]
         {
@@ -410,14 +410,14 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_met_once_before_anybody_twice() {
+    fn every_peer_gets_a_round_before_any_repeats() {
         let mut peers = peers(1, 9);
         let mut rng = fastrand::Rng::with_seed(7);
         for _ in 0..3 {
             let met: BTreeSet<_> = (0..8)
                 .map(|_| {
                     let partner = peers.next_partner(&mut rng).unwrap();
-                    peers.met(partner);
+                    peers.record_round(partner);
                     partner
                 })
                 .collect();
@@ -462,7 +462,7 @@ mod tests {
                 }
             }
             for peers in &mut both {
-                model.keys().for_each(|id| peers.met(*id));
+                model.keys().for_each(|id| peers.record_round(*id));
                 let cycle: BTreeSet<_> =
                     model.iter().filter_map(|_| peers.next_partner(&mut rng)).collect();
                 assert!(cycle.iter().eq(model.keys()));

@@ -29,7 +29,7 @@ use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX, Send, Sender
 use crate::protocol::wire::message::{Message, Span};
 
 /// A hub relays its batch without waiting for the window once it exceeds this many bytes.
-const GATHERED_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
+const RELAY_BATCH_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
 /// The sustained time between pushes, per receiver. Even a tiny message costs its sender and receiver 80 to 200 µs of
 /// processor time together.
@@ -40,7 +40,7 @@ const PAUSE_PEERS_MAX: usize = 16;
 const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
 /// How long after the end of a pause the shard's own timer sends held-back pushes, if the caller has not done so.
-const PATIENCE: Duration = Duration::from_millis(10);
+const HELD_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// How often queued pushes are checked for overwritten values, and the minimum time for which checks continue after a
 /// large push. The caller may encode and queue that push later, on another thread.
@@ -53,8 +53,8 @@ pub(crate) struct Pushes {
     /// The legs of a local write and the relay window, for the current set of live peers. Computed lazily, because many
     /// peers often come and go at once.
     route: Option<(Arc<[Leg]>, Duration)>,
-    gathered: Vec<(Leg, Write)>,
-    gathered_bytes: usize,
+    relay_batch: Vec<(Leg, Write)>,
+    relay_batch_bytes: usize,
     deadline: Option<Time>,
     /// Pushes that are held back because they followed the previous ones too soon.
     held: Vec<Send>,
@@ -73,7 +73,7 @@ impl Pushes {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let held = (!self.held.is_empty()).then(|| self.pause_until + PATIENCE);
+        let held = (!self.held.is_empty()).then(|| self.pause_until + HELD_TIMEOUT);
         self.deadline.into_iter().chain(held).chain(self.review.map(|(at, _)| at)).min()
     }
 
@@ -88,7 +88,7 @@ impl Pushes {
 
     /// Moves held-back pushes into `output`, so that later writes can be batched with them.
     #[inline]
-    pub(crate) fn take_up(&mut self, output: &mut Output) {
+    pub(crate) fn restore_held(&mut self, output: &mut Output) {
         if !self.held.is_empty() {
             output.send.splice(..0, self.held.drain(..));
         }
@@ -97,7 +97,7 @@ impl Pushes {
     /// Holds back the messages in `output` if they are all pushes and other pushes were sent very recently. Must be the
     /// last step before the caller processes the output.
     pub(crate) fn hold_back(&mut self, now: Time, output: &mut Output) {
-        self.take_up(output);
+        self.restore_held(output);
         let is_push = |send: &Send| {
             send.lane == Lane::Push && matches!(send.envelope.message, Message::Push { .. })
         };
@@ -118,7 +118,7 @@ impl Pushes {
     }
 
     /// Adds a write to the batch that is sent when the relay window closes.
-    fn gather(
+    fn add_to_relay_batch(
         &mut self,
         now: Time,
         window: Duration,
@@ -130,10 +130,10 @@ impl Pushes {
         if window.is_zero() {
             return sender.push(&leg.to, leg.relay, write.clone(), out);
         }
-        self.gathered_bytes += write.bytes();
-        self.gathered.push((leg.clone(), write.clone()));
+        self.relay_batch_bytes += write.bytes();
+        self.relay_batch.push((leg.clone(), write.clone()));
         self.deadline.get_or_insert(now + window);
-        if self.gathered_bytes > GATHERED_BYTES_MAX {
+        if self.relay_batch_bytes > RELAY_BATCH_BYTES_MAX {
             self.flush(sender, out);
         }
     }
@@ -147,8 +147,8 @@ impl Pushes {
 
     fn flush(&mut self, sender: Sender, output: &mut Output) {
         self.deadline = None;
-        self.gathered_bytes = 0;
-        for (leg, write) in self.gathered.drain(..) {
+        self.relay_batch_bytes = 0;
+        for (leg, write) in self.relay_batch.drain(..) {
             sender.push(&leg.to, leg.relay, write, output);
         }
     }
@@ -171,7 +171,7 @@ impl Gossip {
     }
 
     /// Returns when the held-back pushes are due, if there are any.
-    pub(crate) fn speaks_at(&self) -> Option<Time> {
+    pub(crate) fn pushes_due_at(&self) -> Option<Time> {
         (!self.pushes.held.is_empty()).then_some(self.pushes.pause_until)
     }
 
@@ -193,7 +193,7 @@ impl Gossip {
         output: &mut Output,
     ) {
         if self.overlay.rumor.is_some() {
-            return self.tell_rumor(state, write, output);
+            return self.send_rumor(state, write, output);
         }
         if let Some(bytes) = self.bytes_to_stripe(write) {
             let all: Arc<[_]> = self.peers.receivers().collect();
@@ -205,8 +205,8 @@ impl Gossip {
         let (legs, window) = self.route(state.config());
         let sender = state.sender();
         for leg in legs.iter() {
-            if leg.gathers {
-                self.pushes.gather(now, window, leg, write, sender, output);
+            if leg.is_batched {
+                self.pushes.add_to_relay_batch(now, window, leg, write, sender, output);
             } else if leg.relay.is_none() {
                 self.push_to(state, &leg.to, write, output);
             } else {
@@ -225,10 +225,10 @@ impl Gossip {
         merged: Vec<Merge>,
         output: &mut Output,
     ) {
-        let only_standing = state.config().roster;
+        let only_winners = state.config().roster;
         #[cfg(test)]
-        let only_standing = only_standing && !state.is_careless(Careless::RelaysLosers);
-        if only_standing {
+        let only_winners = only_winners && !state.is_careless(Careless::RelaysLosers);
+        if only_winners {
             // Relay only writes that won here. A write that lost to a tombstone must not reach a node that has
             // collected that tombstone.
             let mut merged = merged.into_iter();
@@ -238,13 +238,13 @@ impl Gossip {
         let sender = state.sender();
         for leg in self.peers.relay_legs(state.config().node, span, state.config().fanout) {
             for write in &writes {
-                self.pushes.gather(now, window, &leg, write, sender, output);
+                self.pushes.add_to_relay_batch(now, window, &leg, write, sender, output);
             }
         }
     }
 
     /// Drops pushed writes that would leave too many gaps in the vector.
-    pub(crate) fn drop_crowding(&self, state: &mut Replicated, writes: &mut Vec<Write>) {
+    pub(crate) fn drop_fragmenting_writes(&self, state: &mut Replicated, writes: &mut Vec<Write>) {
         let sent = writes.len();
         writes.retain(|write| {
             let seqs = (write.first_seq(), write.last_dot().seq);
@@ -319,8 +319,8 @@ mod tests {
     fn a_write_waits_only_while_pushes_leave_at_their_highest_rate() {
         let mut shard = shard(1);
         let mut add = |at, name: &str| {
-            let (left, speaks_at) = add(&mut shard, at, name);
-            (left.len(), speaks_at)
+            let (sent, pushes_due_at) = add(&mut shard, at, name);
+            (sent.len(), pushes_due_at)
         };
         assert_eq!([add(after(0), "a"), add(after(10), "a")], [(1, None); 2]);
         for number in 0..400 {

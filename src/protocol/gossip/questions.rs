@@ -19,33 +19,33 @@ use crate::protocol::wire::outcome::Token;
 const OPEN_MAX: usize = 4_096;
 
 /// How long a node remembers a query about a write that it lacks.
-pub(crate) const REMEMBERED: Duration = Duration::from_secs(1);
+pub(crate) const QUERY_LIFETIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Asker {
+pub(crate) struct DotRequester {
     pub(crate) token: Token,
     /// Whether the requester also wants the second answer.
     pub(crate) awaits_yes: bool,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Questions {
-    asked: VecDeque<(NodeId, RoundId, Asker)>,
+pub(crate) struct DotQueries {
+    sent: VecDeque<(NodeId, RoundId, DotRequester)>,
     /// The queries that this node has answered with no, each with the time of that answer.
     denied: VecDeque<(NodeId, RoundId, Dot, Time)>,
 }
 
-impl Questions {
-    pub(crate) fn ask(
+impl DotQueries {
+    pub(crate) fn send_query(
         &mut self,
         state: &mut Replicated,
-        asker: Asker,
+        requester: DotRequester,
         peer: NodeId,
         dot: Option<Dot>,
         output: &mut Output,
     ) {
         let round = RoundId(state.rng().u64(..));
-        push_bounded(&mut self.asked, (peer, round, asker));
+        push_bounded(&mut self.sent, (peer, round, requester));
         state.sender().send(peer, Lane::Push, Message::Ask { round, dot }, output);
     }
 
@@ -67,7 +67,7 @@ impl Questions {
     /// Sends the second answers that are due.
     pub(crate) fn confirm_arrivals(&mut self, state: &Replicated, output: &mut Output) {
         self.denied.retain(|&(peer, round, dot, since)| {
-            let (is_open, holds) = (state.now().since(since) < REMEMBERED, state.holds(dot));
+            let (is_open, holds) = (state.now().since(since) < QUERY_LIFETIME, state.holds(dot));
             if is_open && holds {
                 answer(state, peer, round, true, output);
             }
@@ -76,22 +76,22 @@ impl Questions {
     }
 
     /// Returns the token of the request that waits for this answer. Closes the query unless a second answer is wanted.
-    pub(crate) fn take_asker(
+    pub(crate) fn take_requester(
         &mut self,
         peer: NodeId,
         round: RoundId,
         holds: bool,
     ) -> Option<Token> {
-        let at = self.asked.iter().rposition(|it| (it.0, it.1) == (peer, round))?;
-        let asker = self.asked[at].2;
-        if holds || !asker.awaits_yes {
-            self.asked.remove(at);
+        let at = self.sent.iter().rposition(|it| (it.0, it.1) == (peer, round))?;
+        let requester = self.sent[at].2;
+        if holds || !requester.awaits_yes {
+            self.sent.remove(at);
         }
-        Some(asker.token)
+        Some(requester.token)
     }
 
     pub(super) fn forget(&mut self, peer: NodeId) {
-        self.asked.retain(|it| it.0 != peer);
+        self.sent.retain(|it| it.0 != peer);
         self.denied.retain(|it| it.0 != peer);
     }
 }

@@ -56,7 +56,7 @@ impl Repair {
     }
 
     /// Records that `peer` holds the same cells as this node.
-    pub(crate) fn agrees(&mut self, peer: NodeId) {
+    pub(crate) fn record_match(&mut self, peer: NodeId) {
         self.differing.remove(&peer);
     }
 }
@@ -92,21 +92,21 @@ impl Gossip {
                         output.append.settle();
                     }
                 }
-                self.exchanges.displaced(state.store().displaced(), dot..=dot);
+                self.exchanges.on_displaced(state.store().displaced(), dot..=dot);
                 state.store_mut().forget_displaced();
             }
         }
     }
 
     /// Finishes the repair, if the delta that has just completed belongs to it.
-    pub(crate) fn compared(
+    pub(crate) fn finish_comparison(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
         round: RoundId,
         output: &mut Output,
     ) {
-        if self.repair.round.take_if(|under_way| *under_way == (peer, round)).is_some() {
+        if self.repair.round.take_if(|current| *current == (peer, round)).is_some() {
             state.store_mut().recompute_fingerprint();
             output.events.push(Event::Repaired { peer, cells: self.repair.repaired });
         }
@@ -137,22 +137,22 @@ impl Gossip {
         peer: NodeId,
         output: &mut Output,
     ) {
-        let round = self.ask_for_all(state, peer, output);
+        let round = self.request_all(state, peer, output);
         (self.repair.round, self.repair.repaired) = (Some((peer, round)), 0);
     }
 
     /// Requests all of a peer's cells, by opening a round with an empty digest.
-    pub(crate) fn ask_for_all(
+    pub(crate) fn request_all(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
         output: &mut Output,
     ) -> RoundId {
         let round = RoundId(state.rng().u64(..));
-        let nothing = VersionVector::default();
-        self.exchanges.tell(peer, round, DigestHash::of(&nothing));
+        let empty = VersionVector::default();
+        self.exchanges.record_sent_digest(peer, round, DigestHash::of(&empty));
         let interest = Interest { take: true, give: false };
-        let message = Message::Digest { round, digest: Digest(nothing), wish: interest };
+        let message = Message::Digest { round, digest: Digest(empty), wish: interest };
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
         round
     }
@@ -177,7 +177,7 @@ impl Gossip {
 
     /// Forgets that a peer's cells differed.
     pub(crate) fn forget_difference(&mut self, peer: NodeId) {
-        self.repair.agrees(peer);
+        self.repair.record_match(peer);
     }
 
     /// Cancels the comparison in progress, and forgets all differences.
@@ -196,7 +196,7 @@ mod tests {
 
     /// A large repair is recorded in pieces that are small enough for the journal.
     #[test]
-    fn what_was_mended_is_recorded_in_short_pieces() {
+    fn large_repair_is_journaled_in_small_pieces() {
         let durability = Durability::Always;
         let (mut state, mut gossip) = (
             Replicated::empty(Config { durability, ..Config::new(NodeId(1), Origin(1), 1) }),

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use super::Gossip;
-use super::delta::{Followed, Incoming, Outgoing, PATIENCE};
+use super::delta::{ChunkAction, Incoming, Outgoing, PATIENCE};
 use crate::protocol::gossip::delta::Deferred;
 use crate::protocol::model::cell::{CellWrite, Write};
 use crate::protocol::model::config::Strategy;
@@ -58,7 +58,7 @@ pub(crate) struct Opening {
 }
 
 /// A delta whose chunks have all arrived.
-pub(crate) struct Completed {
+pub(crate) struct CompletedDelta {
     peer: NodeId,
     incoming: Incoming,
     /// Whether the delta had several chunks, and therefore a stream of credit messages that must be closed.
@@ -72,7 +72,7 @@ pub(crate) fn load_of(writes: &[Write]) -> Load {
 }
 
 /// Whether a new delta would duplicate a delta or log entries that are already arriving.
-fn would_repeat(state: &Replicated, now: Time) -> bool {
+fn would_duplicate(state: &Replicated, now: Time) -> bool {
     state.transfers().is_receiving(&[Kind::Delta, Kind::Log], now)
 }
 
@@ -98,17 +98,17 @@ impl Gossip {
         peer: NodeId,
         output: &mut Output,
     ) {
-        if self.is_filling(state, peer) {
+        if self.awaits_full_copy(state, peer) {
             return;
         }
         let round = RoundId(state.rng().u64(..));
         let short = state.vector().ranges() <= INLINE_RANGES_MAX;
-        let digest = short.then(|| self.tell(state, peer, round));
-        let take = strategy.takes() && self.may_ask(state, peer, now);
+        let digest = short.then(|| self.prepare_digest(state, peer, round));
+        let take = strategy.takes() && self.may_request(state, peer, now);
         let interest = Interest { take, give: strategy.gives() };
         let (hash, fingerprint) = state.summary();
         let open = Message::Open { round, hash, fingerprint, digest, wish: interest };
-        self.peers.met(peer);
+        self.peers.record_round(peer);
         state.counters_mut().rounds_opened += 1;
         if state.config().trace {
             output.events.push(Event::RoundOpened { peer, round });
@@ -117,9 +117,9 @@ impl Gossip {
     }
 
     /// Whether to request a delta from `peer` now. If not, the request is postponed until it is allowed.
-    fn may_ask(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
-        self.exchanges.is_paused |= would_repeat(state, now);
-        self.exchanges.may_ask(peer, now)
+    fn may_request(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
+        self.exchanges.is_paused |= would_duplicate(state, now);
+        self.exchanges.may_request(peer, now)
     }
 
     /// Returns the progress of the largest incoming multi-chunk delta, if there is one.
@@ -132,27 +132,27 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        with @ PeerRound { peer, round }: PeerRound,
+        peer_round @ PeerRound { peer, round }: PeerRound,
         Opening { hash, fingerprint, digest, interest }: Opening,
         output: &mut Output,
     ) -> bool {
         let ours = state.summary();
         // A resyncing peer needs a delta even if it is empty.
-        let filling = self.peers.live(peer).is_some_and(|it| it.filling);
-        if ours.0 == hash && !filling {
-            self.note_lag(state, now, peer, 0);
+        let wants_full_copy = self.peers.live(peer).is_some_and(|it| it.awaits_full_copy);
+        if ours.0 == hash && !wants_full_copy {
+            self.record_lag(state, now, peer, 0);
             state.counters_mut().rounds_equal += 1;
             if ours.1 == fingerprint {
-                self.repair.agrees(peer);
+                self.repair.record_match(peer);
             }
             return ours.1 != fingerprint;
         }
         match digest {
-            Some(digest) => self.receive_digest(state, now, with, digest, interest, output),
+            Some(digest) => self.receive_digest(state, now, peer_round, digest, interest, output),
             None => {
                 // The opener's directions, reversed.
-                let asks = self.may_ask(state, peer, now);
-                let interest = Interest { take: interest.give && asks, give: interest.take };
+                let may_request = self.may_request(state, peer, now);
+                let interest = Interest { take: interest.give && may_request, give: interest.take };
                 if interest.take || interest.give {
                     self.send_digest(state, peer, round, interest, output);
                 }
@@ -161,7 +161,7 @@ impl Gossip {
         false
     }
 
-    fn note_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, writes: u64) {
+    fn record_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, writes: u64) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.lacked = Some((writes, now));
             link.shared_dots = state.vector().dots().saturating_sub(writes);
@@ -184,9 +184,14 @@ impl Gossip {
     }
 
     /// Returns this node's digest, and records that `peer` may answer it with a delta.
-    pub(crate) fn tell(&mut self, state: &Replicated, peer: NodeId, round: RoundId) -> Digest {
+    pub(crate) fn prepare_digest(
+        &mut self,
+        state: &Replicated,
+        peer: NodeId,
+        round: RoundId,
+    ) -> Digest {
         let vector = state.vector().to_send();
-        self.exchanges.tell(peer, round, DigestHash::of(&vector));
+        self.exchanges.record_sent_digest(peer, round, DigestHash::of(&vector));
         Digest(vector)
     }
 
@@ -198,7 +203,7 @@ impl Gossip {
         interest: Interest,
         output: &mut Output,
     ) {
-        let digest = self.tell(state, peer, round);
+        let digest = self.prepare_digest(state, peer, round);
         let message = Message::Digest { round, digest, wish: interest };
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
     }
@@ -209,22 +214,22 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        with @ PeerRound { peer, round }: PeerRound,
+        peer_round @ PeerRound { peer, round }: PeerRound,
         Digest(theirs): Digest,
         interest: Interest,
         output: &mut Output,
     ) {
         if let Err(why) = state.judge_claim(&theirs) {
-            return self.distrust(state, peer, why, output);
+            return self.on_violation(state, peer, why, output);
         }
         // An empty digest may ask for a full comparison, so it says nothing about the peer's lag.
         if !theirs.is_empty() {
-            self.note_lag(state, now, peer, state.vector().without(&theirs).dots());
+            self.record_lag(state, now, peer, state.vector().without(&theirs).dots());
         }
         // If the peer offers writes that we lack, it needs our digest to select them.
-        let lacks = !state.vector().covers(&theirs) && self.may_ask(state, peer, now);
+        let lacks = !state.vector().covers(&theirs) && self.may_request(state, peer, now);
         let sends_digest = interest.give && lacks;
-        if interest.take && self.send_delta(state, now, with, &theirs, sends_digest, output) {
+        if interest.take && self.send_delta(state, now, peer_round, &theirs, sends_digest, output) {
             return;
         }
         if sends_digest {
@@ -244,16 +249,16 @@ impl Gossip {
         output: &mut Output,
     ) -> bool {
         let link = self.peers.live(peer);
-        let filling = link.is_some_and(|link| link.filling);
-        let gives = !state.config().roster || link.is_some_and(|link| link.gives);
-        if self.exchanges.position(peer, round).is_some() || !gives {
+        let wants_full_copy = link.is_some_and(|link| link.awaits_full_copy);
+        let may_send = !state.config().roster || link.is_some_and(|link| link.sends_writes);
+        if self.exchanges.position(peer, round).is_some() || !may_send {
             return false;
         }
-        let captured = state.capture(filling);
+        let captured = state.capture(wants_full_copy);
         let id = ExchangeId(state.rng().u32(..));
         let exchange = Outgoing::new(round, id, captured, theirs, now + PATIENCE);
         let Some(mut exchange) = exchange else { return false };
-        if state.vector().floor() > 0 && (filling || theirs.is_empty()) {
+        if state.vector().floor() > 0 && (wants_full_copy || theirs.is_empty()) {
             exchange.include(&state.store().folded_dots(state.vector()).without(theirs));
         }
         exchange.estimate(state.store());
@@ -264,7 +269,7 @@ impl Gossip {
         if !last && !self.exchanges.has_room(peer, now) {
             return false;
         }
-        let digest = sends_digest.then(|| self.tell(state, peer, round));
+        let digest = sends_digest.then(|| self.prepare_digest(state, peer, round));
         let message = Message::Delta { round, chunk, digest };
         state.sender().send(peer, Lane::Exchange { round, last }, message, output);
         if !last {
@@ -305,7 +310,7 @@ impl Gossip {
     }
 
     /// Quarantines a peer for a protocol violation, unless the cause is that this node has lost its own writes.
-    pub(crate) fn distrust(
+    pub(crate) fn on_violation(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
@@ -361,19 +366,19 @@ impl Gossip {
 
     /// Ends a pause, and opens rounds with the peers that were postponed during it.
     pub(crate) fn resume_deltas(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
-        if self.exchanges.is_paused && !would_repeat(state, now) {
+        if self.exchanges.is_paused && !would_duplicate(state, now) {
             self.exchanges.is_paused = false;
-            self.ask_postponed(state, now, output);
+            self.open_postponed_rounds(state, now, output);
         }
     }
 
     /// Opens rounds with the peers that were postponed while a multi-chunk delta was arriving.
-    fn ask_postponed(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
-        if self.exchanges.is_served(now) {
+    fn open_postponed_rounds(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
+        if self.exchanges.is_receiving_bulk(now) {
             return;
         }
         for peer in self.exchanges.take_postponed() {
-            if self.peers.live(peer).is_some_and(|link| link.takes) {
+            if self.peers.live(peer).is_some_and(|link| link.accepts_writes) {
                 self.open_round(state, now, peer, output);
             }
         }
@@ -385,21 +390,21 @@ impl Gossip {
         self.peers.slack.times(6, now)
     }
 
-    /// Aborts the incoming and outgoing exchanges for whose peer and deadline `hopeless` returns true.
-    pub(crate) fn give_up(
+    /// Aborts the incoming and outgoing exchanges for whose peer and deadline `should_abort` returns true.
+    pub(crate) fn abort_exchanges(
         &mut self,
         state: &mut Replicated,
-        hopeless: impl Fn(NodeId, Time) -> bool,
+        should_abort: impl Fn(NodeId, Time) -> bool,
         output: &mut Output,
     ) {
-        for (peer, round) in self.exchanges.remove(hopeless) {
+        for (peer, round) in self.exchanges.remove(should_abort) {
             state.counters_mut().deltas_given_up += 1;
             output.events.push(Event::GivenUp { peer, round });
         }
     }
 
     /// Accounts for a chunk whose writes were applied. Returns the delta once all its chunks have come.
-    pub(crate) fn follow_chunk(
+    pub(crate) fn track_chunk(
         &mut self,
         state: &Replicated,
         PeerRound { peer, round }: PeerRound,
@@ -407,12 +412,12 @@ impl Gossip {
         load: Load,
         missing: usize,
         output: &mut Output,
-    ) -> Option<(Captured, Completed)> {
+    ) -> Option<(Captured, CompletedDelta)> {
         let now = state.now();
-        let at = match self.exchanges.follow(peer, round, &chunk, now) {
-            Followed::By(at) => at,
-            Followed::No => return None,
-            Followed::Declined => {
+        let at = match self.exchanges.track_chunk(peer, round, &chunk, now) {
+            ChunkAction::Track(at) => at,
+            ChunkAction::Ignore => return None,
+            ChunkAction::Declined => {
                 self.send_decline(state, peer, round, output);
                 return None;
             }
@@ -420,19 +425,19 @@ impl Gossip {
         let Chunk { number, captured, load: expected, .. } = chunk;
         let incoming = &mut self.exchanges.incoming[at].1;
         incoming.writes += missing;
-        incoming.brought(load, expected);
-        let Some(captured) = incoming.applied(number, captured, now) else {
+        incoming.received(load, expected);
+        let Some(captured) = incoming.record_applied(number, captured, now) else {
             output.events.extend(self.exchanges.progress().map(Event::Filling));
             let lane = Lane::Exchange { round, last: false };
             state.sender().send(peer, lane, Message::Credit { round }, output);
             return None;
         };
         let (_, incoming) = self.exchanges.incoming.remove(at);
-        Some((captured, Completed { peer, incoming, has_stream: number > 0 }))
+        Some((captured, CompletedDelta { peer, incoming, has_stream: number > 0 }))
     }
 
     /// Records the dots of a chunk that were not merged.
-    pub(crate) fn note_refused(&mut self, peer: NodeId, round: RoundId, refused: &VersionVector) {
+    pub(crate) fn record_refused(&mut self, peer: NodeId, round: RoundId, refused: &VersionVector) {
         let deltas = self.exchanges.incoming.iter_mut();
         deltas
             .filter(|(from, it)| (*from, it.round) == (peer, round))
@@ -440,22 +445,22 @@ impl Gossip {
     }
 
     /// Merges the vector of a complete delta as soon as this node holds `awaited` and all of the delta's refused dots.
-    pub(crate) fn hold_after(
+    pub(crate) fn merge_vector_after(
         &mut self,
         state: &mut Replicated,
-        delta: &Completed,
+        delta: &CompletedDelta,
         mut awaited: VersionVector,
         vector: VersionVector,
         output: &mut Output,
     ) {
         awaited.merge(&delta.incoming.refused);
         self.exchanges.deferred.insert(delta.peer, Deferred { awaited, vector });
-        self.hold_deferred(state, output);
+        self.merge_deferred_vectors(state, output);
     }
 
     /// Merges the deferred vectors whose awaited dots have arrived through the log.
     #[inline]
-    pub(crate) fn hold_deferred(&mut self, state: &mut Replicated, output: &mut Output) {
+    pub(crate) fn merge_deferred_vectors(&mut self, state: &mut Replicated, output: &mut Output) {
         self.exchanges.deferred.retain(|_, Deferred { awaited, vector }| {
             let is_due = state.has_all(awaited);
             if is_due {
@@ -467,7 +472,7 @@ impl Gossip {
 
     /// Validates the vector at the end of a delta. If it is impossible, handles the protocol violation and returns
     /// false.
-    pub(crate) fn trusts(
+    pub(crate) fn validate_delta_vector(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
@@ -475,9 +480,9 @@ impl Gossip {
         output: &mut Output,
     ) -> bool {
         // The greatest stamp has arrived by now, so no sequence number can exceed its Lamport counter.
-        let claim = state.judge_claim(&captured.vector);
-        let verdict = claim.and_then(|()| state.judge_capture(captured));
-        verdict.map_err(|why| self.distrust(state, peer, why, output)).is_ok()
+        let vector_check = state.judge_claim(&captured.vector);
+        let result = vector_check.and_then(|()| state.judge_capture(captured));
+        result.map_err(|why| self.on_violation(state, peer, why, output)).is_ok()
     }
 
     /// Ends a delta whose vector was merged.
@@ -485,16 +490,16 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        delta: Completed,
+        delta: CompletedDelta,
         output: &mut Output,
     ) {
-        let Completed { peer, incoming, has_stream } = delta;
+        let CompletedDelta { peer, incoming, has_stream } = delta;
         let round = incoming.round;
         state.counters_mut().deltas_filled += 1;
         output.events.push(Event::Filled { peer, round, writes: incoming.writes });
-        self.compared(state, peer, round, output);
-        if incoming.is_long() {
-            self.ask_postponed(state, now, output);
+        self.finish_comparison(state, peer, round, output);
+        if incoming.is_multi_chunk() {
+            self.open_postponed_rounds(state, now, output);
         }
         if has_stream {
             let lane = Lane::Exchange { round, last: true };
@@ -517,20 +522,15 @@ impl Gossip {
     }
 
     /// Aborts the deltas that have stalled.
-    pub(crate) fn give_up_stalled(
-        &mut self,
-        state: &mut Replicated,
-        now: Time,
-        output: &mut Output,
-    ) {
+    pub(crate) fn abort_stalled(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         let transfers = state.transfers();
         if self.exchanges.deadline().is_some()
             && (transfers.is_sending(Kind::Delta, now)
                 || transfers.is_receiving(&[Kind::Delta], now))
         {
-            self.exchanges.postpone(now + PATIENCE / 2);
+            self.exchanges.extend_deadlines(now + PATIENCE / 2);
         }
         let slack = self.exchange_slack(now);
-        self.give_up(state, |_, deadline| deadline + slack <= now, output);
+        self.abort_exchanges(state, |_, deadline| deadline + slack <= now, output);
     }
 }

@@ -42,7 +42,7 @@ impl Gossip {
             return None;
         }
         let peer = self.peers.next_partner(state.rng())?;
-        let directions = self.peers.live(peer).map(|link| (link.takes, link.gives));
+        let directions = self.peers.live(peer).map(|link| (link.accepts_writes, link.sends_writes));
         let has_round = directions != Some((false, false));
         if has_round {
             self.open_timed_rounds(state, now, peer, output);

@@ -30,25 +30,25 @@ const SPARE_RATE_MAX: f32 = 3.0;
 
 /// Monitors a full sync that is expected or in progress.
 #[derive(Debug, Default)]
-pub(super) struct SyncWatch {
+pub(super) struct SyncMonitor {
     /// The number of dots in each peer's handshake.
     holders: BTreeMap<NodeId, u64>,
     pub(super) review_at: Time,
-    ends: Time,
+    expires_at: Time,
     has_moved: bool,
 }
 
 impl Gossip {
     /// Records the number of dots that a peer holds, if this replica needs a full sync.
-    pub(crate) fn note_holder(&mut self, state: &Replicated, peer: NodeId, dots: u64) {
+    pub(crate) fn record_holder(&mut self, state: &Replicated, peer: NodeId, dots: u64) {
         let lacks_all = || {
             state.integrity().is_resyncing()
                 || !state.store().has_data() && dots > state.vector().dots()
         };
         if self.sync.is_some() || state.transfers().is_attached() && lacks_all() {
-            let watch = self.sync.get_or_insert_default();
-            watch.holders.insert(peer, dots);
-            (watch.review_at, watch.ends) =
+            let monitor = self.sync.get_or_insert_default();
+            monitor.holders.insert(peer, dots);
+            (monitor.review_at, monitor.expires_at) =
                 (state.now() + REVIEW_INTERVAL, state.now() + IDLE_TIME);
         }
     }
@@ -60,8 +60,8 @@ impl Gossip {
         now: Time,
         output: &mut Output,
     ) -> Option<NodeId> {
-        let watch = self.sync.as_mut().filter(|it| it.review_at <= now)?;
-        watch.review_at = now + REVIEW_INTERVAL;
+        let monitor = self.sync.as_mut().filter(|it| it.review_at <= now)?;
+        monitor.review_at = now + REVIEW_INTERVAL;
         // While a first chunk with a large value is still arriving, the delta's size is unknown. The size of that
         // transfer is used instead.
         let sync = self.exchanges.progress().map(|it| {
@@ -72,45 +72,49 @@ impl Gossip {
             )
         });
         let first = || {
-            state
-                .transfers()
-                .awaited_delta()
-                .map(|(from, all, rest)| (from, all as f32, rest as f32))
+            state.transfers().awaited_delta().map(|(from, total_bytes, remaining_bytes)| {
+                (from, total_bytes as f32, remaining_bytes as f32)
+            })
         };
-        let Some((source, all, rest)) = sync.or_else(first) else {
-            self.sync.take_if(|it| it.ends <= now);
+        let Some((source, total_bytes, remaining_bytes)) = sync.or_else(first) else {
+            self.sync.take_if(|it| it.expires_at <= now);
             return None;
         };
-        watch.ends = now + IDLE_TIME;
-        let (incoming, held) = (state.transfers().incoming(source), *watch.holders.get(&source)?);
+        monitor.expires_at = now + IDLE_TIME;
+        let (source_rate, held) =
+            (state.transfers().incoming(source), *monitor.holders.get(&source)?);
         // A replica that has data joins the copy of one specific peer, and cannot change its source.
         let is_bound = self.source.is_some() && !state.integrity().is_resyncing();
-        if watch.has_moved
+        if monitor.has_moved
             || is_bound
-            || rest < (REMAINING_SECONDS_MIN * incoming).max(2.0 * Budget::SMALL.bytes as f32)
+            || remaining_bytes
+                < (REMAINING_SECONDS_MIN * source_rate).max(2.0 * Budget::SMALL.bytes as f32)
         {
             return None;
         }
-        let holders = watch
+        let holders = monitor
             .holders
             .iter()
             .filter(|(peer, dots)| **peer != source && **dots >= held - held / 10);
         let mut nearest = Vec::from_iter(holders.filter_map(|(peer, _)| {
             self.peers
                 .live(*peer)
-                .filter(|it| it.takes && !it.filling)
+                .filter(|it| it.accepts_writes && !it.awaits_full_copy)
                 .map(|it| (it.round_trip, *peer))
         }));
         nearest.sort_unstable();
         let mut measure = |peer| state.transfers_mut().measure(now, peer, Budget::SMALL);
-        let wins = |rate: f32, against: f32| rate * rest > 2.0 * against * all;
+        let is_worth_moving = |rate: f32, current_rate: f32| {
+            rate * remaining_bytes > 2.0 * current_rate * total_bytes
+        };
         let rates =
             nearest.iter().take(CANDIDATES_MAX).filter_map(|(_, it)| Some((measure(*it)?, *it)));
         let (rate, faster) = rates
             .max_by(|one, other| one.0.total_cmp(&other.0))
-            .filter(|it| wins(it.0, incoming))?;
-        measure(source).filter(|it| *it < SPARE_RATE_MAX * incoming && wins(rate, *it))?;
-        watch.has_moved = true;
+            .filter(|it| is_worth_moving(it.0, source_rate))?;
+        measure(source)
+            .filter(|it| *it < SPARE_RATE_MAX * source_rate && is_worth_moving(rate, *it))?;
+        monitor.has_moved = true;
         for (_, delta) in
             Vec::from_iter(self.exchanges.incoming.extract_if(.., |it| it.0 == source))
         {

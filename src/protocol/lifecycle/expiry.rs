@@ -360,7 +360,12 @@ impl Expiry {
         let others = roster.actives().filter(|(node, _)| *node != state.config().node);
         let all_here = others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
         // A peer that is receiving a full copy adopts this node's claim, so it must not change meanwhile.
-        if pause || !all_here || roster.is_leaving() || log.is_fenced || gossip.is_donor() {
+        if pause
+            || !all_here
+            || roster.is_leaving()
+            || log.is_fenced
+            || gossip.is_sending_full_copy()
+        {
             return None;
         }
         if self.claim_is_ahead(state) {
@@ -439,7 +444,7 @@ impl Expiry {
             let Some(stamp) = state.store().purgeable(&key, &agreed) else { continue };
             let dots = state.store().dots_at(&key);
             // A peer that is being sent part of the key must get all of it, and purges it by itself.
-            if gossip.owes(&dots) {
+            if gossip.has_unsent(&dots) {
                 continue;
             }
             cells += dots.len();
@@ -479,7 +484,7 @@ impl Expiry {
         let purgeable = &self.own.purgeable;
         let Some(stamp) = state.store().purgeable(key, purgeable) else { return };
         // A peer that has received part of the key would never get the rest, so abort its delta.
-        let given_up = gossip.give_up_owing(&state.store().dots_at(key));
+        let given_up = gossip.abort_deltas_with_unsent(&state.store().dots_at(key));
         state.counters_mut().deltas_given_up += given_up;
         self.forget(state, vec![(key.clone(), stamp)], output);
     }

@@ -90,7 +90,8 @@ impl Resync {
     /// Whether clients should wait for the resync: the store is partial, or a copy is likely to come soon.
     pub(crate) fn expects_copy(&self, gossip: &Gossip, now: Time) -> bool {
         let peers = gossip.peers();
-        let has_giver = || peers.ids().any(|peer| peers.live(peer).is_some_and(|it| !it.filling));
+        let has_giver =
+            || peers.ids().any(|peer| peers.live(peer).is_some_and(|it| !it.awaits_full_copy));
         self.need.is_some_and(|need| {
             need.is_partial
                 || gossip.source().is_some()
@@ -154,7 +155,8 @@ impl Resync {
         {
             return;
         }
-        let gives = |gossip: &Gossip, peer| gossip.peers().live(peer).is_some_and(|it| it.takes);
+        let gives =
+            |gossip: &Gossip, peer| gossip.peers().live(peer).is_some_and(|it| it.accepts_writes);
         if let Some(need) = &mut self.need {
             let is_silent = now.since(self.heard) >= PATIENCE + gossip.exchange_slack(now);
             if gossip.source().is_some_and(|source| is_silent || !gives(gossip, source)) {
@@ -165,7 +167,7 @@ impl Resync {
             // Wait for the preferred peer, because another peer may be as empty as this node.
             let is_awaited = |peer: &NodeId| {
                 now.since(need.lonely) < PATIENCE
-                    && gossip.peers().live(*peer).is_some_and(|it| !it.filling)
+                    && gossip.peers().live(*peer).is_some_and(|it| !it.awaits_full_copy)
             };
             let preferred = need.preferred.filter(is_awaited);
             let sources = gossip
@@ -180,7 +182,7 @@ impl Resync {
             }
         }
         if let Some(source) = gossip.source().filter(|it| gives(gossip, *it)) {
-            gossip.ask_for_all(state, source, output);
+            gossip.request_all(state, source, output);
         }
     }
 

@@ -414,7 +414,10 @@ impl Roster {
                 {
                     *since = now;
                 }
-                let open = gossip.peers().live(node).is_some_and(|link| link.takes || link.gives);
+                let open = gossip
+                    .peers()
+                    .live(node)
+                    .is_some_and(|link| link.accepts_writes || link.sends_writes);
                 if open && (entry != State::Active || !self.is_incarnation(node, origin)) {
                     return Some(Consequence::RepeatHandshake(node));
                 }

@@ -219,7 +219,9 @@ impl Collection {
         output: &mut Output,
     ) {
         let hash = DigestHash::of(state.reportable());
-        let Some(link) = gossip.peers().live(peer).filter(|link| link.takes && link.gives) else {
+        let Some(link) =
+            gossip.peers().live(peer).filter(|link| link.accepts_writes && link.sends_writes)
+        else {
             return;
         };
         let known = has.or(link.reported);
@@ -228,7 +230,7 @@ impl Collection {
             return;
         }
         if vector.is_some() {
-            gossip.note_report(peer, hash);
+            gossip.record_report(peer, hash);
         }
         state.sender().send(peer, Lane::Push, Message::Report { vector, wants }, output);
     }
@@ -288,7 +290,7 @@ impl Collection {
         output: &mut Output,
     ) {
         // A full copy carries the horizon from when it began, so the horizon must not advance meanwhile.
-        if gossip.is_donor() {
+        if gossip.is_sending_full_copy() {
             return;
         }
         if self.slice.is_none() {

@@ -93,7 +93,7 @@ impl Shard {
         output: &mut Output,
         write: impl FnOnce(&mut WritePath<'_>, &mut Output) -> Outcome,
     ) -> Outcome {
-        self.gossip.take_up_pushes(output);
+        self.gossip.restore_held_pushes(output);
         self.state.tick(now);
         self.is_unsettled = true;
         let outcome = write(&mut self.writer(), output);
@@ -103,7 +103,7 @@ impl Shard {
     /// Parks a blocked client, or hands a task to strong mode.
     fn queue(&mut self, now: Time, submission: Submission<'_>, output: &mut Output) {
         let Submission { token, task, ticket, .. } = submission;
-        self.gossip.take_up_pushes(output);
+        self.gossip.restore_held_pushes(output);
         if let Step::Wait(wait) = &task.step {
             self.waiters.add(now, token, task.context.database, wait, self.strong.answered());
         } else if task.step.has_script()
@@ -170,7 +170,7 @@ impl Shard {
     /// Deletes keys that the node has chosen to evict.
     pub(crate) fn evict(&mut self, now: Time, keys: &[Key], output: &mut Output) {
         self.state.set_now(now);
-        self.gossip.take_up_pushes(output);
+        self.gossip.restore_held_pushes(output);
         self.eviction.begin(&self.state, now, keys);
         self.propose_eviction(now, keys, output);
         self.is_unsettled = true;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Shard;
-use crate::protocol::gossip::questions::{Asker, REMEMBERED};
+use crate::protocol::gossip::questions::{DotRequester, QUERY_LIFETIME};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_5;
 use crate::protocol::model::stamp::Dot;
@@ -19,7 +19,7 @@ use crate::protocol::wire::outcome::Token;
 /// The initial delay before a query is repeated. It doubles each time.
 pub(crate) const PATIENCE_FIRST: Duration = Duration::from_millis(20);
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(500);
-const _: () = assert!(PATIENCE_MAX.as_millis() < REMEMBERED.as_millis());
+const _: () = assert!(PATIENCE_MAX.as_millis() < QUERY_LIFETIME.as_millis());
 
 /// Tracks which peers have confirmed one write.
 pub(crate) struct Copies {
@@ -65,8 +65,14 @@ impl Copies {
             };
             self.asked.insert(peer, (now, pause.min(PATIENCE_MAX)));
             shard.feed(now, StrongInput::SendDecisions, output);
-            let asker = Asker { token: self.token, awaits_yes: true };
-            shard.gossip.questions.ask(&mut shard.state, asker, peer, Some(self.dot), output);
+            let asker = DotRequester { token: self.token, awaits_yes: true };
+            shard.gossip.questions.send_query(
+                &mut shard.state,
+                asker,
+                peer,
+                Some(self.dot),
+                output,
+            );
         }
     }
 

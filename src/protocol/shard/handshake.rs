@@ -114,7 +114,7 @@ impl Shard {
             }
             return;
         };
-        self.gossip.note_known_as(peer, &handshake);
+        self.gossip.record_known_as(peer, &handshake);
         let (theirs, ours) = (handshake.lamport, self.state.lamport());
         if self.state.is_runaway(theirs) {
             return self.gossip.quarantine(
@@ -145,7 +145,7 @@ impl Shard {
             self.begin_resync(now, Distrust::Amnesia, None, output);
             return;
         }
-        let covered = self.gossip.is_filling(&self.state, peer)
+        let covered = self.gossip.awaits_full_copy(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, held);
         if !self.roster.is_over(peer, handshake.incarnation)
             && (covered || handshake.filling)
@@ -155,7 +155,7 @@ impl Shard {
         }
         self.read_clocks(now);
         let clearance = self.roster.clearance(peer, origin, &handshake, covered);
-        self.gossip.note_target(&self.state, peer, &handshake, clearance);
+        self.gossip.record_target(&self.state, peer, &handshake, clearance);
         if let Some(enrolled) = self.hear_own_clearance(now, peer, epoch, &handshake, output) {
             handshake.asks |= enrolled;
             let vector = &handshake.digest.0;
@@ -187,7 +187,7 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         let (theirs, ours) = (handshake.digest.0.fold_order(), self.state.vector().fold_order());
-        if handshake.filling || self.gossip.is_filling(&self.state, peer) || theirs == ours {
+        if handshake.filling || self.gossip.awaits_full_copy(&self.state, peer) || theirs == ours {
             return true;
         }
         // A fold from outside the fence would not be part of the switch's base.
@@ -238,7 +238,7 @@ impl Shard {
                 None
             }
             Some(Clearance::Behind)
-                if !self.gossip.is_filling(&self.state, peer)
+                if !self.gossip.awaits_full_copy(&self.state, peer)
                     && (handshake.digest.0.covers(self.state.horizon())
                         || self.roster.rank(&self.state) < handshake.rank) =>
             {
@@ -259,14 +259,14 @@ impl Shard {
         is_new_incarnation: bool,
         output: &mut Output,
     ) {
-        let filling = self.gossip.is_filling(&self.state, peer);
+        let filling = self.gossip.awaits_full_copy(&self.state, peer);
         let Some(opened) =
             self.gossip.open(&self.state, peer, origin, handshake, clearance, is_new_incarnation)
         else {
             return;
         };
-        self.gossip.note_holder(&self.state, peer, handshake.digest.0.dots());
-        if handshake.asks || opened.is_untold {
+        self.gossip.record_holder(&self.state, peer, handshake.digest.0.dots());
+        if handshake.asks || opened.must_send_clearance {
             self.handshake(now, peer, false, output);
         }
         if self.state.integrity() == Integrity::Damaged && clearance == Clearance::Active {

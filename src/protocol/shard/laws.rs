@@ -181,7 +181,11 @@ impl World {
             Message::Delta { round, chunk, .. }
                 if [Fault::TakesAnything, Fault::MixesSendings].contains(&self.fault) =>
             {
-                self.shards[at].gossip.exchanges_mut().tell(from, *round, chunk.against);
+                self.shards[at].gossip.exchanges_mut().record_sent_digest(
+                    from,
+                    *round,
+                    chunk.against,
+                );
             }
             _ => {}
         }

@@ -43,19 +43,19 @@ impl Shard {
             _ => self.gossip.peers().live(peer),
         };
         let Some(peer_now) = clearance else { return false };
-        let is_whole = !self.gossip.is_filling(&self.state, peer);
+        let is_whole = !self.gossip.awaits_full_copy(&self.state, peer);
         match message {
-            Message::Push { .. } | Message::Report { .. } => peer_now.takes && is_whole,
+            Message::Push { .. } | Message::Report { .. } => peer_now.accepts_writes && is_whole,
             Message::Delta { round, chunk, .. } => {
                 let is_copy = || {
                     self.gossip.source() == Some(peer)
                         && chunk.against == DigestHash::of(&VersionVector::default())
-                        && self.gossip.would_follow(peer, *round, chunk)
+                        && self.gossip.expects_chunk(peer, *round, chunk)
                 };
-                peer_now.takes && (is_whole || is_copy())
+                peer_now.accepts_writes && (is_whole || is_copy())
             }
-            Message::Open { .. } => peer_now.gives || peer_now.takes && is_whole,
-            _ => peer_now.gives || peer_now.takes,
+            Message::Open { .. } => peer_now.sends_writes || peer_now.accepts_writes && is_whole,
+            _ => peer_now.sends_writes || peer_now.accepts_writes,
         }
     }
 
@@ -152,7 +152,7 @@ impl Shard {
     /// node's data.
     pub(crate) fn rest(&mut self, now: Time, output: &mut Output) {
         self.state.set_now(now);
-        self.gossip.take_up_pushes(output);
+        self.gossip.restore_held_pushes(output);
         if self.wire_level() >= LEVEL_0_3
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
@@ -168,7 +168,7 @@ impl Shard {
         let is_enrolled = self.roster.active(own.node) == Some(own.origin);
         if self.roster.count_orphans(count) && is_enrolled {
             self.state.set_now(now);
-            self.gossip.take_up_pushes(output);
+            self.gossip.restore_held_pushes(output);
             self.enroll_self(now, output);
         }
     }

@@ -202,7 +202,7 @@ impl Shard {
     /// Never fails: invalid input from a peer or client is refused and counted.
     pub fn handle(&mut self, now: Time, input: Input<'_>, output: &mut Output) {
         self.state.set_now(now);
-        self.gossip.take_up_pushes(output);
+        self.gossip.restore_held_pushes(output);
         if self.halted().is_some() {
             if let Input::Request(token, _) = input {
                 output.reply.push((token, Reply::Refused(Refusal::NoQuorum)));
@@ -263,8 +263,8 @@ impl Shard {
             }
             Request::Ask { peer, dot } => {
                 self.feed(now, StrongInput::SendDecisions, output);
-                let asker = questions::Asker { token, awaits_yes: false };
-                self.gossip.questions.ask(&mut self.state, asker, peer, dot, output);
+                let asker = questions::DotRequester { token, awaits_yes: false };
+                self.gossip.questions.send_query(&mut self.state, asker, peer, dot, output);
                 return None;
             }
             Request::Switch(order) => {
@@ -294,7 +294,7 @@ impl Shard {
             self.advance_startup(now, output);
             self.feed(now, StrongInput::Poll, output);
         }
-        self.gossip.hold_deferred(&mut self.state, output);
+        self.gossip.merge_deferred_vectors(&mut self.state, output);
         self.retry_evictions(now, output);
         self.sweep(now, output);
         self.state.store_mut().free_garbage();
@@ -477,7 +477,7 @@ impl Shard {
                 self.state.counters_mut().messages_refused += 1;
             }
             Message::Answer { round, covers, hash, fingerprint } => {
-                if let Some(token) = self.gossip.questions.take_asker(peer, round, covers) {
+                if let Some(token) = self.gossip.questions.take_requester(peer, round, covers) {
                     output.reply.push((token, Reply::Answer { peer, covers, hash, fingerprint }));
                 }
             }
@@ -507,7 +507,7 @@ impl Shard {
             }
             self.feed(now, StrongInput::PollSoon, output);
         }
-        self.gossip.give_up_stalled(&mut self.state, now, output);
+        self.gossip.abort_stalled(&mut self.state, now, output);
     }
 
     /// Reports that the journal is synced up to `token`.
@@ -596,7 +596,7 @@ impl Shard {
 
     /// When batched pushes are due. [`Shard::finish`] then sends them.
     pub fn speaks_at(&self) -> Option<Time> {
-        self.gossip.speaks_at()
+        self.gossip.pushes_due_at()
     }
 
     /// Returns the progress of the incoming delta that brings most of this node's missing data, if there is one.

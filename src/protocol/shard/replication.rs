@@ -33,7 +33,7 @@ impl Shard {
     ) -> bool {
         let is_supplied =
             self.strong.log().supplies(&self.state, self.strong.standing(), now, peer, theirs)
-                && self.gossip.peers().live(peer).is_some_and(|link| !link.filling);
+                && self.gossip.peers().live(peer).is_some_and(|link| !link.awaits_full_copy);
         if is_supplied {
             self.feed(now, StrongInput::PeerBehind(peer), output);
         }
@@ -72,8 +72,8 @@ impl Shard {
                 Interest { take: self.needs_delta(now, peer, &digest, output), give: false };
             self.gossip.receive_digest(&mut self.state, now, with, digest, interest, output);
         }
-        let complete = self.gossip.follow_chunk(&self.state, with, chunk, load, missing, output);
-        self.gossip.note_refused(peer, round, &refused);
+        let complete = self.gossip.track_chunk(&self.state, with, chunk, load, missing, output);
+        self.gossip.record_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
             let unapplied =
                 Log::missing_writes(&self.state, self.strong.standing(), &captured.vector);
@@ -84,8 +84,14 @@ impl Shard {
                 self.request_handshake(now, peer, output);
             }
             refused.merge(&unapplied);
-            if self.gossip.trusts(&mut self.state, peer, &captured, output) {
-                self.gossip.hold_after(&mut self.state, &delta, refused, captured.vector, output);
+            if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
+                self.gossip.merge_vector_after(
+                    &mut self.state,
+                    &delta,
+                    refused,
+                    captured.vector,
+                    output,
+                );
                 self.gossip.end_delta(&mut self.state, now, delta, output);
             }
         }
@@ -110,7 +116,7 @@ impl Shard {
         output: &mut Output,
     ) {
         if let Some(why) = writes.iter().find_map(|write| self.state.judge(write).err()) {
-            return self.gossip.distrust(&mut self.state, peer, why, output);
+            return self.gossip.on_violation(&mut self.state, peer, why, output);
         }
         let (load, count) = (load_of(&writes), writes.len());
         let Some(copy) = self.resync.copy_of(&self.state, &self.gossip, round, output) else {
@@ -120,10 +126,10 @@ impl Shard {
         self.publish_state();
         self.writer().receive(peer, Carrier::Round, streamed, false, output);
         let with = PeerRound { peer, round };
-        let complete = self.gossip.follow_chunk(&self.state, with, chunk, load, count, output);
+        let complete = self.gossip.track_chunk(&self.state, with, chunk, load, count, output);
         let Some((captured, delta)) = complete else { return };
         let copy = self.resync.take_copy();
-        if self.gossip.trusts(&mut self.state, peer, &captured, output) {
+        if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
             self.gossip.end_delta(&mut self.state, now, delta, output);
             // A copy without a horizon was sent before the peer learned that this node needs a full copy.
             if let Some((copy, horizon)) = copy.zip(captured.horizon.as_ref()) {

@@ -121,12 +121,16 @@ impl<'a> View<'a> {
     /// Whether this node exchanges writes with `node` in both directions.
     pub(crate) fn is_open_to(self, node: NodeId) -> bool {
         node == self.state.config().node
-            || self.gossip.peers().live(node).is_some_and(|link| link.takes && link.gives)
+            || self
+                .gossip
+                .peers()
+                .live(node)
+                .is_some_and(|link| link.accepts_writes && link.sends_writes)
     }
 
     /// Whether a live peer has said that it is resyncing.
     pub(crate) fn fills_itself(self, peer: NodeId) -> bool {
-        self.gossip.peers().live(peer).is_some_and(|link| link.filling)
+        self.gossip.peers().live(peer).is_some_and(|link| link.awaits_full_copy)
     }
 
     pub(crate) fn votes(self, node: NodeId) -> bool {

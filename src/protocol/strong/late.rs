@@ -140,7 +140,7 @@ impl LateWrites {
         {
             cx.standing.withhold(true);
             self.track(cx.state, cx.standing);
-            cx.gossip.stop_giving();
+            cx.gossip.stop_sending();
             cx.record_standing();
         }
         if cx.standing.has_late_writes && needs_our_copy(cx, peer, theirs) {
@@ -260,7 +260,7 @@ fn has_base(cx: &Context<'_>, theirs: &VersionVector) -> bool {
 }
 
 fn takes_from(cx: &Context<'_>, peer: NodeId) -> bool {
-    cx.gossip.peers().live(peer).is_some_and(|link| link.takes)
+    cx.gossip.peers().live(peer).is_some_and(|link| link.accepts_writes)
 }
 
 fn resync(cx: &mut Context<'_>) {

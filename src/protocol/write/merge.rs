@@ -155,7 +155,7 @@ impl WritePath<'_> {
         }
         output.append.release();
         drop(several);
-        self.gossip.displaced(self.state, dots);
+        self.gossip.on_displaced(self.state, dots);
         match (missing, stands) {
             (true, true) => Merge::Stands,
             (true, false) => Merge::Missing,
@@ -173,7 +173,7 @@ impl WritePath<'_> {
         // One invalid write causes the whole message to be refused.
         let violation = writes.iter().find_map(|write| self.state.judge(write).err());
         if let Some(why) = violation.or_else(|| self.state.judge_origins(&writes).err()) {
-            self.gossip.distrust(self.state, peer, why, output);
+            self.gossip.on_violation(self.state, peer, why, output);
             return None;
         }
         let mut merged = Vec::with_capacity(writes.len());
@@ -207,9 +207,9 @@ impl WritePath<'_> {
         may_pass_on: bool,
         output: &mut Output,
     ) -> Option<Vec<Merge>> {
-        let incoming = self.gossip.expect(self.state, peer, carrier, &writes, may_pass_on);
+        let incoming = self.gossip.before_merge(self.state, peer, carrier, &writes, may_pass_on);
         let merged = self.apply(peer, writes, output)?;
-        self.gossip.follow(self.state, incoming, &merged, output);
+        self.gossip.after_merge(self.state, incoming, &merged, output);
         Some(merged)
     }
 
@@ -238,7 +238,7 @@ impl WritePath<'_> {
         writes: &[Write],
         output: &mut Output,
     ) -> bool {
-        if self.state.store().tombstones() == 0 || !self.gossip.would_follow(peer, round, chunk) {
+        if self.state.store().tombstones() == 0 || !self.gossip.expects_chunk(peer, round, chunk) {
             return false;
         }
         let Some(link) = self.gossip.peers().live(peer) else { return false };
@@ -256,7 +256,7 @@ impl WritePath<'_> {
         has_log: bool,
         output: &mut Output,
     ) {
-        self.gossip.drop_crowding(self.state, &mut writes);
+        self.gossip.drop_fragmenting_writes(self.state, &mut writes);
         // The span shrinks with every hop, so a write cannot circulate.
         let passed_on = relay.map(|span| (span, writes.clone()));
         let Some(merged) =

@@ -62,7 +62,7 @@ impl Roster {
             instance.and_then(|instance| instance.origin),
             instance.map_or(0, |instance| instance.incarnation.max(instance.over)),
         );
-        let clearance = gossip.note_handshake(state, now, peer, origin, asks)?;
+        let clearance = gossip.record_sent_handshake(state, now, peer, origin, asks)?;
         self.handshakes += 1;
         let entry = self.own.and_then(|dot| Some((dot, state.store().cell(dot)?)));
         Some(Handshake {
@@ -70,7 +70,7 @@ impl Roster {
             incarnation: state.config().incarnation,
             digest: Digest(state.vector().to_send()),
             lamport: state.lamport(),
-            filling: gossip.is_filling(state, peer),
+            filling: gossip.awaits_full_copy(state, peer),
             rank: self.rank(state),
             entry: entry.map(|(dot, (stamp, cell))| Write::new(stamp, dot.seq, vec![cell])),
             you: origin.map(|origin| (origin, clearance)),

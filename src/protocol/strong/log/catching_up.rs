@@ -153,7 +153,9 @@ impl Log {
         let others = standing.ledger.voter_set.values().copied();
         let others: Vec<_> = others
             .filter(|node| *node != state.config().node)
-            .filter(|node| gossip.peers().live(*node).is_some_and(|it| it.takes && !it.withholds))
+            .filter(|node| {
+                gossip.peers().live(*node).is_some_and(|it| it.accepts_writes && !it.withholds)
+            })
             .collect();
         let Some(donor) = state.rng().choice(others) else { return false };
         let round_trip = gossip.peers().live(donor).map(|it| it.round_trip).unwrap_or_default();
@@ -218,7 +220,7 @@ impl Log {
         held: &VersionVector,
         output: &mut Output,
     ) {
-        let gives = peers.live(peer).is_some_and(|link| link.gives);
+        let gives = peers.live(peer).is_some_and(|link| link.sends_writes);
         let ledger = &standing.ledger;
         if !self.follows(standing)
             || !gives

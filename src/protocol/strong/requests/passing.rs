@@ -120,7 +120,15 @@ impl Requests {
             let is_unheard = log.heard(*voter).is_none();
             let is_far = is_clearly_longer(link.round_trip, nearest);
             Some((
-                (may_drop, is_avoided, is_other, !link.takes, !link.gives, is_unheard, is_far),
+                (
+                    may_drop,
+                    is_avoided,
+                    is_other,
+                    !link.accepts_writes,
+                    !link.sends_writes,
+                    is_unheard,
+                    is_far,
+                ),
                 *node,
             ))
         };

@@ -232,7 +232,7 @@ impl Turn<'_> {
         late::find(self.state, self.standing);
         self.control.late.track(self.state, self.standing);
         if self.standing.has_late_writes {
-            self.gossip.stop_giving();
+            self.gossip.stop_sending();
         }
         self.log.enter(self.state, self.standing, self.output);
         self.step(|it, cx| it.switch.end_epoch(cx));
