@@ -24,8 +24,8 @@ pub(super) type ActionResult = Result<Response<Body>, Failure>;
 pub(super) struct Failure(StatusCode, String);
 
 impl Failure {
-    pub(super) fn new(status: StatusCode, why: impl Display) -> Self {
-        Self(status, format!("{why}\n"))
+    pub(super) fn new(status: StatusCode, reason: impl Display) -> Self {
+        Self(status, format!("{reason}\n"))
     }
 }
 
@@ -41,20 +41,20 @@ impl From<PeerError> for Failure {
 }
 
 impl From<Failure> for Response<Body> {
-    fn from(Failure(status, why): Failure) -> Self {
-        text(status, why)
+    fn from(Failure(status, reason): Failure) -> Self {
+        text(status, reason)
     }
 }
 
 /// Reads a JSON body.
-pub(super) async fn read<T: DeserializeOwned>(body: Incoming) -> Result<T, Failure> {
+pub(super) async fn read_json<T: DeserializeOwned>(body: Incoming) -> Result<T, Failure> {
     let upload = timeout(UPLOAD_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
     let Ok(Ok(body)) = upload else {
-        let why = format!(
+        let reason = format!(
             "the request must be at most {} MiB and arrive within {UPLOAD_TIME_MAX:?}",
             BODY_BYTES_MAX >> 20
         );
-        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, reason));
     };
     serde_json::from_slice(&body.to_bytes()).map_err(|error| {
         Failure::new(StatusCode::BAD_REQUEST, format!("cannot read the JSON request: {error}"))

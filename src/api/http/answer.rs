@@ -7,7 +7,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::access::Denial;
-use super::response::{Body, json, left, text};
+use super::response::{Body, json, left_cluster, text};
 use super::shared::Caller;
 use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
@@ -61,14 +61,14 @@ pub(super) async fn answer(
     caller: &Caller,
     request: Request<Incoming>,
 ) -> Response<Body> {
-    secured(match refused(node, caller, &request) {
+    with_security_headers(match rejection(node, caller, &request) {
         Some(refusal) => refusal,
-        None => page(node, caller, request).await,
+        None => route(node, caller, request).await,
     })
 }
 
 /// Returns an error response if the access rules, the node's state, the method or a missing header forbid the request.
-fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<Response<Body>> {
+fn rejection(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<Response<Body>> {
     if let Err(denial) = caller.shared.access.check(request, || caller.is_local()) {
         return Some(denied(denial, request));
     }
@@ -76,30 +76,31 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
         return Some(text(StatusCode::SERVICE_UNAVAILABLE, "the node has been closed\n"));
     }
     let path = request.uri().path();
-    if node.net().is_offline() && !outlives_stop(path) {
-        let why = format!(
+    if node.net().is_offline() && !is_served_while_stopped(path) {
+        let reason = format!(
             "this peer is stopped: start it with `quorumor link start {}`, or use another peer\n",
             node.name()
         );
-        return Some(text(StatusCode::SERVICE_UNAVAILABLE, why));
+        return Some(text(StatusCode::SERVICE_UNAVAILABLE, reason));
     }
-    let changes = match path {
+    let needs_post = match path {
         "/restore" | "/retire" | "/leave" | "/stay" | "/mode" | "/dismiss" | "/recover"
         | "/probe" | "/orphans/apply" | "/inspect" | "/conflicts/list" | "/conflicts/clear" => true,
         "/links" | "/invitation" => request.method() == Method::POST,
         _ => faults::is_route(path) || dashboard::takes_post(path),
     };
-    let is_right = match changes {
+    let is_method_allowed = match needs_post {
         true => request.method() == Method::POST,
         false => request.method() == Method::GET || request.method() == Method::HEAD,
     };
-    if !is_right {
-        let right = if changes { "POST" } else { "GET" };
-        let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, format!("use {right} for {path}\n"));
-        answer.headers_mut().insert(header::ALLOW, HeaderValue::from_static(right));
-        return Some(answer);
+    if !is_method_allowed {
+        let allowed_method = if needs_post { "POST" } else { "GET" };
+        let mut response =
+            text(StatusCode::METHOD_NOT_ALLOWED, format!("use {allowed_method} for {path}\n"));
+        response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed_method));
+        return Some(response);
     }
-    if changes && !request.headers().contains_key(HEADER) {
+    if needs_post && !request.headers().contains_key(HEADER) {
         return Some(text(
             StatusCode::FORBIDDEN,
             "a POST needs the header X-Quorumor: 1, so that no page in a browser can send it: with \
@@ -111,17 +112,17 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
 
 /// Whether a stopped `dev` peer still serves `path`. It keeps the routes needed to view the cluster and to restart the
 /// peer.
-fn outlives_stop(path: &str) -> bool {
+fn is_served_while_stopped(path: &str) -> bool {
     let is_dashboard = path == "/" || path.starts_with("/dashboard/");
     (is_dashboard && path != "/dashboard/compare") || faults::is_route(path) || path == "/inspect"
 }
 
 fn denied(denial: Denial, request: &Request<Incoming>) -> Response<Body> {
-    let why = format!("{denial}\n");
+    let reason = format!("{denial}\n");
     match denial {
-        Denial::Host | Denial::Remote => text(StatusCode::FORBIDDEN, why),
+        Denial::Host | Denial::Remote => text(StatusCode::FORBIDDEN, reason),
         Denial::MissingPassword | Denial::WrongPassword => {
-            let mut response = text(StatusCode::UNAUTHORIZED, why);
+            let mut response = text(StatusCode::UNAUTHORIZED, reason);
             // The dashboard asks for the password itself, and a Basic challenge would make the
             // browser ask as well.
             let is_script = request.headers().contains_key(header::ORIGIN)
@@ -136,7 +137,7 @@ fn denied(denial: Denial, request: &Request<Incoming>) -> Response<Body> {
     }
 }
 
-async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
+async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
     let query = request.uri().query();
     match request.uri().path() {
         "/" if dashboard::wants_page(&request) => dashboard::page(),
@@ -173,7 +174,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         "/recover" => super::recover::answer(node, query).await,
         "/probe" => super::probe::answer(node, request.into_body()).await,
         "/dismiss" => dismiss(node, query),
-        "/mode" => match wanted_mode(query) {
+        "/mode" => match parse_mode_query(query) {
             Ok((to, options)) => mode(node, to, &options).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
@@ -185,12 +186,12 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         "/backup" => bulk::backup(node, caller, query),
         "/restore" => bulk::restore(node, caller, request.into_body()).await,
         "/retire" => match query.and_then(|query| query.strip_prefix("node=")) {
-            Some(wanted) => retire(node, wanted),
+            Some(name_or_id) => retire(node, name_or_id),
             None => {
                 text(StatusCode::BAD_REQUEST, "missing node: use /retire?node=ID, as in /members\n")
             }
         },
-        "/leave" => match super::shards::moving(node) {
+        "/leave" => match super::shards::shards_to_drain(node) {
             Some(shards) => super::shards::leave(node, shards, query).await,
             None => leave(node).await,
         },
@@ -202,12 +203,14 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
 /// Handles `/ready`. A node that is waiting for more nodes counts as ready, because some deployments start a node only
 /// once the previous one is ready.
 async fn ready(node: &Node) -> Response<Body> {
-    let (unready, verdict) = (node.unready().await, verdict::of(node.admin()));
+    let (unready, diagnosis) = (node.unready().await, verdict::of(node.admin()));
     match unready {
         None if node.waits_to_begin().is_none() => text(StatusCode::OK, "ok\n"),
-        None => text(StatusCode::OK, format!("ok, but not serving clients yet\n{verdict}\n")),
-        Some(why) if verdict.is_serving() => text(StatusCode::SERVICE_UNAVAILABLE, why + "\n"),
-        Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{verdict}\n{why}\n")),
+        None => text(StatusCode::OK, format!("ok, but not serving clients yet\n{diagnosis}\n")),
+        Some(reason) if diagnosis.is_serving() => {
+            text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n")
+        }
+        Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{diagnosis}\n{reason}\n")),
     }
 }
 
@@ -242,19 +245,19 @@ fn dismiss(node: &Node, query: Option<&str>) -> Response<Body> {
     }
 }
 
-fn retire(node: &Node, wanted: &str) -> Response<Body> {
+fn retire(node: &Node, name_or_id: &str) -> Response<Body> {
     let caution = node.admin().members.split_caution();
-    match node.retire(wanted) {
+    match node.retire(name_or_id) {
         Ok(member) => {
             let (warning, is_missed) = (node.warning(), node.needs_who_is_gone());
             json(StatusCode::OK, &Retired { member, warning, is_missed, caution })
         }
-        Err(error) => not_meant(&error),
+        Err(error) => member_error_response(&error),
     }
 }
 
 /// Builds the error response for a member that cannot be retired or left out of a switch.
-fn not_meant(error: &MemberError) -> Response<Body> {
+fn member_error_response(error: &MemberError) -> Response<Body> {
     let status = match error {
         MemberError::Unknown { .. } => StatusCode::NOT_FOUND,
         MemberError::Ambiguous { .. } => StatusCode::BAD_REQUEST,
@@ -284,12 +287,12 @@ async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> 
             };
             json(status, &Report { without: node.absent_members(options, &report), report })
         }
-        Err(error) => not_meant(&error),
+        Err(error) => member_error_response(&error),
     }
 }
 
 /// Parses the query of `/mode` into the target mode and the switch options.
-fn wanted_mode(query: Option<&str>) -> Result<(Mode, SwitchOptions), String> {
+fn parse_mode_query(query: Option<&str>) -> Result<(Mode, SwitchOptions), String> {
     let (mut to, mut options) = (None, SwitchOptions::default());
     for part in query.unwrap_or_default().split('&') {
         match part.split_once('=').unwrap_or((part, "")) {
@@ -316,7 +319,7 @@ fn wanted_mode(query: Option<&str>) -> Result<(Mode, SwitchOptions), String> {
 
 async fn leave(node: &Node) -> Response<Body> {
     match node.leave(LEAVE_TIME_MAX).await {
-        Ok(()) => left(node),
+        Ok(()) => left_cluster(node),
         Err(error) => {
             let status = match error {
                 LeaveError::NotCovered { .. } | LeaveError::StillVotes { .. } => {
@@ -344,8 +347,9 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
     let agreement = node.agreement(Instant::now() + within).await;
     let mut unreachable = node.members();
     unreachable.retain(|member| {
-        let opinion = agreement.theirs.iter().find(|it| it.node.to_string() == member.node);
-        opinion.map_or(member.state == MemberState::Down, |opinion| opinion.holds.is_none())
+        let peer_report = agreement.theirs.iter().find(|it| it.node.to_string() == member.node);
+        peer_report
+            .map_or(member.state == MemberState::Down, |peer_report| peer_report.holds.is_none())
     });
     json(StatusCode::OK, &Report { agreement, unreachable, layout: node.layout() })
 }
@@ -355,15 +359,15 @@ fn within(query: Option<&str>) -> Result<Duration, String> {
     let Some(query) = query.filter(|query| !query.is_empty()) else {
         return Ok(Duration::from_secs(1));
     };
-    let wanted =
+    let parsed =
         query.strip_prefix("within=").and_then(|text| humantime::parse_duration(text).ok());
-    match wanted {
+    match parsed {
         Some(within) if within <= WITHIN_MAX => Ok(within),
         _ => Err(format!("cannot read {query:?}: expected within=5s, at most {WITHIN_MAX:?}\n")),
     }
 }
 
-fn secured(mut response: Response<Body>) -> Response<Body> {
+fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     let fixed = [
         (header::CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'"),
@@ -381,18 +385,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_switch_to_strong_mode_leaves_somebody_out() {
+    fn only_a_switch_to_strong_mode_accepts_without_and_voters() {
         let without = vec!["ada".to_owned()];
         let options = SwitchOptions { without, voters: Some(3), dry_run: false };
-        let strong = wanted_mode(Some("to=strong&without=ada&voters=3"));
+        let strong = parse_mode_query(Some("to=strong&without=ada&voters=3"));
         assert_eq!(strong, Ok((Mode::Strong, options)));
         for query in ["to=eventual&without=ada", "to=eventual&voters=3", "to=strong&voters=10"] {
-            assert!(wanted_mode(Some(query)).is_err(), "{query}");
+            assert!(parse_mode_query(Some(query)).is_err(), "{query}");
         }
     }
 
     #[test]
-    fn the_time_to_wait_is_read_and_bounded() {
+    fn within_is_parsed_and_bounded() {
         assert_eq!(within(None), Ok(Duration::from_secs(1)));
         assert_eq!(within(Some("within=250ms")), Ok(Duration::from_millis(250)));
         for query in ["within=", "within=1h", "x=1s", "within=-1s"] {

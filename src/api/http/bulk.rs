@@ -18,39 +18,39 @@ use hyper::body::{Body as HttpBody, Frame, Incoming};
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
-use super::response::{Body, json, text, with_kind};
-use super::shared::{Caller, Lease, Place};
+use super::response::{Body, json, text, with_content_type};
+use super::shared::{Caller, HttpPermit, Lease};
 use crate::server::admin::backup::NotBegun;
 use crate::server::admin::orphans::{self, apply::Apply};
 use crate::server::{Node, OrphanStatus, RestoreError, Restored};
 
 /// How long a failed restore keeps draining the request body, so that the client receives the error response.
-const REST_TIME_MAX: Duration = Duration::from_secs(10);
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A response body that is produced chunk by chunk. Each poll renews the connection's lease.
-pub(super) struct Pieces {
+pub(super) struct StreamingBody {
     node: Node,
-    pieces: stream::Boxed<io::Result<Vec<u8>>>,
+    chunks: stream::Boxed<io::Result<Vec<u8>>>,
     lease: Arc<Lease>,
-    _place: Place,
+    _permit: HttpPermit,
 }
 
-impl Pieces {
-    /// Builds a 200 response that streams `pieces`.
+impl StreamingBody {
+    /// Builds a 200 response that streams `chunks`.
     pub(super) fn respond(
         node: &Node,
         caller: &Caller,
-        place: Place,
-        kind: &'static str,
-        pieces: impl Stream<Item = io::Result<Vec<u8>>> + Send + 'static,
+        permit: HttpPermit,
+        content_type: &'static str,
+        chunks: impl Stream<Item = io::Result<Vec<u8>>> + Send + 'static,
     ) -> Response<Body> {
         let (node, lease) = (node.clone(), Arc::clone(&caller.lease));
-        let body = Self { node, pieces: pieces.boxed(), lease, _place: place };
-        with_kind(StatusCode::OK, kind, Either::Right(body.boxed_unsync()))
+        let body = Self { node, chunks: chunks.boxed(), lease, _permit: permit };
+        with_content_type(StatusCode::OK, content_type, Either::Right(body.boxed_unsync()))
     }
 }
 
-impl HttpBody for Pieces {
+impl HttpBody for StreamingBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -63,24 +63,24 @@ impl HttpBody for Pieces {
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionAborted.into())));
         }
         self.lease.renew();
-        self.pieces.poll_next(context).map_ok(|bytes| Frame::data(bytes.into()))
+        self.chunks.poll_next(context).map_ok(|bytes| Frame::data(bytes.into()))
     }
 }
 
 /// Streams a backup. Aborts the connection if the backup cannot be completed.
 pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
     let is_local = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
-    let Some(place) = caller.shared.transfer() else { return too_many() };
+    let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
     match node.begin_backup(is_local) {
         Ok(backup) => {
             if let Err(error) = backup.check_shards() {
                 return text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
             }
-            let pieces = stream::unfold(backup, |mut backup| async move {
-                let piece = backup.next_piece().await.map_err(io::Error::other).transpose()?;
-                Some((piece, backup))
+            let chunks = stream::unfold(backup, |mut backup| async move {
+                let chunk = backup.next_piece().await.map_err(io::Error::other).transpose()?;
+                Some((chunk, backup))
             });
-            Pieces::respond(node, caller, place, "application/octet-stream", pieces)
+            StreamingBody::respond(node, caller, permit, "application/octet-stream", chunks)
         }
         Err(error) => {
             let status = match error {
@@ -100,16 +100,16 @@ pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
         orphan: OrphanStatus,
         stamp_text: String,
     }
-    let Some(place) = caller.shared.transfer() else { return too_many() };
-    let lines = orphans::list(node.replicas()).enumerate().map(|(at, (orphan, version))| {
+    let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
+    let lines = orphans::list(node.replicas()).enumerate().map(|(index, (orphan, version))| {
         let orphan = Line { orphan, stamp_text: version.to_string() };
-        let mut line = if at == 0 { b"\n".to_vec() } else { b",\n".to_vec() };
+        let mut line = if index == 0 { b"\n".to_vec() } else { b",\n".to_vec() };
         serde_json::to_writer(&mut line, &orphan).expect("texts can be encoded in memory");
         line
     });
     let (begin, end) = (iter::once(b"[".to_vec()), iter::once(b"\n]\n".to_vec()));
-    let pieces = stream::iter(begin.chain(lines).chain(end).map(Ok));
-    Pieces::respond(node, caller, place, "application/json", pieces)
+    let chunks = stream::iter(begin.chain(lines).chain(end).map(Ok));
+    StreamingBody::respond(node, caller, permit, "application/json", chunks)
 }
 
 /// Applies the orphans. The response has one line of JSON for each skipped key, and a summary as its last line.
@@ -118,23 +118,23 @@ pub(super) fn apply_orphans(node: &Node, caller: &Caller, query: Option<&str>) -
         "" => false,
         "overwrite" => true,
         query => {
-            let why = format!("cannot read {query:?}: expected ?overwrite or nothing\n");
-            return text(StatusCode::BAD_REQUEST, why);
+            let reason = format!("cannot read {query:?}: expected ?overwrite or nothing\n");
+            return text(StatusCode::BAD_REQUEST, reason);
         }
     };
-    let Some(place) = caller.shared.transfer() else { return too_many() };
+    let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
     let apply = match Apply::new(node.admin(), overwrites) {
         Ok(apply) => apply,
         Err(error) => return text(StatusCode::CONFLICT, format!("{error}\n")),
     };
-    let pieces = stream::unfold(Some(apply), |apply| async move {
+    let chunks = stream::unfold(Some(apply), |apply| async move {
         let mut apply = apply?;
         Some(match apply.next_batch().await {
             Some(skipped) => (json_lines(&skipped), Some(apply)),
             None => (json_lines(&[apply.finish()]), None),
         })
     });
-    Pieces::respond(node, caller, place, "application/x-ndjson", pieces)
+    StreamingBody::respond(node, caller, permit, "application/x-ndjson", chunks)
 }
 
 fn json_lines(values: &[impl Serialize]) -> io::Result<Vec<u8>> {
@@ -146,14 +146,14 @@ fn json_lines(values: &[impl Serialize]) -> io::Result<Vec<u8>> {
     Ok(lines)
 }
 
-pub(super) fn too_many() -> Response<Body> {
-    let why = "too many concurrent bulk downloads: try again when one has ended\n";
-    text(StatusCode::SERVICE_UNAVAILABLE, why)
+pub(super) fn too_many_downloads() -> Response<Body> {
+    let reason = "too many concurrent bulk downloads: try again when one has ended\n";
+    text(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
 /// The response to a restore that failed partway.
 #[derive(Serialize)]
-struct Unfinished {
+struct RestoreFailure {
     error: String,
     /// The progress before the failure. It is not rolled back.
     #[serde(flatten)]
@@ -162,14 +162,14 @@ struct Unfinished {
 
 /// Restores the backup in the request body.
 pub(super) async fn restore(node: &Node, caller: &Caller, mut body: Incoming) -> Response<Body> {
-    let Some(_place) = caller.shared.restore() else {
-        let why = "another restore is under way: try again when it has ended\n";
-        return text(StatusCode::CONFLICT, why);
+    let Some(_permit) = caller.shared.restore_permit() else {
+        let reason = "another restore is under way: try again when it has ended\n";
+        return text(StatusCode::CONFLICT, reason);
     };
     let mut restore = node.restore();
-    let taken = take(&mut restore, caller, &mut body).await;
+    let uploaded = restore_from_body(&mut restore, caller, &mut body).await;
     let counts = restore.counts();
-    let finished = match taken {
+    let finished = match uploaded {
         Ok(()) => restore.finish().await.map_err(|error| (status_of(&error), error.to_string())),
         Err(error) => Err(error),
     };
@@ -180,15 +180,15 @@ pub(super) async fn restore(node: &Node, caller: &Caller, mut body: Incoming) ->
         }
         Err((status, error)) => {
             log::warn!("a restore was not finished: {error}; {counts:?}");
-            let rest = async { while let Some(Ok(_)) = body.frame().await {} };
+            let drain = async { while let Some(Ok(_)) = body.frame().await {} };
             // A client that keeps sending past the timeout does not get the response.
-            let _ = timeout(REST_TIME_MAX, rest).await;
-            json(status, &Unfinished { error, counts })
+            let _ = timeout(DRAIN_TIME_MAX, drain).await;
+            json(status, &RestoreFailure { error, counts })
         }
     }
 }
 
-async fn take(
+async fn restore_from_body(
     restore: &mut crate::server::Restore,
     caller: &Caller,
     body: &mut Incoming,

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::action::{self, ActionResult, Failure, millis};
-use super::bulk::{Pieces, too_many};
+use super::bulk::{StreamingBody, too_many_downloads};
 use super::response;
 use super::shared::Caller;
 use crate::protocol::cell::Key;
@@ -36,33 +36,34 @@ pub(super) async fn answer(
     let (cluster, clears) =
         (&caller.shared.dashboard.cluster, request.uri().path() == "/conflicts/clear");
     let Selection { key, database, shorten } = match *request.method() {
-        Method::POST => action::read(request.into_body()).await?,
+        Method::POST => action::read_json(request.into_body()).await?,
         _ if request.uri().query().is_some() => {
-            let why = r#"/conflicts takes no query: to select a key, POST {"key": "KEY"} to /conflicts/list"#;
-            return Err(Failure::new(StatusCode::BAD_REQUEST, why));
+            let reason = r#"/conflicts takes no query: to select a key, POST {"key": "KEY"} to /conflicts/list"#;
+            return Err(Failure::new(StatusCode::BAD_REQUEST, reason));
         }
         _ => Selection::default(),
     };
-    let why = "database must be 0 to 15, and needs a key";
+    let reason = "database must be 0 to 15, and needs a key";
     let database = Database::try_from(database).ok().filter(|_| database == 0 || key.is_some());
-    let database = database.ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, why))?;
+    let database = database.ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, reason))?;
     let key = key.map(action::key).transpose()?;
     let key = key.map(|name| Key::from(&*database.stored(&name)));
     if clears {
         let unanswered = unanswered(cluster.clear_conflicts(key).await);
         return Ok(response::json(StatusCode::OK, &json!({ "unanswered": unanswered })));
     }
-    let Some(place) = caller.shared.transfer() else { return Ok(too_many()) };
+    let Some(permit) = caller.shared.download_permit() else { return Ok(too_many_downloads()) };
     let found =
         cluster.conflicts(&RecordsQuery { key, shortens: shorten, ..RecordsQuery::ALL }).await;
     let (dropped, unanswered) = (found.dropped, unanswered(found.unanswered));
     let begin = format!(r#"{{"dropped":{dropped},"unanswered":{unanswered},"conflicts":["#);
     let lines = found.list.into_iter().enumerate();
-    let lines =
-        lines.map(|(at, it)| format!("{}\n{}", if at == 0 { "" } else { "," }, conflict(it)));
-    let pieces = iter::once(begin).chain(lines).chain(["\n]}\n".to_owned()]);
-    let pieces = stream::iter(pieces.map(|it| Ok(it.into_bytes())));
-    Ok(Pieces::respond(node, caller, place, "application/json", pieces))
+    let lines = lines.map(|(index, it)| {
+        format!("{}\n{}", if index == 0 { "" } else { "," }, conflict_to_json(it))
+    });
+    let chunks = iter::once(begin).chain(lines).chain(["\n]}\n".to_owned()]);
+    let chunks = stream::iter(chunks.map(|it| Ok(it.into_bytes())));
+    Ok(StreamingBody::respond(node, caller, permit, "application/json", chunks))
 }
 
 /// Lists the members that did not respond, with their errors.
@@ -73,18 +74,18 @@ fn unanswered(members: Vec<(String, PeerError)>) -> Value {
         .collect()
 }
 
-fn conflict(Conflict { database, key, winner, loser, seen_at, age }: Conflict) -> Value {
+fn conflict_to_json(Conflict { database, key, winner, loser, seen_at, age }: Conflict) -> Value {
     json!({
         "database": database,
         "key": Exact::of(key),
-        "winner": write(winner),
-        "loser": write(loser),
+        "winner": write_to_json(winner),
+        "loser": write_to_json(loser),
         "seen_at": seen_at,
         "ago_ms": millis(age),
     })
 }
 
-fn write(ConflictWrite { version, change, field, value, omitted }: ConflictWrite) -> Value {
+fn write_to_json(ConflictWrite { version, change, field, value, omitted }: ConflictWrite) -> Value {
     let (omitted, bytes) = match omitted {
         Some(Omitted::Shortened(bytes)) => (Some("shortened"), Some(bytes)),
         Some(Omitted::Expired) => (Some("expired"), None),

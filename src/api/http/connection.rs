@@ -23,7 +23,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use smol_hyper::rt::{FuturesIo, SmolTimer};
 
-use super::shared::{CONNECTIONS_MAX, Caller, Lease, Place, Shared};
+use super::shared::{CONNECTIONS_MAX, Caller, HttpPermit, Lease, Shared};
 use super::{CLOSE_TIME_MAX, answer};
 use crate::server::Node;
 use crate::system::{self, ClientFile};
@@ -44,11 +44,12 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// Accepts connections until the listener closes.
 pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared>) {
     loop {
-        let closes = async {
-            shared.closes().await;
+        let listener_closing = async {
+            shared.wait_for_close().await;
             None
         };
-        let Some(accepted) = future::or(closes, async { Some(listener.accept().await) }).await
+        let Some(accepted) =
+            future::or(listener_closing, async { Some(listener.accept().await) }).await
         else {
             return;
         };
@@ -63,29 +64,31 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
         };
         // Beyond its own reserve, HTTP may borrow a few of the file descriptors that Redis clients leave unused.
         let reserved = system::reserved_files() / 4;
-        let is_beyond = shared.open.load(Ordering::Acquire) >= reserved;
-        let file = is_beyond.then(ClientFile::take).flatten();
+        let is_reserve_used = shared.open.load(Ordering::Acquire) >= reserved;
+        let file = is_reserve_used.then(ClientFile::take).flatten();
         let borrowed = if file.is_some() { system::client_files() / 8 } else { 0 };
-        let most = CONNECTIONS_MAX.min(reserved + borrowed);
-        let place = Place::take(&shared.open, most)
-            .or_else(|| shared.make_room().then(|| Place::take_over(&shared.open)));
-        let Some(place) = place else {
-            if let Some(place) = Place::take(&shared.refusals, REFUSALS_MAX.min(most / 4)) {
+        let limit = CONNECTIONS_MAX.min(reserved + borrowed);
+        let permit = HttpPermit::try_acquire(&shared.open, limit)
+            .or_else(|| shared.evict_idle().then(|| HttpPermit::acquire_over_limit(&shared.open)));
+        let Some(permit) = permit else {
+            if let Some(permit) =
+                HttpPermit::try_acquire(&shared.refusals, REFUSALS_MAX.min(limit / 4))
+            {
                 task::spawn(async move {
                     // Give up on a client that does not read the response.
-                    let _ = timeout(REFUSAL_TIME_MAX, refuse(stream, most)).await;
-                    drop(place);
+                    let _ = timeout(REFUSAL_TIME_MAX, refuse(stream, limit)).await;
+                    drop(permit);
                 });
             }
             continue;
         };
         let lease = Arc::new(Lease::new());
-        shared.rests(&lease);
+        shared.mark_idle(&lease);
         let (node, shared) = (node.clone(), Arc::clone(&shared));
         task::spawn(async move {
             serve(node, stream, from, &shared, &lease).await;
-            shared.wakes(&lease);
-            drop((place, file));
+            shared.unmark_idle(&lease);
+            drop((permit, file));
             shared.changed.notify(usize::MAX);
         });
         // Let the new connection read its request before later connections can evict it as idle.
@@ -94,14 +97,14 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
 }
 
 /// Responds with a 503 that says there are too many connections.
-async fn refuse(mut stream: TcpStream, most: usize) {
-    let why = format!("there are {most} connections already: close some, or try again\n");
-    let answer = format!(
+async fn refuse(mut stream: TcpStream, limit: usize) {
+    let reason = format!("there are {limit} connections already: close some, or try again\n");
+    let response = format!(
         "HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n\
-         Content-Length: {}\r\nRetry-After: 1\r\nConnection: close\r\n\r\n{why}",
-        why.len()
+         Content-Length: {}\r\nRetry-After: 1\r\nConnection: close\r\n\r\n{reason}",
+        reason.len()
     );
-    if stream.write_all(answer.as_bytes()).await.is_err() {
+    if stream.write_all(response.as_bytes()).await.is_err() {
         return;
     }
     if stream.shutdown(std::net::Shutdown::Write).is_err() {
@@ -128,13 +131,13 @@ async fn serve(
     let service = service_fn(move |request| {
         let (node, caller) = (node.clone(), caller.clone());
         async move {
-            caller.shared.wakes(&caller.lease);
-            let answer = answer::answer(&node, &caller, request).await;
+            caller.shared.unmark_idle(&caller.lease);
+            let response = answer::answer(&node, &caller, request).await;
             // A streamed body keeps the connection busy. After any other response it counts as idle.
-            if matches!(answer.body(), Either::Left(_)) {
-                caller.shared.rests(&caller.lease);
+            if matches!(response.body(), Either::Left(_)) {
+                caller.shared.mark_idle(&caller.lease);
             }
-            Ok::<_, Infallible>(answer)
+            Ok::<_, Infallible>(response)
         }
     });
     let connection = http1::Builder::new()
@@ -143,17 +146,17 @@ async fn serve(
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(FuturesIo::new(stream), service);
     let mut connection = pin!(connection);
-    let closes = async {
-        shared.closes().await;
+    let listener_closing = async {
+        shared.wait_for_close().await;
         None
     };
-    let runs_out = async {
-        lease.ends().await;
+    let lease_expired = async {
+        lease.expired().await;
         log::debug!("http: closed a connection of {from} that lasted too long, or made room");
         Some(Ok(()))
     };
     let served = async { Some(connection.as_mut().await) };
-    let ended = future::or(closes, future::or(runs_out, served)).await;
+    let ended = future::or(listener_closing, future::or(lease_expired, served)).await;
     let ended = match ended {
         Some(ended) => ended,
         None => {
@@ -177,7 +180,7 @@ mod tests {
     use crate::net::NodeIdentity;
     use crate::server::NodeConfig;
 
-    async fn ask(address: SocketAddr, path: &str) -> TcpStream {
+    async fn send_get(address: SocketAddr, path: &str) -> TcpStream {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -191,38 +194,38 @@ mod tests {
         answer
     }
 
-    async fn until(is_so: impl Fn() -> bool) {
-        let waits = async {
-            while !is_so() {
+    async fn wait_until(condition: impl Fn() -> bool) {
+        let polling = async {
+            while !condition() {
                 Timer::after(Duration::from_millis(1)).await;
             }
         };
-        timeout(Duration::from_secs(60), waits).await.unwrap();
+        timeout(Duration::from_secs(60), polling).await.unwrap();
     }
 
     /// At the connection limit, with nearly all connections idle, both a new request and one already in flight are
     /// answered.
     #[test]
-    fn idle_connections_make_room() {
+    fn idle_connections_are_evicted_at_the_limit() {
         crate::system::raise_open_files_max();
         task::block_on(async {
             let config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
             let node = Node::start(config).await.unwrap();
             let api = HttpListener::open(node, ([127, 0, 0, 1], 0).into()).await.unwrap();
             // The node has no peers to agree with, so this request waits for its whole timeout.
-            let busy = ask(api.address(), "/agreement?within=1s").await;
+            let busy = send_get(api.address(), "/agreement?within=1s").await;
             let shared = &api.shared;
             let open = || shared.open.load(Ordering::Acquire);
-            until(|| open() == 1 && shared.idle.lock().is_empty()).await;
+            wait_until(|| open() == 1 && shared.idle.lock().is_empty()).await;
             let mut idle = Vec::new();
             for _ in 0..CONNECTIONS_MAX + 10 {
                 idle.push(TcpStream::connect(api.address()).await.unwrap());
             }
-            let said = answer(ask(api.address(), "/health").await).await;
-            assert!(said.starts_with("HTTP/1.1 200"), "{said}");
-            let said = answer(busy).await;
-            assert!(said.starts_with("HTTP/1.1 200"), "{said}");
-            until(|| open() <= CONNECTIONS_MAX).await;
+            let response = answer(send_get(api.address(), "/health").await).await;
+            assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+            let response = answer(busy).await;
+            assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+            wait_until(|| open() <= CONNECTIONS_MAX).await;
         });
     }
 }

@@ -44,10 +44,10 @@ async fn act(cluster: &Cluster, request: Request<Incoming>) -> ActionResult {
     let (head, body) = request.into_parts();
     match head.uri.path() {
         _ if head.method != Method::POST => {}
-        "/links" => change(cluster, action::read(body).await?).await?,
+        "/links" => change(cluster, action::read_json(body).await?).await?,
         "/links/heal" => drop(cluster.heal().await?),
         path => {
-            let peer = cluster.find(&action::read::<Target>(body).await?.peer)?.id;
+            let peer = cluster.find(&action::read_json::<Target>(body).await?.peer)?.id;
             if path == "/peers/stop" { cluster.stop(peer) } else { cluster.start(peer) }?;
         }
     }
@@ -88,21 +88,21 @@ async fn change(cluster: &Cluster, change: Change) -> Result<(), Failure> {
 
 async fn listing(cluster: &Cluster) -> Value {
     let (links, peers) = (cluster.links().await, cluster.peers());
-    let named = |id: NodeId| {
+    let node_json = |id: NodeId| {
         let name = peers.iter().find(|peer| peer.id == id).map_or("", |peer| &peer.name);
         json!({ "node": id.to_string(), "name": name })
     };
-    let with = |presence: Presence| -> Value {
+    let peers_with = |presence: Presence| -> Value {
         peers
             .iter()
             .filter(|peer| peer.presence == presence)
-            .map(|it: &Peer| named(it.id))
+            .map(|it: &Peer| node_json(it.id))
             .collect()
     };
     let links = links.iter().map(|link| {
         json!({
-            "a": named(link.a),
-            "b": named(link.b),
+            "a": node_json(link.a),
+            "b": node_json(link.b),
             "cut": link.fault.cut,
             "latency_ms": millis(link.fault.latency),
             "loss": link.fault.loss,
@@ -110,7 +110,7 @@ async fn listing(cluster: &Cluster) -> Value {
     });
     json!({
         "links": links.collect::<Value>(),
-        "stopped": with(Presence::Stopped),
-        "unreachable": with(Presence::Unreachable),
+        "stopped": peers_with(Presence::Stopped),
+        "unreachable": peers_with(Presence::Unreachable),
     })
 }

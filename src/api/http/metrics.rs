@@ -56,10 +56,10 @@ struct Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut out = Output(encoder);
+        let mut out = MetricWriter(encoder);
         gauges(&self.status, &mut out)?;
         shards(self.shards, &mut out)?;
-        absent(&self.backlog, &self.set_aside, &mut out)?;
+        absent_members(&self.backlog, &self.set_aside, &mut out)?;
         counters(&self.status, &mut out)?;
         if let Some(status) = &self.status.storage {
             storage(status, &mut out)?;
@@ -75,7 +75,7 @@ impl Collector for Scrape {
     }
 }
 
-fn gauges(status: &Status, out: &mut Output<'_>) -> fmt::Result {
+fn gauges(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     let strong = &status.strong;
     let voters_up = strong.voters.iter().filter(|voter| voter.up).count();
     let in_state = |state| status.liveness.iter().filter(|peer| peer.state == state).count() as f64;
@@ -122,7 +122,7 @@ fn gauges(status: &Status, out: &mut Output<'_>) -> fmt::Result {
     out.gauges(&gauges)
 }
 
-fn shards(counts: ShardCounts, out: &mut Output<'_>) -> fmt::Result {
+fn shards(counts: ShardCounts, out: &mut MetricWriter<'_>) -> fmt::Result {
     let gauges = [
         ("shards", "Shards of the cluster; 1 if it is not partitioned.", counts.total),
         ("shards_held", "Shards of which this node holds a replica.", counts.held),
@@ -146,7 +146,11 @@ fn shards(counts: ShardCounts, out: &mut Output<'_>) -> fmt::Result {
     out.gauges(&gauges.map(|(name, help, count)| (name, help, count as f64)))
 }
 
-fn absent(backlog: &BacklogStatus, set_aside: &[SetAside], out: &mut Output<'_>) -> fmt::Result {
+fn absent_members(
+    backlog: &BacklogStatus,
+    set_aside: &[SetAside],
+    out: &mut MetricWriter<'_>,
+) -> fmt::Result {
     let past = backlog.members.iter().filter(|it| it.past).count();
     out.gauges(&[
         ("backlog_bytes", "Estimated memory kept for absent members.", backlog.bytes as f64),
@@ -158,7 +162,7 @@ fn absent(backlog: &BacklogStatus, set_aside: &[SetAside], out: &mut Output<'_>)
     out.family("set_aside_writes", help, MetricType::Gauge, "peer", members)
 }
 
-fn counters(status: &Status, out: &mut Output<'_>) -> fmt::Result {
+fn counters(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     let (counters, detector) = (&status.counters, &status.detector);
     let totals = [
         ("writes_local", "Writes accepted from clients.", counters.writes_local),
@@ -191,7 +195,7 @@ fn counters(status: &Status, out: &mut Output<'_>) -> fmt::Result {
     out.counters(&totals)
 }
 
-fn storage(storage: &StorageStatus, out: &mut Output<'_>) -> fmt::Result {
+fn storage(storage: &StorageStatus, out: &mut MetricWriter<'_>) -> fmt::Result {
     let gauges = [
         ("disk_bytes", "Bytes in the data directory.", storage.disk_bytes as f64),
         ("pending_bytes", "Bytes that wait to be written.", storage.pending_bytes as f64),
@@ -207,7 +211,7 @@ fn storage(storage: &StorageStatus, out: &mut Output<'_>) -> fmt::Result {
 }
 
 /// Writes the metrics that are labelled by message kind or by peer.
-fn traffic(status: &Status, out: &mut Output<'_>) -> fmt::Result {
+fn traffic(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     let help = "Messages sent, one for each receiver.";
     let messages = status.sent.iter().map(|sent| (sent.kind, ConstCounter::new(sent.messages)));
     out.family("sent_messages", help, MetricType::Counter, "kind", messages)?;
@@ -227,7 +231,7 @@ fn traffic(status: &Status, out: &mut Output<'_>) -> fmt::Result {
     out.family("collection_blocked_seconds", help, MetricType::Gauge, "peer", blockers)
 }
 
-fn convergence(metrics: &ConvergenceMetrics, out: &mut Output<'_>) -> fmt::Result {
+fn convergence(metrics: &ConvergenceMetrics, out: &mut MetricWriter<'_>) -> fmt::Result {
     let help = "Time from the issue of a sampled write until every replica had it; 61 if it was \
                 refused or did not arrive.";
     out.single("convergence_all_seconds", help, &metrics.all)?;
@@ -240,9 +244,9 @@ fn convergence(metrics: &ConvergenceMetrics, out: &mut Output<'_>) -> fmt::Resul
 }
 
 /// Writes metric families.
-struct Output<'a>(DescriptorEncoder<'a>);
+struct MetricWriter<'a>(DescriptorEncoder<'a>);
 
-impl Output<'_> {
+impl MetricWriter<'_> {
     fn single(&mut self, name: &str, help: &str, metric: &impl EncodeMetric) -> fmt::Result {
         metric.encode(self.0.encode_descriptor(name, help, None, metric.metric_type())?)
     }

@@ -90,7 +90,7 @@ pub struct HttpListener {
     address: SocketAddr,
     shared: Arc<Shared>,
     /// The task that owns the listening socket.
-    accepting: task::JoinHandle<()>,
+    accept_task: task::JoinHandle<()>,
 }
 
 // Part of the released API. The handle only reads its address and asks the listener to close, so a
@@ -145,8 +145,8 @@ impl HttpListener {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared::new(access, cluster.clone()));
-        let accepting = task::spawn(connection::accept(node, listener, Arc::clone(&shared)));
-        Ok(Self { address, shared, accepting })
+        let accept_task = task::spawn(connection::accept(node, listener, Arc::clone(&shared)));
+        Ok(Self { address, shared, accept_task })
     }
 
     /// Lets the dashboard run comparisons.
@@ -172,8 +172,8 @@ impl HttpListener {
     /// Closes the listener. Requests in flight get up to a second to finish.
     pub async fn close(mut self) {
         self.shared.close();
-        (&mut self.accepting).await;
-        self.shared.emptied(CLOSE_TIME_MAX).await;
+        (&mut self.accept_task).await;
+        self.shared.drained(CLOSE_TIME_MAX).await;
     }
 }
 

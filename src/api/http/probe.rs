@@ -21,9 +21,9 @@ pub(super) async fn answer(node: &Node, body: Incoming) -> Response<Body> {
     let bytes = upload.await.ok().and_then(Result::ok).map(|body| body.to_bytes());
     let requests = bytes.and_then(|bytes| msgpack::decode::<Vec<_>>(&bytes).ok());
     let Some(requests) = requests.filter(|requests| requests.len() <= MEMBERS_MAX) else {
-        let why =
+        let reason =
             "cannot read the request: use `quorumor compare --attach` of the node's version\n";
-        return text(StatusCode::BAD_REQUEST, why);
+        return text(StatusCode::BAD_REQUEST, reason);
     };
     let body = msgpack::encode(&node.host().call_all(requests).await);
     respond(StatusCode::OK, "application/vnd.msgpack", body.into())

@@ -16,10 +16,10 @@ pub(super) async fn answer(node: &Node, query: Option<&str>) -> Response<Body> {
             "dry-run" => options.dry_run = true,
             "accept-loss" => options.accepts_loss = true,
             _ => {
-                let why = format!(
+                let reason = format!(
                     "cannot read {part:?}: expected to=eventual, to=strong, dry-run or accept-loss\n"
                 );
-                return text(StatusCode::BAD_REQUEST, why);
+                return text(StatusCode::BAD_REQUEST, reason);
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::server::Node;
 pub(super) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, std::io::Error>>;
 
 /// Builds the response that confirms that the node has left the cluster.
-pub(super) fn left(node: &Node) -> Response<Body> {
+pub(super) fn left_cluster(node: &Node) -> Response<Body> {
     #[derive(serde::Serialize)]
     struct Left {
         node: String,
@@ -37,13 +37,21 @@ pub(super) fn text(status: StatusCode, body: impl Into<String>) -> Response<Body
     respond(status, "text/plain; charset=utf-8", body.into().into())
 }
 
-pub(super) fn respond(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Body> {
-    with_kind(status, kind, Either::Left(Full::new(body)))
+pub(super) fn respond(
+    status: StatusCode,
+    content_type: &'static str,
+    body: Bytes,
+) -> Response<Body> {
+    with_content_type(status, content_type, Either::Left(Full::new(body)))
 }
 
-pub(super) fn with_kind(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+pub(super) fn with_content_type(
+    status: StatusCode,
+    content_type: &'static str,
+    body: Body,
+) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

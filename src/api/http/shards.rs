@@ -7,7 +7,7 @@ use async_std::task;
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
-use super::response::{Body, json, left, text};
+use super::response::{Body, json, left_cluster, text};
 use crate::server::admin::partitioned::Partitioned;
 use crate::server::admin::partitioned::leave::DrainError;
 use crate::server::{Node, ShardsStatus};
@@ -38,7 +38,7 @@ pub(super) async fn answer(node: &Node, within: Duration) -> Response<Body> {
 }
 
 /// Returns the node's partitioning procedures, if replicas have to move before the node can leave.
-pub(super) fn moving(node: &Node) -> Option<&Partitioned> {
+pub(super) fn shards_to_drain(node: &Node) -> Option<&Partitioned> {
     node.admin().procedures.partitioned().filter(|shards| shards.leaves_by_moves())
 }
 
@@ -52,25 +52,27 @@ pub(super) async fn leave(
         "" => shards.begin_leave().await,
         "wait" => Ok(0),
         other => {
-            let why = format!("cannot read {other:?}: expected /leave or /leave?wait\n");
-            return text(StatusCode::BAD_REQUEST, why);
+            let reason = format!("cannot read {other:?}: expected /leave or /leave?wait\n");
+            return text(StatusCode::BAD_REQUEST, reason);
         }
     };
     let outcome = match begun {
         Ok(version) => shards.await_leave(version, LEAVE_TIME).await,
         Err(error) => Err(error),
     };
-    outcome.map_or_else(failed, |()| left(node))
+    outcome.map_or_else(drain_error_response, |()| left_cluster(node))
 }
 
 /// Cancels a drain.
 pub(super) async fn stay(node: &Node) -> Response<Body> {
-    let stays = serde_json::json!({"node": node.id().to_string(), "name": node.name()});
-    let Some(shards) = moving(node) else { return failed(DrainError::NotLeaving) };
-    shards.cancel_leave().await.map_or_else(failed, |()| json(StatusCode::OK, &stays))
+    let body = serde_json::json!({"node": node.id().to_string(), "name": node.name()});
+    let Some(shards) = shards_to_drain(node) else {
+        return drain_error_response(DrainError::NotLeaving);
+    };
+    shards.cancel_leave().await.map_or_else(drain_error_response, |()| json(StatusCode::OK, &body))
 }
 
-fn failed(error: DrainError) -> Response<Body> {
+fn drain_error_response(error: DrainError) -> Response<Body> {
     let status = match error {
         DrainError::Unfinished => StatusCode::ACCEPTED,
         DrainError::Table(_) => StatusCode::SERVICE_UNAVAILABLE,

@@ -45,11 +45,11 @@ pub(super) struct Shared {
     pub(super) invitation: OnceLock<serde_json::Value>,
     /// Notified when `quorumor invite` needs the port of the node's own invitation.
     pub(super) invitation_replaced: Signal,
-    /// The number of open connections. This counter and the next four are incremented by taking a `Place`.
+    /// The number of open connections. This counter and the next four are incremented by taking a `HttpPermit`.
     pub(super) open: Arc<AtomicUsize>,
     viewers: Arc<AtomicUsize>,
     pub(super) refusals: Arc<AtomicUsize>,
-    transfers: Arc<AtomicUsize>,
+    downloads: Arc<AtomicUsize>,
     restores: Arc<AtomicUsize>,
     /// The connections that are waiting for a request, longest idle first.
     pub(super) idle: Mutex<VecDeque<Arc<Lease>>>,
@@ -63,12 +63,12 @@ pub(super) struct Shared {
 pub(super) struct Lease {
     until: Mutex<Instant>,
     /// Notified when the lease is revoked before its deadline.
-    ended: Signal,
+    revoked: Signal,
 }
 
 impl Lease {
     pub(super) fn new() -> Self {
-        Self { until: Mutex::new(Instant::now() + CONNECTION_TIME_MAX), ended: Signal::new() }
+        Self { until: Mutex::new(Instant::now() + CONNECTION_TIME_MAX), revoked: Signal::new() }
     }
 
     /// Extends the lease after the connection has made progress. Never shortens it.
@@ -77,22 +77,22 @@ impl Lease {
         *until = (*until).max(Instant::now() + STALL_TIME_MAX);
     }
 
-    fn end(&self) {
+    fn revoke(&self) {
         *self.until.lock() = Instant::now();
-        self.ended.notify(usize::MAX);
+        self.revoked.notify(usize::MAX);
     }
 
-    pub(super) async fn ends(&self) {
+    pub(super) async fn expired(&self) {
         loop {
-            let ended = self.ended.listen();
+            let revoked = self.revoked.listen();
             let until = *self.until.lock();
             if until <= Instant::now() {
                 return;
             }
-            let runs_out = async {
+            let timer = async {
                 Timer::at(until).await;
             };
-            future::or(ended, runs_out).await;
+            future::or(revoked, timer).await;
         }
     }
 }
@@ -107,7 +107,7 @@ impl Shared {
             open: Arc::default(),
             viewers: Arc::default(),
             refusals: Arc::default(),
-            transfers: Arc::default(),
+            downloads: Arc::default(),
             restores: Arc::default(),
             idle: Mutex::new(VecDeque::new()),
             closing: AtomicBool::new(false),
@@ -121,49 +121,49 @@ impl Shared {
     }
 
     /// Acquires a permit for a bulk download, such as a backup or the list of orphans.
-    pub(super) fn transfer(&self) -> Option<Place> {
-        Place::take(&self.transfers, TRANSFERS_MAX)
+    pub(super) fn download_permit(&self) -> Option<HttpPermit> {
+        HttpPermit::try_acquire(&self.downloads, DOWNLOADS_MAX)
     }
 
     /// Acquires a permit for a dashboard's event stream.
-    pub(super) fn viewer(&self) -> Option<Place> {
-        Place::take(&self.viewers, VIEWERS_MAX)
+    pub(super) fn viewer_permit(&self) -> Option<HttpPermit> {
+        HttpPermit::try_acquire(&self.viewers, VIEWERS_MAX)
     }
 
     /// Acquires the only permit to restore. Two concurrent restores would only interfere with each other.
-    pub(super) fn restore(&self) -> Option<Place> {
-        Place::take(&self.restores, 1)
+    pub(super) fn restore_permit(&self) -> Option<HttpPermit> {
+        HttpPermit::try_acquire(&self.restores, 1)
     }
 
     /// Marks a connection as waiting for a request, which allows it to be evicted.
-    pub(super) fn rests(&self, lease: &Arc<Lease>) {
+    pub(super) fn mark_idle(&self, lease: &Arc<Lease>) {
         self.idle.lock().push_back(Arc::clone(lease));
     }
 
     /// Removes a connection from the idle list.
-    pub(super) fn wakes(&self, lease: &Arc<Lease>) {
+    pub(super) fn unmark_idle(&self, lease: &Arc<Lease>) {
         self.idle.lock().retain(|idle| !Arc::ptr_eq(idle, lease));
     }
 
     /// Closes the connection that has been idle longest. Returns `false` if none is idle.
-    pub(super) fn make_room(&self) -> bool {
-        let idlest = self.idle.lock().pop_front();
-        idlest.inspect(|lease| lease.end()).is_some()
+    pub(super) fn evict_idle(&self) -> bool {
+        let longest_idle = self.idle.lock().pop_front();
+        longest_idle.inspect(|lease| lease.revoke()).is_some()
     }
 
     pub(super) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire)
     }
 
-    pub(super) async fn closes(&self) {
+    pub(super) async fn wait_for_close(&self) {
         wait::until(&self.changed, || self.is_closing()).await;
     }
 
     /// Waits until all connections have closed, or the given time has passed.
-    pub(super) async fn emptied(&self, most: Duration) {
-        let emptied = wait::until(&self.changed, || self.open.load(Ordering::Acquire) == 0);
+    pub(super) async fn drained(&self, time_max: Duration) {
+        let drained = wait::until(&self.changed, || self.open.load(Ordering::Acquire) == 0);
         // Any remaining connections close on their own.
-        let _ = timeout(most, emptied).await;
+        let _ = timeout(time_max, drained).await;
     }
 }
 
@@ -174,30 +174,30 @@ pub(super) const CONNECTION_TIME_MAX: Duration = Duration::from_secs(300);
 pub(super) const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum number of concurrent bulk downloads (backups, lists of orphans). Each holds one chunk in memory.
-pub(super) const TRANSFERS_MAX: usize = 8;
+pub(super) const DOWNLOADS_MAX: usize = 8;
 
 /// How many dashboards may be open: enough for a classroom, while leaving connections for other requests.
 pub(super) const VIEWERS_MAX: usize = CONNECTIONS_MAX / 2;
 
 /// One unit of a bounded counter, like a semaphore permit. Dropping it releases the unit.
 #[derive(Debug)]
-pub(super) struct Place(Arc<AtomicUsize>);
+pub(super) struct HttpPermit(Arc<AtomicUsize>);
 
-impl Place {
-    pub(super) fn take(of: &Arc<AtomicUsize>, most: usize) -> Option<Self> {
-        let place = Self(Arc::clone(of));
+impl HttpPermit {
+    pub(super) fn try_acquire(counter: &Arc<AtomicUsize>, limit: usize) -> Option<Self> {
+        let permit = Self(Arc::clone(counter));
         // If the limit is exceeded, dropping the permit undoes the increment.
-        (of.fetch_add(1, Ordering::AcqRel) < most).then_some(place)
+        (counter.fetch_add(1, Ordering::AcqRel) < limit).then_some(permit)
     }
 
     /// Acquires a permit regardless of the limit. Use it only when another permit is about to be released.
-    pub(super) fn take_over(of: &Arc<AtomicUsize>) -> Self {
-        of.fetch_add(1, Ordering::AcqRel);
-        Self(Arc::clone(of))
+    pub(super) fn acquire_over_limit(counter: &Arc<AtomicUsize>) -> Self {
+        counter.fetch_add(1, Ordering::AcqRel);
+        Self(Arc::clone(counter))
     }
 }
 
-impl Drop for Place {
+impl Drop for HttpPermit {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }

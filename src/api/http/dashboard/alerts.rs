@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::view::Observed;
+use super::view::ObservedMember;
 use crate::net::UnlinkedPeer;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
@@ -38,9 +38,9 @@ pub(super) struct Divergence {
 
 impl Divergence {
     /// Updates the tracker, and returns the members that have diverged for at least [`DIVERGENCE_TIME`].
-    pub(super) fn update(&mut self, all: &[Observed], now: Duration) -> BTreeSet<NodeId> {
+    pub(super) fn update(&mut self, members: &[ObservedMember], now: Duration) -> BTreeSet<NodeId> {
         let mut by_digest = BTreeMap::<_, Vec<_>>::new();
-        for (id, snapshot) in all.iter().filter_map(|it| Some((it.peer.id, it.live()?))) {
+        for (id, snapshot) in members.iter().filter_map(|it| Some((it.peer.id, it.live()?))) {
             for (shard, (digest, fingerprint)) in snapshot.summaries() {
                 by_digest.entry((shard, digest)).or_default().push((id, fingerprint));
             }
@@ -53,77 +53,91 @@ impl Divergence {
 }
 
 /// Returns the current alerts, the most serious first. `is_local` means that all members run in this process.
-pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -> Vec<Alert> {
-    let live = || all.iter().filter_map(Observed::live);
-    let at =
-        |is_meant: &dyn Fn(&Snapshot) -> bool| names(all, |it| it.live().is_some_and(is_meant));
-    let start = start_peers(is_local);
+pub(super) fn collect(
+    members: &[ObservedMember],
+    is_local: bool,
+    diverged: BTreeSet<NodeId>,
+) -> Vec<Alert> {
+    let live = || members.iter().filter_map(ObservedMember::live);
+    let names_where = |predicate: &dyn Fn(&Snapshot) -> bool| {
+        names(members, |it| it.live().is_some_and(predicate))
+    };
+    let start = start_peers_remedy(is_local);
     let mut alerts = Vec::new();
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
-    if let Some(who) = at(&|it| it.mode == Mode::Strong && !it.has_quorum) {
-        let text = format!("No quorum at {who}: reads and writes there are refused.");
+    if let Some(member_names) = names_where(&|it| it.mode == Mode::Strong && !it.has_quorum) {
+        let text = format!("No quorum at {member_names}: reads and writes there are refused.");
         let remedy = format!(
             "{start} and heal the links. If most voters are lost for good, run `quorumor recover`."
         );
         add("no-quorum", text, remedy);
     }
-    if let Some(who) = names(all, |it| diverged.contains(&it.peer.id)) {
-        let text = format!("Divergence: {who} hold the same writes but not the same data.");
+    if let Some(member_names) = names(members, |it| diverged.contains(&it.peer.id)) {
+        let text =
+            format!("Divergence: {member_names} hold the same writes but not the same data.");
         let remedy = "The peers repair this when they next gossip. If it persists, take a backup \
                       and replace the peer that differs with an empty one.";
         add("divergence", text, remedy.to_owned());
     }
-    if let Some((who, why)) =
-        at(&|it| it.writes_refused.is_some()).zip(live().find_map(|it| it.writes_refused.as_ref()))
+    if let Some((member_names, reason)) = names_where(&|it| it.writes_refused.is_some())
+        .zip(live().find_map(|it| it.writes_refused.as_ref()))
     {
         let remedy = "Fix the cause; `quorumor status` at that peer has the details.";
-        add("writes-refused", format!("Writes are refused at {who}: {why}."), remedy.to_owned());
+        add(
+            "writes-refused",
+            format!("Writes are refused at {member_names}: {reason}."),
+            remedy.to_owned(),
+        );
     }
-    if let Some(who) = partitioned(all) {
-        let text = format!("Partition: {who} cannot exchange writes with the other peers.");
+    if let Some(member_names) = partitioned(members) {
+        let text =
+            format!("Partition: {member_names} cannot exchange writes with the other peers.");
         add("partition", text, "Heal the links. The peers then converge by themselves.".to_owned());
     }
-    if let Some(who) = names(all, |it| it.peer.presence == Presence::Unreachable) {
+    if let Some(member_names) = names(members, |it| it.peer.presence == Presence::Unreachable) {
         let remedy =
             "Start them or heal their links. `quorumor retire NODE` removes a lost member.";
-        add("unreachable", format!("No contact with {who}."), remedy.to_owned());
+        add("unreachable", format!("No contact with {member_names}."), remedy.to_owned());
     }
-    if let Some(who) = names(all, |it| live().any(|other| other.blockers.contains(&it.peer.id))) {
+    if let Some(member_names) =
+        names(members, |it| live().any(|other| other.blockers.contains(&it.peer.id)))
+    {
         let text = format!(
-            "Collection is blocked: deleted and expired keys stay in memory until they reach {who}."
+            "Collection is blocked: deleted and expired keys stay in memory until they reach {member_names}."
         );
         let remedy = format!(
             "{start} and heal the links, or run `quorumor retire NODE` to limit them to --backlog-size."
         );
         add("collection-blocked", text, remedy);
     }
-    for what in live().filter_map(|it| it.waits.as_ref()).collect::<BTreeSet<_>>() {
-        let who = at(&|it| it.waits.as_ref() == Some(what)).unwrap_or_default();
+    for awaited in live().filter_map(|it| it.waits.as_ref()).collect::<BTreeSet<_>>() {
+        let member_names =
+            names_where(&|it| it.waits.as_ref() == Some(awaited)).unwrap_or_default();
         let remedy = "`quorumor status` shows the progress.";
-        add("waiting", format!("Waiting at {who} for {what}."), remedy.to_owned());
+        add("waiting", format!("Waiting at {member_names} for {awaited}."), remedy.to_owned());
     }
     alerts
 }
 
 /// Returns this node's diagnosis as an alert, if the node refuses requests until an operator acts.
-pub(super) fn verdict(node: &Node) -> Option<Alert> {
-    let verdict = (!node.net().is_offline()).then(|| verdict::of(node.admin()));
-    let verdict = verdict.filter(|it| it.service == Service::Blocked)?;
-    let text = format!("{}: {}", node.name(), verdict.situation);
-    Some(Alert { kind: "verdict", text, remedy: verdict.advice })
+pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
+    let diagnosis = (!node.net().is_offline()).then(|| verdict::of(node.admin()));
+    let diagnosis = diagnosis.filter(|it| it.service == Service::Blocked)?;
+    let text = format!("{}: {}", node.name(), diagnosis.situation);
+    Some(Alert { kind: "verdict", text, remedy: diagnosis.advice })
 }
 
 /// Returns the alert for orphans. Members below wire level 23 report their orphans only in their snapshots.
-pub(super) fn orphans(all: &[Observed], set_aside: Vec<SetAside>) -> Option<Alert> {
-    let live = all.iter().filter(|it| it.live().is_some_and(|it| it.orphans > 0));
+pub(super) fn orphans(members: &[ObservedMember], set_aside: Vec<SetAside>) -> Option<Alert> {
+    let live = members.iter().filter(|it| it.live().is_some_and(|it| it.orphans > 0));
     let live = live.map(|it| it.peer.name.clone());
-    let who: BTreeSet<_> = live.chain(set_aside.into_iter().map(|it| it.name)).collect();
-    let who = listed(&Vec::from_iter(who))?;
+    let member_names: BTreeSet<_> = live.chain(set_aside.into_iter().map(|it| it.name)).collect();
+    let member_names = join_names(&Vec::from_iter(member_names))?;
     Some(Alert {
         kind: "orphans",
         text: format!(
-            "Writes made at {who} while away conflict with the cluster's and are set aside."
+            "Writes made at {member_names} while away conflict with the cluster's and are set aside."
         ),
         remedy: "List them with `quorumor orphans` at that peer, then put them back with \
                  `quorumor orphans --apply` or discard them."
@@ -138,20 +152,20 @@ pub(super) fn unlinked(peers: Vec<UnlinkedPeer>) -> impl Iterator<Item = Alert> 
         by_cause.entry((obstacle.cause, obstacle.remedy)).or_default().push(address);
     }
     by_cause.into_iter().filter_map(|((cause, remedy), addresses)| {
-        let text = format!("No link to {}: {cause}.", listed(&addresses)?);
+        let text = format!("No link to {}: {cause}.", join_names(&addresses)?);
         Some(Alert { kind: "unlinked", text, remedy: format!("To fix: {remedy}.") })
     })
 }
 
 /// Returns the remedy for peers that are down.
-pub(super) fn start_peers(is_local: bool) -> &'static str {
+pub(super) fn start_peers_remedy(is_local: bool) -> &'static str {
     if is_local { "Start the stopped peers" } else { "Start the peers that are down" }
 }
 
 /// Names the members that are up but outside the largest group that working links connect.
-fn partitioned(all: &[Observed]) -> Option<String> {
+fn partitioned(members: &[ObservedMember]) -> Option<String> {
     let mut rest: BTreeMap<_, _> =
-        all.iter().filter_map(|it| Some((it.peer.id, it.live()?))).collect();
+        members.iter().filter_map(|it| Some((it.peer.id, it.live()?))).collect();
     let sends_to = |from: &Snapshot, to: NodeId| {
         from.sent.iter().any(|(peer, _)| *peer == to)
             && !from.faults.iter().any(|(peer, fault)| *peer == to && fault.cut)
@@ -169,16 +183,25 @@ fn partitioned(all: &[Observed]) -> Option<String> {
             largest = group;
         }
     }
-    names(all, |it| it.live().is_some() && largest.iter().all(|(id, _)| *id != it.peer.id))
+    names(members, |it| it.live().is_some() && largest.iter().all(|(id, _)| *id != it.peer.id))
 }
 
 /// Names the members that match, if there are any.
-pub(super) fn names(all: &[Observed], is_meant: impl Fn(&Observed) -> bool) -> Option<String> {
-    listed(&all.iter().filter(|it| is_meant(it)).map(|it| it.peer.name.clone()).collect::<Vec<_>>())
+pub(super) fn names(
+    members: &[ObservedMember],
+    predicate: impl Fn(&ObservedMember) -> bool,
+) -> Option<String> {
+    join_names(
+        &members
+            .iter()
+            .filter(|it| predicate(it))
+            .map(|it| it.peer.name.clone())
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// Joins the names for display, ending a long list with "and N more". Returns `None` if there are none.
-pub(super) fn listed(names: &[String]) -> Option<String> {
+pub(super) fn join_names(names: &[String]) -> Option<String> {
     match names.split_at_checked(NAMES_MAX) {
         _ if names.is_empty() => None,
         Some((shown, rest)) if !rest.is_empty() => {
@@ -199,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_a_partition_only_without_a_way_round() {
+    fn a_cut_link_is_a_partition_only_without_an_indirect_path() {
         let cut = LinkFault { cut: true, ..LinkFault::default() };
         let cutting = |from: &[u128]| {
             let faults = from.iter().map(|id| (NodeId(*id), cut)).collect();
@@ -214,17 +237,18 @@ mod tests {
     fn only_lasting_divergence_is_reported() {
         let mut other = linked(&[1]);
         other.summary.1 = rmp_serde::from_slice(&rmp_serde::to_vec(&7_u128).unwrap()).unwrap();
-        let (apart, alike) = (
+        let (diverged, agreeing) = (
             [observed(1, linked(&[2])), observed(2, other)],
             [observed(1, linked(&[2])), observed(2, linked(&[1]))],
         );
         let mut divergence = Divergence::default();
-        let mut kinds = |all: &[Observed], seconds| {
-            let alerts = of(all, true, divergence.update(all, Duration::from_secs(seconds)));
+        let mut kinds = |members: &[ObservedMember], seconds| {
+            let alerts =
+                collect(members, true, divergence.update(members, Duration::from_secs(seconds)));
             alerts.iter().map(|alert| alert.kind).collect::<Vec<_>>()
         };
-        assert!(kinds(&apart, 0).is_empty() && kinds(&alike, 2).is_empty());
-        assert!(kinds(&apart, 4).is_empty());
-        assert_eq!(kinds(&apart, 7), ["divergence"]);
+        assert!(kinds(&diverged, 0).is_empty() && kinds(&agreeing, 2).is_empty());
+        assert!(kinds(&diverged, 4).is_empty());
+        assert_eq!(kinds(&diverged, 7), ["divergence"]);
     }
 }

@@ -75,14 +75,14 @@ impl Comparison {
 
     pub(super) fn start(self: &Arc<Self>, node: &Node) -> ActionResult {
         let Some(comparer) = self.comparer.get() else {
-            let why = "this program does not run comparisons: use `quorumor compare --attach`";
-            return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, why));
+            let reason = "this program does not run comparisons: use `quorumor compare --attach`";
+            return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, reason));
         };
         {
             let mut state = self.state.lock();
             if state.phase == Phase::Running {
-                let why = "a comparison is running already: wait for its report";
-                return Err(Failure::new(StatusCode::CONFLICT, why));
+                let reason = "a comparison is running already: wait for its report";
+                return Err(Failure::new(StatusCode::CONFLICT, reason));
             }
             (state.phase, state.text) = (Phase::Running, "Contacting the peers.".to_owned());
         }
@@ -96,7 +96,7 @@ impl Comparison {
                     state.report = Some(report.into());
                     (Phase::Done, "The report is ready, and the mode is restored.".to_owned())
                 }
-                Err(why) => (Phase::Failed, why),
+                Err(reason) => (Phase::Failed, reason),
             };
         });
         Ok(json(StatusCode::OK, &self.view()))

@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::body::Frame;
 use hyper::{Response, StatusCode};
 
-use crate::api::http::response::{Body, text, with_kind};
+use crate::api::http::response::{Body, text, with_content_type};
 use crate::api::http::shared::Caller;
 use crate::server::Node;
 
@@ -20,17 +20,17 @@ use crate::server::Node;
 const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
 
 pub(super) fn stream(node: &Node, caller: &Caller) -> Response<Body> {
-    let Some(place) = caller.shared.viewer() else {
-        let why = "too many dashboards are open at this node: close some, or use another node\n";
-        return text(StatusCode::SERVICE_UNAVAILABLE, why);
+    let Some(permit) = caller.shared.viewer_permit() else {
+        let reason = "too many dashboards are open at this node: close some, or use another node\n";
+        return text(StatusCode::SERVICE_UNAVAILABLE, reason);
     };
-    let viewer = Arc::new((node.clone(), caller.clone(), place));
+    let viewer = Arc::new((node.clone(), caller.clone(), permit));
     let started = Instant::now();
     let events = stream::unfold(Duration::ZERO, move |pause| {
         let viewer = Arc::clone(&viewer);
         async move {
             let (node, caller, _) = &*viewer;
-            future::or(task::sleep(pause), caller.shared.closes()).await;
+            future::or(task::sleep(pause), caller.shared.wait_for_close()).await;
             if node.is_closed() || caller.shared.is_closing() || started.elapsed() > STREAM_TIME_MAX
             {
                 return None;
@@ -42,5 +42,5 @@ pub(super) fn stream(node: &Node, caller: &Caller) -> Response<Body> {
         }
     });
     let body = Either::Right(StreamBody::new(events).boxed_unsync());
-    with_kind(StatusCode::OK, "text/event-stream", body)
+    with_content_type(StatusCode::OK, "text/event-stream", body)
 }

@@ -27,13 +27,13 @@ use crate::task;
 const FOLLOW_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// How long one long poll waits at a member for the write to arrive.
-const HOLD_TIME: Duration = Duration::from_secs(5);
+const LONG_POLL_TIME: Duration = Duration::from_secs(5);
 /// The pause between two long polls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Tracks the dashboard's last write and the members that it has reached.
 #[derive(Debug, Default)]
-pub(super) struct Spreads(Mutex<Option<Spread>>);
+pub(super) struct SpreadTracker(Mutex<Option<Spread>>);
 
 #[derive(Debug)]
 struct Spread {
@@ -59,7 +59,7 @@ pub(super) struct SpreadView {
     failed: bool,
 }
 
-impl Spreads {
+impl SpreadTracker {
     pub(super) fn view(&self) -> Option<SpreadView> {
         self.0.lock().as_ref().map(|spread| SpreadView {
             id: spread.id,
@@ -112,7 +112,7 @@ impl Spreads {
         dot: Dot,
     ) {
         loop {
-            let arrival = cluster.arrival(peer, shard, dot, HOLD_TIME).await;
+            let arrival = cluster.arrival(peer, shard, dot, LONG_POLL_TIME).await;
             {
                 let Some(this) = this.upgrade() else { return };
                 let mut current = this.0.lock();
@@ -136,7 +136,7 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         key: String,
         value: String,
     }
-    let Write { peer, key, value } = action::read(body).await?;
+    let Write { peer, key, value } = action::read_json(body).await?;
     let (cluster, value) = (&dashboard.cluster, value.as_str().into());
     let set = Text::Set {
         key: key.as_str().into(),
@@ -154,12 +154,12 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
     let executed = cluster.execute_timed(peer, &Operation::Text(set)).await;
     let (outcome, served) = executed.map_err(|error| fail(error.into()))?;
     if let Answer::Misread(error) = &outcome.answer {
-        let why = String::from_utf8_lossy(error);
-        return Err(fail(Failure::new(StatusCode::SERVICE_UNAVAILABLE, why)));
+        let reason = String::from_utf8_lossy(error);
+        return Err(fail(Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)));
     }
     let Some((stamp, dot)) = outcome.written else {
-        let why = "the write was applied but cannot be followed";
-        return Err(fail(Failure::new(StatusCode::CONFLICT, why)));
+        let reason = "the write was applied but cannot be followed";
+        return Err(fail(Failure::new(StatusCode::CONFLICT, reason)));
     };
     let (spread, acknowledged) =
         (begin(served.start, Some(dot)), millis(served.end - served.start));
@@ -182,7 +182,7 @@ pub(super) async fn list(cluster: &Cluster, body: Incoming) -> ActionResult {
         prefix: String,
         cursor: u64,
     }
-    let List { peer, prefix, cursor } = action::read(body).await?;
+    let List { peer, prefix, cursor } = action::read_json(body).await?;
     let pattern = listing::pattern(prefix.as_bytes());
     let outcome =
         cluster.execute_at(cluster.find(&peer)?.id, &listing::scan(cursor, &pattern)).await?;
@@ -204,7 +204,7 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
     struct Inspect {
         key: Exact,
     }
-    let key = action::key(action::read::<Inspect>(body).await?.key)?;
+    let key = action::key(action::read_json::<Inspect>(body).await?.key)?;
     let copies = cluster.copies(&key).await;
     let rows = copies.iter().map(|KeyCopy { peer, result, group, likeness }| {
         let found = result.as_ref().ok();

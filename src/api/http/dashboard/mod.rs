@@ -38,8 +38,8 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'sel
 pub(super) struct Dashboard {
     pub(super) cluster: Cluster,
     pub(super) comparison: Arc<comparison::Comparison>,
-    spreads: Arc<keys::Spreads>,
-    watch: watch::Watch,
+    spreads: Arc<keys::SpreadTracker>,
+    watch: watch::SnapshotPoller,
 }
 
 impl Dashboard {
@@ -115,7 +115,7 @@ fn asset(_: &str) -> Response<Body> {
 #[cfg(feature = "cli")]
 fn asset(name: &str) -> Response<Body> {
     match assets::find(name) {
-        Some((kind, content)) => respond(StatusCode::OK, kind, content.into()),
+        Some((content_type, content)) => respond(StatusCode::OK, content_type, content.into()),
         None => text(StatusCode::NOT_FOUND, "no such page: the dashboard is at /\n"),
     }
 }

@@ -2,33 +2,35 @@
 
 use std::collections::BTreeSet;
 
-use super::alerts::{Alert, listed, names, start_peers};
+use super::alerts::{Alert, join_names, names, start_peers_remedy};
 use super::shards::{Health, ReplicaState, ReplicaView, ShardMap, ShardView};
-use super::view::Observed;
+use super::view::ObservedMember;
 
 /// Returns the current alerts, the most serious first. `is_local` means that all members run in this process.
-pub(super) fn of(map: &ShardMap, all: &[Observed], is_local: bool) -> Vec<Alert> {
-    let (copies, start) = (map.copies, start_peers(is_local));
+pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool) -> Vec<Alert> {
+    let (copies, start) = (map.copies, start_peers_remedy(is_local));
     let heal = format!("{start} and heal the links.");
     let is_down = |replica: &ReplicaView| replica.state == ReplicaState::Down;
     // Returns two lists as text: the shards that pass the first filter, and the peers whose replicas of those shards
     // pass the second.
-    let find = |is_meant: &dyn Fn(&ShardView) -> bool, at: &dyn Fn(&ReplicaView) -> bool| {
-        let shards: Vec<_> = map.list.iter().filter(|it| is_meant(it)).collect();
+    let find = |shard_filter: &dyn Fn(&ShardView) -> bool,
+                replica_filter: &dyn Fn(&ReplicaView) -> bool| {
+        let shards: Vec<_> = map.list.iter().filter(|it| shard_filter(it)).collect();
         let replicas = shards.iter().flat_map(|shard| &shard.replicas);
-        let peers: BTreeSet<_> = replicas.filter(|it| at(it)).map(|it| it.peer).collect();
-        let ids = listed(&shards.iter().map(|it| it.id.to_string()).collect::<Vec<_>>())?;
+        let peers: BTreeSet<_> =
+            replicas.filter(|it| replica_filter(it)).map(|it| it.peer).collect();
+        let ids = join_names(&shards.iter().map(|it| it.id.to_string()).collect::<Vec<_>>())?;
         let noun = if shards.len() == 1 { "shard" } else { "shards" };
-        Some((format!("{noun} {ids}"), names(all, |it| peers.contains(&it.peer.id))))
+        Some((format!("{noun} {ids}"), names(members, |it| peers.contains(&it.peer.id))))
     };
     let mut alerts = Vec::new();
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
     if let Some((shards, down)) = find(&|it| it.health == Health::Forming, &is_down) {
-        let remedy = match (copies.saturating_sub(all.len()), down) {
+        let remedy = match (copies.saturating_sub(members.len()), down) {
             (0, None) => "The replicas are meeting, which takes a few seconds.".to_owned(),
-            (0, Some(who)) => {
-                format!("Start {who}, or run `quorumor retire NODE` for a lost member.")
+            (0, Some(member_names)) => {
+                format!("Start {member_names}, or run `quorumor retire NODE` for a lost member.")
             }
             (missing, _) => format!(
                 "It needs {copies} nodes: start {missing} more with the same --shards and --replicas."
@@ -42,7 +44,8 @@ pub(super) fn of(map: &ShardMap, all: &[Observed], is_local: bool) -> Vec<Alert>
     }
     if let Some((shards, down)) = find(&|it| it.health == Health::Unavailable, &is_down) {
         let text = format!("No live replica of {shards}: requests for those keys fail.");
-        let remedy = down.map_or(String::new(), |who| format!("Start or reconnect {who}. "));
+        let remedy = down
+            .map_or(String::new(), |member_names| format!("Start or reconnect {member_names}. "));
         add(
             "shard-unavailable",
             text,
@@ -50,17 +53,19 @@ pub(super) fn of(map: &ShardMap, all: &[Observed], is_local: bool) -> Vec<Alert>
         );
     }
     let lacks_quorum = |replica: &ReplicaView| replica.lacks_quorum;
-    if let Some((shards, Some(who))) =
+    if let Some((shards, Some(member_names))) =
         find(&|it| it.replicas.iter().any(lacks_quorum), &lacks_quorum)
     {
-        let text = format!("No quorum for {shards} at {who}: reads and writes there are refused.");
+        let text = format!(
+            "No quorum for {shards} at {member_names}: reads and writes there are refused."
+        );
         let remedy = format!("{heal} If most voters are lost for good, run `quorumor recover`.");
         add("shard-no-quorum", text, remedy);
     }
     if let Some((shards, down)) = find(&|it| it.health == Health::UnderReplicated, &is_down) {
         let remedy = match down {
-            Some(who) => format!(
-                "Start or reconnect {who}, or run `quorumor retire NODE` to copy a lost member's shards to others."
+            Some(member_names) => format!(
+                "Start or reconnect {member_names}, or run `quorumor retire NODE` to copy a lost member's shards to others."
             ),
             None if map.staying < copies => {
                 format!("Add a node: {copies} replicas need {copies} nodes.")
@@ -76,18 +81,19 @@ pub(super) fn of(map: &ShardMap, all: &[Observed], is_local: bool) -> Vec<Alert>
     let must_move =
         |shard: &ShardView| shard.moving || shard.replicas.iter().any(|it| it.is_draining);
     let is_blocked = |shard: &ShardView| must_move(shard) && shard.replicas.iter().any(is_down);
-    if let Some((shards, Some(who))) = find(&is_blocked, &is_down) {
+    if let Some((shards, Some(member_names))) = find(&is_blocked, &is_down) {
         let remedy = format!("{heal} `quorumor retire NODE` removes a lost member.");
-        add("move-blocked", format!("The move of {shards} waits for {who}."), remedy);
+        add("move-blocked", format!("The move of {shards} waits for {member_names}."), remedy);
     }
     let is_draining = |replica: &ReplicaView| replica.is_draining;
-    if let Some((shards, Some(who))) = find(&|it| it.replicas.iter().any(is_draining), &is_draining)
+    if let Some((shards, Some(member_names))) =
+        find(&|it| it.replicas.iter().any(is_draining), &is_draining)
         && map.staying < copies
     {
         let remedy = "Add a node, or run `quorumor leave --cancel` there.".to_owned();
-        add("move-blocked", format!("No node can take over {shards} from {who}."), remedy);
+        add("move-blocked", format!("No node can take over {shards} from {member_names}."), remedy);
     }
-    let live = || all.iter().filter_map(Observed::live);
+    let live = || members.iter().filter_map(ObservedMember::live);
     let has_formed = map.list.iter().any(|it| it.health != Health::Forming);
     if has_formed && live().next().is_some() && live().all(|it| !it.has_quorum) {
         let text =
@@ -100,7 +106,7 @@ pub(super) fn of(map: &ShardMap, all: &[Observed], is_local: bool) -> Vec<Alert>
 
 #[cfg(test)]
 mod tests {
-    use super::super::shards::tests::{holding, two_shards};
+    use super::super::shards::tests::{member_with_writes, two_shards};
     use super::*;
     use crate::protocol::cluster::table::{Role, Table};
     use crate::protocol::id::NodeId;
@@ -108,12 +114,15 @@ mod tests {
 
     /// Returns the alerts of a cluster of `nodes` members, each as its text and remedy.
     fn alerts(table: &Table, nodes: u128, stopped: &[u128]) -> Vec<String> {
-        let mut all: Vec<_> = (1..=nodes).map(|node| holding(node, &[])).collect();
-        for observed in all.iter_mut().filter(|it| stopped.contains(&it.peer.id.0)) {
+        let mut members: Vec<_> = (1..=nodes).map(|node| member_with_writes(node, &[])).collect();
+        for observed in members.iter_mut().filter(|it| stopped.contains(&it.peer.id.0)) {
             observed.peer.presence = Presence::Stopped;
         }
-        let map = ShardMap::of(two_shards().0, table, &all, &BTreeSet::new());
-        of(&map, &all, true).iter().map(|it| format!("{} {}", it.text, it.remedy)).collect()
+        let map = ShardMap::of(two_shards().0, table, &members, &BTreeSet::new());
+        collect(&map, &members, true)
+            .iter()
+            .map(|it| format!("{} {}", it.text, it.remedy))
+            .collect()
     }
 
     #[test]
@@ -123,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shard_is_judged_by_its_own_replicas() {
+    fn shard_health_depends_only_on_its_own_replicas() {
         let (_, table) = two_shards();
         assert!(alerts(&table, 3, &[]).is_empty());
         let found = alerts(&table, 3, &[1, 2]);

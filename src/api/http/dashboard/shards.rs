@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Serialize, Serializer};
 
-use super::view::Observed;
+use super::view::ObservedMember;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::{Placement, Role, Table};
 use crate::protocol::id::{NodeId, ShardId};
@@ -83,7 +83,7 @@ pub(super) enum ReplicaState {
 struct Sources<'a> {
     layout: Layout,
     table: &'a Table,
-    peers: BTreeMap<NodeId, &'a Observed>,
+    peers: BTreeMap<NodeId, &'a ObservedMember>,
     diverged: &'a BTreeSet<NodeId>,
 }
 
@@ -91,10 +91,10 @@ impl ShardMap {
     pub(super) fn of(
         layout: Layout,
         table: &Table,
-        all: &[Observed],
+        members: &[ObservedMember],
         diverged: &BTreeSet<NodeId>,
     ) -> Self {
-        let peers = all.iter().map(|it| (it.peer.id, it)).collect();
+        let peers = members.iter().map(|it| (it.peer.id, it)).collect();
         let sources = Sources { layout, table, peers, diverged };
         Self {
             copies: layout.replicas(),
@@ -204,7 +204,10 @@ pub(super) mod tests {
     use crate::server::rpc::member::Snapshot;
 
     /// Builds a member from (shard, number of writes held) pairs.
-    pub(in crate::api::http::dashboard) fn holding(id: u128, writes: &[(u16, u64)]) -> Observed {
+    pub(in crate::api::http::dashboard) fn member_with_writes(
+        id: u128,
+        writes: &[(u16, u64)],
+    ) -> ObservedMember {
         let replica = |&(shard, count): &(u16, u64)| {
             let mut vector = VersionVector::default();
             vector.insert_all(Origin(1), 1, count);
@@ -231,16 +234,19 @@ pub(super) mod tests {
     fn only_serving_replicas_of_the_same_shard_are_compared() {
         let (layout, mut table) = two_shards();
         table.shards[0].set_role(NodeId(3), Role::Joining { replaces: None });
-        let mut all =
-            [holding(1, &[(0, 9)]), holding(2, &[(0, 9), (1, 4)]), holding(3, &[(0, 1), (1, 6)])];
-        let judge = |all: &[Observed]| {
-            let map = ShardMap::of(layout, &table, all, &BTreeSet::new());
+        let mut members = [
+            member_with_writes(1, &[(0, 9)]),
+            member_with_writes(2, &[(0, 9), (1, 4)]),
+            member_with_writes(3, &[(0, 1), (1, 6)]),
+        ];
+        let lags_and_differing = |members: &[ObservedMember]| {
+            let map = ShardMap::of(layout, &table, members, &BTreeSet::new());
             let replicas = map.list.iter().flat_map(|shard| &shard.replicas);
             let differing: Vec<_> = replicas.filter(|it| it.differs).map(|it| it.peer.0).collect();
             ([1, 2, 3].map(|node| map.lag(NodeId(node))), differing)
         };
-        assert_eq!(judge(&all), ([0, 2, 0], vec![2]));
-        all[2].peer.presence = Presence::Stopped;
-        assert_eq!(judge(&all), ([0, 2, 0], vec![]));
+        assert_eq!(lags_and_differing(&members), ([0, 2, 0], vec![2]));
+        members[2].peer.presence = Presence::Stopped;
+        assert_eq!(lags_and_differing(&members), ([0, 2, 0], vec![]));
     }
 }

@@ -25,17 +25,17 @@ pub(super) async fn answer(
     shows_commands: bool,
 ) -> ActionResult {
     let busy = "too many dashboards are open at this node: close some, or use another node";
-    let _place =
-        caller.shared.viewer().ok_or(Failure::new(StatusCode::SERVICE_UNAVAILABLE, busy))?;
+    let _permit =
+        caller.shared.viewer_permit().ok_or(Failure::new(StatusCode::SERVICE_UNAVAILABLE, busy))?;
     let invalid = "cannot read the query: expected shard=N and NODE=CURSOR";
     let (shard, cursors) = parse(query).ok_or(Failure::new(StatusCode::BAD_REQUEST, invalid))?;
-    let clock = |at: Instant| millis(at.saturating_duration_since(node.host().epoch));
-    let asked = Instant::now();
+    let uptime_ms = |at: Instant| millis(at.saturating_duration_since(node.host().epoch));
+    let requested_at = Instant::now();
     let timelines = caller.shared.dashboard.cluster.timelines(shard, &cursors).await;
-    let peers = timelines.into_iter().map(|(peer, then, timeline)| {
+    let peers = timelines.into_iter().map(|(peer, captured_at, timeline)| {
         let note = |(at, note): (Duration, Note)| {
-            let mut note = describe(note, shows_commands);
-            note["at"] = json!(clock(then) - millis(timeline.now.saturating_sub(at)));
+            let mut note = to_json(note, shows_commands);
+            note["at"] = json!(uptime_ms(captured_at) - millis(timeline.now.saturating_sub(at)));
             note
         };
         json!({
@@ -46,7 +46,7 @@ pub(super) async fn answer(
         })
     });
     let peers: Value = peers.collect();
-    let body = json!({ "at_ms": clock(asked), "shows_commands": shows_commands, "peers": peers });
+    let body = json!({ "at_ms": uptime_ms(requested_at), "shows_commands": shows_commands, "peers": peers });
     Ok(respond(StatusCode::OK, "application/json", body.to_string().into()))
 }
 
@@ -62,7 +62,7 @@ fn parse(query: Option<&str>) -> Option<(Option<ShardId>, BTreeMap<NodeId, u64>)
     Some((shard, cursors))
 }
 
-fn describe(note: Note, shows_commands: bool) -> Value {
+fn to_json(note: Note, shows_commands: bool) -> Value {
     match note {
         Note::Sent { to, identity, narration: Narration { kind, text, commands, slot } } => json!({
             "to": to.iter().map(NodeId::to_string).collect::<Value>(),

@@ -24,7 +24,7 @@ use crate::server::{Link, LinkFault, Node, Peer, Presence};
 
 /// A member and its last two snapshots.
 #[derive(Debug)]
-pub(super) struct Observed {
+pub(super) struct ObservedMember {
     pub(super) peer: Peer,
     pub(super) last: Option<Arc<Snapshot>>,
     pub(super) previous: Option<Arc<Snapshot>>,
@@ -109,7 +109,7 @@ struct Percentiles {
     p99_ms: Option<f64>,
 }
 
-impl Observed {
+impl ObservedMember {
     /// The last snapshot, if the member is up.
     pub(super) fn live(&self) -> Option<&Snapshot> {
         self.last.as_deref().filter(|_| self.peer.presence == Presence::Up)
@@ -133,20 +133,20 @@ impl View {
     pub(super) fn of(
         dashboard: &Dashboard,
         node: &Node,
-        mut all: Vec<Observed>,
+        mut all: Vec<ObservedMember>,
         divergence: &mut Divergence,
     ) -> Self {
         let (cluster, faults) = (&dashboard.cluster, faults(&all));
         if !cluster.is_local() {
             // The link of a peer that was just cut off stays up until it times out.
-            for Observed { peer, .. } in &mut all {
+            for ObservedMember { peer, .. } in &mut all {
                 let pair = (peer.id.min(node.id()), peer.id.max(node.id()));
                 if faults.get(&pair).is_some_and(|fault| fault.cut) {
                     peer.presence = Presence::Unreachable;
                 }
             }
         }
-        let live = || all.iter().filter_map(Observed::live);
+        let live = || all.iter().filter_map(ObservedMember::live);
         let unknown = Snapshot::default();
         // A minority may not know the current mode or primary.
         let best = live().max_by_key(|it| (it.epoch, it.has_quorum, it.vector.dots()));
@@ -162,8 +162,8 @@ impl View {
             }
             map
         });
-        let mut alerts = alerts::of(&all, cluster.is_local(), diverged.clone());
-        alerts.splice(..0, alerts::verdict(node));
+        let mut alerts = alerts::collect(&all, cluster.is_local(), diverged.clone());
+        alerts.splice(..0, alerts::diagnosis(node));
         alerts.extend(alerts::orphans(&all, absence::set_aside(node.replicas())));
         alerts.extend(alerts::unlinked(node.net().unlinked()));
         let view = Self {
@@ -204,14 +204,14 @@ impl View {
     }
 
     /// Adapts the view to a partitioned cluster, which compares the replicas of each shard instead of whole peers.
-    fn partitioned(mut self, shards: ShardMap, all: &[Observed], is_local: bool) -> Self {
+    fn partitioned(mut self, shards: ShardMap, members: &[ObservedMember], is_local: bool) -> Self {
         self.mode = shards.mode.map_or("mixed".to_owned(), |mode| mode.to_string());
         self.switching = shards.mode.is_none();
-        for (view, Observed { peer, last, .. }) in self.peers.iter_mut().zip(all) {
+        for (view, ObservedMember { peer, last, .. }) in self.peers.iter_mut().zip(members) {
             (view.digest, view.concurrent) = (None, false);
             view.lag = last.as_ref().map(|_| shards.lag(peer.id));
         }
-        self.alerts.splice(..0, shard_alerts::of(&shards, all, is_local));
+        self.alerts.splice(..0, shard_alerts::collect(&shards, members, is_local));
         Self { shards: Some(shards), ..self }
     }
 }
@@ -237,21 +237,26 @@ impl Percentiles {
 }
 
 /// Returns the link faults, keyed by node pair with the lower id first.
-fn faults(all: &[Observed]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
-    let ends = all.iter().flat_map(|it| {
+fn faults(members: &[ObservedMember]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
+    let ends = members.iter().flat_map(|it| {
         let faults = it.last.iter().flat_map(|last| &last.faults);
         faults.map(|(to, fault)| (it.peer.id, *to, *fault))
     });
     Link::combine(ends).into_iter().map(|link| ((link.a, link.b), link.fault)).collect()
 }
 
-fn peers(all: &[Observed], best: &Snapshot, diverged: &BTreeSet<NodeId>) -> Vec<PeerView> {
-    let mut everything = VersionVector::default();
-    all.iter().filter_map(|it| it.last.as_ref()).for_each(|it| everything.join(&it.vector));
+fn peers(
+    members: &[ObservedMember],
+    best: &Snapshot,
+    diverged: &BTreeSet<NodeId>,
+) -> Vec<PeerView> {
+    let mut all_writes = VersionVector::default();
+    members.iter().filter_map(|it| it.last.as_ref()).for_each(|it| all_writes.join(&it.vector));
     // Diverged members share a digest, and the page must not say that they agree.
     let digest = |id: NodeId, Snapshot { summary, .. }: &Snapshot| {
-        let is_alike = |other: &Observed| other.live().is_some_and(|it| it.summary == *summary);
-        match all.iter().position(is_alike).filter(|_| diverged.contains(&id)) {
+        let has_same_summary =
+            |other: &ObservedMember| other.live().is_some_and(|it| it.summary == *summary);
+        match members.iter().position(has_same_summary).filter(|_| diverged.contains(&id)) {
             Some(variant) => format!("{}/{variant}", summary.0),
             None => summary.0.to_string(),
         }
@@ -261,33 +266,37 @@ fn peers(all: &[Observed], best: &Snapshot, diverged: &BTreeSet<NodeId>) -> Vec<
         let is_ahead = |other: &Snapshot| {
             other.vector.dots() > dots && vector.without(&other.vector).dots() == 0
         };
-        dots < everything.dots() && !all.iter().filter_map(|it| it.last.as_deref()).any(is_ahead)
+        dots < all_writes.dots()
+            && !members.iter().filter_map(|it| it.last.as_deref()).any(is_ahead)
     };
-    let view = |Observed { peer, last, age, .. }: &Observed| PeerView {
+    let view = |ObservedMember { peer, last, age, .. }: &ObservedMember| PeerView {
         id: peer.id.to_string(),
         name: peer.name.clone(),
         state: peer.presence,
         digest: last.as_deref().map(|it| digest(peer.id, it)),
         seen_ms_ago: age.map(millis),
         keys: last.as_ref().map_or(0, |it| it.keys),
-        lag: last.as_ref().map(|it| everything.without(&it.vector).dots()),
+        lag: last.as_ref().map(|it| all_writes.without(&it.vector).dots()),
         concurrent: last.as_deref().is_some_and(is_concurrent),
         voter: best.voters.contains(&peer.id),
         mode: last.as_deref().unwrap_or(best).mode,
     };
-    all.iter().map(view).collect()
+    members.iter().map(view).collect()
 }
 
 fn links(
-    all: &[Observed],
+    members: &[ObservedMember],
     faults: &BTreeMap<(NodeId, NodeId), LinkFault>,
     overlay: &Overlay,
 ) -> Vec<LinkView> {
-    let directed = all.iter().flat_map(|it| it.rates().map(|(to, rate)| ((it.peer.id, to), rate)));
+    let directed =
+        members.iter().flat_map(|it| it.rates().map(|(to, rate)| ((it.peer.id, to), rate)));
     let rates: BTreeMap<_, _> = directed.collect();
-    let pairs =
-        all.iter().enumerate().flat_map(|(at, a)| all.iter().skip(at + 1).map(move |b| (a, b)));
-    let view = |(first, second): (&Observed, &Observed)| {
+    let pairs = members
+        .iter()
+        .enumerate()
+        .flat_map(|(at, a)| members.iter().skip(at + 1).map(move |b| (a, b)));
+    let view = |(first, second): (&ObservedMember, &ObservedMember)| {
         let (a, b) = (first.peer.id, second.peer.id);
         let fault = faults.get(&(a.min(b), a.max(b)));
         if fault.is_none() && first.live().is_none() && second.live().is_none() {
@@ -323,9 +332,14 @@ pub(super) mod tests {
     use super::*;
     use crate::protocol::id::Origin;
 
-    pub(in crate::api::http::dashboard) fn observed(id: u128, last: Snapshot) -> Observed {
+    pub(in crate::api::http::dashboard) fn observed(id: u128, last: Snapshot) -> ObservedMember {
         let peer = Peer { id: NodeId(id), name: format!("n{id}"), presence: Presence::Up };
-        Observed { peer, last: Some(Arc::new(last)), previous: None, age: Some(Duration::ZERO) }
+        ObservedMember {
+            peer,
+            last: Some(Arc::new(last)),
+            previous: None,
+            age: Some(Duration::ZERO),
+        }
     }
 
     #[test]
@@ -344,14 +358,17 @@ pub(super) mod tests {
 
     #[test]
     fn both_sides_of_a_partition_lag() {
-        let holding = |first, second| {
+        let snapshot_with_writes = |first, second| {
             let mut vector = VersionVector::default();
             vector.insert_all(Origin(1), 1, first);
             vector.insert_all(Origin(2), 1, second);
             Snapshot { vector, ..Snapshot::default() }
         };
-        let all =
-            [observed(1, holding(10, 1)), observed(2, holding(7, 6)), observed(3, holding(9, 1))];
+        let all = [
+            observed(1, snapshot_with_writes(10, 1)),
+            observed(2, snapshot_with_writes(7, 6)),
+            observed(3, snapshot_with_writes(9, 1)),
+        ];
         let views = peers(&all, &Snapshot::default(), &BTreeSet::new());
         let lags: Vec<_> = views.iter().map(|it| (it.lag, it.concurrent)).collect();
         assert_eq!(lags, [(Some(5), true), (Some(3), true), (Some(6), false)]);
@@ -376,7 +393,8 @@ pub(super) mod tests {
             ..Snapshot::default()
         };
         let rate = |previous, last| {
-            let observed = Observed { previous: Some(Arc::new(previous)), ..observed(1, last) };
+            let observed =
+                ObservedMember { previous: Some(Arc::new(previous)), ..observed(1, last) };
             observed.rates().collect::<Vec<_>>()
         };
         assert_eq!(rate(sent(1000, 100), sent(1500, 600)), [(NodeId(2), 1000)]);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::Dashboard;
 use super::alerts::Divergence;
-use super::view::{Observed, View};
+use super::view::{ObservedMember, View};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::server::rpc::member::Snapshot;
@@ -33,7 +33,7 @@ const POLL_WAIT: Duration = Duration::from_millis(50);
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct SnapshotPoller {
     /// Held while a view is made, so that concurrent viewers share it.
     latest: async_std::sync::Mutex<Latest>,
     samples: Arc<Mutex<BTreeMap<NodeId, Samples>>>,
@@ -55,7 +55,7 @@ struct Samples {
     silent_since: Option<Instant>,
 }
 
-impl Watch {
+impl SnapshotPoller {
     /// Returns the current view as a server-sent event, and the time until the next one.
     pub(super) async fn event(&self, dashboard: &Dashboard, node: &Node) -> (Bytes, Duration) {
         let mut latest = self.latest.lock().await;
@@ -79,13 +79,13 @@ impl Watch {
 
     async fn poll(&self, cluster: &Cluster, peers: &[Peer]) {
         self.samples.lock().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let spawn = |peer: &Peer| {
             let (cluster, samples, id) = (cluster.clone(), Arc::clone(&self.samples), peer.id);
-            samples.lock().entry(id).or_default().silent_since.get_or_insert(asked);
+            samples.lock().entry(id).or_default().silent_since.get_or_insert(requested_at);
             task::spawn(async move {
                 if let Some(snapshot) = cluster.snapshot(id).await {
-                    samples.lock().entry(id).or_default().add(asked, snapshot);
+                    samples.lock().entry(id).or_default().add(requested_at, snapshot);
                 }
             })
         };
@@ -99,7 +99,7 @@ impl Watch {
         let _ = timeout(POLL_WAIT, all).await;
     }
 
-    fn observed(&self, peers: Vec<Peer>) -> Vec<Observed> {
+    fn observed(&self, peers: Vec<Peer>) -> Vec<ObservedMember> {
         let all = self.samples.lock();
         let observe = |mut peer: Peer| {
             let samples = all.get(&peer.id);
@@ -110,7 +110,7 @@ impl Watch {
                 peer.presence = Presence::Unreachable;
             }
             let last = samples.and_then(|it| it.last.as_ref());
-            Observed {
+            ObservedMember {
                 peer,
                 age: last.map(|(at, _)| at.elapsed()),
                 last: last.map(|(_, snapshot)| Arc::clone(snapshot)),
@@ -122,10 +122,10 @@ impl Watch {
 }
 
 impl Samples {
-    fn add(&mut self, asked: Instant, snapshot: Snapshot) {
+    fn add(&mut self, requested_at: Instant, snapshot: Snapshot) {
         self.silent_since = None;
-        if self.last.as_ref().is_none_or(|(at, _)| *at < asked) {
-            self.previous = self.last.replace((asked, Arc::new(snapshot))).map(|(_, it)| it);
+        if self.last.as_ref().is_none_or(|(at, _)| *at < requested_at) {
+            self.previous = self.last.replace((requested_at, Arc::new(snapshot))).map(|(_, it)| it);
         }
     }
 }
