@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn factors_are_rounded_as_one_says_them() {
+    fn factors_are_formatted_as_multiples_or_fractions() {
         assert_eq!([1.04, 3.57, 9.96].map(multiple), ["1.04 times", "3.6 times", "10 times"]);
         assert_eq!([0.136, 0.52].map(multiple), ["a seventh of", "half of"]);
         assert_eq!([0.95, 0.41, 0.02].map(multiple), ["95.0 % of", "41.0 % of", "2.00 % of"]);

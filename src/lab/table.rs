@@ -9,23 +9,24 @@ use crate::lab::format::wrapped;
 
 /// Formats a table for a terminal that is `columns` characters wide, or for a file if that is `None`.
 ///
-/// `names` are the headers. The first `words` columns hold text and the others numbers. A row may have fewer cells than
+/// `names` are the headers. The first `text_columns` columns hold text and the others numbers. A row may have fewer cells than
 /// there are headers.
 pub(in crate::lab) fn fitted(
     names: &[&str],
     rows: &[Vec<String>],
-    words: usize,
+    text_columns: usize,
     columns: Option<usize>,
 ) -> String {
-    let mut table = plain_table(columns.is_some(), names, words);
+    let mut table = plain_table(columns.is_some(), names, text_columns);
     rows.iter().for_each(|row| add_row(&mut table, row.clone(), names.len()));
     let fits = |table: &Table| columns.is_none_or(|columns| width(table) <= columns);
     if fits(&table) {
         return table.trim_fmt();
     }
-    let fit = |count: &usize| rows.chunks(*count).all(|part| fits(&side_by_side(names, part)));
-    let together = (1..=rows.len()).rev().find(fit).unwrap_or(1);
-    let parts = rows.chunks(together).map(|part| side_by_side(names, part).trim_fmt());
+    let all_parts_fit =
+        |count: &usize| rows.chunks(*count).all(|part| fits(&transposed(names, part)));
+    let rows_per_part = (1..=rows.len()).rev().find(all_parts_fit).unwrap_or(1);
+    let parts = rows.chunks(rows_per_part).map(|part| transposed(names, part).trim_fmt());
     parts.collect::<Vec<_>>().join("\n\n")
 }
 
@@ -75,7 +76,7 @@ fn width(table: &Table) -> usize {
 }
 
 /// Builds the transposed table, with one column for each of `rows`, for a terminal that is too narrow for all `names`.
-fn side_by_side(names: &[&str], rows: &[Vec<String>]) -> Table {
+fn transposed(names: &[&str], rows: &[Vec<String>]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_HORIZONTAL_ONLY);
     // Keep the rule below the header, and remove those between rows.
@@ -105,15 +106,15 @@ fn side_by_side(names: &[&str], rows: &[Vec<String>]) -> Table {
     table
 }
 
-/// Creates an empty table, with rules only on a terminal. The columns after the first `words` hold numbers and are
+/// Creates an empty table, with rules only on a terminal. The columns after the first `text_columns` hold numbers and are
 /// right-aligned, as is the second column.
-fn plain_table(terminal: bool, names: &[&str], words: usize) -> Table {
+fn plain_table(terminal: bool, names: &[&str], text_columns: usize) -> Table {
     let mut table = Table::new();
     table.load_preset(if terminal { presets::UTF8_HORIZONTAL_ONLY } else { presets::NOTHING });
     table.set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(names);
     for (column, index) in table.column_iter_mut().zip(0..) {
-        let right = index == 1 || index >= words;
+        let right = index == 1 || index >= text_columns;
         column.set_cell_alignment(if right { CellAlignment::Right } else { CellAlignment::Left });
     }
     table

@@ -6,9 +6,9 @@ use futures_lite::{StreamExt, future};
 use super::{Options, check_distinct, check_outputs, is_dash, runs_bar, write_to};
 use crate::cli::Exit;
 use crate::cli::exit::print;
-use crate::lab::output::challenge::Sheet;
+use crate::lab::output::challenge::GradeSheet;
 use crate::lab::plan::challenge::Challenge;
-use crate::lab::results::challenge::{Grade, Verdict};
+use crate::lab::results::challenge::{Grade, GradeOutcome};
 use crate::lab::run::program;
 use crate::protocol::profile::topology::Topology;
 use crate::system::{Signal, Signals};
@@ -40,12 +40,12 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
     progress.finish_and_clear();
     let skipped = programs[grades.len()..].iter();
     grades.extend(skipped.map(|name| Grade::of(&challenge, name, Err("interrupted".to_owned()))));
-    let sheet = Sheet { challenge, topology, seed, grades };
+    let sheet = GradeSheet { challenge, topology, seed, grades };
     match (write(options, &sheet), Grade::worst(&sheet.grades)) {
         (Err(error), _) => Exit::Failed.because(error),
-        (Ok(printed), Verdict::Pass) => printed,
-        (_, Verdict::Fail) => Exit::NotConverged,
-        (_, Verdict::Error) => Exit::Failed,
+        (Ok(printed), GradeOutcome::Pass) => printed,
+        (_, GradeOutcome::Fail) => Exit::NotConverged,
+        (_, GradeOutcome::Error) => Exit::Failed,
     }
 }
 
@@ -63,7 +63,7 @@ fn check(options: &Options) -> Result<Topology, String> {
     }
 }
 
-fn write(options: &Options, sheet: &Sheet) -> Result<Exit, String> {
+fn write(options: &Options, sheet: &GradeSheet) -> Result<Exit, String> {
     let mut printed = Exit::Ok;
     if options.outputs().any(|path| is_dash(path)) {
         eprint!("{}", sheet.text());

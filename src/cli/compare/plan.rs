@@ -173,8 +173,11 @@ impl Plan {
                 false => is_load_flag(flag),
             });
         for store in &self.stores {
-            let value =
-                crate::text::printable(&format!("{}={}", store.name, store.shown.join(",")));
+            let value = crate::text::printable(&format!(
+                "{}={}",
+                store.name,
+                store.redacted_urls.join(",")
+            ));
             command += &format!(" --against {}", crate::system::advice::quoted(&value));
         }
         command
@@ -427,7 +430,7 @@ fn check(point: &Point) -> Result<(), CompareArgsError> {
         "--voters",
         point.conditions.voters_wanted.unwrap_or(1),
         1,
-        point.candidates().max(1),
+        point.voter_candidates().max(1),
         "voters, the number of nodes",
     )?;
     let nodes_min = if point.conditions.joiner.is_some() { 3 } else { 1 };

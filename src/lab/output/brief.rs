@@ -35,7 +35,7 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> S
                 (views.first().map(View::title).unwrap_or_default(), text, notes)
             }
             Saved::Peak(it) => {
-                let (question, answer) = throughput::ask(it, &it.rows());
+                let (question, answer) = throughput::choose_and_answer(it, &it.rows());
                 (question.title.to_owned(), answer, it.all_notes())
             }
         };
@@ -92,13 +92,13 @@ fn tables(rows: &[Row], views: &[View<'_>], columns: usize) -> String {
         views
             .first()
             .is_none_or(View::is_general)
-            .then(|| of_modes(rows, columns.min(TEXT_COLUMNS)))
+            .then(|| modes_table(rows, columns.min(TEXT_COLUMNS)))
     });
-    let specific = views.iter().filter(|it| !it.is_general()).map(|it| of_view(it, columns));
+    let specific = views.iter().filter(|it| !it.is_general()).map(|it| view_table(it, columns));
     general.into_iter().chain(specific).collect()
 }
 
-fn of_view(view: &View<'_>, columns: usize) -> String {
+fn view_table(view: &View<'_>, columns: usize) -> String {
     let metrics = view.metrics();
     let titles: Vec<_> = metrics.iter().map(|it| it.title).collect();
     let line = |row: &&Row| (view.name(row), metrics.iter().map(|it| it.text(row)).collect());
@@ -106,7 +106,7 @@ fn of_view(view: &View<'_>, columns: usize) -> String {
     wrapped(&view.title(), "", columns) + &table::compact(&titles, &lines, columns) + "\n"
 }
 
-fn of_modes(rows: &[Row], columns: usize) -> String {
+fn modes_table(rows: &[Row], columns: usize) -> String {
     let name = |row: &Row| row.variant() + &row.voters_suffix();
     let width = rows.iter().map(|row| name(row).chars().count()).max().unwrap_or(0);
     // For each column after the times: whether it is shown, and its width.
@@ -117,8 +117,8 @@ fn of_modes(rows: &[Row], columns: usize) -> String {
         (true, 6),
         (rows.iter().any(|row| row.names_clock), 11),
     ];
-    let line = |name: &str, times: &str, more: [&str; 5]| {
-        let shown = optional.into_iter().zip(more).filter(|it| it.0.0);
+    let line = |name: &str, times: &str, optional_cells: [&str; 5]| {
+        let shown = optional.into_iter().zip(optional_cells).filter(|it| it.0.0);
         let cells =
             shown.fold(times.to_owned(), |all, ((_, width), cell)| format!("{all} {cell:>width$}"));
         table::line(name, width, &cells, columns)
@@ -137,14 +137,15 @@ fn of_modes(rows: &[Row], columns: usize) -> String {
             let (ack, to_all) = (row.summary.ack_ms, row.totals.issue_to_all_ms);
             let times =
                 [ack.p50, ack.p99, to_all.p50, to_all.p99].map(|it| format!(" {:>6}", median(it)));
-            let more = [
+            let optional_cells = [
                 percent(row.stale()),
                 percent(row.available()),
                 percent(row.conflicts_share()),
                 median(row.costs()[0]),
                 row.older_won(),
             ];
-            text += &line(&name(row), &times.concat(), more.each_ref().map(String::as_str));
+            text +=
+                &line(&name(row), &times.concat(), optional_cells.each_ref().map(String::as_str));
             text.extend((!row.totals.complete).then(|| format!("    ^ {}\n", row.outcome())));
         }
     }

@@ -11,7 +11,7 @@ use crate::lab::table;
 use crate::protocol::profile::topology::Topology;
 use crate::text::{counted, printable, spreadsheet_cell};
 
-/// The CSV columns, which are JSON keys of a `Grade` or of the `Sheet`. New ones go last, because scripts select
+/// The CSV columns, which are JSON keys of a `Grade` or of the `GradeSheet`. New ones go last, because scripts select
 /// columns by position.
 const CSV_COLUMNS: [&str; 17] = [
     "program",
@@ -40,14 +40,14 @@ const OVERLOAD: &str = "overloaded: its nodes were slow to answer reads, so the 
     Send fewer messages, log less, or use more cores";
 
 /// A challenge and its results.
-pub(crate) struct Sheet {
+pub(crate) struct GradeSheet {
     pub(crate) challenge: Challenge,
     pub(crate) topology: Topology,
     pub(crate) seed: u64,
     pub(crate) grades: Vec<Grade>,
 }
 
-impl Sheet {
+impl GradeSheet {
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         write_wrapped(&mut text, "", &self.setting(), "");
@@ -135,8 +135,8 @@ fn cell(value: &Value) -> String {
         Value::Null => String::new(),
         Value::String(text) => spreadsheet_cell(&printable(text)),
         Value::Array(texts) => {
-            let firsts = texts.iter().filter_map(|it| it.as_str()?.lines().next());
-            cell(&firsts.collect::<Vec<_>>().join("; ").into())
+            let first_lines = texts.iter().filter_map(|it| it.as_str()?.lines().next());
+            cell(&first_lines.collect::<Vec<_>>().join("; ").into())
         }
         other => other.to_string(),
     }
@@ -155,7 +155,7 @@ mod tests {
         let value = history.broadcast();
         history.acknowledged(value, Duration::ZERO);
         history.read();
-        history.returned(
+        history.record_read_reply(
             0,
             (Duration::from_millis(450), Duration::from_millis(451)),
             [].into_iter(),
@@ -169,7 +169,7 @@ mod tests {
         ];
         grades[1].add_partitions(Ok(History::default()));
         let (sheet, mut csv) =
-            (Sheet { challenge, topology: Topology::Grid, seed: 1, grades }, Vec::new());
+            (GradeSheet { challenge, topology: Topology::Grid, seed: 1, grades }, Vec::new());
         sheet.write_csv(&mut csv).unwrap();
         assert_eq!(
             String::from_utf8(csv).unwrap().lines().skip(1).collect::<Vec<_>>(),

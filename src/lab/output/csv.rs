@@ -17,9 +17,9 @@ pub(in crate::lab) fn write(
     to: impl io::Write,
 ) -> io::Result<()> {
     let mut csv = csv::Writer::from_writer(to);
-    let (nodes_max, none) =
+    let (nodes_max, default_detail) =
         (runs.iter().map(|run| run.nodes).max().unwrap_or(0), Detail::default());
-    let later = |detail: &Detail| {
+    let appended_cells = |detail: &Detail| {
         let mut cells = vec![("format_version".to_owned(), version.to_string())];
         cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
         let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
@@ -31,16 +31,20 @@ pub(in crate::lab) fn write(
         let times = detail.issue_to_all_ms.as_ref().map(|it| it.times).unwrap_or_default();
         let times = PERCENTILE_NAMES.iter().zip([times.p50, times.p90, times.p99, times.max]);
         cells.extend(times.map(|(name, time)| {
-            (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), count))
+            (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), number_cell))
         }));
         cells.sort_by_key(|(name, _)| LAST_COLUMNS.iter().position(|it| it == name));
         cells.into_iter()
     };
-    csv.write_record(names().chain(later(details.first().unwrap_or(&none)).map(|(name, _)| name)))?;
+    csv.write_record(
+        names().chain(
+            appended_cells(details.first().unwrap_or(&default_detail)).map(|(name, _)| name),
+        ),
+    )?;
     for (at, run) in runs.iter().enumerate() {
-        let detail = details.get(at).unwrap_or(&none);
+        let detail = details.get(at).unwrap_or(&default_detail);
         csv.write_record(
-            values(run, detail).into_iter().chain(later(detail).map(|(_, value)| value)),
+            values(run, detail).into_iter().chain(appended_cells(detail).map(|(_, value)| value)),
         )?;
     }
     csv.flush()
@@ -54,7 +58,7 @@ fn cell(value: &Value) -> String {
     }
 }
 
-fn count(number: f64) -> String {
+fn number_cell(number: f64) -> String {
     if number.is_nan() { String::new() } else { number.to_string() }
 }
 
@@ -105,8 +109,8 @@ const CSV_COLUMNS: &[(&str, Column)] = &[
     ("conflicts", Column::Plain(|run| run.conflicts.to_string())),
     ("ack_ms", Column::Times(|run| run.ack_ms)),
     ("converge_ms", Column::Times(|run| run.converge_ms)),
-    ("messages_per_write", Column::Plain(|run| count(run.messages_per_write))),
-    ("bytes_per_write", Column::Plain(|run| count(run.bytes_per_write))),
+    ("messages_per_write", Column::Plain(|run| number_cell(run.messages_per_write))),
+    ("bytes_per_write", Column::Plain(|run| number_cell(run.bytes_per_write))),
     ("seconds", Column::Plain(|run| run.seconds.to_string())),
     ("verdict", Column::Plain(|run| run.verdict.word().to_owned())),
     ("run", Column::Plain(|run| run.run.to_string())),

@@ -43,7 +43,7 @@ impl Export {
     pub(crate) fn take(export: Option<&mut Self>, run: &mut Run) -> io::Result<()> {
         let traces = std::mem::take(&mut run.traces);
         let Some(Self { writes, rows, .. }) = export else { return Ok(()) };
-        let row = rows.iter().position(|first| first.repeats(run)).unwrap_or(rows.len());
+        let row = rows.iter().position(|first| first.is_same_row(run)).unwrap_or(rows.len());
         rows.extend((row == rows.len()).then(|| run.clone()));
         for trace in traces {
             let Some(issued) = trace.issued else { continue };

@@ -43,8 +43,8 @@ impl Network {
 
     /// Returns remarks on outlier pairs, on a shared medium such as Wi-Fi, and on anything that was not measured.
     pub(super) fn remarks(&self) -> Vec<String> {
-        let odd = self.odd_pairs();
-        let mut all = Vec::from_iter(odd.iter().take(LISTED_MAX).map(|it| {
+        let outliers = self.outlier_pairs();
+        let mut all = Vec::from_iter(outliers.iter().take(LISTED_MAX).map(|it| {
             format!(
                 "The pair {} differs: {} ms, {:.1} % loss.",
                 it.names.join(" and "),
@@ -53,8 +53,8 @@ impl Network {
             )
         }));
         all.extend(
-            (odd.len() > LISTED_MAX)
-                .then(|| format!("{} pairs differ in all; --json has each.", odd.len())),
+            (outliers.len() > LISTED_MAX)
+                .then(|| format!("{} pairs differ in all; --json has each.", outliers.len())),
         );
         all.extend(self.medium_mbit.map(|rate| {
             format!(
@@ -70,56 +70,58 @@ impl Network {
     /// Names the network's weakest part in one sentence. Loss takes precedence over the rate, and the rate over the
     /// round trip.
     pub(super) fn weakest(&self) -> String {
-        let range = |of: fn(&Member) -> f64| {
-            [f64::min, f64::max].map(|pick| self.members.iter().map(of).fold(f64::NAN, pick))
+        let range = |metric: fn(&Member) -> f64| {
+            [f64::min, f64::max].map(|pick| self.members.iter().map(metric).fold(f64::NAN, pick))
         };
         let rate = |it: &Member| {
             it.sends_mbit.unwrap_or(f64::NAN).min(it.receives_mbit.unwrap_or(f64::NAN))
         };
-        let ([_, loss], [slow, fast], [near, far]) =
+        let ([_, loss], [rate_min, rate_max], [round_trip_min, round_trip_max]) =
             (range(|it| it.loss_percent), range(rate), range(|it| it.round_trip_ms));
-        let odd = self.odd_pairs().into_iter().find(|it| {
-            it.path.loss_percent >= LOSS_DIFFERENCE || is_longer(it.path.round_trip_ms, far)
+        let outliers = self.outlier_pairs().into_iter().find(|it| {
+            it.path.loss_percent >= LOSS_DIFFERENCE
+                || is_longer(it.path.round_trip_ms, round_trip_max)
         });
         let part = if loss >= LOSS_DIFFERENCE {
             format!(
                 "the loss at {}: up to {loss:.0} % of the packets",
                 self.names(|it| it.loss_percent > loss / 2.0)
             )
-        } else if fast > 2.0 * slow && self.medium_mbit.is_none_or(|it| slow < it / 3.0) {
+        } else if rate_max > 2.0 * rate_min && self.medium_mbit.is_none_or(|it| rate_min < it / 3.0)
+        {
             format!(
                 "the rate of {}: down to {} Mbit/s, so 1 MB takes {} ms",
-                self.names(|it| rate(it) < 1.5 * slow),
-                short(slow),
-                short(8e3 / slow)
+                self.names(|it| rate(it) < 1.5 * rate_min),
+                short(rate_min),
+                short(8e3 / rate_min)
             )
         } else if let Some(medium) = self.medium_mbit {
             format!("the shared medium of {} Mbit/s", short(medium))
-        } else if let Some(pair) = odd {
+        } else if let Some(pair) = outliers {
             format!("the link between {}", printable(&pair.names.join(" and ")))
-        } else if is_longer(far, near) {
+        } else if is_longer(round_trip_max, round_trip_min) {
             format!(
                 "the round trip of {}: up to {} ms",
-                self.names(|it| !is_longer(far, it.round_trip_ms)),
-                short(far)
+                self.names(|it| !is_longer(round_trip_max, it.round_trip_ms)),
+                short(round_trip_max)
             )
         } else {
-            let rate = if slow.is_nan() {
+            let rate = if rate_min.is_nan() {
                 String::new()
             } else {
-                format!(", and rates of at least {} Mbit/s", short(slow))
+                format!(", and rates of at least {} Mbit/s", short(rate_min))
             };
             return format!(
                 "No measured member is clearly the weakest: they have round trips of up to {} ms{rate}.",
-                short(far)
+                short(round_trip_max)
             );
         };
         format!("The weakest part is {part}.")
     }
 
-    fn names(&self, is_meant: impl Fn(&Member) -> bool) -> String {
+    fn names(&self, filter: impl Fn(&Member) -> bool) -> String {
         let names = Vec::from_iter(
-            self.members.iter().filter(|it| is_meant(it)).map(|it| printable(&it.name)),
+            self.members.iter().filter(|it| filter(it)).map(|it| printable(&it.name)),
         );
         if names.len() > LISTED_MAX { counted(names.len(), "member") } else { listed(names, "and") }
     }

@@ -41,7 +41,7 @@ impl Report {
             format!("  {rates} {p50:>7} {max:>7} {replicas:>9}").trim_end().to_owned() + "\n"
         };
         let rows = self.rows();
-        let (question, answer) = throughput::ask(self, &rows);
+        let (question, answer) = throughput::choose_and_answer(self, &rows);
         let mut text = wrapped(question.title, "", columns);
         text.extend([0, 1].map(|at| line(COLUMNS.map(|title| title[at]))));
         for rows in rows.chunk_by(Row::has_same_load) {

@@ -7,7 +7,7 @@ use crate::protocol::profile::Profile;
 use crate::text::printable;
 
 /// The maximum number of outlier pairs that get their own link table. It keeps a profile within its limit on tables.
-const ODD_PAIRS_MAX: usize = 300;
+const OUTLIER_PAIRS_MAX: usize = 300;
 
 /// A member's rate is written only if it differs from the typical one by this factor.
 const RATE_FACTOR: f64 = 1.1;
@@ -37,11 +37,11 @@ impl Network {
         ));
         lines.push(format!("nodes = {size}"));
         // Ignore a rate close to the shared medium's: it measures the medium, or is only a lower bound for the member.
-        let own = |rate: Option<f64>| {
+        let own_rate = |rate: Option<f64>| {
             rate.filter(|it| self.medium_mbit.is_none_or(|all| !(0.4..1.3).contains(&(it / all))))
         };
         let port =
-            own(median(groups[typical].iter().filter_map(|it| self.members[*it].sends_mbit)));
+            own_rate(median(groups[typical].iter().filter_map(|it| self.members[*it].sends_mbit)));
         lines.push(format!("port = {}", rate(port)));
         if self.medium_mbit.is_some() {
             let wireless = (0..groups.len()).filter(|it| self.members[groups[*it][0]].wireless);
@@ -72,24 +72,24 @@ impl Network {
                 Vec::from_iter(members.iter().map(usize::to_string).chain(further)).join(", ")
             ));
         }
-        let entry = |it: &Member, mbit| format!("{} = {}", key(&it.name), rate(own(mbit)));
-        let differs = |it: &&Member| match own(it.sends_mbit).zip(port) {
+        let entry = |it: &Member, mbit| format!("{} = {}", key(&it.name), rate(own_rate(mbit)));
+        let differs = |it: &&Member| match own_rate(it.sends_mbit).zip(port) {
             Some((one, other)) => one.max(other) > RATE_FACTOR * one.min(other),
-            None => it.sends_mbit.is_some() && own(it.sends_mbit) != port,
+            None => it.sends_mbit.is_some() && own_rate(it.sends_mbit) != port,
         };
         lines.push("\n[ports]".to_owned());
         lines.extend(self.members.iter().filter(differs).map(|it| entry(it, it.sends_mbit)));
         lines.push("\n[downlinks] # where the receiver was the limit".to_owned());
         let is_limited = |member: &&Member| {
             let mut others = self.members.iter().filter(|it| it.name != member.name);
-            own(member.receives_mbit)
+            own_rate(member.receives_mbit)
                 .is_some_and(|rate| others.any(|it| it.sends_mbit > Some(1.5 * rate)))
         };
         lines.extend(self.members.iter().filter(is_limited).map(|it| entry(it, it.receives_mbit)));
         let all = Vec::from_iter(0..size);
-        let usual =
+        let default_path =
             self.between(&groups[typical], &groups[typical]).or_else(|| self.between(&all, &all));
-        lines.extend(usual.map(|it| {
+        lines.extend(default_path.map(|it| {
             format!("\n[default] # inferred: both directions of a link are equal\n{}", path(it.1))
         }));
         let link = |from, to, it| format!("\n[[link]]\nfrom = {from}\nto = {to}\n{}", path(it));
@@ -102,9 +102,9 @@ impl Network {
             lines.extend(found.map(|it| link(group(one), group(other), it.1)));
         }
         lines.extend(
-            self.odd_pairs()
+            self.outlier_pairs()
                 .iter()
-                .take(ODD_PAIRS_MAX)
+                .take(OUTLIER_PAIRS_MAX)
                 .map(|it| link(key(&it.names[0]), key(&it.names[1]), it.path)),
         );
         lines.join("\n") + "\n"
@@ -143,10 +143,10 @@ mod tests {
     use crate::lab::results::network::Pair;
 
     #[test]
-    fn a_profile_replays_each_pair_whatever_the_members_are_called() {
+    fn a_profile_reproduces_each_pair_even_with_reserved_member_names() {
         let names = ["even", "3", "group 1", "member even", "a\"\\\n[x]\u{7f}", "*"];
         let delays = [0.25, 0.25, 0.25, 0.25, 8.0, 8.0];
-        let trip = |one: usize, other: usize| {
+        let round_trip = |one: usize, other: usize| {
             if (one, other) == (3, 1) { 30.0 } else { delays[one] + delays[other] }
         };
         let mut network = Network::default();
@@ -162,7 +162,7 @@ mod tests {
             network.pairs.extend((0..one).map(|other| Pair {
                 names: [name, names[other]].map(Into::into),
                 path: Path {
-                    round_trip_ms: trip(one, other),
+                    round_trip_ms: round_trip(one, other),
                     shortest_ms: 0.4,
                     loss_percent: 0.0,
                     packets: 200,
@@ -174,7 +174,7 @@ mod tests {
         for (one, other) in (0..6).flat_map(|one| (0..one).map(move |it| (one, it))) {
             assert_eq!(
                 profile.link(other, one).latency.as_micros() as f64,
-                500.0 * trip(one, other),
+                500.0 * round_trip(one, other),
                 "{text}"
             );
         }

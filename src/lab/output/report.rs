@@ -111,7 +111,7 @@ const DEFINITION_THEORY: &str = "theory: p50 and p99 of the rounds that this sch
      with the latency of the links; in brackets where the p50 of nine in ten single runs lies, as \
      the phases of a run are fixed";
 
-const CONTRAST: &str = "Fixed bounds of --fail-if skip the rows of rounds alone. To judge them too, name them with \
+const CONTRAST_NOTE: &str = "Fixed bounds of --fail-if skip the rows of rounds alone. To judge them too, name them with \
     --strategies.";
 
 /// The results of a finished comparison.
@@ -139,7 +139,7 @@ pub struct Report {
     /// Parallel to `rows`: each row paired with its match in the baseline, if it has one.
     pairs: Vec<Option<Pair>>,
     /// The `--fail-if` conditions that could not be evaluated for lack of samples.
-    unknown: Vec<String>,
+    inconclusive: Vec<String>,
     /// Whether the baseline, if any, has enough samples of every row that needs them.
     is_comparable: bool,
     /// Parallel to `runs`.
@@ -229,7 +229,8 @@ impl Report {
             runs.into_iter().map(|run| (run.result, run.detail)).unzip();
         let configurations = rows.iter().map(|row| row.summary.clone()).collect();
         let pair = |row: &Row| {
-            let earlier = Row::group(&baseline?.like(&row.runs[0].result, &row.runs[0].detail));
+            let earlier =
+                Row::group(&baseline?.matching_runs(&row.runs[0].result, &row.runs[0].detail));
             Some(Pair::new(row, earlier.first()?))
         };
         let pairs: Vec<_> = rows.iter().map(pair).collect();
@@ -241,9 +242,9 @@ impl Report {
         let matches: Option<Vec<_>> =
             baseline.map(|_| pairs.iter().map(|it| it.as_ref().map(matched)).collect());
         let is_contrast = |row: &Row| has_contrast && !row.is_strong() && !row.summary.eager;
-        let (crossed, unknown) = check_all(thresholds, &rows, matches.as_deref(), is_contrast);
+        let (crossed, inconclusive) = check_all(thresholds, &rows, matches.as_deref(), is_contrast);
         if rows.iter().any(is_contrast) && thresholds.iter().any(|it| !it.needs_baseline()) {
-            notes.push(CONTRAST.to_owned());
+            notes.push(CONTRAST_NOTE.to_owned());
         }
         let has_enough = |(found, row): (&Option<Match>, &Row)| {
             found.as_ref().map_or(is_contrast(row), Match::enough)
@@ -264,7 +265,7 @@ impl Report {
             config: config.clone(),
             baseline: matches,
             pairs,
-            unknown,
+            inconclusive,
             is_comparable,
             details,
             rows,
@@ -275,7 +276,7 @@ impl Report {
     /// Returns the overall result. A failure takes precedence over a lack of samples.
     pub fn outcome(&self) -> Outcome {
         match self.verdict {
-            Verdict::Ok if self.is_comparable && self.unknown.is_empty() => Outcome::Ok,
+            Verdict::Ok if self.is_comparable && self.inconclusive.is_empty() => Outcome::Ok,
             Verdict::Ok => Outcome::TooFewSamples,
             _ => Outcome::Failed,
         }
@@ -288,7 +289,7 @@ impl Report {
 
     /// [`Report::text`], with or without the definitions.
     pub(crate) fn wide(&self, columns: Option<usize>, has_definitions: bool) -> String {
-        let mut text = format!("{}\n\n", self.measured(columns));
+        let mut text = format!("{}\n\n", self.results_table(columns));
         if let Some(tables) = layouts::tables(&self.rows, text_columns(columns)) {
             text += &(tables + &wrapped(layouts::LEGEND, "", text_columns(columns)) + "\n");
         }
@@ -349,7 +350,7 @@ impl Report {
     /// repetitions, times measured by dots as times measured by stamps, and corrected profiles and workloads as the
     /// earlier ones of the same name.
     fn format_version(&self) -> u32 {
-        let needs = |detail: &Detail| match &detail.conditions {
+        let version_needed = |detail: &Detail| match &detail.conditions {
             _ if detail.measures.port_mbit.or(detail.measures.zipf_ranks).is_some() => {
                 FORMAT_VERSION
             }
@@ -360,22 +361,22 @@ impl Report {
             it if *it != Conditions::default() => 3,
             _ => 2,
         };
-        self.details.iter().map(needs).max().unwrap_or(2)
+        self.details.iter().map(version_needed).max().unwrap_or(2)
     }
 
-    fn measured(&self, columns: Option<usize>) -> String {
-        let several = self.config.runs > 1;
-        let theory = self.configurations.iter().any(|found| found.theory_ms.is_some());
-        let modes = self.rows.iter().any(|row| row.level() != "eventual");
+    fn results_table(&self, columns: Option<usize>) -> String {
+        let has_several_runs = self.config.runs > 1;
+        let has_theory = self.configurations.iter().any(|summary| summary.theory_ms.is_some());
+        let has_modes = self.rows.iter().any(|row| row.level() != "eventual");
         let mut names = vec!["profile", "nodes", "strategy"];
-        names.extend(modes.then_some("mode"));
+        names.extend(has_modes.then_some("mode"));
         names.extend(["verdict", "issue to all p50", "p90", "p99", "max", "ack p50", "ack p99"]);
         names.push("acked/s");
         names.extend(["available", "gap", "msgs/write", "bytes/write", "conflicts"]);
-        names.extend(if several { &["p50 of runs", "p99 of runs"][..] } else { &[] });
-        names.extend(if theory { &["theory p50", "p99"][..] } else { &[] });
+        names.extend(if has_several_runs { &["p50 of runs", "p99 of runs"][..] } else { &[] });
+        names.extend(if has_theory { &["theory p50", "p99"][..] } else { &[] });
         // Newer columns go last, because scripts select columns by position.
-        let (earlier, has_details) =
+        let (base_columns, has_details) =
             (names.len(), self.rows.iter().any(|row| row.totals.inversions.is_some()));
         if has_details {
             names.extend(["ack to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
@@ -394,61 +395,65 @@ impl Report {
         lists.retain(|it| self.rows.iter().any(|row| it.1.value(row).is_some()));
         names.extend(lists.iter().map(|it| it.0));
         let mut rows = Vec::new();
-        for more in &self.rows {
-            let (found, conditions) = (&more.summary, &more.totals.conditions);
-            let to_all = &more.totals.issue_to_all_ms;
+        for result_row in &self.rows {
+            let (summary, conditions) = (&result_row.summary, &result_row.totals.conditions);
+            let to_all = &result_row.totals.issue_to_all_ms;
             let mut row = vec![
-                printable(&found.profile),
-                found.nodes.to_string(),
-                conditions.outsider().map_or(more.method().to_string(), |_| "-".to_owned()),
+                printable(&summary.profile),
+                summary.nodes.to_string(),
+                conditions
+                    .external_system()
+                    .map_or(result_row.method().to_string(), |_| "-".to_owned()),
             ];
-            row.extend(modes.then(|| more.level()));
-            row.push(found.verdict.word().to_owned());
+            row.extend(has_modes.then(|| result_row.level()));
+            row.push(summary.verdict.word().to_owned());
             row.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(median));
-            row.extend([found.ack_ms.p50, found.ack_ms.p99].map(median));
+            row.extend([summary.ack_ms.p50, summary.ack_ms.p99].map(median));
             row.extend([
-                median(more.acked_per_second()),
-                more.available(),
-                median(found.gap_ms.worst()),
+                median(result_row.acked_per_second()),
+                result_row.available(),
+                median(summary.gap_ms.worst()),
             ]);
-            row.extend(more.costs().map(median));
-            row.push(found.conflicts.to_string());
-            if several {
+            row.extend(result_row.costs().map(median));
+            row.push(summary.conflicts.to_string());
+            if has_several_runs {
                 row.extend([to_all.p50, to_all.p99].map(range));
             }
-            if let Some(expected) = found.theory_ms {
+            if let Some(expected) = summary.theory_ms {
                 let (low, high) = (short(expected.run_p50_low), short(expected.run_p50_high));
                 row.push(format!("{} [{low}..{high}]", short(expected.p50)));
                 row.push(short(expected.p99));
             }
             if has_details {
-                row.resize(earlier, "-".to_owned());
-                let clock =
-                    conditions.outsider().map_or(more.totals.clock.to_string(), |_| "-".to_owned());
-                row.extend([found.converge_ms.p50, found.converge_ms.p99].map(median));
-                row.extend([more.stale(), clock, more.older_won()]);
-                row.push(if more.totals.saturated { "yes" } else { "no" }.to_owned());
-                row.extend(more.shape().map(|shape| shape.to_string()));
+                row.resize(base_columns, "-".to_owned());
+                let clock = conditions
+                    .external_system()
+                    .map_or(result_row.totals.clock.to_string(), |_| "-".to_owned());
+                row.extend([summary.converge_ms.p50, summary.converge_ms.p99].map(median));
+                row.extend([result_row.stale(), clock, result_row.older_won()]);
+                row.push(if result_row.totals.saturated { "yes" } else { "no" }.to_owned());
+                row.extend(result_row.shape().map(|shape| shape.to_string()));
                 row.extend(has_topologies.then(|| conditions.topology.to_string()));
                 row.extend(
-                    swept.iter().map(|axis| more.value(*axis).map_or("-".to_owned(), plain)),
+                    swept.iter().map(|axis| result_row.value(*axis).map_or("-".to_owned(), plain)),
                 );
                 row.extend(conditions.joiner.map(|it| it.to_string().replace(" node", "")));
                 row.extend(
                     has_faults
                         .then(|| conditions.faults.as_deref().unwrap_or("-").replace(' ', ",")),
                 );
-                let voters = more.totals.measures.voters_down.zip(more.totals.measures.voters);
+                let voters =
+                    result_row.totals.measures.voters_down.zip(result_row.totals.measures.voters);
                 row.extend(
                     has_voters.then(|| {
                         voters.map_or("-".to_owned(), |(down, all)| format!("{down}/{all}"))
                     }),
                 );
             }
-            row.extend(lists.iter().map(|it| it.1.value(more).unwrap_or("-".to_owned())));
+            row.extend(lists.iter().map(|it| it.1.value(result_row).unwrap_or("-".to_owned())));
             rows.push(row);
         }
-        table::fitted(&names, &rows, if modes { 5 } else { 4 }, columns)
+        table::fitted(&names, &rows, if has_modes { 5 } else { 4 }, columns)
     }
 
     fn findings(&self) -> Findings<'_> {
@@ -487,41 +492,43 @@ impl Report {
         ];
         let mut rows = Vec::new();
         let has_joiners = self.rows.iter().any(|row| row.totals.conditions.joiner.is_some());
-        let later = [
+        let extra_metrics = [
             ("issue to all p50", TO_ALL),
             ("catch-up time", CATCH_UP),
             ("catch-up bytes", CATCH_UP_BYTES),
         ];
-        let later = &later[..if has_joiners { 3 } else { 1 }];
-        names.extend(later.iter().map(|it| it.0));
-        for ((found, now), pair) in matches.iter().zip(&self.rows).zip(&self.pairs) {
+        let extra_metrics = &extra_metrics[..if has_joiners { 3 } else { 1 }];
+        names.extend(extra_metrics.iter().map(|it| it.0));
+        for ((matched, now), pair) in matches.iter().zip(&self.rows).zip(&self.pairs) {
             let summary = &now.summary;
             let mut row = vec![
                 printable(&summary.profile),
                 summary.nodes.to_string(),
                 now.totals
                     .conditions
-                    .outsider()
+                    .external_system()
                     .map_or(now.method().to_string(), |_| "-".to_owned()),
                 match now.is_plain() {
                     true => now.level() + &now.clock_suffix() + &now.layout_suffix(),
                     false => now.variant(),
                 },
             ];
-            match found {
+            match matched {
                 Some(_) if pair.iter().any(|it| !it.is_complete()) => {
                     row.push("incomplete".to_owned())
                 }
-                Some(found) => row.extend([
-                    change(found.change(|summary| summary.converge_ms.p50)),
-                    change(found.change(|summary| summary.converge_ms.p99)),
-                    change(found.change(|summary| summary.ack_ms.p50)),
-                    change(found.change(|summary| summary.messages_per_write)),
-                    change(found.change(|summary| summary.bytes_per_write)),
+                Some(matched) => row.extend([
+                    change(matched.change(|summary| summary.converge_ms.p50)),
+                    change(matched.change(|summary| summary.converge_ms.p99)),
+                    change(matched.change(|summary| summary.ack_ms.p50)),
+                    change(matched.change(|summary| summary.messages_per_write)),
+                    change(matched.change(|summary| summary.bytes_per_write)),
                 ]),
                 None => row.push("not in the baseline".to_owned()),
             }
-            row.extend(later.iter().filter_map(|(_, metric)| Some(pair.as_ref()?.cell(metric))));
+            row.extend(
+                extra_metrics.iter().filter_map(|(_, metric)| Some(pair.as_ref()?.cell(metric))),
+            );
             rows.push(row);
         }
         let title = format!(
@@ -533,14 +540,15 @@ impl Report {
     }
 
     fn write_findings(&self, text: &mut String) {
-        for found in self.baseline.iter().flatten().flatten().filter(|found| !found.enough()) {
+        for matched in self.baseline.iter().flatten().flatten().filter(|matched| !matched.enough())
+        {
             let _ = writeln!(
                 text,
                 "too few samples for a verdict: {}: {} writes now and {} then, of {SAMPLES_MIN} \
                  that p99 takes",
-                found.now.name(),
-                found.now.samples,
-                found.before.samples
+                matched.now.name(),
+                matched.now.samples,
+                matched.before.samples
             );
         }
         for row in self.rows.iter().filter(|row| row.summary.verdict != Verdict::Ok) {
@@ -558,8 +566,8 @@ impl Report {
         for Crossed { condition, configuration } in &self.crossed {
             let _ = writeln!(text, "failed: {condition}: {configuration}");
         }
-        for unknown in &self.unknown {
-            let _ = writeln!(text, "too few samples for a verdict: {unknown}");
+        for inconclusive in &self.inconclusive {
+            let _ = writeln!(text, "too few samples for a verdict: {inconclusive}");
         }
     }
 
@@ -586,8 +594,8 @@ impl Report {
             !self.rows.iter().all(|row| row.is_plain() && row.runs.len() == config.runs)
         });
         *text += &wrapped(&method.map_or(shared, |it| format!("Times in ms. {it}")), "", columns);
-        for (word, meaning) in definitions(&self.rows).iter().filter(|_| has_definitions) {
-            *text += &wrapped(&format!("  {word}: {meaning}."), "    ", columns);
+        for (term, meaning) in definitions(&self.rows).iter().filter(|_| has_definitions) {
+            *text += &wrapped(&format!("  {term}: {meaning}."), "    ", columns);
         }
         if has_definitions && self.configurations.iter().any(|found| found.theory_ms.is_some()) {
             *text += &wrapped(&format!("  {DEFINITION_THEORY}."), "    ", columns);
@@ -631,27 +639,25 @@ fn check_all(
     matches: Option<&[Option<Match>]>,
     is_contrast: impl Fn(&Row) -> bool,
 ) -> (Vec<Crossed>, Vec<String>) {
-    let (mut crossed, mut unknown) = (Vec::new(), Vec::new());
+    let (mut crossed, mut inconclusive) = (Vec::new(), Vec::new());
     for threshold in thresholds {
-        for (index, found) in threshold.judged(configurations) {
+        for (index, row) in threshold.rows_to_check(configurations) {
             let matched = matches.and_then(|matches| matches[index].as_ref());
-            if is_contrast(found) && !(threshold.needs_baseline() && matched.is_some()) {
+            if is_contrast(row) && !(threshold.needs_baseline() && matched.is_some()) {
                 continue;
             }
             let enough = !threshold.needs_baseline() || matched.is_some_and(Match::enough);
             let now =
-                matched.filter(|_| threshold.needs_baseline()).map_or(&found.summary, |it| &it.now);
+                matched.filter(|_| threshold.needs_baseline()).map_or(&row.summary, |it| &it.now);
             match threshold.check(now, matched.map(|matched| &matched.before)) {
-                Finding::Crossed if enough => crossed.push(Crossed {
-                    condition: threshold.to_string(),
-                    configuration: found.name(),
-                }),
+                Finding::Crossed if enough => crossed
+                    .push(Crossed { condition: threshold.to_string(), configuration: row.name() }),
                 Finding::Kept if enough => {}
-                _ => unknown.push(format!("{threshold}: {}", found.name())),
+                _ => inconclusive.push(format!("{threshold}: {}", row.name())),
             }
         }
     }
-    (crossed, unknown)
+    (crossed, inconclusive)
 }
 
 /// The width of prose, which is about that of the table.
@@ -741,7 +747,7 @@ mod tests {
 
     /// Numbers keep three significant digits at every size.
     #[test]
-    fn numbers_are_short() {
+    fn numbers_have_three_significant_digits() {
         let found = [0.0, 0.0204, 0.9996, 9.994, 9.996, 99.94, 99.96, 1234.5].map(short);
         assert_eq!(found, ["0.000", "0.020", "1.00", "9.99", "10.0", "99.9", "100", "1234"]);
     }
@@ -749,7 +755,7 @@ mod tests {
     /// Output that is not for a terminal has plain columns, followed by the definitions, sample size, spread, seed and
     /// command.
     #[test]
-    fn the_text_says_everything_and_is_plain() {
+    fn file_output_is_plain_ascii_and_includes_the_method() {
         let text = report(vec![sample_run(0, 1), sample_run(1, 3)], "", None).text(None);
         let rows: Vec<Vec<&str>> =
             text.lines().take(2).map(|line| line.split_whitespace().collect()).collect();
@@ -781,7 +787,7 @@ mod tests {
     /// Without eager push, the table shows the theoretical times in milliseconds. For two nodes with push rounds, the
     /// median is half an interval.
     #[test]
-    fn theory_stands_beside_rounds_alone() {
+    fn theory_columns_appear_without_eager_push() {
         let config = small_config();
         let mut configuration = config.configurations()[0].clone();
         configuration.nodes = 2;
@@ -810,7 +816,7 @@ mod tests {
 
     /// Unfinished writes fail the comparison without any condition, and show as a dash.
     #[test]
-    fn what_did_not_converge_fails() {
+    fn unfinished_writes_fail_the_comparison() {
         let mut run = RunResult { verdict: Verdict::Unfinished, unfinished: 3, ..sample_run(0, 1) };
         run.converge_from_issue_ms.max = None;
         let report = report(vec![run], "", None);
@@ -842,7 +848,7 @@ mod tests {
 
     /// The runs of a JSON report can be read back for use as a baseline.
     #[test]
-    fn a_report_becomes_a_baseline() {
+    fn runs_round_trip_through_json() {
         let runs = vec![sample_run(0, 1), sample_run(1, 2)];
         let json = report(runs.clone(), "", None).json();
         assert_eq!(Report::runs_from_json(&json).unwrap(), runs);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lab::plan::config::{
-    CompareConfig, Configuration, Consistency, Spreading, joined, spaceless,
+    CompareConfig, Configuration, Consistency, Spreading, comma_separated, duration_argument,
 };
 use crate::lab::plan::mix::{Mix, YCSB_RANKS};
 use crate::lab::plan::point::{Guarantee, Joiner, Point};
@@ -179,7 +179,7 @@ impl Axes {
             (it.conditions.joiner, it.config.writes) = (Some(joiner), missed);
             // In strong mode the returning node joins late too, so that both kinds of joiner are non-voters beside the
             // same voters.
-            it.has_latecomer = joiner == Joiner::New || it.is_strong() && self.layout.is_none();
+            it.has_late_joiner = joiner == Joiner::New || it.is_strong() && self.layout.is_none();
         });
         vary(&mut points, &self.intervals, is_tunable, |it, interval| {
             it.config.interval = interval
@@ -232,27 +232,32 @@ impl Axes {
     ) -> String {
         let clocks = if self.clocks == [Clock::default()] { &[][..] } else { &self.clocks };
         let mut lists = [
-            ("consistency", joined(&self.levels)),
-            ("strategies", joined(&self.methods)),
+            ("consistency", comma_separated(&self.levels)),
+            ("strategies", comma_separated(&self.methods)),
             (
                 "interval",
-                joined(&self.intervals.iter().copied().map(spaceless).collect::<Vec<_>>()),
+                comma_separated(
+                    &self.intervals.iter().copied().map(duration_argument).collect::<Vec<_>>(),
+                ),
             ),
-            ("fanout", joined(&self.fanouts)),
-            ("rate", joined(&self.rates)),
-            ("loss", joined(&self.losses.iter().map(|it| format!("{it}%")).collect::<Vec<_>>())),
-            ("voters", joined(&self.voters)),
-            ("down", joined(&self.downs)),
-            ("topology", joined(&self.topologies)),
-            ("missed", joined(&self.missed)),
-            ("clock", joined(clocks)),
-            ("workload", joined(&self.mixes)),
-            ("read-at", joined(&self.read_at)),
+            ("fanout", comma_separated(&self.fanouts)),
+            ("rate", comma_separated(&self.rates)),
+            (
+                "loss",
+                comma_separated(&self.losses.iter().map(|it| format!("{it}%")).collect::<Vec<_>>()),
+            ),
+            ("voters", comma_separated(&self.voters)),
+            ("down", comma_separated(&self.downs)),
+            ("topology", comma_separated(&self.topologies)),
+            ("missed", comma_separated(&self.missed)),
+            ("clock", comma_separated(clocks)),
+            ("workload", comma_separated(&self.mixes)),
+            ("read-at", comma_separated(&self.read_at)),
         ];
-        let usual = config.command_line();
+        let base_command = config.command_line();
         let mut command = "quorumor compare".to_owned();
         for (name, value) in
-            usual.split(" --").skip(1).map(|it| it.split_once(' ').unwrap_or((it, "")))
+            base_command.split(" --").skip(1).map(|it| it.split_once(' ').unwrap_or((it, "")))
         {
             let list = lists.iter_mut().find(|(flag, list)| *flag == name && !list.is_empty());
             let value = list.map_or(value.to_owned(), |(_, list)| std::mem::take(list));

@@ -170,8 +170,8 @@ impl CompareConfig {
             "quorumor compare --consistency {} --strategies {} --profiles {}{} \
              --writes {} --rate {} --keys {} --values {} --interval {} --runs {} --seed {} \
              --deadline {}",
-            joined(&self.consistency),
-            joined(&self.strategies),
+            comma_separated(&self.consistency),
+            comma_separated(&self.strategies),
             self.links
                 .iter()
                 .map(|links| quoted(&printable(links.profile.name())))
@@ -182,10 +182,10 @@ impl CompareConfig {
             self.rate,
             self.keys,
             self.value_bytes,
-            spaceless(self.interval),
+            duration_argument(self.interval),
             self.runs,
             self.seed,
-            spaceless(self.deadline),
+            duration_argument(self.deadline),
         );
         if let Some(fanout) = self.fanout {
             command.push_str(&format!(" --fanout {fanout}"));
@@ -206,7 +206,7 @@ impl CompareConfig {
         let assumed = self.links.iter().find(|links| own(links).as_ref() != Some(&links.nodes));
         let first = self.links.first().map_or(&[][..], |links| &links.nodes);
         if self.links.iter().all(|links| links.nodes == first) {
-            format!(" --nodes {}", joined(first))
+            format!(" --nodes {}", comma_separated(first))
         } else {
             let quick = assumed.is_some_and(|links| links.nodes == NODES_QUICK);
             if quick { " --quick".to_owned() } else { String::new() }
@@ -224,11 +224,11 @@ pub const NODES_ASSUMED: &[usize] = &[3, 5];
 pub const NODES_QUICK: &[usize] = &[5];
 
 /// Formats a duration without spaces, as a command-line value.
-pub(in crate::lab) fn spaceless(duration: Duration) -> String {
+pub(in crate::lab) fn duration_argument(duration: Duration) -> String {
     humantime::format_duration(duration).to_string().replace(' ', "")
 }
 
-pub(in crate::lab) fn joined<T: fmt::Display>(items: &[T]) -> String {
+pub(in crate::lab) fn comma_separated<T: fmt::Display>(items: &[T]) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
@@ -310,7 +310,7 @@ pub(crate) mod tests {
 
     /// All six strategy names round-trip through parsing and formatting, and other names are refused.
     #[test]
-    fn strategies_have_names() {
+    fn strategy_names_round_trip() {
         for name in ["push", "pull", "push-pull", "eager+push", "eager+pull", "eager+push-pull"] {
             assert_eq!(name.parse::<Spreading>().unwrap().to_string(), name);
         }
@@ -321,7 +321,7 @@ pub(crate) mod tests {
 
     /// Two strategies and two sizes give four configurations, in which the strategy varies fastest.
     #[test]
-    fn the_product_puts_what_is_compared_side_by_side() {
+    fn strategies_vary_faster_than_cluster_sizes() {
         let found: Vec<String> = small_config()
             .configurations()
             .iter()
@@ -335,7 +335,7 @@ pub(crate) mod tests {
 
     /// The command has every parameter, and quotes values that a shell would split.
     #[test]
-    fn the_command_says_everything() {
+    fn the_command_line_has_every_parameter() {
         assert_eq!(
             small_config().command_line(),
             "quorumor compare --consistency eventual --strategies eager+push-pull,pull \

@@ -6,7 +6,7 @@ use crate::lab::plan::axes::{Axes, Down};
 use crate::lab::plan::config::CompareConfig;
 
 /// How long the load continues after the last crash, restart or heal: enough for a failover.
-const AFTERMATH: Duration = Duration::from_secs(1);
+const LOAD_AFTER_LAST_EVENT: Duration = Duration::from_secs(1);
 
 /// Events after this time do not extend the load, since a profile may express "for ever" as an hour.
 const EVENT_TIME_MAX: Duration = Duration::from_secs(60);
@@ -25,5 +25,5 @@ pub(crate) fn writes_through_faults(config: &CompareConfig, axes: &Axes) -> usiz
     let events = periods.flat_map(|(start, length)| [start, start.saturating_add(length)]);
     let rate = axes.rates.iter().copied().fold(config.rate, f64::max);
     let last = events.filter(|at| *at <= EVENT_TIME_MAX).max();
-    last.map_or(0, |at| (rate * (at + AFTERMATH).as_secs_f64()).ceil() as usize)
+    last.map_or(0, |at| (rate * (at + LOAD_AFTER_LAST_EVENT).as_secs_f64()).ceil() as usize)
 }

@@ -56,20 +56,20 @@ impl Mix {
 
     /// Turns the planned `SET`s of a workload into this mix's writes and reads, each numbered from 0. The share of
     /// reads is exact, so that all runs have the same number of writes.
-    pub(in crate::lab) fn divide(
+    pub(in crate::lab) fn plan_operations(
         self,
         workload: &Workload,
         ranks: Option<f64>,
     ) -> [Vec<PlannedWrite>; 2] {
-        let mut random = fastrand::Rng::with_seed(workload.seed).fork();
+        let mut rng = fastrand::Rng::with_seed(workload.seed).fork();
         let (zipf, mut writes) = (Zipf::new(workload.keys, ranks), workload.plan());
         for operation in &mut writes {
             match self {
                 Self::Append => (operation.node, operation.key) = (0, 0),
-                _ => operation.key = zipf.sample(&mut random),
+                _ => operation.key = zipf.sample(&mut rng),
             }
         }
-        random.shuffle(&mut writes);
+        rng.shuffle(&mut writes);
         let count = (self.read_share() * writes.len() as f64).round() as usize;
         let reads = writes.drain(..count).collect();
         [writes, reads].map(|mut all| {
@@ -89,7 +89,7 @@ impl fmt::Display for Mix {
 #[derive(Debug, Clone)]
 pub(crate) struct Zipf {
     /// The cumulative weights of the keys.
-    sums: Vec<f64>,
+    cumulative_weights: Vec<f64>,
 }
 
 impl Zipf {
@@ -109,12 +109,12 @@ impl Zipf {
             (1..=hashed).for_each(|rank| weights[hash.usize(..keys)] += weight(rank));
         }
         (1..keys).for_each(|key| weights[key] += weights[key - 1]);
-        Self { sums: weights }
+        Self { cumulative_weights: weights }
     }
 
-    pub(crate) fn sample(&self, random: &mut fastrand::Rng) -> usize {
-        let drawn = random.f64() * self.sums.last().unwrap_or(&0.0);
-        self.sums.partition_point(|sum| *sum < drawn)
+    pub(crate) fn sample(&self, rng: &mut fastrand::Rng) -> usize {
+        let drawn = rng.f64() * self.cumulative_weights.last().unwrap_or(&0.0);
+        self.cumulative_weights.partition_point(|sum| *sum < drawn)
     }
 }
 
@@ -127,9 +127,9 @@ mod tests {
     #[test]
     fn the_hottest_of_1000_keys_get_the_shares_of_their_ranks() {
         for (ranks, expected) in [(Some(YCSB_RANKS), [39_000, 20_000]), (None, [129_400, 65_100])] {
-            let (zipf, mut random) = (Zipf::new(1_000, ranks), fastrand::Rng::with_seed(1));
+            let (zipf, mut rng) = (Zipf::new(1_000, ranks), fastrand::Rng::with_seed(1));
             let mut counts = [0u32; 1_000];
-            (0..1_000_000).for_each(|_| counts[zipf.sample(&mut random)] += 1);
+            (0..1_000_000).for_each(|_| counts[zipf.sample(&mut rng)] += 1);
             counts.sort_unstable();
             for (count, expected) in counts.into_iter().rev().zip(expected) {
                 assert!(count.abs_diff(expected) < 1_200, "{count} with {ranks:?}");

@@ -69,8 +69,8 @@ pub(in crate::lab) struct Pipeline {
 pub(crate) fn clusters(layout: Option<Layout>, sizes: &[usize]) -> Vec<(Shape, usize)> {
     let mut all = Vec::new();
     for &nodes in sizes {
-        let whole = Shape { scheme: Scheme::Replicated, shards: 1, replicas: nodes };
-        let shapes = layout.map_or(vec![whole], |it| Shape::compared(it, nodes));
+        let replicated = Shape { scheme: Scheme::Replicated, shards: 1, replicas: nodes };
+        let shapes = layout.map_or(vec![replicated], |it| Shape::compared(it, nodes));
         all.extend(shapes.into_iter().filter(|it| it.replicas <= nodes).map(|it| (it, nodes)));
     }
     all.sort_by_key(|(shape, nodes)| (shape.scheme as u8, *nodes));
@@ -96,9 +96,9 @@ impl Pipeline {
 
 impl Routes {
     /// A random replica of the key.
-    pub(in crate::lab) fn choose(&self, key: &str, random: &mut fastrand::Rng) -> usize {
+    pub(in crate::lab) fn choose(&self, key: &str, rng: &mut fastrand::Rng) -> usize {
         let shard = self.layout.map_or(0, |it| usize::from(it.shard_of(key.as_bytes()).0));
-        self.replicas[shard][random.usize(..self.replicas[shard].len())]
+        self.replicas[shard][rng.usize(..self.replicas[shard].len())]
     }
 }
 
@@ -110,10 +110,10 @@ impl Load {
 
     /// The requests that clients repeat.
     pub(in crate::lab) fn sequence(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
-        let (keys, mut random) =
+        let (keys, mut rng) =
             (Zipf::new(self.keys, Some(YCSB_RANKS)), fastrand::Rng::with_seed(self.seed).fork());
         let length = self.requests.min(SEQUENCE_BYTES_MAX / self.value_bytes.max(1));
-        let draw = || (keys.sample(&mut random), random.f64() < workload.read_share());
+        let draw = || (keys.sample(&mut rng), rng.f64() < workload.read_share());
         self.encode(routes, iter::repeat_with(draw).take(length))
     }
 
@@ -125,19 +125,18 @@ impl Load {
         requests: impl Iterator<Item = (usize, bool)>,
     ) -> Vec<Pipeline> {
         let depth = (PIPELINE_BYTES_MAX / self.value_bytes.max(1)).clamp(1, PIPELINE_REQUESTS_MAX);
-        let (mut random, mut value) =
-            (fastrand::Rng::with_seed(self.seed), vec![0; self.value_bytes]);
+        let (mut rng, mut value) = (fastrand::Rng::with_seed(self.seed), vec![0; self.value_bytes]);
         let (mut all, mut open) = (Vec::new(), BTreeMap::<_, Pipeline>::new());
         for (key, is_read) in requests {
             let key = format!("key:{key}");
-            let node = routes.choose(&key, &mut random);
+            let node = routes.choose(&key, &mut rng);
             let pipeline = open.entry(node).or_default();
             pipeline.node = node;
             if is_read {
                 pipeline.bytes.extend(redis::Cmd::get(&key).get_packed_command());
                 pipeline.reads += 1;
             } else {
-                random.fill(&mut value);
+                rng.fill(&mut value);
                 pipeline.bytes.extend(redis::Cmd::set(&key, &value).get_packed_command());
                 pipeline
                     .large_ends

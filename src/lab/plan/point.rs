@@ -40,7 +40,7 @@ pub(crate) struct Point {
     /// Whether an extra node was added to serve as a non-voter.
     pub(in crate::lab) has_non_voter: bool,
     /// Whether the last node joins after the others have formed the cluster, and so does not vote.
-    pub(in crate::lab) has_latecomer: bool,
+    pub(in crate::lab) has_late_joiner: bool,
     /// Whether a node that is going to fail has clients until it does. In an attached run, the user causes the failure.
     pub(in crate::lab) keeps_clients: bool,
     /// The number of Zipf ranks that a YCSB workload hashes onto its keys.
@@ -87,7 +87,7 @@ impl Conditions {
     }
 
     /// The store or program that is measured in place of Quorumor's nodes.
-    pub(in crate::lab) fn outsider(&self) -> Option<&str> {
+    pub(in crate::lab) fn external_system(&self) -> Option<&str> {
         self.store.as_deref().or(self.program.as_deref())
     }
 
@@ -142,7 +142,7 @@ impl Point {
             shape: None,
             has_distinct_keys: false,
             has_non_voter: false,
-            has_latecomer: false,
+            has_late_joiner: false,
             keeps_clients: false,
             zipf_ranks: None,
             conditions: Conditions { topology, ..Conditions::default() },
@@ -158,16 +158,16 @@ impl Point {
     }
 
     /// Whether any node fails or any link is cut during the load.
-    pub(in crate::lab) fn is_disturbed(&self) -> bool {
+    pub(in crate::lab) fn has_disruptions(&self) -> bool {
         self.configuration.profile.first_cut().is_some_and(|at| at < self.config.issuing())
             || self.conditions.down > 0
             || self.conditions.faults.is_some()
             || self.conditions.joiner.is_some()
-            || self.is_failed_by_hand()
+            || self.has_manual_failure()
     }
 
     /// Whether it is an attached run in which the user makes a node fail.
-    pub(in crate::lab) fn is_failed_by_hand(&self) -> bool {
+    pub(in crate::lab) fn has_manual_failure(&self) -> bool {
         self.keeps_clients && self.configuration.profile.name() == ATTACHED
     }
 
@@ -180,17 +180,17 @@ impl Point {
     }
 
     /// Returns the number of nodes that bootstrap the cluster, which excludes a late joiner.
-    pub(in crate::lab) fn founders(&self) -> usize {
-        self.configuration.nodes - usize::from(self.has_latecomer)
+    pub(in crate::lab) fn initial_nodes(&self) -> usize {
+        self.configuration.nodes - usize::from(self.has_late_joiner)
     }
 
     pub(in crate::lab) fn voters(&self) -> usize {
-        self.candidates().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
+        self.voter_candidates().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
     }
 
     /// Returns how many of the initial nodes may vote.
-    pub(crate) fn candidates(&self) -> usize {
-        self.founders() - usize::from(self.has_non_voter)
+    pub(crate) fn voter_candidates(&self) -> usize {
+        self.initial_nodes() - usize::from(self.has_non_voter)
     }
 
     /// Whether the experiment reads at a backup but has none. An even number of voters is rounded down.
@@ -220,12 +220,12 @@ impl Point {
         (self.is_strong()
             || self.layout().is_some()
             || self.conditions.guarantee == Some(Guarantee::Majority))
-            && self.is_disturbed()
+            && self.has_disruptions()
     }
 
     /// Estimates a simulation's overhead besides the writes, as (node pairs with their own state, roster entries in
     /// their handshakes).
-    fn meetings(&self) -> (f64, f64) {
+    fn pairwise_overhead(&self) -> (f64, f64) {
         let (nodes, profile) = (self.configuration.nodes as f64, &self.configuration.profile);
         let has_roster =
             self.is_strong() || self.shape.is_some() || self.conditions.joiner.is_some();
@@ -240,7 +240,7 @@ impl Point {
     /// Roughly estimates the duration of one run on two cores.
     pub(crate) fn expected_duration(&self) -> Duration {
         let (nodes, writes) = (self.configuration.nodes as f64, self.config.writes as f64);
-        let (pairs, entries) = self.meetings();
+        let (pairs, entries) = self.pairwise_overhead();
         let seconds = match self.config.simulate {
             true => nodes * writes * 1e-5 + pairs * 1e-5 + entries * 1.3e-6,
             false => self.config.issuing().as_secs_f64() + 0.6 + nodes * (0.04 + nodes * 0.005),
@@ -251,7 +251,7 @@ impl Point {
     /// A rough estimate of the memory that one run takes.
     pub(crate) fn expected_bytes(&self) -> u64 {
         let (CompareConfig { writes, keys, value_bytes, .. }, (pairs, entries)) =
-            (&self.config, self.meetings());
+            (&self.config, self.pairwise_overhead());
         let stored =
             if self.conditions.joiner.is_some() { writes + keys } else { *writes.min(keys) };
         let origins = self.configuration.nodes.min(*writes);
@@ -268,10 +268,10 @@ impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Conditions { topology, loss_percent, down, rumor, guarantee, joiner, .. } =
             &self.conditions;
-        if let Some(name) = self.conditions.outsider() {
+        if let Some(name) = self.conditions.external_system() {
             return f.write_str(&printable(name));
         }
-        let more = [
+        let details = [
             guarantee.map(|it| it.to_string()),
             rumor.map(|k| format!("rumor:{k}")),
             (*topology != Topology::Mesh).then(|| topology.to_string()),
@@ -285,7 +285,7 @@ impl fmt::Display for Point {
             self.shape.map(|shape| shape.to_string()),
         ];
         write!(f, "{}", self.configuration)?;
-        more.iter().flatten().try_for_each(|part| write!(f, ", {part}"))
+        details.iter().flatten().try_for_each(|part| write!(f, ", {part}"))
     }
 }
 

@@ -76,15 +76,15 @@ impl Workload {
     /// All writes, in the order of issue.
     pub fn plan(&self) -> Vec<PlannedWrite> {
         assert!(self.nodes > 0 && self.keys > 0 && self.rate > 0.0, "checked by the caller");
-        let mut random = fastrand::Rng::with_seed(self.seed);
-        self.instants(&mut random)
+        let mut rng = fastrand::Rng::with_seed(self.seed);
+        self.instants(&mut rng)
             .into_iter()
             .enumerate()
             .map(|(index, at)| PlannedWrite {
                 index,
                 at,
-                node: random.usize(..self.nodes),
-                key: random.usize(..self.keys),
+                node: rng.usize(..self.nodes),
+                key: rng.usize(..self.keys),
             })
             .collect()
     }
@@ -95,10 +95,10 @@ impl Workload {
     }
 
     /// Returns the writes' issue times, sorted.
-    fn instants(&self, random: &mut fastrand::Rng) -> Vec<Duration> {
+    fn instants(&self, rng: &mut fastrand::Rng) -> Vec<Duration> {
         let length = u64::try_from(self.length().as_nanos()).unwrap_or(u64::MAX).max(1);
         let mut instants: Vec<u64> = match self.arrivals {
-            Arrivals::Poisson => (0..self.writes).map(|_| random.u64(..length)).collect(),
+            Arrivals::Poisson => (0..self.writes).map(|_| rng.u64(..length)).collect(),
             Arrivals::Even => (0..self.writes as u128)
                 .map(|index| u128::from(length) * (2 * index + 1) / (2 * self.writes as u128))
                 .map(|instant| u64::try_from(instant).expect("below the length"))
@@ -174,7 +174,7 @@ mod tests {
     /// The gaps of a Poisson process have a standard deviation equal to their mean (1 ms), within a tenth for 4,000
     /// samples. The gaps of even arrivals are all equal.
     #[test]
-    fn gaps_have_the_distribution_that_is_claimed() {
+    fn arrival_gaps_have_the_expected_mean_and_deviation() {
         let spread_of = |arrivals| {
             let plan = Workload { arrivals, ..workload() }.plan();
             let gaps: Vec<f64> =
@@ -201,7 +201,7 @@ mod tests {
     proptest! {
         /// A key's name parses back to its number, and other names do not parse.
         #[test]
-        fn key_names_are_read_back(key in 0usize..10_000_000_000) {
+        fn key_names_round_trip(key in 0usize..10_000_000_000) {
             prop_assert_eq!(key_number(&key_name(key)), Some(key));
             prop_assert_eq!(key_number(format!("other{key:09}").as_bytes()), None);
         }

@@ -20,8 +20,8 @@ pub(super) fn remarks(rows: &[&Row], question: Option<&str>) -> impl Iterator<It
         (Some("modes"), [None, _]) => Some("eventual"),
         _ => None,
     };
-    let flag = missing.map(|it| format!("to measure {it} mode too, add --consistency eventual,strong, which switches the cluster and back."));
-    pause(rows).filter(|_| question != Some("failover")).into_iter().chain(flag)
+    let mode_hint = missing.map(|it| format!("to measure {it} mode too, add --consistency eventual,strong, which switches the cluster and back."));
+    pause(rows).filter(|_| question != Some("failover")).into_iter().chain(mode_hint)
 }
 
 fn pause(rows: &[&Row]) -> Option<String> {

@@ -41,14 +41,14 @@ pub(in crate::lab) struct Findings<'a> {
 impl<'a> Findings<'a> {
     pub(in crate::lab) fn of(rows: &'a [Row], name: Option<&str>) -> Self {
         let all = Vec::from_iter(rows);
-        let mut chosen = List::among(&all);
-        chosen.retain(|list| list.usual(&all).is_none());
+        let mut custom_lists = List::varied_in(&all);
+        custom_lists.retain(|list| list.primary_default(&all).is_none());
         let studies = SPECIFIC.into_iter().chain(GENERAL).filter_map(Question::study);
         let mut fitting = studies.filter(|it| {
-            chosen.iter().all(|list| it.compares(*list, &all))
-                && all.iter().all(|row| is_of_a_mode(row) && (it.topic.selects)(row, &all))
+            custom_lists.iter().all(|list| it.compares(*list, &all))
+                && all.iter().all(|row| is_plain_mode(row) && (it.topic.selects)(row, &all))
         });
-        let ask = |study: &Study| Some((study.topic, study.ask(&all)?));
+        let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all)?));
         let named = name.and_then(Question::named);
         let is_attached = all.iter().any(|it| it.runs[0].is_attached());
         let study = match name.filter(|_| is_attached) {
@@ -57,21 +57,24 @@ impl<'a> Findings<'a> {
             Some("failover") => Some(&failover::ATTACHED),
             _ => named.and_then(Question::study),
         };
-        let answered = study.and_then(ask);
-        let misfit = named.filter(|_| answered.is_none());
-        let mut parts =
-            Vec::from_iter(misfit.map(|it| format!("these rows cannot answer `{}`.", it.name)));
-        let answered = answered.or_else(|| fitting.find_map(ask));
+        let answered = study.and_then(try_answer);
+        let unanswerable = named.filter(|_| answered.is_none());
+        let mut parts = Vec::from_iter(
+            unanswerable.map(|it| format!("these rows cannot answer `{}`.", it.name)),
+        );
+        let answered = answered.or_else(|| fitting.find_map(try_answer));
         let views = views(answered.as_ref().map(|it| it.0), &all);
         let ratio = |list: List, sentences| {
-            let (scope, rows) = hold(all.clone(), |it| it == list);
+            let (scope, rows) = fix_other_lists(all.clone(), |it| it == list);
             paragraph(&scope, sweep::answer(list, &rows).into_iter().take(sentences).collect())
         };
-        parts.push(match (answered, &chosen[..]) {
+        parts.push(match (answered, &custom_lists[..]) {
             (Some((_, answer)), _) => answer,
-            (None, [] | [_]) => ratio(chosen.first().copied().unwrap_or(List::Mode), usize::MAX),
+            (None, [] | [_]) => {
+                ratio(custom_lists.first().copied().unwrap_or(List::Mode), usize::MAX)
+            }
             (None, [_, _]) => {
-                let both = chosen.iter().map(|list| ratio(*list, 1));
+                let both = custom_lists.iter().map(|list| ratio(*list, 1));
                 let short =
                     both.filter(|it| (1..=WORDS_MAX).contains(&it.split_whitespace().count()));
                 short.reduce(|one, other| format!("{one} {other}")).unwrap_or(NO_RANKING.to_owned())
@@ -79,7 +82,7 @@ impl<'a> Findings<'a> {
             (None, _) => NO_RANKING.to_owned(),
         });
         parts.extend(attached::remarks(&all, name).filter(|_| is_attached));
-        parts.extend(losses::of(&all));
+        parts.extend(losses::remarks(&all));
         parts.retain(|it| !it.is_empty());
         Self { text: paragraph("", parts), views }
     }
@@ -90,21 +93,24 @@ impl Study {
     /// default pair.
     fn compares(&self, list: List, rows: &[&Row]) -> bool {
         self.lists.contains(&list)
-            && (![List::Mode, List::Strategy].contains(&list) || list.usual(rows).is_some())
+            && (![List::Mode, List::Strategy].contains(&list)
+                || list.primary_default(rows).is_some())
     }
 
-    fn ask(&self, all: &[&Row]) -> Option<String> {
-        let mut own = all.to_vec();
-        own.retain(|row| is_of_a_mode(row) && (self.topic.selects)(row, all));
-        let (scope, rows) = hold(own.clone(), |list| self.compares(list, &own));
+    fn answer_text(&self, all: &[&Row]) -> Option<String> {
+        let mut selected = all.to_vec();
+        selected.retain(|row| is_plain_mode(row) && (self.topic.selects)(row, all));
+        let (scope, rows) =
+            fix_other_lists(selected.clone(), |list| self.compares(list, &selected));
         rows.first()?;
         let mut sentences = vec![paragraph(&scope, (self.answer)(&rows)?)];
         // The main answer holds a user-supplied list at its last value, so add a sentence for its first value.
-        for list in List::among(&own)
+        for list in List::varied_in(&selected)
             .into_iter()
-            .filter(|it| !self.compares(*it, &own) && it.usual(&own).is_none())
+            .filter(|it| !self.compares(*it, &selected) && it.primary_default(&selected).is_none())
         {
-            let (_, mut rows) = hold(own.clone(), |it| it == list || self.compares(it, &own));
+            let (_, mut rows) =
+                fix_other_lists(selected.clone(), |it| it == list || self.compares(it, &selected));
             let [first, _, ..] = &list.values(&rows)[..] else { continue };
             rows.retain(|row| list.value(row).is_none_or(|it| it == *first));
             let scope = format!("{} {first}", if list == List::Profile { "on" } else { "with" });
@@ -117,18 +123,18 @@ impl Study {
 }
 
 /// Whether the row measures Quorumor itself, without an additional session or majority guarantee.
-fn is_of_a_mode(row: &Row) -> bool {
-    row.totals.conditions.guarantee.is_none() && row.totals.conditions.outsider().is_none()
+fn is_plain_mode(row: &Row) -> bool {
+    row.totals.conditions.guarantee.is_none() && row.totals.conditions.external_system().is_none()
 }
 
 /// Filters the rows to one value of each list that is not compared: its default, or else its last. Returns a phrase
 /// that names those values, and the remaining rows.
-fn hold(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (String, Vec<&Row>) {
+fn fix_other_lists(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (String, Vec<&Row>) {
     let (mut parts, mut others) = (Vec::new(), Vec::new());
-    for list in List::among(&rows).into_iter().filter(|it| !is_compared(*it)) {
+    for list in List::varied_in(&rows).into_iter().filter(|it| !is_compared(*it)) {
         // When failures are compared, pick strong mode, where they matter most because it needs a majority.
         let is_strong = list == List::Mode && is_compared(DOWN);
-        let usual = list.usual(&rows).map(|it| if is_strong { "strong" } else { it });
+        let usual = list.primary_default(&rows).map(|it| if is_strong { "strong" } else { it });
         let Some(value) = usual.map(str::to_owned).or(list.values(&rows).pop()) else { continue };
         rows.retain(|row| list.value(row).is_none_or(|it| it == value));
         match list {
@@ -152,7 +158,7 @@ fn views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
             all.extend(View::all(topic, rows));
         }
     }
-    for topic in GENERAL.into_iter().filter_map(topic).chain([topics::ANY]) {
+    for topic in GENERAL.into_iter().filter_map(topic).chain([topics::FALLBACK]) {
         if all.is_empty() {
             all = View::all(topic, rows);
         }

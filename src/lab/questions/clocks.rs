@@ -32,13 +32,15 @@ const TOPIC: Topic = Topic {
 };
 
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
-    let of = |clock| rows.iter().copied().find(|it| it.totals.clock == clock);
-    let (lamport, hybrid) = (of(Clock::Lamport)?, of(Clock::Hybrid)?);
-    let won = |row: &Row| row.totals.inversions.map_or(0, |it| it.older_won);
-    let verdict = match OLDER_WON.value(lamport).zip(OLDER_WON.value(hybrid)) {
+    let row_for = |clock| rows.iter().copied().find(|it| it.totals.clock == clock);
+    let (lamport, hybrid) = (row_for(Clock::Lamport)?, row_for(Clock::Hybrid)?);
+    let older_won = |row: &Row| row.totals.inversions.map_or(0, |it| it.older_won);
+    let conclusion = match OLDER_WON.value(lamport).zip(OLDER_WON.value(hybrid)) {
         None => return Some(vec!["no key was overwritten: lower --keys.".to_owned()]),
         Some((0.0, 0.0)) => "the clock made no difference.",
-        _ if won(lamport).abs_diff(won(hybrid)) < DIFFERENCE_MIN => "that is no clear difference.",
+        _ if older_won(lamport).abs_diff(older_won(hybrid)) < DIFFERENCE_MIN => {
+            "that is no clear difference."
+        }
         _ if beats(OLDER_WON, hybrid, lamport) => {
             "hybrid clocks followed real time better, helped by the one wall clock that these nodes share."
         }
@@ -50,5 +52,5 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         OLDER_WON.figure(lamport),
         OLDER_WON.figure(hybrid)
     );
-    Some(vec![shares, verdict.to_owned()])
+    Some(vec![shares, conclusion.to_owned()])
 }

@@ -43,7 +43,7 @@ pub(super) const ATTACHED: Study = Study {
         ..TOPIC
     },
     lists: &[],
-    answer: by_hand,
+    answer: attached_answer,
 };
 
 const STRANDED: Metric = metric("Only at the dead node", "write", |row| {
@@ -61,16 +61,16 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some([strong, eager, rounds].iter().filter_map(|it| worst_fault(it)).collect())
 }
 
-fn by_hand(rows: &[&Row]) -> Option<Vec<String>> {
+fn attached_answer(rows: &[&Row]) -> Option<Vec<String>> {
     let (row, dropouts) = (rows[0], &rows[0].runs[0].detail.dropouts);
-    let victims = dropouts
+    let failed_nodes = dropouts
         .iter()
         .map(|it| printable(&it.name) + if it.was_primary { " (a primary)" } else { "" });
     let effect = match row.refused() {
         0 => format!("made the other peers' writers wait {} at most", LONGEST_WAIT.figure(row)),
         count => format!("left {} unacknowledged", counted(count, "write")),
     };
-    let fates = dropouts.iter().map(|it| {
+    let recoveries = dropouts.iter().map(|it| {
         printable(&it.name)
             + &match it.catch_up_ms {
                 Some(ms) => format!(" caught up within {} ms of its new link", short(ms)),
@@ -79,8 +79,8 @@ fn by_hand(rows: &[&Row]) -> Option<Vec<String>> {
             }
     });
     Some(vec![
-        format!("in {} mode, losing {} {effect}.", row.level(), listed(victims, "and")),
-        format!("then {}.", listed(fates, "and")),
+        format!("in {} mode, losing {} {effect}.", row.level(), listed(failed_nodes, "and")),
+        format!("then {}.", listed(recoveries, "and")),
     ])
 }
 
@@ -88,11 +88,11 @@ fn by_hand(rows: &[&Row]) -> Option<Vec<String>> {
 fn worst_fault(rows: &[&Row]) -> Option<String> {
     let (faulty, others): (Vec<&Row>, Vec<_>) =
         rows.iter().partition(|it| it.totals.conditions.faults.is_some());
-    let harm = |row: &Row| {
+    let severity = |row: &Row| {
         (row.total(|it| it.lost), stranded(row), row.refused(), LONGEST_WAIT.value(row))
     };
-    let row = faulty.into_iter().reduce(|a, b| if harm(b) > harm(a) { b } else { a })?;
-    let victims = row.totals.conditions.chosen_faults().into_iter().map(|it| match it.node {
+    let row = faulty.into_iter().reduce(|a, b| if severity(b) > severity(a) { b } else { a })?;
+    let failed_nodes = row.totals.conditions.chosen_faults().into_iter().map(|it| match it.node {
         Some(node) => format!("n{}", node.saturating_add(1)),
         None if row.is_strong() => "the primary".to_owned(),
         None => "a node".to_owned(),
@@ -102,7 +102,9 @@ fn worst_fault(rows: &[&Row]) -> Option<String> {
         _ if row.refused() > 0 => {
             format!("left {} unacknowledged", counted(row.refused(), "write"))
         }
-        Some(calm) if beats(LONGEST_WAIT, calm, row) => format!("paused writes for up to {wait}"),
+        Some(fault_free) if beats(LONGEST_WAIT, fault_free, row) => {
+            format!("paused writes for up to {wait}")
+        }
         Some(_) => "made no writer wait longer than usual".to_owned(),
         None => format!("left writes waiting {wait} at most"),
     };
@@ -120,5 +122,5 @@ fn worst_fault(rows: &[&Row]) -> Option<String> {
     } else {
         "with rounds alone".to_owned()
     };
-    Some(format!("{mode}, losing {} {effect}{lost}.", listed(victims, "and")))
+    Some(format!("{mode}, losing {} {effect}{lost}.", listed(failed_nodes, "and")))
 }

@@ -47,20 +47,22 @@ fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
     let mut sentences = Vec::new();
     for (is_eager, subject) in [(true, "pushes reached all nodes in"), (false, "rounds alone took")]
     {
-        let mut own = Vec::from_iter(
+        let mut points = Vec::from_iter(
             rows.iter()
                 .filter(|it| it.summary.eager == is_eager)
                 .filter_map(|it| Some((it.value(axis)?, *it))),
         );
-        own.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let Some((last, rest)) = own.split_last() else { continue };
-        let ends = || rest.first().into_iter().chain([last]);
-        let times = ends().map(|(value, row)| {
-            format!("{} with {}{}", TO_ALL.figure(row), axis.label(*value), row.mark())
+        points.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let Some((last, rest)) = points.split_last() else { continue };
+        let first_and_last = || rest.first().into_iter().chain([last]);
+        let times = first_and_last().map(|(value, row)| {
+            format!("{} with {}{}", TO_ALL.figure(row), axis.label(*value), row.incomplete_suffix())
         });
         sentences.push(format!("{subject} {}.", listed(times, "and")));
-        let theory = Option::<Vec<_>>::from_iter(ends().map(|it| (TO_ALL.theory)(it.1).map(short)))
-            .filter(|_| !is_eager);
+        let theory = Option::<Vec<_>>::from_iter(
+            first_and_last().map(|it| (TO_ALL.theory)(it.1).map(short)),
+        )
+        .filter(|_| !is_eager);
         sentences.extend(
             theory.map(|it| format!("for rounds, theory expects {} ms.", listed(it, "and"))),
         );

@@ -31,9 +31,10 @@ const TOPIC: Topic = Topic {
 
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let modes = split_by(rows.iter().copied(), |row| row.level());
-    let memory = each(&modes[0].1, |row| Some(MEMORY.figure(row) + row.mark()))?;
+    let memory =
+        list_by_layout(&modes[0].1, |row| Some(MEMORY.figure(row) + row.incomplete_suffix()))?;
     let survived = modes.iter().filter_map(|(mode, rows)| {
-        let counts = each(rows, |row| {
+        let counts = list_by_layout(rows, |row| {
             SURVIVED.value(row).map(|it| match it as usize {
                 count if std::ptr::eq(row, rows[0]) => counted(count, "failure"),
                 0 => "none".to_owned(),
@@ -45,11 +46,11 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some([format!("the fullest node held {memory}.")].into_iter().chain(survived).collect())
 }
 
-fn each(rows: &[&Row], figure: impl Fn(&Row) -> Option<String>) -> Option<String> {
+fn list_by_layout(rows: &[&Row], figure: impl Fn(&Row) -> Option<String>) -> Option<String> {
     let parts = rows.iter().map(|row| {
         let shape = row.shape()?;
-        let word = if shape.scheme == Scheme::Both { "with" } else { "when" };
-        Some(format!("{} {word} {shape}", figure(row)?))
+        let preposition = if shape.scheme == Scheme::Both { "with" } else { "when" };
+        Some(format!("{} {preposition} {shape}", figure(row)?))
     });
     Some(listed(parts.collect::<Option<Vec<_>>>()?, "and"))
 }

@@ -8,12 +8,12 @@ use crate::lab::summary::lists::List;
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
-pub(super) fn of(rows: &[&Row]) -> impl Iterator<Item = String> {
-    undone(rows).or_else(|| late(rows)).into_iter().chain(conflicts(rows))
+pub(super) fn remarks(rows: &[&Row]) -> impl Iterator<Item = String> {
+    failures(rows).or_else(|| worst_availability(rows)).into_iter().chain(conflicts(rows))
 }
 
 /// Describes the failed writes and diverged nodes, summed over all rows. The report's notes name the affected rows.
-fn undone(rows: &[&Row]) -> Option<String> {
+fn failures(rows: &[&Row]) -> Option<String> {
     let sum = |count: fn(&RunResult) -> usize| {
         rows.iter().map(|row| row.total(count)).fold(0, usize::saturating_add)
     };
@@ -24,16 +24,17 @@ fn undone(rows: &[&Row]) -> Option<String> {
         (sum(|it| it.diverged), "node", "diverged"),
     ];
     let parts = counts.into_iter().filter(|it| it.0 > 0);
-    let text = listed(parts.map(|(count, noun, what)| counted(count, noun) + " " + what), "and");
+    let text =
+        listed(parts.map(|(count, noun, predicate)| counted(count, noun) + " " + predicate), "and");
     let incomplete = Vec::from_iter(rows.iter().copied().filter(|it| !it.totals.complete));
     let scope = match &List::Mode.values(&incomplete)[..] {
-        [mode] if List::Mode.usual(rows).is_some() => format!(" in {mode} mode"),
+        [mode] if List::Mode.primary_default(rows).is_some() => format!(" in {mode} mode"),
         _ => String::new(),
     };
     (!text.is_empty()).then(|| format!("Over all runs{scope}, {text}."))
 }
 
-fn late(rows: &[&Row]) -> Option<String> {
+fn worst_availability(rows: &[&Row]) -> Option<String> {
     let served = rows.iter().filter_map(|row| Some((AVAILABLE.value(row)?, row)));
     let (_, row) = served.filter(|it| it.0 < 100.0).min_by(|a, b| a.0.total_cmp(&b.0))?;
     Some(format!("At worst, {} were served within 1 s ({}).", AVAILABLE.figure(row), row.level()))
@@ -44,9 +45,9 @@ fn conflicts(rows: &[&Row]) -> Option<String> {
     let shares = affected().filter_map(|row| Some((CONFLICTS.value(row)?, row)));
     let (_, row) = shares.max_by(|a, b| a.0.total_cmp(&b.0))?;
     let bound = if affected().count() > 1 { "up to " } else { "" };
-    let place = match row.runs[0].result.relies_on_rounds() {
+    let scope = match row.runs[0].result.relies_on_rounds() {
         true => "with rounds alone".to_owned(),
         false => format!("in {} mode", row.summary.consistency),
     };
-    Some(format!("Conflicts discarded {bound}{} of the writes {place}.", CONFLICTS.figure(row)))
+    Some(format!("Conflicts discarded {bound}{} of the writes {scope}.", CONFLICTS.figure(row)))
 }

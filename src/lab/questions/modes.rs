@@ -36,9 +36,9 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     rows.sort_by_key(|row| !row.summary.eager);
     let modes = Vec::from_iter(by_mode(&rows).into_iter().flatten());
     if !is_all_served(&modes) {
-        let each =
+        let per_mode =
             modes.iter().map(|it| format!("{} in {} mode", AVAILABLE.figure(it), it.level()));
-        let shares = listed(each, "and");
+        let shares = listed(per_mode, "and");
         return Some(vec![format!("the share of clients served within 1 s was {shares}.")]);
     }
     let first = match modes[..] {
@@ -46,11 +46,11 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
             compared(eventual, strong)
         }
         _ => {
-            let each = modes.iter().map(|it| match it.totals.complete {
+            let per_mode = modes.iter().map(|it| match it.totals.complete {
                 true => format!("{} mode reached all nodes in {}", it.level(), TO_ALL.figure(it)),
                 false => format!("{} mode did not converge", it.level()),
             });
-            listed(each, "and") + "."
+            listed(per_mode, "and") + "."
         }
     };
     Some([first].into_iter().chain(rounds_alone(&rows)).collect())
@@ -62,20 +62,20 @@ fn is_all_served(rows: &[&Row]) -> bool {
 
 fn compared(eventual: &Row, strong: &Row) -> String {
     let Some([fast, slow]) = winner(TO_ALL, eventual, strong) else {
-        let (figures, price) = (against(TO_ALL, eventual, strong), stale(eventual, strong));
-        let price = price.unwrap_or_default();
-        return format!("eventual mode was not clearly faster than strong ({figures}){price}.");
+        let (figures, tradeoff) = (against(TO_ALL, eventual, strong), stale(eventual, strong));
+        let tradeoff = tradeoff.unwrap_or_default();
+        return format!("eventual mode was not clearly faster than strong ({figures}){tradeoff}.");
     };
     let factor = ratio(TO_ALL, slow, fast).map(|it| times(it) + " ").unwrap_or_default();
     let messages = ratio(MESSAGES, fast, slow).filter(|_| beats(MESSAGES, slow, fast));
-    let price =
+    let tradeoff =
         stale(fast, slow).or(messages.map(|it| format!(", but took {} the messages", times(it))));
     format!(
         "{} mode reached all nodes {factor}sooner than {} ({}){}.",
         fast.level(),
         slow.level(),
         against(TO_ALL, fast, slow),
-        price.unwrap_or_default()
+        tradeoff.unwrap_or_default()
     )
 }
 

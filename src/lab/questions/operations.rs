@@ -34,7 +34,12 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let size = bytes(rows.first()?.runs[0].result.value_bytes as f64);
     let sent = rows.iter().map(|it| {
         let what = if it.is_strong() { "operation" } else { "data" };
-        format!("{} in {} mode (the {what}){}", BYTES.figure(it), it.level(), it.mark())
+        format!(
+            "{} in {} mode (the {what}){}",
+            BYTES.figure(it),
+            it.level(),
+            it.incomplete_suffix()
+        )
     });
     let first =
         format!("appending {} bytes to {size} sent {}.", APPENDED.len(), listed(sent, "and"));
@@ -48,7 +53,7 @@ fn cheaper(rows: &[&Row], size: &str) -> Option<String> {
     if operation.totals.measures.voters.is_some_and(|voters| voters < replicas) {
         return Some("only voters get the operation; non-voters get the data.".to_owned());
     }
-    let verdict = match winner(BYTES, data, operation) {
+    let conclusion = match winner(BYTES, data, operation) {
         None => "neither the operation nor the data was clearly cheaper".to_owned(),
         Some([cheap, _]) if cheap.is_strong() => {
             format!("replicating the data took {} the bytes of the operation", times(factor))
@@ -58,5 +63,5 @@ fn cheaper(rows: &[&Row], size: &str) -> Option<String> {
             times(factor.recip())
         ),
     };
-    Some(format!("for a value of {size}, {verdict}."))
+    Some(format!("for a value of {size}, {conclusion}."))
 }

@@ -33,10 +33,10 @@ const WRITERS: Metric = metric("Writing in the cut", "node", |row| {
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let modes = Vec::from_iter(by_mode(rows).into_iter().flatten());
     let writers = modes.iter().filter_map(|row| {
-        let [_, asked] = row.runs[0].detail.cut_writers?;
-        let which = if asked < row.summary.nodes { " that got writes" } else { "" };
+        let [_, targeted] = row.runs[0].detail.cut_writers?;
+        let qualifier = if targeted < row.summary.nodes { " that got writes" } else { "" };
         Some(format!(
-            "{} of {asked} nodes{which} in {} mode",
+            "{} of {targeted} nodes{qualifier} in {} mode",
             WRITERS.value(row)? as usize,
             row.level()
         ))

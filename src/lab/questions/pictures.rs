@@ -35,13 +35,13 @@ const TOPIC: Topic = Topic {
             && row.shape().is_none()
     },
     columns: |rows| {
-        if (LIMIT.of)(rows[0]).median.is_some() {
-            &[TO_ALL, LIMIT, ALONE, BYTES]
+        if (ONE_COPY_TIME.of)(rows[0]).median.is_some() {
+            &[TO_ALL, ONE_COPY_TIME, SINGLE_SENDER_TIME, BYTES]
         } else {
             &[TO_ALL, WORST, WRITER, BYTES]
         }
     },
-    plot: Plot::Bounded(TO_ALL, &[LIMIT, ALONE]),
+    plot: Plot::Bounded(TO_ALL, &[ONE_COPY_TIME, SINGLE_SENDER_TIME]),
     note: "The limit is the time of one copy through the writer's port. One sender that serves everybody takes that time for \
         each receiver. On a switch, Quorumor's receivers pass the pieces of a large value on to each other.",
 };
@@ -56,9 +56,9 @@ pub(super) const ATTACHED: Study = Study {
     },
     lists: &[List::Mode],
     answer: |rows| {
-        let times = rows
-            .iter()
-            .map(|it| format!("{} in {} mode{}", TO_ALL.figure(it), it.level(), it.mark()));
+        let times = rows.iter().map(|it| {
+            format!("{} in {} mode{}", TO_ALL.figure(it), it.level(), it.incomplete_suffix())
+        });
         let size = bytes(rows[0].runs[0].result.value_bytes as f64);
         Some(vec![format!(
             "a picture of {size} was on all its replicas after {}.",
@@ -67,15 +67,17 @@ pub(super) const ATTACHED: Study = Study {
     },
 };
 
-const LIMIT: Metric = metric("Limit (calculated)", "ms", |row| sending(row, receivers(row).min(1)));
-const ALONE: Metric = metric("One sender (calculated)", "ms", |row| sending(row, receivers(row)));
+const ONE_COPY_TIME: Metric =
+    metric("Limit (calculated)", "ms", |row| transmit_time(row, receivers(row).min(1)));
+const SINGLE_SENDER_TIME: Metric =
+    metric("One sender (calculated)", "ms", |row| transmit_time(row, receivers(row)));
 
 fn receivers(row: &Row) -> usize {
     row.summary.nodes.saturating_sub(row.totals.conditions.down).saturating_sub(1)
 }
 
 /// Returns the time in ms to send this many copies of the value through the writer's port.
-fn sending(row: &Row, copies: usize) -> Spread {
+fn transmit_time(row: &Row, copies: usize) -> Spread {
     let bits = 8.0 * row.runs[0].result.value_bytes as f64 * copies as f64;
     // On a shared medium, the ports are not the limit.
     let ports = row.runs.iter().map(|it| it.detail.measures).map(|it| {
@@ -89,20 +91,20 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     rows.sort_by_key(|row| row.summary.nodes);
     let (large, smaller) = rows.split_last()?;
     let peers = |row: &Row| counted(receivers(row) + 1, "peer");
-    let ends = smaller.first().into_iter().chain([large]);
-    let reached = ends.map(|row| format!("{} after {}", peers(row), TO_ALL.figure(row)));
+    let extremes = smaller.first().into_iter().chain([large]);
+    let reached = extremes.map(|row| format!("{} after {}", peers(row), TO_ALL.figure(row)));
     let size = bytes(large.runs[0].result.value_bytes as f64);
     let mut sentences = vec![format!("a picture of {size} was on {}.", listed(reached, "and"))];
-    if LIMIT.value(large) > Some(0.0) {
+    if ONE_COPY_TIME.value(large) > Some(0.0) {
         let time = TO_ALL.value(large)?;
-        let verdict = match ALONE.value(large)? / time {
+        let comparison = match SINGLE_SENDER_TIME.value(large)? / time {
             factor @ 1.1.. => format!("{} as long", times(factor)),
             _ => "so nothing was gained here".to_owned(),
         };
-        let [limit, alone] = [LIMIT, ALONE].map(|it| it.figure(large));
+        let [limit, single_sender] = [ONE_COPY_TIME, SINGLE_SENDER_TIME].map(|it| it.figure(large));
         sentences.push(format!("one copy alone takes {limit}, by calculation."));
         sentences.push(format!(
-            "with {}, a sender that served everybody itself would need {alone}, {verdict}.",
+            "with {}, a sender that served everybody itself would need {single_sender}, {comparison}.",
             peers(large)
         ));
     }

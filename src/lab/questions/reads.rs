@@ -38,7 +38,7 @@ fn answer(all: &[&Row]) -> Option<Vec<String>> {
         None => format!("in {} mode", row.level()),
     };
     let waits = rows.iter().map(|row| match (READER.of)(row).median {
-        Some(_) => format!("{} {}{}", READER.figure(row), name(row), row.mark()),
+        Some(_) => format!("{} {}{}", READER.figure(row), name(row), row.incomplete_suffix()),
         None => format!("without an answer {}", name(row)),
     });
     let subject = if has_places { "in strong mode, a read" } else { "a read" };

@@ -38,27 +38,32 @@ const TOPIC: Topic = Topic {
 
 /// A sentence for the shortest absence, and one for the longest.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
-    let of = |joiner| rows.iter().filter(move |it| it.totals.conditions.joiner == Some(joiner));
-    let mut pairs = Vec::from_iter(of(Joiner::Returning).filter_map(|back| {
-        Some((*back, *of(Joiner::New).find(|it| it.summary.writes == back.summary.writes)?))
+    let rows_of =
+        |joiner| rows.iter().filter(move |it| it.totals.conditions.joiner == Some(joiner));
+    let mut pairs = Vec::from_iter(rows_of(Joiner::Returning).filter_map(|returning| {
+        Some((
+            *returning,
+            *rows_of(Joiner::New).find(|it| it.summary.writes == returning.summary.writes)?,
+        ))
     }));
     pairs.sort_by_key(|it| it.0.summary.writes);
-    let (&(back, new), rest) = pairs.split_first()?;
-    let mut sentences = vec![compared(back, new)];
-    sentences.extend(rest.last().map(|(back, new)| compared(back, new)));
-    if back.totals.measures.voters != new.totals.measures.voters {
+    let (&(returning, new), rest) = pairs.split_first()?;
+    let mut sentences = vec![describe_pair(returning, new)];
+    sentences.extend(rest.last().map(|(returning, new)| describe_pair(returning, new)));
+    if returning.totals.measures.voters != new.totals.measures.voters {
         sentences.push("their clusters had different numbers of voters.".to_owned());
     }
     Some(sentences)
 }
 
-fn compared(back: &Row, new: &Row) -> String {
-    let verdict = match (ratio(CATCH_UP, new, back), winner(CATCH_UP, back, new)) {
+fn describe_pair(returning: &Row, new: &Row) -> String {
+    let comparison = match (ratio(CATCH_UP, new, returning), winner(CATCH_UP, returning, new)) {
         (None, _) => "could not be ranked against".to_owned(),
         (_, None) => "was not clearly faster than".to_owned(),
         (Some(factor @ 1.0..), _) => format!("caught up {} sooner than", times(factor)),
         (Some(factor), _) => format!("took {} as long as", times(factor.recip())),
     };
-    let (missed, figures) = (counted(back.summary.writes, "write"), against(CATCH_UP, back, new));
-    format!("after missing {missed}, a returning node {verdict} a new one ({figures}).")
+    let (missed, figures) =
+        (counted(returning.summary.writes, "write"), against(CATCH_UP, returning, new));
+    format!("after missing {missed}, a returning node {comparison} a new one ({figures}).")
 }

@@ -13,15 +13,16 @@ use crate::text::counted;
 
 /// Returns the answer's sentences. An incomplete row could look fast, so it is mentioned but not ranked.
 pub(super) fn answer(list: List, rows: &[&Row]) -> Vec<String> {
-    let mut undone = rows.iter().filter(|it| !it.totals.complete).filter_map(|it| name(list, it));
-    let undone = undone.next().map(|first| match undone.count() {
+    let mut incomplete =
+        rows.iter().filter(|it| !it.totals.complete).filter_map(|it| name(list, it));
+    let incomplete = incomplete.next().map(|first| match incomplete.count() {
         0 => format!("the cluster did not finish its work {first}."),
         more => format!(
             "the cluster did not finish its work {first}, nor in {}.",
             counted(more, "other row")
         ),
     });
-    extremes(list, rows).into_iter().chain(undone).collect()
+    extremes(list, rows).into_iter().chain(incomplete).collect()
 }
 
 fn name(list: List, row: &Row) -> Option<String> {
@@ -29,7 +30,7 @@ fn name(list: List, row: &Row) -> Option<String> {
 }
 
 fn extremes(list: List, all: &[&Row]) -> Option<String> {
-    let (metric, noun) = measure(list, all);
+    let (metric, noun) = choose_metric(list, all);
     let named = all.iter().filter(|it| it.totals.complete);
     let mut rows =
         Vec::from_iter(named.filter_map(|row| Some((metric.value(row)?, name(list, row)?, *row))));
@@ -49,7 +50,7 @@ fn extremes(list: List, all: &[&Row]) -> Option<String> {
 }
 
 /// Chooses the metric to compare, and its name in a sentence.
-fn measure(list: List, rows: &[&Row]) -> (Metric, &'static str) {
+fn choose_metric(list: List, rows: &[&Row]) -> (Metric, &'static str) {
     let all = || rows.iter().map(|it| &it.totals.conditions);
     match list {
         List::Workload => (OPERATION_MESSAGES, "the number of messages per operation"),

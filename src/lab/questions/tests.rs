@@ -16,10 +16,10 @@ fn merged(parts: &[&Value]) -> Value {
 
 /// Makes 3 runs of each row, whose times and rates lie 1 to 4 % around the given ones.
 fn runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
-    let (mut random, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
+    let (mut rng, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
     for row in rows {
-        let mut factors = [0.99 - 0.03 * random.f64(), 1.0, 1.01 + 0.03 * random.f64()];
-        random.shuffle(&mut factors);
+        let mut factors = [0.99 - 0.03 * rng.f64(), 1.0, 1.01 + 0.03 * rng.f64()];
+        rng.shuffle(&mut factors);
         for factor in factors {
             let mut run = merged(&[base, row]);
             for name in
@@ -38,16 +38,16 @@ fn runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
 fn assert_short_and_equal(text: &str, expected: &str) {
     assert_eq!(text, expected);
     let answer = text.split(" Over all runs").next().unwrap();
-    let words = Vec::from_iter(answer.split(". ").map(|it| it.split(' ').count()));
-    assert!(words.len() <= 3 && words.iter().all(|it| *it <= 30), "{words:?}");
+    let word_counts = Vec::from_iter(answer.split(". ").map(|it| it.split(' ').count()));
+    assert!(word_counts.len() <= 3 && word_counts.iter().all(|it| *it <= 30), "{word_counts:?}");
 }
 
 /// Checks the answer to the question `name`. By default a row has 200 writes that reach 3 nodes in 10 `ms`, with 4
 /// messages each.
 #[track_caller]
 fn check_named(name: Option<&str>, rows: &[Value], expected: &str) {
-    let calm = json!({"ms": 10, "available_percent": 100, "conflicts": 0});
-    let base = merged(&[&json!(sample_run(0, 1)), &calm]);
+    let undisturbed = json!({"ms": 10, "available_percent": 100, "conflicts": 0});
+    let base = merged(&[&json!(sample_run(0, 1)), &undisturbed]);
     for seed in 0..10 {
         let runs: Vec<Run> = serde_json::from_value(runs(seed, &base, rows).into()).unwrap();
         assert_short_and_equal(&Findings::of(&Row::group(&runs), name).text, expected);
@@ -113,7 +113,7 @@ fn an_answer_says_what_its_rows_lack() {
 
 #[test]
 fn clocks() {
-    for (won, [lamport, hybrid], verdict) in [
+    for (won, [lamport, hybrid], conclusion) in [
         (
             [10, 0],
             ["20.0", "0"],
@@ -128,7 +128,7 @@ fn clocks() {
             &[row("lamport", won[0]), row("hybrid", won[1]), strong(row("lamport", 0))],
             &format!(
                 "In eventual mode, the older write won {lamport} % of the overwrites with Lamport clocks, and \
-                 {hybrid} % with hybrid clocks. {verdict}"
+                 {hybrid} % with hybrid clocks. {conclusion}"
             ),
         );
     }
@@ -181,7 +181,7 @@ fn voters() {
 
 #[test]
 fn reads() {
-    for ([primary, local], verdict) in [
+    for ([primary, local], conclusion) in [
         ([0, 40], "Reads were stale only locally (40.0 %)."),
         ([1, 40], "Reads were stale at the primary (1.00 %) and locally (40.0 %)."),
         ([0, 0], "No read was stale."),
@@ -192,7 +192,7 @@ fn reads() {
         check(
             &[row("primary", 6, primary), row("local", 0, local)],
             &format!(
-                "In strong mode, a read waited 6.00 ms at the primary and 0 ms locally. {verdict}"
+                "In strong mode, a read waited 6.00 ms at the primary and 0 ms locally. {conclusion}"
             ),
         );
     }
@@ -200,7 +200,7 @@ fn reads() {
 
 #[test]
 fn operations() {
-    for (bytes, size, sent, verdict) in [
+    for (bytes, size, sent, conclusion) in [
         (
             1_000_000,
             "1.0 MB",
@@ -222,7 +222,7 @@ fn operations() {
             &format!(
                 "Appending 10 bytes to {size} sent {sent} in eventual mode (the data) and 2.0 kB in strong mode (the \
                  operation). For a value of \
-                 {size}, {verdict}."
+                 {size}, {conclusion}."
             ),
         );
     }
@@ -241,12 +241,12 @@ fn layouts() {
             "rounds_per_write": 0,
         }})
     };
-    for (bytes, survived, words) in [(200, 0, "none"), (900, 2, "2")] {
+    for (bytes, survived, expected_text) in [(200, 0, "none"), (900, 2, "2")] {
         check(
             &[row("replicated", 600, 2), row("partitioned", bytes, survived), row("both", 400, 1)],
             &format!(
                 "The fullest node held 600 B when replicated, {bytes} B when partitioned and 400 B with both. \
-                 Eventual mode tolerates 2 failures when replicated, {words} when partitioned \
+                 Eventual mode tolerates 2 failures when replicated, {expected_text} when partitioned \
                  and 1 with both."
             ),
         );
@@ -277,19 +277,19 @@ fn recovery() {
 fn pictures() {
     let row =
         |nodes, ms| json!({"nodes": nodes, "ms": ms, "value_bytes": 1_000_000, "port_mbit": 20});
-    for (ms, verdict) in [(500, "8.0 times as long"), (4_100, "so nothing was gained here")] {
+    for (ms, conclusion) in [(500, "8.0 times as long"), (4_100, "so nothing was gained here")] {
         check(
             &[row(11, ms), row(2, 410)],
             &format!(
                 "A picture of 1.0 MB was on 2 peers after 410 ms and 11 peers after {ms} ms. One copy alone takes \
-                 400 ms, by calculation. With 11 peers, a sender that served everybody itself would need 4000 ms, {verdict}."
+                 400 ms, by calculation. With 11 peers, a sender that served everybody itself would need 4000 ms, {conclusion}."
             ),
         );
     }
 }
 
 #[test]
-fn each_typed_list_is_compared() {
+fn each_parameter_that_the_user_varied_is_compared() {
     let mut rows = vec![json!({"nodes": 2, "ms": 200}), json!({"nodes": 4, "ms": 201})];
     check(
         &rows,
@@ -299,12 +299,12 @@ fn each_typed_list_is_compared() {
         json!({"nodes": 9, "ms": 1, "unfinished": 2, "diverged": 1}),
         json!({"nodes": 8, "ms": 700}),
     ]);
-    let undone = "Over all runs, 6 writes did not reach every node and 3 nodes diverged.";
+    let incomplete = "Over all runs, 6 writes did not reach every node and 3 nodes diverged.";
     check(
         &rows,
         &format!(
             "The time to reach all nodes was 3.5 times as high with 8 nodes as with 2 nodes (700 against 200 ms). The \
-             cluster did not finish its work with 9 nodes. {undone}"
+             cluster did not finish its work with 9 nodes. {incomplete}"
         ),
     );
     rows.remove(2);
@@ -336,27 +336,27 @@ fn overlapping_runs_have_no_winner() {
         ([&[10], &[12]], "no clear difference"),
         ([&[13], &[10]], "1.3 times as high with 2 nodes as with 3 nodes"),
     ];
-    for (sizes, words) in cases {
+    for (sizes, expected_text) in cases {
         let runs = sizes.iter().zip(2..).flat_map(|(factors, nodes)| {
             let runs = factors.iter().enumerate().map(|(run, it)| json!(sample_run(run, *it)));
             runs.map(move |run| merged(&[&run, &json!({"nodes": nodes})]))
         });
         let runs: Vec<Run> = serde_json::from_value(runs.collect()).unwrap();
         let text = Findings::of(&Row::group(&runs), None).text;
-        assert!(text.contains(words), "{text}");
+        assert!(text.contains(expected_text), "{text}");
     }
 }
 
 #[test]
 fn overlapping_peaks_have_no_winner() {
-    for (slowest, words) in [(210, "2.0 times as fast"), (190, "not clearly faster")] {
+    for (slowest, expected_text) in [(210, "2.0 times as fast"), (190, "not clearly faster")] {
         let runs = [(1, 100), (2, slowest), (1, 200), (2, 390)].map(|(threads, rate)| {
             merged(&[&peak_run(), &rates("ycsb-a", "replicated", [1, threads, rate, rate])])
         });
         let mut report = peak::Report::new(String::new(), None);
         report.runs = serde_json::from_value(json!(runs)).unwrap();
-        let text = throughput::ask(&report, &report.rows()).1;
-        assert!(text.contains(words), "{text}");
+        let text = throughput::choose_and_answer(&report, &report.rows()).1;
+        assert!(text.contains(expected_text), "{text}");
     }
 }
 
@@ -379,7 +379,7 @@ fn check_peak(rows: &[Value], expected: &str) -> String {
     report.cores = 2;
     for seed in 0..10 {
         report.runs = serde_json::from_value(runs(seed, &base, rows).into()).unwrap();
-        assert_short_and_equal(&throughput::ask(&report, &report.rows()).1, expected);
+        assert_short_and_equal(&throughput::choose_and_answer(&report, &report.rows()).1, expected);
     }
     let text = report.text(80);
     assert!(text.lines().all(|it| it.chars().count() <= 80), "{text}");
@@ -458,20 +458,20 @@ fn a_peak_warns_of_a_busy_machine_and_ranks_nothing_that_diverged() {
 
 #[test]
 fn partition() {
-    for (lost, fate) in [(0, "lost none"), (1, "discarded 3")] {
+    for (lost, loss_text) in [(0, "lost none"), (1, "discarded 3")] {
         let rows = [strong(json!({"cut_writers": [2, 3], "lost": lost}))];
         let runs = runs(0, &merged(&[&json!(sample_run(0, 1)), &json!({"conflicts": 0})]), &rows);
         let runs: Vec<Run> = serde_json::from_value(runs.into()).unwrap();
         let text = Findings::of(&Row::group(&runs), Some("partition")).text;
         assert!(
-            text.contains("2 of 3 nodes") && text.contains(&format!("strong mode had {fate}")),
+            text.contains("2 of 3 nodes") && text.contains(&format!("strong mode had {loss_text}")),
             "{text}"
         );
     }
 }
 
 #[test]
-fn an_attached_answer_names_pauses_dropouts_and_what_became_of_them() {
+fn an_attached_answer_reports_pauses_dropouts_and_catch_up() {
     let answer = |name, row: Value| {
         let base = json!({"clock_error_ms": 0.1, "ms": 10, "ack_ms": {"max": 7}});
         let mut runs = runs(0, &merged(&[&json!(sample_run(0, 1)), &base]), &[row]);
@@ -482,9 +482,9 @@ fn an_attached_answer_names_pauses_dropouts_and_what_became_of_them() {
         Findings::of(&Row::group(&runs), name).text
     };
     let dropout = |returned, catch_up_ms: Option<u32>| json!([{"name": "cyd", "was_primary": false, "returned": returned, "unlinked_ms": 4_200, "catch_up_ms": catch_up_ms}]);
-    let (calm, failover) = (answer(None, json!({})), Some("failover"));
-    assert!(!calm.contains("pause") && !calm.contains("dropped"), "{calm}");
-    for (name, row, words) in [
+    let (undisturbed, failover) = (answer(None, json!({})), Some("failover"));
+    assert!(!undisturbed.contains("pause") && !undisturbed.contains("dropped"), "{undisturbed}");
+    for (name, row, expected_text) in [
         (
             None,
             json!({"longest_ms": 1_200}),
@@ -505,6 +505,6 @@ fn an_attached_answer_names_pauses_dropouts_and_what_became_of_them() {
         ),
     ] {
         let text = answer(name, row);
-        assert!(text.contains(words), "{words}: {text}");
+        assert!(text.contains(expected_text), "{expected_text}: {text}");
     }
 }

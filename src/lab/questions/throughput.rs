@@ -18,7 +18,7 @@ pub(in crate::lab) struct Scaling {
     pub(super) answer: fn(&[&Row], usize) -> Option<Vec<String>>,
 }
 
-const ANY: Scaling = Scaling {
+const FALLBACK: Scaling = Scaling {
     title: "How many requests does the cluster serve?",
     axis: ("Nodes", |it| it.nodes),
     scope: |_| String::new(),
@@ -26,29 +26,33 @@ const ANY: Scaling = Scaling {
 };
 
 /// Returns the question that fits the report, and its answer.
-pub(in crate::lab) fn ask(report: &Report, rows: &[Row]) -> (&'static Scaling, String) {
-    let answered = |scaling: &'static Scaling, may_hold: bool| {
+pub(in crate::lab) fn choose_and_answer(
+    report: &Report,
+    rows: &[Row],
+) -> (&'static Scaling, String) {
+    let answered = |scaling: &'static Scaling, allows_subset: bool| {
         let scope = (scaling.scope)(&rows.first()?.setup);
-        let own = Vec::from_iter(rows.iter().filter(|it| (scaling.scope)(&it.setup) == scope));
-        let scope = if own.len() < rows.len() { may_hold.then_some(&*scope)? } else { "" };
-        Some((scaling, paragraph(scope, (scaling.answer)(&own, report.cores)?)))
+        let in_scope = Vec::from_iter(rows.iter().filter(|it| (scaling.scope)(&it.setup) == scope));
+        let scope =
+            if in_scope.len() < rows.len() { allows_subset.then_some(&*scope)? } else { "" };
+        Some((scaling, paragraph(scope, (scaling.answer)(&in_scope, report.cores)?)))
     };
-    let of = |question: &'static Question| match &question.subject {
+    let scaling_of = |question: &'static Question| match &question.subject {
         Subject::Peak(scaling) => Some(scaling),
         Subject::Load(_) => None,
     };
-    let named = report.question.as_deref().and_then(Question::named).and_then(of);
-    let mut fitting = LECTURE.into_iter().filter_map(of).chain([&ANY]);
+    let named = report.question.as_deref().and_then(Question::named).and_then(scaling_of);
+    let mut fitting = LECTURE.into_iter().filter_map(scaling_of).chain([&FALLBACK]);
     let (scaling, answer) = named
         .and_then(|it| answered(it, true))
         .or_else(|| fitting.find_map(|it| answered(it, false)))
-        .unwrap_or((&ANY, "Several lists vary, so nothing is ranked.".to_owned()));
-    let obstacle = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
+        .unwrap_or((&FALLBACK, "Several lists vary, so nothing is ranked.".to_owned()));
+    let problem = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
         (Some(error), _) => format!("the comparison is incomplete: {}", printable(error)),
         (_, Some(row)) => format!("the replicas did not converge in time after {}", row.setup),
         _ => return (scaling, answer),
     };
-    (scaling, format!("None, because {obstacle}."))
+    (scaling, format!("None, because {problem}."))
 }
 
 /// How `own` compares with `base`. A difference counts if the runs' ranges do not overlap; a single run is ±10 %.
@@ -72,8 +76,9 @@ fn extremes(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
         |it| counted(it.nodes, "node"),
         |it| counted(it.threads, "thread"),
     ];
-    let varied =
-        lists.iter().filter(|of| rows.iter().any(|it| of(&it.setup) != of(&rows[0].setup)));
+    let varied = lists
+        .iter()
+        .filter(|value_of| rows.iter().any(|it| value_of(&it.setup) != value_of(&rows[0].setup)));
     let key = |row: &&&Row| row.measured.median.unwrap_or(0.0) as u64;
     let (slow, fast) = (rows.iter().min_by_key(key)?, rows.iter().max_by_key(key)?);
     let [low, high] = [slow, fast].map(|it| grouped(it.measured.median));

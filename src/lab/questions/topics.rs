@@ -14,7 +14,7 @@ use crate::lab::summary::sweep::Swept;
 const SIZES_MIN: usize = 3;
 
 /// The fallback for rows that no other topic selects.
-pub(super) const ANY: Topic = Topic { selects: |_, _| true, ..modes::TOPIC };
+pub(super) const FALLBACK: Topic = Topic { selects: |_, _| true, ..modes::TOPIC };
 
 const STORES: Topic = Topic {
     title: "How soon does each store have a write everywhere?",
@@ -85,15 +85,15 @@ pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
         && conditions().all(|it| it.voters_wanted.is_none() && it.joiner.is_none());
     let mut axes = rows.first().map(|it| it.swept.clone()).unwrap_or_default();
     axes.retain(|axis| List::Number(*axis).values(rows).len() > 1);
-    let mut all = Vec::from_iter(has_sizes.then(|| along(Swept::Nodes, is_classic)));
+    let mut all = Vec::from_iter(has_sizes.then(|| sweep_topic(Swept::Nodes, is_classic)));
     all.extend([STORES, PROGRAMS, GUARANTEES, RUMORS, TOPOLOGIES]);
-    all.extend(axes.iter().map(|axis| along(*axis, is_classic)));
+    all.extend(axes.iter().map(|axis| sweep_topic(*axis, is_classic)));
     all.extend((is_classic && !has_sizes && axes.is_empty()).then_some(CLASSIC));
     all
 }
 
 /// Returns the topic for a sweep along `axis`.
-fn along(axis: Swept, is_classic: bool) -> Topic {
+fn sweep_topic(axis: Swept, is_classic: bool) -> Topic {
     let usual = Topic {
         title: axis.titles().2,
         selects: |row, _| row.summary.writes > 0,

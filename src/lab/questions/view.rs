@@ -63,9 +63,9 @@ impl<'a> View<'a> {
         let shows_sizes = topic.axis() == Some(Swept::Nodes)
             || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
         let lists = [List::Profile].into_iter().chain((!shows_sizes).then_some(SIZE));
-        let held = Vec::from_iter(lists.filter_map(|it| Some((it, it.usual(rows)?))));
+        let defaults = Vec::from_iter(lists.filter_map(|it| Some((it, it.primary_default(rows)?))));
         let mut settings = split_by(rows.iter().copied(), |row| {
-            let is_usual = held.iter().map(|(list, it)| list.value(row).as_deref() == Some(it));
+            let is_usual = defaults.iter().map(|(list, it)| list.value(row).as_deref() == Some(it));
             is_usual.map(|it| if it { 'a' } else { 'b' }).collect()
         });
         settings.sort_by(|one, other| one.0.cmp(&other.0));
@@ -105,16 +105,16 @@ impl<'a> View<'a> {
     /// Returns a label suffix with the profile and the cluster size, where they vary. The size is omitted if `axis` or
     /// the number of voters already shows it.
     fn suffix(&self, row: &Row, axis: Option<Swept>) -> String {
-        let is_size_told = axis == Some(Swept::Nodes)
+        let is_size_shown = axis == Some(Swept::Nodes)
             || row.totals.conditions.voters_wanted == Some(row.summary.nodes);
-        let lists = if is_size_told { &[List::Profile][..] } else { &[List::Profile, SIZE] };
+        let lists = if is_size_shown { &[List::Profile][..] } else { &[List::Profile, SIZE] };
         let values = lists.iter().filter(|it| self.varies(**it)).filter_map(|it| it.value(row));
         values.fold(String::new(), |all, value| format!("{all}, {value}"))
     }
 
     /// Returns a label that distinguishes a row from the others in this view.
     pub(in crate::lab) fn name(&self, row: &Row) -> String {
-        row.variant() + &self.suffix(row, None) + &row.voters_suffix() + row.mark()
+        row.variant() + &self.suffix(row, None) + &row.voters_suffix() + row.incomplete_suffix()
     }
 
     /// The numbers that are shown for each row.

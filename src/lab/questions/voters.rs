@@ -36,20 +36,20 @@ const TOPIC: Topic = Topic {
 
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     // For each number of voters and of failures: whether the cluster survived in all such rows.
-    let mut sets = BTreeMap::<usize, BTreeMap<usize, bool>>::new();
+    let mut survival = BTreeMap::<usize, BTreeMap<usize, bool>>::new();
     for row @ Row { totals, .. } in
         rows.iter().copied().filter(|it| it.totals.conditions.faults.is_none())
     {
         let Some(voters) = totals.conditions.voters_wanted else { continue };
-        *sets.entry(voters).or_default().entry(totals.conditions.down).or_insert(true) &=
-            totals.complete || goes_on(row);
+        *survival.entry(voters).or_default().entry(totals.conditions.down).or_insert(true) &=
+            totals.complete || kept_serving(row);
     }
-    sets.first_key_value()?;
-    let (mut survived, mut stopped, mut is_by_rule) = (Vec::new(), Vec::new(), true);
-    for (&voters, tried) in &sets {
+    survival.first_key_value()?;
+    let (mut survived, mut stopped, mut matches_theory) = (Vec::new(), Vec::new(), true);
+    for (&voters, tried) in &survival {
         survived.extend(tried.iter().take_while(|it| *it.1).last().map(|it| (voters, *it.0)));
         stopped.extend(tried.iter().find(|it| !it.1).map(|it| (voters, *it.0)));
-        is_by_rule &= tried.iter().all(|(down, is_up)| *is_up == (*down < voters.div_ceil(2)));
+        matches_theory &= tried.iter().all(|(down, is_up)| *is_up == (*down < voters.div_ceil(2)));
     }
     let sentence = |pairs: &[(usize, usize)], verb| {
         let (voters, down): (Vec<_>, Vec<_>) = pairs.iter().copied().unzip();
@@ -64,13 +64,13 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     survived.retain(|it| is_exact || it.1 > 0);
     let verb = if is_exact { "survived" } else { "survived at least" };
     let rule = "Unless --deadline was too short, that contradicts the rule that 2f+1 voters survive f failures.";
-    let all = [sentence(&survived, verb), limit, (!is_by_rule).then(|| rule.to_owned())];
+    let all = [sentence(&survived, verb), limit, (!matches_theory).then(|| rule.to_owned())];
     Some(all.into_iter().flatten().collect())
 }
 
 /// Whether every run still acknowledged and replicated some writes. On slow links a few time out during a failover,
 /// whereas a log without a majority acknowledges none.
-fn goes_on(row: &Row) -> bool {
+fn kept_serving(row: &Row) -> bool {
     row.runs.iter().all(|it| {
         it.detail.layout.is_none() && it.result.acked > 0 && it.result.converged == it.result.acked
     })

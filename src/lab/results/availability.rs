@@ -46,11 +46,11 @@ pub(in crate::lab) fn after_failures(
     }
     let tries_all = choose(nodes, failures) <= SETS_MAX;
     let failed = match tries_all {
-        true => worst_of_all(shards, &mut vec![false; nodes], 0, failures).1,
-        false => worst_by_greed(shards, nodes, failures),
+        true => worst_exhaustive(shards, &mut vec![false; nodes], 0, failures).1,
+        false => worst_greedy(shards, nodes, failures),
     };
     let worst = served(shards, &failed);
-    let is_greed_exact = worst == 0
+    let is_greedy_exact = worst == 0
         || shards.iter().all(|shard| shard.members.len() - shard.needed >= failures)
         || shards.iter().all(|shard| shard.members.len() == 1);
     let mean: f64 = shards.iter().map(|it| it.keys as f64 * it.survival(nodes, failures)).sum();
@@ -60,7 +60,7 @@ pub(in crate::lab) fn after_failures(
         mean_percent: percent(mean),
         worst_percent: percent(worst as f64),
         worst_nodes: (0..nodes).filter(|node| failed[*node]).collect(),
-        worst_is_exact: tries_all || is_greed_exact,
+        worst_is_exact: tries_all || is_greedy_exact,
     })
 }
 
@@ -84,7 +84,7 @@ fn served(shards: &[Quorum<'_>], failed: &[bool]) -> usize {
 }
 
 /// The fewest keys served, and by which set, when `more` nodes numbered `from` or higher also fail.
-fn worst_of_all(
+fn worst_exhaustive(
     shards: &[Quorum<'_>],
     failed: &mut [bool],
     from: usize,
@@ -95,7 +95,7 @@ fn worst_of_all(
     }
     let candidates = (from..=failed.len() - more).map(|node| {
         failed[node] = true;
-        let worst = worst_of_all(shards, failed, node + 1, more - 1);
+        let worst = worst_exhaustive(shards, failed, node + 1, more - 1);
         failed[node] = false;
         worst
     });
@@ -104,19 +104,19 @@ fn worst_of_all(
 
 /// Greedily fails one node at a time, each from the shard that would lose the most keys per failure still needed to
 /// stop it.
-fn worst_by_greed(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<bool> {
+fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<bool> {
     let mut failed = vec![false; nodes];
     for left in (1..=failures).rev() {
-        let mut stakes = vec![0; nodes];
+        let mut keys_at_risk = vec![0; nodes];
         for shard in shards.iter().filter(|shard| (1..=left).contains(&shard.margin(&failed))) {
-            shard.members.iter().for_each(|node| stakes[*node] += shard.keys);
+            shard.members.iter().for_each(|node| keys_at_risk[*node] += shard.keys);
         }
-        // `stakes` sums over all shards of a node, which makes the choice exact if each shard has one copy.
+        // `keys_at_risk` sums over all shards of a node, which makes the choice exact if each shard has one copy.
         let gain = |shard: &Quorum<'_>| {
             let margin = Some(shard.margin(&failed)).filter(|it| (1..=left).contains(it))?;
             let up = shard.members.iter().filter(|node| !failed[**node]);
-            let node = *up.max_by_key(|node| stakes[**node])?;
-            let keys = if shard.members.len() == 1 { stakes[node] } else { shard.keys };
+            let node = *up.max_by_key(|node| keys_at_risk[**node])?;
+            let keys = if shard.members.len() == 1 { keys_at_risk[node] } else { shard.keys };
             Some((keys.div_ceil(margin), Reverse(margin), node))
         };
         let best = shards.iter().filter_map(gain).max().map(|(.., node)| node);
@@ -160,13 +160,13 @@ mod tests {
 
     /// Node 0 has two shards of 30 keys, and so more than node 1 with its 40.
     #[test]
-    fn greed_is_exact_for_single_copies() {
+    fn the_greedy_search_is_exact_for_single_copies() {
         let shards = [(&[0], 30), (&[0], 30), (&[1], 40)].map(|(members, keys)| Quorum {
             members,
             needed: 1,
             keys,
         });
-        assert_eq!(served(&shards, &worst_by_greed(&shards, 100, 1)), 40);
+        assert_eq!(served(&shards, &worst_greedy(&shards, 100, 1)), 40);
         assert_eq!(percents(&shards, 100, 50), (50.0, 0.0, true));
     }
 

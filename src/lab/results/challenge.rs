@@ -24,7 +24,7 @@ const SLOW_READS_ONE_IN: usize = 100;
 /// The clients' observations. Each broadcast's value is its index in `values`.
 #[derive(Default)]
 pub(crate) struct History {
-    values: Vec<Sightings>,
+    values: Vec<ValueHistory>,
     reads: usize,
     prompt_reads: usize,
     /// The first value that a read returned and nobody had broadcast, with its node.
@@ -33,13 +33,13 @@ pub(crate) struct History {
     pub(in crate::lab) messages: u64,
     pub(in crate::lab) warnings: Vec<String>,
     /// Malformed replies, which fail the run.
-    pub(in crate::lab) mistakes: Vec<String>,
+    pub(in crate::lab) malformed_replies: Vec<String>,
 }
 
 #[derive(Default)]
-struct Sightings {
+struct ValueHistory {
     is_acknowledged: bool,
-    known: Option<Duration>,
+    known_at: Option<Duration>,
     last_absent: Duration,
     /// A node whose final read lacks it.
     missing_at: Option<usize>,
@@ -49,7 +49,7 @@ struct Sightings {
 #[derive(Debug, Serialize)]
 pub(crate) struct Grade {
     pub(in crate::lab) program: String,
-    pub(in crate::lab) verdict: Verdict,
+    pub(in crate::lab) verdict: GradeOutcome,
     /// The figures of the first run, unless it failed to finish.
     #[serde(flatten)]
     pub(in crate::lab) figures: Option<Figures>,
@@ -64,7 +64,7 @@ pub(crate) struct Grade {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Verdict {
+pub(crate) enum GradeOutcome {
     Pass,
     Fail,
     /// The program did not run to the end.
@@ -89,13 +89,13 @@ pub(in crate::lab) struct Figures {
 impl History {
     /// Counts a broadcast, and returns its value.
     pub(in crate::lab) fn broadcast(&mut self) -> usize {
-        self.values.push(Sightings::default());
+        self.values.push(ValueHistory::default());
         self.values.len() - 1
     }
 
     pub(in crate::lab) fn acknowledged(&mut self, value: usize, now: Duration) {
         self.values[value].is_acknowledged = true;
-        self.values[value].known.get_or_insert(now);
+        self.values[value].known_at.get_or_insert(now);
     }
 
     /// Counts a read, whether or not it will be answered.
@@ -104,7 +104,7 @@ impl History {
     }
 
     /// Records the reply to a read. An `Err` among the `values` holds the text of a value that is not a number.
-    pub(in crate::lab) fn returned(
+    pub(in crate::lab) fn record_read_reply(
         &mut self,
         node: usize,
         (sent, now): (Duration, Duration),
@@ -123,7 +123,7 @@ impl History {
         }
         for (value, is_held) in self.values.iter_mut().zip(holds) {
             if is_held {
-                value.known.get_or_insert(now);
+                value.known_at.get_or_insert(now);
             } else {
                 value.last_absent = value.last_absent.max(sent);
                 value.missing_at = value.missing_at.or(is_final.then_some(node));
@@ -134,7 +134,7 @@ impl History {
     /// Each lost value, with a node that lacks it.
     fn lost(&self) -> impl Iterator<Item = (usize, usize)> {
         let all = self.values.iter().enumerate();
-        all.filter_map(|(number, it)| Some((number, it.known.and(it.missing_at)?)))
+        all.filter_map(|(number, it)| Some((number, it.known_at.and(it.missing_at)?)))
     }
 
     fn describe_loss(&self) -> Option<String> {
@@ -145,7 +145,7 @@ impl History {
     fn figures(&self) -> Figures {
         let stable = self.values.iter().filter(|it| it.missing_at.is_none());
         let mut latencies: Vec<_> = stable
-            .filter_map(|it| Some(it.last_absent.saturating_sub(it.known?).as_millis() as u64))
+            .filter_map(|it| Some(it.last_absent.saturating_sub(it.known_at?).as_millis() as u64))
             .collect();
         latencies.sort_unstable();
         let operations = (self.values.len() + self.reads).max(1);
@@ -163,7 +163,7 @@ impl History {
     }
 
     fn reasons(&self, challenge: &Challenge, figures: &Figures) -> Vec<String> {
-        let mut reasons = self.mistakes.clone();
+        let mut reasons = self.malformed_replies.clone();
         if figures.acknowledged == 0 {
             reasons.push("no broadcast got broadcast_ok".to_owned());
         }
@@ -198,12 +198,12 @@ impl Grade {
                 let figures = history.figures();
                 let reasons = history.reasons(challenge, &figures);
                 (
-                    if reasons.is_empty() { Verdict::Pass } else { Verdict::Fail },
+                    if reasons.is_empty() { GradeOutcome::Pass } else { GradeOutcome::Fail },
                     Some(figures),
                     reasons,
                 )
             }
-            Err(error) => (Verdict::Error, None, vec![error]),
+            Err(error) => (GradeOutcome::Error, None, vec![error]),
         };
         Self {
             program: program.to_owned(),
@@ -221,10 +221,13 @@ impl Grade {
         self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost().count());
         let failure = match run {
             Ok(history) => {
-                let mistake = history.mistakes.first().filter(|_| self.verdict == Verdict::Pass);
-                history.describe_loss().or(mistake.cloned()).map(|it| (Verdict::Fail, it))
+                let mistake = history
+                    .malformed_replies
+                    .first()
+                    .filter(|_| self.verdict == GradeOutcome::Pass);
+                history.describe_loss().or(mistake.cloned()).map(|it| (GradeOutcome::Fail, it))
             }
-            Err(error) => Some((Verdict::Error, error)),
+            Err(error) => Some((GradeOutcome::Error, error)),
         };
         if let Some((verdict, reason)) = failure {
             self.verdict = self.verdict.max(verdict);
@@ -232,8 +235,8 @@ impl Grade {
         }
     }
 
-    pub(crate) fn worst(all: &[Self]) -> Verdict {
-        all.iter().map(|it| it.verdict).max().unwrap_or(Verdict::Error)
+    pub(crate) fn worst(all: &[Self]) -> GradeOutcome {
+        all.iter().map(|it| it.verdict).max().unwrap_or(GradeOutcome::Error)
     }
 }
 
@@ -245,7 +248,7 @@ mod tests {
 
     fn read(history: &mut History, node: usize, sent: u32, values: &[usize], is_final: bool) {
         history.read();
-        history.returned(
+        history.record_read_reply(
             node,
             (MS * sent, MS * (sent + 2)),
             values.iter().copied().map(Ok),
@@ -291,7 +294,7 @@ mod tests {
         assert_eq!((figures.median_ms, figures.max_ms), (Some(100), Some(300)));
         assert_eq!((figures.messages_per_operation, figures.lost), (3.0, 1));
         assert_eq!(grade.reasons, ["1 value did not reach every node; for example, n0 lacks 3"]);
-        assert_eq!((grade.verdict, figures.overloaded), (Verdict::Fail, false));
+        assert_eq!((grade.verdict, figures.overloaded), (GradeOutcome::Fail, false));
     }
 
     #[test]
@@ -309,7 +312,7 @@ mod tests {
         ] {
             let grade = grade(challenge, with_latencies(latencies, messages));
             assert_eq!(grade.reasons.concat(), failed);
-            assert_eq!(grade.verdict == Verdict::Pass, failed.is_empty());
+            assert_eq!(grade.verdict == GradeOutcome::Pass, failed.is_empty());
         }
     }
 
@@ -320,9 +323,9 @@ mod tests {
         read(&mut lossy, 2, 9_000, &[1], true);
         let loss = "with partitions, 2 values did not reach every node; for example, n2 lacks 0";
         for (run, expected) in [
-            (Ok(slow()), (Verdict::Pass, Some(0), "")),
-            (Ok(lossy), (Verdict::Fail, Some(2), loss)),
-            (Err("n1 ended".to_owned()), (Verdict::Error, None, "with partitions, n1 ended")),
+            (Ok(slow()), (GradeOutcome::Pass, Some(0), "")),
+            (Ok(lossy), (GradeOutcome::Fail, Some(2), loss)),
+            (Err("n1 ended".to_owned()), (GradeOutcome::Error, None, "with partitions, n1 ended")),
         ] {
             let mut grade = grade("3d", with_latencies([0, 100, 200], 6));
             grade.add_partitions(run);
@@ -350,6 +353,6 @@ mod tests {
         let mut history = with_latencies([0; 3], 0);
         history.read();
         let grade = grade("3d", history);
-        assert_eq!((grade.verdict, grade.figures.unwrap().overloaded), (Verdict::Pass, true));
+        assert_eq!((grade.verdict, grade.figures.unwrap().overloaded), (GradeOutcome::Pass, true));
     }
 }

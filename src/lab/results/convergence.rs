@@ -29,7 +29,7 @@ pub(in crate::lab) struct Convergence {
 impl Convergence {
     /// Summarizes one run of a row that has `runs` runs.
     pub(in crate::lab) fn new(measured: &Measured, runs: usize) -> Self {
-        let samples = measured.converge_from_issue.among(measured.writes);
+        let samples = measured.converge_from_issue.censored_up_to(measured.writes);
         let needed = ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
         let slowest = needed.map_while(|rank| samples.slowest(rank)).map(milliseconds).collect();
         Self { times: samples.summary(), slowest }
@@ -54,11 +54,12 @@ impl ByStamp {
             Samples::new(times, censored)
         };
         let converge_from_issue = since(|it| it.issued);
-        let then = Measured { writes: measured.writes, converge_from_issue, ..Measured::default() };
+        let legacy =
+            Measured { writes: measured.writes, converge_from_issue, ..Measured::default() };
         Self {
             converge_ms: since(|it| it.issued.and(Some(it.acked?.0))).summary(),
-            converge_from_issue_ms: then.converge_from_issue.summary(),
-            issue_to_all_ms: Convergence::new(&then, runs),
+            converge_from_issue_ms: legacy.converge_from_issue.summary(),
+            issue_to_all_ms: Convergence::new(&legacy, runs),
         }
     }
 }

@@ -91,7 +91,7 @@ impl Measures {
         is_partitioned: bool,
     ) -> Self {
         let (mut measures, graph) = (Self::default(), point.graph());
-        let is_ideal = !is_partitioned && !point.is_disturbed();
+        let is_ideal = !is_partitioned && !point.has_disruptions();
         let latency = point.configuration.profile.common_latency();
         measures.latency_ms =
             latency.filter(|_| is_ideal && point.conditions.store.is_none()).map(milliseconds);
@@ -122,7 +122,7 @@ impl Measures {
         measures.port_mbit = port.or(ports.lowest()).map(|it| it.get() as f64 * 8.0 / 1e6);
         measures.writer_port_unlimited = port.is_none() && measures.port_mbit.is_some();
         if let Some(k) = point.conditions.rumor {
-            measures.note_rumors(history, observed);
+            measures.record_rumors(history, observed);
             let theory = rounded(100.0 * theory::rumor_residue(k));
             measures.rumor_theory_percent = (is_ideal && graph.is_none()).then_some(theory);
         } else if let Some((graph, latency)) = graph.zip(latency)
@@ -144,13 +144,13 @@ impl Measures {
     }
 
     /// Records the polling resolution. `gaps` holds, for each arrival, the most by which it may be timed late.
-    pub(in crate::lab) fn note_resolution(&mut self, gaps: Vec<Duration>) {
+    pub(in crate::lab) fn record_resolution(&mut self, gaps: Vec<Duration>) {
         let gaps = Samples::new(gaps, 0).summary();
         (self.resolution_p50_ms, self.resolution_p99_ms) = (gaps.p50, gaps.p99);
     }
 
     /// Records the planned and the actual delay of packets on emulated links.
-    pub(in crate::lab) fn note_delays(
+    pub(in crate::lab) fn record_delays(
         &mut self,
         delays: impl Iterator<Item = (Duration, Duration)>,
     ) {
@@ -159,23 +159,27 @@ impl Measures {
             [planned, measured].map(|it| Samples::new(it, 0).summary().p50);
     }
 
-    fn note_rumors(&mut self, history: &History, observed: &Observed) {
+    fn record_rumors(&mut self, history: &History, observed: &Observed) {
         let acked = history
             .writes
             .iter()
             .enumerate()
             .filter_map(|(at, it)| Some((at, it.issued?, it.acked?.1)));
         let writes: Vec<_> = acked.take(RUMORS_MAX).collect();
-        let mut told: BTreeMap<_, usize> = writes.iter().map(|(.., stamp)| (*stamp, 0)).collect();
+        let mut push_counts: BTreeMap<_, usize> =
+            writes.iter().map(|(.., stamp)| (*stamp, 0)).collect();
         for route in observed.routes.iter().filter(|route| route.carrier == Carrier::Push) {
-            told.entry(route.stamp).and_modify(|count| *count += 1);
+            push_counts.entry(route.stamp).and_modify(|count| *count += 1);
         }
         // The writer knows its own write.
-        let (reached, all) =
-            (writes.len() + told.values().sum::<usize>(), writes.len() as f64 * observed.copies);
+        let (reached, all) = (
+            writes.len() + push_counts.values().sum::<usize>(),
+            writes.len() as f64 * observed.copies,
+        );
         self.rumor_missed_percent =
             (all > 0.0).then(|| rounded(100.0 * (1.0 - reached as f64 / all).max(0.0)));
-        let missed = writes.iter().filter(|(.., stamp)| told[stamp] + 1 < history.visible.len());
+        let missed =
+            writes.iter().filter(|(.., stamp)| push_counts[stamp] + 1 < history.visible.len());
         let repair = |(write, issued, _): &(usize, Duration, _)| {
             let last = history
                 .visible
@@ -188,7 +192,7 @@ impl Measures {
 
     /// Combines runs of equal size. Shares are pooled and reads are summed. The worst hop time and the voters down take
     /// the maximum, and the rest the median.
-    pub(in crate::lab) fn over(runs: &[Self]) -> Self {
+    pub(in crate::lab) fn combine(runs: &[Self]) -> Self {
         let pooled = |share: fn(&Self) -> Option<f64>| {
             Spread::pooled(runs.iter().map(|it| (share(it), 1))).median
         };

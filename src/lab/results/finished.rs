@@ -124,7 +124,7 @@ impl Detail {
     }
 
     /// Whether both runs had the same settings, among those that `RunResult` does not hold.
-    pub(in crate::lab) fn is_like(&self, other: &Self) -> bool {
+    pub(in crate::lab) fn has_same_settings(&self, other: &Self) -> bool {
         (self.clock, self.shape(), &self.conditions)
             == (other.clock, other.shape(), &other.conditions)
     }
@@ -140,8 +140,9 @@ impl Run {
     ) -> Self {
         let Point { config, configuration, conditions, .. } = point;
         let fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
-        let is_whole = observed.by_shard.is_none();
-        let measured = observed.by_shard.take().unwrap_or_else(|| recorder.finish(&observed.ends));
+        let is_unsharded = observed.by_shard.is_none();
+        let measured =
+            observed.by_shard.take().unwrap_or_else(|| recorder.finish(&observed.final_states));
         let mut result = RunResult::without_theory(
             config,
             configuration,
@@ -151,10 +152,10 @@ impl Run {
             observed.costs,
         );
         result.verdict = Verdict::of(&measured, point.may_refuse());
-        let history = recorder.history(&observed.ends);
+        let history = recorder.history(&observed.final_states);
         let has_reads =
-            point.is_strong() || conditions.reads_back || conditions.outsider().is_some();
-        let staleness = match is_whole && !has_reads {
+            point.is_strong() || conditions.reads_back || conditions.external_system().is_some();
+        let staleness = match is_unsharded && !has_reads {
             // These reads follow no write, so they have no time since its acknowledgement.
             _ if conditions.has_readers() => {
                 Staleness { curve: Vec::new(), ..Staleness::of_reads(&observed.reads) }
@@ -176,7 +177,7 @@ impl Run {
                 let plots =
                     Plots::new(&measured, &history, staleness.curve).with_waits(&history, point);
                 match run {
-                    0 if is_whole => plots.with_peers(&history, point, &observed),
+                    0 if is_unsharded => plots.with_peers(&history, point, &observed),
                     _ => plots,
                 }
             }),
@@ -193,7 +194,7 @@ impl Run {
             cut_writers: super::extras::cut_writers(point, &history),
             dropouts: Vec::new(),
             conditions: conditions.clone(),
-            measures: Measures::of_spreading(point, &history, &observed, !is_whole),
+            measures: Measures::of_spreading(point, &history, &observed, !is_unsharded),
         };
         let mut run = Self { result, detail, traces: history.writes };
         run.result.rounds_expected = run.model().map(|model| model.expected(config.seed));
@@ -254,8 +255,8 @@ impl Run {
     }
 
     /// Whether both are runs of one row.
-    pub(in crate::lab) fn repeats(&self, other: &Self) -> bool {
-        self.detail.is_like(&other.detail)
+    pub(in crate::lab) fn is_same_row(&self, other: &Self) -> bool {
+        self.detail.has_same_settings(&other.detail)
             && self.result.same_configuration(&other.result)
             && (self.detail.conditions.joiner.is_none()
                 || self.result.writes == other.result.writes)

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::traffic::Traffic;
 use crate::lab::plan::shape::Shape;
 use crate::lab::results::availability::Availability;
-use crate::lab::results::placement::{Holders, Placement};
+use crate::lab::results::placement::{Placement, ShardNodes};
 use crate::lab::results::record::Measured;
 use crate::lab::results::result::{RunResult, Verdict, rounded};
 use crate::lab::results::statistics::Spread;
@@ -51,13 +51,13 @@ pub(in crate::lab) struct ShardResult {
 }
 
 impl Footprint {
-    /// Builds the footprint of one run. `memory` has an entry per node, and `judged` one per shard.
+    /// Builds the footprint of one run. `memory` has an entry per node, and `by_shard` one per shard.
     pub(in crate::lab) fn of_run(
         shape: Shape,
         placement: &Placement,
         memory: &[usize],
         sent: Traffic,
-        judged: &[Measured],
+        by_shard: &[Measured],
         may_refuse: bool,
         run: &RunResult,
     ) -> Self {
@@ -68,14 +68,14 @@ impl Footprint {
         let keys_max = (0..memory.len()).map(keys_at).max().unwrap_or(0);
         let keys: usize = placement.shards.iter().map(|shard| shard.keys).sum();
         let per_write = |messages: u64| rounded(messages as f64 / run.writes.max(1) as f64);
-        let result = |(shard, measured): (&Holders, &Measured)| ShardResult {
+        let result = |(shard, measured): (&ShardNodes, &Measured)| ShardResult {
             shard: shard.id.0,
             replicas: shard.replicas.clone(),
             voters: shard.voters.clone(),
             keys: shard.keys,
             verdict: Verdict::of(measured, may_refuse),
         };
-        let shards = placement.shards.iter().zip(judged).map(result);
+        let shards = placement.shards.iter().zip(by_shard).map(result);
         Self {
             shape,
             mean: None,
@@ -107,7 +107,7 @@ impl Footprint {
     }
 
     /// Combines the runs of one configuration, with their mean and worst availability.
-    pub(in crate::lab) fn over(runs: &[&Self]) -> Option<Self> {
+    pub(in crate::lab) fn combine(runs: &[&Self]) -> Option<Self> {
         let costs = |combine: fn(Vec<f64>) -> Option<f64>| {
             let of = |number: fn(&Costs) -> f64| {
                 combine(runs.iter().map(|it| number(&it.costs)).collect())

@@ -18,11 +18,11 @@ pub(in crate::lab) trait Hosts {
     /// The placement that a node of a partitioned cluster follows.
     fn table(&self, node: usize) -> Option<Arc<StoredTable>>;
 
-    fn look<T>(
+    fn with_shard<T>(
         &self,
         node: usize,
         shard: ShardId,
-        look: impl FnOnce(&Shard, Time) -> T,
+        read: impl FnOnce(&Shard, Time) -> T,
     ) -> Option<T>;
 
     fn running(&self) -> Vec<usize> {
@@ -47,14 +47,14 @@ impl Hosts for [Node] {
         self.get(node).filter(|node| node.layout().is_some()).map(|node| node.router().table())
     }
 
-    fn look<T>(
+    fn with_shard<T>(
         &self,
         node: usize,
         shard: ShardId,
-        look: impl FnOnce(&Shard, Time) -> T,
+        read: impl FnOnce(&Shard, Time) -> T,
     ) -> Option<T> {
         let replica = self.get(node)?.replicas().get(shard)?;
         let guard = replica.lock();
-        Some(look(guard.shard(), replica.host.now()))
+        Some(read(guard.shard(), replica.host.now()))
     }
 }

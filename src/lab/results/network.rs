@@ -85,14 +85,14 @@ impl Network {
     pub(in crate::lab) fn groups(&self) -> Vec<Vec<usize>> {
         let mut groups: Vec<Vec<usize>> = Vec::new();
         for (number, member) in self.members.iter().enumerate() {
-            let is_like = |first: &Member| {
+            let is_similar = |first: &Member| {
                 first.wireless == member.wireless
                     && !differ(
                         [first, member].map(|it| (it.round_trip_ms, it.loss_percent)),
                         LOSS_DIFFERENCE,
                     )
             };
-            match groups.iter_mut().find(|it| is_like(&self.members[it[0]])) {
+            match groups.iter_mut().find(|it| is_similar(&self.members[it[0]])) {
                 Some(group) => group.push(number),
                 None => groups.push(vec![number]),
             }
@@ -115,18 +115,18 @@ impl Network {
     }
 
     /// The pairs that differ from others of their groups, the slowest first.
-    pub(in crate::lab) fn odd_pairs(&self) -> Vec<&Pair> {
-        let (groups, mut odd) = (self.groups(), Vec::new());
+    pub(in crate::lab) fn outlier_pairs(&self) -> Vec<&Pair> {
+        let (groups, mut outliers) = (self.groups(), Vec::new());
         for (at, one) in groups.iter().enumerate() {
             for (pairs, usual) in groups[at..].iter().filter_map(|it| self.between(one, it)) {
                 // A few lost packets may be chance.
                 let margin = LOSS_DIFFERENCE.max(300.0 / f64::from(usual.packets));
-                odd.extend(pairs.into_iter().filter(|pair| {
+                outliers.extend(pairs.into_iter().filter(|pair| {
                     differ([pair.path, usual].map(|it| (it.round_trip_ms, it.loss_percent)), margin)
                 }));
             }
         }
-        odd.sort_by(|one, other| other.path.round_trip_ms.total_cmp(&one.path.round_trip_ms));
-        odd
+        outliers.sort_by(|one, other| other.path.round_trip_ms.total_cmp(&one.path.round_trip_ms));
+        outliers
     }
 }

@@ -18,12 +18,12 @@ use crate::server::Node;
 pub struct Placement {
     nodes: usize,
     /// By shard id.
-    pub(in crate::lab) shards: Vec<Holders>,
+    pub(in crate::lab) shards: Vec<ShardNodes>,
 }
 
 /// The nodes of one shard.
 #[derive(Debug, Clone)]
-pub(in crate::lab) struct Holders {
+pub(in crate::lab) struct ShardNodes {
     pub(in crate::lab) id: ShardId,
     /// The preferred primary first.
     pub(in crate::lab) replicas: Vec<usize>,
@@ -44,7 +44,7 @@ impl Placement {
     pub(in crate::lab) fn read(hosts: &(impl Hosts + ?Sized)) -> Option<Self> {
         let mut placement = match hosts.table(*hosts.running().first()?) {
             Some(stored) => Self::with(hosts, settled_replicas(hosts, &stored.table)?),
-            None => Self::whole(hosts),
+            None => Self::unsharded(hosts),
         };
         for shard in &mut placement.shards {
             shard.voters = shard.settled_voters(hosts)?;
@@ -54,14 +54,14 @@ impl Placement {
     }
 
     /// One shard on every running node, without voters.
-    pub(in crate::lab) fn whole(hosts: &(impl Hosts + ?Sized)) -> Self {
+    pub(in crate::lab) fn unsharded(hosts: &(impl Hosts + ?Sized)) -> Self {
         Self::with(hosts, vec![hosts.running()])
     }
 
     fn with(hosts: &(impl Hosts + ?Sized), replicas: Vec<Vec<usize>>) -> Self {
         let shards = (0..).map(ShardId).zip(replicas);
         let shards =
-            shards.map(|(id, replicas)| Holders { id, replicas, voters: Vec::new(), keys: 0 });
+            shards.map(|(id, replicas)| ShardNodes { id, replicas, voters: Vec::new(), keys: 0 });
         Self { nodes: hosts.size(), shards: shards.collect() }
     }
 
@@ -69,35 +69,37 @@ impl Placement {
     ///
     /// Returns `None` if the cluster has no keys, or fewer nodes than that.
     pub fn after_failures(&self, failures: usize) -> Option<Availability> {
-        let quorums: Vec<_> = self.shards.iter().map(Holders::quorum).collect();
+        let quorums: Vec<_> = self.shards.iter().map(ShardNodes::quorum).collect();
         after_failures(&quorums, self.nodes, failures)
     }
 
     /// The most voters of one shard that do not run.
     pub(in crate::lab) fn voters_down(&self, hosts: &impl Hosts) -> usize {
         let down =
-            |shard: &Holders| shard.voters.iter().filter(|it| hosts.id(**it).is_none()).count();
+            |shard: &ShardNodes| shard.voters.iter().filter(|it| hosts.id(**it).is_none()).count();
         self.shards.iter().map(down).max().unwrap_or(0)
     }
 
     /// Updates the key counts.
     pub(in crate::lab) fn count_keys(&mut self, hosts: &(impl Hosts + ?Sized)) {
         for shard in &mut self.shards {
-            let keys = |node: &usize| hosts.look(*node, shard.id, |it, _| it.store().keys_live());
+            let keys =
+                |node: &usize| hosts.with_shard(*node, shard.id, |it, _| it.store().keys_live());
             shard.keys = shard.replicas.iter().filter_map(keys).max().unwrap_or(0);
         }
     }
 
     /// Returns the memory use of each node, as counted by its stores.
     pub(in crate::lab) fn memory_bytes(&self, hosts: &impl Hosts) -> Vec<usize> {
-        let bytes = |node, shard: &Holders| hosts.look(node, shard.id, |it, _| it.memory_bytes());
+        let bytes =
+            |node, shard: &ShardNodes| hosts.with_shard(node, shard.id, |it, _| it.memory_bytes());
         (0..self.nodes)
             .map(|node| self.shards.iter().filter_map(|it| bytes(node, it)).sum())
             .collect()
     }
 }
 
-impl Holders {
+impl ShardNodes {
     /// Returns the node that considers itself the primary.
     pub(in crate::lab) fn primary(&self, hosts: &impl Hosts) -> Option<usize> {
         let is_primary = |it: &Shard, _| it.strong_status().primary == Some(it.config().node);
@@ -105,7 +107,7 @@ impl Holders {
             .iter()
             .filter(|_| !self.voters.is_empty())
             .copied()
-            .find(|node| hosts.look(*node, self.id, is_primary) == Some(true))
+            .find(|node| hosts.with_shard(*node, self.id, is_primary) == Some(true))
     }
 
     fn quorum(&self) -> Quorum<'_> {
@@ -119,8 +121,8 @@ impl Holders {
     fn settled_voters(&self, hosts: &(impl Hosts + ?Sized)) -> Option<Vec<usize>> {
         let (mut voters, mut views, mut is_strong) = (Vec::new(), Vec::new(), false);
         for node in &self.replicas {
-            let (status, unready) =
-                hosts.look(*node, self.id, |it, now| (it.strong_status(), it.unready(now)))?;
+            let (status, unready) = hosts
+                .with_shard(*node, self.id, |it, now| (it.strong_status(), it.unready(now)))?;
             let owes_vote = unready == Some(Unready::NotVoting);
             if owes_vote || status.switching || status.posture == Posture::Held {
                 return None;
@@ -143,7 +145,7 @@ fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<
     let nodes = hosts.running();
     let follows = |node: &usize| {
         hosts.table(*node).is_some_and(|it| it.table.version == table.version)
-            && hosts.look(*node, CONTROL, |it, now| it.unready(now)) == Some(None)
+            && hosts.with_shard(*node, CONTROL, |it, now| it.unready(now)) == Some(None)
     };
     let loads = || {
         let holds = |id| table.shards.iter().filter(|it| it.role(id).is_some()).count();

@@ -96,7 +96,7 @@ impl Plots {
         let width = point.config.issuing().as_secs_f64() / SLOTS as f64;
         let mut slots = BTreeMap::new();
         for write in history.writes.iter().filter(|it| {
-            it.issued.is_some() && (point.conditions.faults.is_some() || point.is_failed_by_hand())
+            it.issued.is_some() && (point.conditions.faults.is_some() || point.has_manual_failure())
         }) {
             let wait = write
                 .acked
@@ -143,7 +143,8 @@ impl Plots {
             peers.sort_by_cached_key(|lane| (lane.lag_ms.iter().sum::<f64>() * 1e3) as u64);
         }
         let graph = point.graph().filter(|_| point.configuration.nodes <= GRAPH_NODES_MAX);
-        let mut partitions = partitions(&point.configuration.profile, run.ends.len(), seconds);
+        let mut partitions =
+            partitions(&point.configuration.profile, run.final_states.len(), seconds);
         partitions.extend(outages(&point.conditions, seconds));
         Self {
             timeline: Some(Timeline { seconds, partitions, peers: thinned(peers) }),

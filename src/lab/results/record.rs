@@ -208,7 +208,7 @@ impl Recorder {
     }
 
     /// Records that `node` has this version vector for a shard from `at` on.
-    pub(in crate::lab) fn holds(
+    pub(in crate::lab) fn record_vector(
         &self,
         node: usize,
         shard: ShardId,
@@ -236,20 +236,21 @@ impl Recorder {
     }
 
     /// Evaluates the run, given each node's final state, or `None` for a node that is down.
-    pub fn finish(&self, ends: &[Option<NodeEnd>]) -> Measured {
-        self.finish_keys(ends, |_| true)
+    pub fn finish(&self, final_states: &[Option<NodeEnd>]) -> Measured {
+        self.finish_keys(final_states, |_| true)
     }
 
-    /// Evaluates the writes to the keys of one shard. Only the shard's replicas have an entry in `ends`.
+    /// Evaluates the writes to the keys of one shard. Only the shard's replicas have an entry in `final_states`.
     pub(in crate::lab) fn finish_keys(
         &self,
-        ends: &[Option<NodeEnd>],
+        final_states: &[Option<NodeEnd>],
         is_in_shard: impl Fn(usize) -> bool,
     ) -> Measured {
-        assert_eq!(ends.len(), self.sightings.len(), "every node has an end");
+        assert_eq!(final_states.len(), self.sightings.len(), "every node has an end");
         let traces = self.writes.iter().map(|trace| *trace.lock());
         let traces: Vec<Trace> = traces.filter(|trace| is_in_shard(trace.planned.key)).collect();
-        let live: Vec<usize> = (0..ends.len()).filter(|node| ends[*node].is_some()).collect();
+        let live: Vec<usize> =
+            (0..final_states.len()).filter(|node| final_states[*node].is_some()).collect();
         let last_arrivals = |reached_by| {
             let mut last = vec![Some(Duration::ZERO); traces.len()];
             for node in &live {
@@ -261,15 +262,16 @@ impl Recorder {
         };
         let (visible_everywhere, by_stamp) =
             (last_arrivals(self.reached_by), last_arrivals(ReachedBy::Stamp));
-        let judged = self.writes.iter().filter(|it| is_in_shard(it.lock().planned.key));
-        for ((trace, at), by_stamp) in judged.zip(&visible_everywhere).zip(by_stamp) {
+        let shard_writes = self.writes.iter().filter(|it| is_in_shard(it.lock().planned.key));
+        for ((trace, at), by_stamp) in shard_writes.zip(&visible_everywhere).zip(by_stamp) {
             let mut trace = trace.lock();
-            let is_kept = !live.is_empty() && ends.iter().flatten().all(|end| end.holds(&trace));
+            let is_kept = !live.is_empty()
+                && final_states.iter().flatten().all(|final_state| final_state.holds(&trace));
             trace.everywhere = at.filter(|_| is_kept);
             trace.everywhere_by_stamp = by_stamp.filter(|_| is_kept);
         }
-        let ends: Vec<&NodeEnd> = ends.iter().flatten().collect();
-        judge(&traces, &visible_everywhere, &ends)
+        let final_states: Vec<&NodeEnd> = final_states.iter().flatten().collect();
+        classify_writes(&traces, &visible_everywhere, &final_states)
     }
 
     /// Adds up what [`Self::finish_keys`] found for each shard.
@@ -296,8 +298,8 @@ impl Recorder {
     }
 
     /// Matches writes with sightings at the nodes that are alive at the end.
-    pub(in crate::lab) fn history(&self, ends: &[Option<NodeEnd>]) -> History {
-        self.history_at((0..ends.len()).filter(|node| ends[*node].is_some()))
+    pub(in crate::lab) fn history(&self, final_states: &[Option<NodeEnd>]) -> History {
+        self.history_at((0..final_states.len()).filter(|node| final_states[*node].is_some()))
     }
 
     /// Matches writes with their arrivals at `nodes`.
@@ -359,9 +361,14 @@ impl Recorder {
 }
 
 /// Classifies every write as converged, unfinished, lost or unacknowledged, and collects the times.
-fn judge(traces: &[Trace], visible_everywhere: &[Option<Duration>], ends: &[&NodeEnd]) -> Measured {
+fn classify_writes(
+    traces: &[Trace],
+    visible_everywhere: &[Option<Duration>],
+    final_states: &[&NodeEnd],
+) -> Measured {
     let (gap, span) = gap_and_span(traces);
-    let mut measured = Measured { diverged: diverged(ends), gap, span, ..Measured::default() };
+    let mut measured =
+        Measured { diverged: diverged(final_states), gap, span, ..Measured::default() };
     let (mut acks, mut from_ack, mut from_issue, mut lags) = (vec![], vec![], vec![], vec![]);
     for (trace, visible) in traces.iter().zip(visible_everywhere) {
         let Some(issued) = trace.issued else { continue };
@@ -372,10 +379,10 @@ fn judge(traces: &[Trace], visible_everywhere: &[Option<Duration>], ends: &[&Nod
         let took = acked.saturating_sub(issued);
         measured.in_time += usize::from(took <= AVAILABLE_WITHIN);
         acks.push(took);
-        let holders = ends.iter().filter(|end| end.holds(trace)).count();
+        let holders = final_states.iter().filter(|final_state| final_state.holds(trace)).count();
         match visible {
             _ if holders == 0 => measured.lost += 1,
-            Some(visible) if holders == ends.len() => {
+            Some(visible) if holders == final_states.len() => {
                 measured.converged += 1;
                 from_ack.push(visible.saturating_sub(acked));
                 from_issue.push(visible.saturating_sub(issued));
@@ -403,13 +410,13 @@ fn gap_and_span(traces: &[Trace]) -> (Duration, Duration) {
 }
 
 /// How many nodes differ from the most common state among the nodes that hold the same writes.
-fn diverged(ends: &[&NodeEnd]) -> usize {
-    let outvoted = |ends: Vec<&&NodeEnd>| {
-        let states = groups_of(&ends, |one, other| one.fingerprint == other.fingerprint);
-        ends.len() - states.iter().map(Vec::len).max().unwrap_or(0)
+fn diverged(final_states: &[&NodeEnd]) -> usize {
+    let minority_size = |final_states: Vec<&&NodeEnd>| {
+        let states = groups_of(&final_states, |one, other| one.fingerprint == other.fingerprint);
+        final_states.len() - states.iter().map(Vec::len).max().unwrap_or(0)
     };
-    let by_writes = groups_of(ends, |one, other| one.digest_hash == other.digest_hash);
-    by_writes.into_iter().map(outvoted).sum()
+    let by_writes = groups_of(final_states, |one, other| one.digest_hash == other.digest_hash);
+    by_writes.into_iter().map(minority_size).sum()
 }
 
 #[cfg(test)]
@@ -454,7 +461,7 @@ pub(in crate::lab) mod tests {
             .collect()
     }
 
-    fn end(counters: &[Option<u64>]) -> Option<NodeEnd> {
+    fn final_state(counters: &[Option<u64>]) -> Option<NodeEnd> {
         let stamps = counters.iter().map(|counter| counter.map(stamp)).collect();
         Some(NodeEnd { stamps, digest_hash: numbered(1), fingerprint: numbered(1) })
     }
@@ -462,7 +469,7 @@ pub(in crate::lab) mod tests {
     /// Two shards use the same stamp. The write that shard 1 lost is not covered by that of shard 0, and
     /// node 2, which holds only shard 1, is not awaited for shard 0.
     #[test]
-    fn each_shard_is_judged_by_its_own_replicas() {
+    fn each_shard_is_evaluated_on_its_own_replicas() {
         let recorder = Recorder::new(3, &plan(&[0, 1]));
         for write in 0..2 {
             recorder.issued(write, ms(2));
@@ -470,7 +477,7 @@ pub(in crate::lab) mod tests {
         }
         recorder.seen(0, 0, stamp(1), ms(3));
         recorder.seen(1, 0, stamp(1), ms(9));
-        let (full, empty) = (|| end(&[Some(1), None]), || end(&[None, None]));
+        let (full, empty) = (|| final_state(&[Some(1), None]), || final_state(&[None, None]));
         let shards = [
             recorder.finish_keys(&[full(), full(), None], |key| key == 0),
             recorder.finish_keys(&[None, empty(), empty()], |key| key == 1),
@@ -484,14 +491,14 @@ pub(in crate::lab) mod tests {
     /// The write is planned at 0 ms, issued at 2, acknowledged at 3, and seen at the other nodes at 7 and 9. So it is
     /// issued 2 ms late, acknowledged after 1 ms, and everywhere 6 ms later, 7 ms after its issue.
     #[test]
-    fn the_last_node_counts() {
+    fn convergence_ends_at_the_last_node() {
         let recorder = Recorder::new(3, &plan(&[0]));
         recorder.issued(0, ms(2));
         recorder.acked(0, stamp(1), ms(3));
         for (node, at) in [(0, 2), (1, 7), (2, 9)] {
             recorder.seen(node, 0, stamp(1), ms(at));
         }
-        let held = end(&[Some(1)]);
+        let held = final_state(&[Some(1)]);
         let measured = recorder.finish(&[held.clone(), held.clone(), held]);
         assert_eq!((measured.writes, measured.acked, measured.converged), (1, 1, 1));
         assert_eq!((measured.lost, measured.diverged, measured.unfinished), (0, 0, 0));
@@ -504,7 +511,7 @@ pub(in crate::lab) mod tests {
     /// Node 1 sees only the second of two writes to a key, at 5. Both are visible there from then
     /// on: the first is not waited for, though it never arrives.
     #[test]
-    fn a_later_write_stands_for_an_earlier_one() {
+    fn a_later_write_counts_as_the_arrival_of_an_earlier_one() {
         let recorder = Recorder::new(2, &plan(&[0, 0]));
         for write in 0..2 {
             recorder.issued(write, ms(0));
@@ -512,7 +519,7 @@ pub(in crate::lab) mod tests {
             recorder.seen(0, 0, stamp(write as u64 + 1), ms(0));
         }
         recorder.seen(1, 0, stamp(2), ms(5));
-        let measured = recorder.finish(&[end(&[Some(2)]), end(&[Some(2)])]);
+        let measured = recorder.finish(&[final_state(&[Some(2)]), final_state(&[Some(2)])]);
         assert_eq!(measured.converged, 2);
         assert_eq!(measured.converge, Samples::new(vec![ms(4), ms(4)], 0));
     }
@@ -531,16 +538,16 @@ pub(in crate::lab) mod tests {
         recorder.seen(1, 0, stamp(9), ms(2));
         recorder.received(1, 0, ms(3_000));
         recorder.seen(2, 0, stamp(9), ms(2));
-        let ends = [end(&[Some(9)]), end(&[Some(9)]), None];
-        assert_eq!(recorder.finish(&ends).converge, Samples::new(vec![ms(2_995)], 0));
-        assert_eq!(recorder.history(&ends).writes[0].everywhere_by_stamp, Some(ms(5)));
-        let measured = recorder.finish(&[(); 3].map(|()| end(&[Some(9)])));
+        let final_states = [final_state(&[Some(9)]), final_state(&[Some(9)]), None];
+        assert_eq!(recorder.finish(&final_states).converge, Samples::new(vec![ms(2_995)], 0));
+        assert_eq!(recorder.history(&final_states).writes[0].everywhere_by_stamp, Some(ms(5)));
+        let measured = recorder.finish(&[(); 3].map(|()| final_state(&[Some(9)])));
         assert_eq!((measured.converged, measured.unfinished, measured.lost), (0, 1, 0));
     }
 
     /// Neither an earlier write nor a write to another key counts as the arrival of a write.
     #[test]
-    fn a_lower_stamp_or_another_key_stands_for_nothing() {
+    fn a_lower_stamp_or_another_key_is_no_arrival() {
         let recorder = Recorder::new(2, &plan(&[0, 0, 1]));
         for (write, counter) in [(0, 1), (1, 2), (2, 9)] {
             recorder.issued(write, ms(0));
@@ -551,7 +558,8 @@ pub(in crate::lab) mod tests {
         }
         recorder.seen(1, 0, stamp(1), ms(5));
         recorder.seen(1, 1, stamp(9), ms(6));
-        let measured = recorder.finish(&[end(&[Some(2), Some(9)]), end(&[Some(1), Some(9)])]);
+        let measured =
+            recorder.finish(&[final_state(&[Some(2), Some(9)]), final_state(&[Some(1), Some(9)])]);
         assert_eq!((measured.converged, measured.unfinished, measured.lost), (2, 1, 0));
         assert_eq!(measured.converge, Samples::new(vec![ms(4), ms(5)], 1));
     }
@@ -559,7 +567,7 @@ pub(in crate::lab) mod tests {
     /// A write that a node once held but lacks at the end has not converged. One that no node holds is lost. One that
     /// was never acknowledged is neither, but its acknowledgement time is censored.
     #[test]
-    fn a_run_is_judged_by_its_end() {
+    fn a_run_is_evaluated_on_its_final_state() {
         let recorder = Recorder::new(2, &plan(&[0, 1, 2]));
         for write in 0..3 {
             recorder.issued(write, ms(0));
@@ -569,7 +577,8 @@ pub(in crate::lab) mod tests {
             recorder.seen(0, key, stamp(1), ms(0));
             recorder.seen(1, key, stamp(1), ms(2));
         }
-        let measured = recorder.finish(&[end(&[Some(1), None, None]), end(&[None, None, None])]);
+        let measured = recorder
+            .finish(&[final_state(&[Some(1), None, None]), final_state(&[None, None, None])]);
         assert_eq!((measured.writes, measured.acked), (3, 2));
         assert_eq!((measured.converged, measured.unfinished, measured.lost), (0, 1, 1));
         assert_eq!(measured.ack, Samples::new(vec![ms(1), ms(1)], 1));
@@ -579,7 +588,7 @@ pub(in crate::lab) mod tests {
     /// Issued at 0, 100, 200 and 300 ms: acknowledged at 10 ms, never, at 1,200 ms (exactly in time) and at 1,301 ms
     /// (1 ms too late): two of four in time, and 1,190 ms without an acknowledgement.
     #[test]
-    fn what_is_late_was_not_available() {
+    fn a_late_acknowledgement_counts_as_unavailable() {
         let recorder = Recorder::new(1, &plan(&[0, 1, 2, 3]));
         for (write, acked) in [Some(10), None, Some(1_200), Some(1_301)].into_iter().enumerate() {
             recorder.issued(write, ms(100 * write as u64));
@@ -598,7 +607,7 @@ pub(in crate::lab) mod tests {
         recorder.issued(0, ms(0));
         recorder.acked(0, stamp(1), ms(1));
         recorder.seen(0, 0, stamp(1), ms(0));
-        let measured = recorder.finish(&[end(&[Some(1)]), None]);
+        let measured = recorder.finish(&[final_state(&[Some(1)]), None]);
         assert_eq!((measured.converged, measured.unfinished), (1, 0));
         assert_eq!(measured.converge, Samples::new(vec![ms(0)], 0));
     }
@@ -612,8 +621,8 @@ pub(in crate::lab) mod tests {
             digest_hash: numbered(digest_hash),
             fingerprint: numbered(fingerprint),
         };
-        let ends = [node(1, 10), node(1, 11), node(1, 10), node(2, 20), node(3, 30)];
-        assert_eq!(diverged(&ends.iter().collect::<Vec<_>>()), 1);
+        let final_states = [node(1, 10), node(1, 11), node(1, 10), node(2, 20), node(3, 30)];
+        assert_eq!(diverged(&final_states.iter().collect::<Vec<_>>()), 1);
     }
 
     proptest! {
@@ -661,7 +670,7 @@ pub(in crate::lab) mod tests {
                     recorder.acked(write, stamp(*counter), ms(1));
                 }
             }
-            let measured = recorder.finish(&[end(&held[0]), end(&held[1])]);
+            let measured = recorder.finish(&[final_state(&held[0]), final_state(&held[1])]);
             prop_assert_eq!(measured.writes, writes.len());
             prop_assert_eq!(measured.acked, writes.iter().filter(|(_, acked, _)| *acked).count());
             prop_assert_eq!(
@@ -693,7 +702,7 @@ pub(in crate::lab) fn groups_of<T>(
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// The final state of each node; `None` if it is down.
-    pub(crate) ends: Vec<Option<NodeEnd>>,
+    pub(crate) final_states: Vec<Option<NodeEnd>>,
     pub(crate) costs: Costs,
     pub(crate) routes: Vec<Route>,
     /// The live replicas of a shard, on average.

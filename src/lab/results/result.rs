@@ -479,7 +479,7 @@ pub(crate) mod tests {
 
     /// Runs with different cluster sizes are summarized separately. One unfinished run determines its group's verdict.
     #[test]
-    fn configurations_are_told_apart_and_the_worst_verdict_counts() {
+    fn runs_are_grouped_by_configuration_and_the_worst_verdict_counts() {
         let larger = RunResult { nodes: 5, ..sample_run(0, 1) };
         let worse = RunResult { verdict: Verdict::Unfinished, unfinished: 7, ..sample_run(1, 1) };
         let summaries = summarised(&[sample_run(0, 1), larger, worse]);
@@ -490,16 +490,17 @@ pub(crate) mod tests {
 
     /// The most severe finding determines the verdict.
     #[test]
-    fn verdicts_are_ordered_by_gravity() {
-        let judged = |may_refuse, lost, diverged, unfinished, acked| {
+    fn verdicts_are_ordered_by_severity() {
+        let verdict_of = |may_refuse, lost, diverged, unfinished, acked| {
             let measured = Measured::default();
             let measured = Measured { writes: 10, acked, lost, diverged, unfinished, ..measured };
             Verdict::of(&measured, may_refuse)
         };
-        let measured =
-            |lost, diverged, unfinished, acked| judged(false, lost, diverged, unfinished, acked);
-        assert_eq!(judged(true, 0, 0, 0, 9), Verdict::Ok);
-        assert_eq!(judged(true, 0, 0, 1, 9), Verdict::Unfinished);
+        let measured = |lost, diverged, unfinished, acked| {
+            verdict_of(false, lost, diverged, unfinished, acked)
+        };
+        assert_eq!(verdict_of(true, 0, 0, 0, 9), Verdict::Ok);
+        assert_eq!(verdict_of(true, 0, 0, 1, 9), Verdict::Unfinished);
         assert_eq!(measured(0, 0, 0, 10), Verdict::Ok);
         assert_eq!(measured(0, 0, 0, 9), Verdict::Unacknowledged);
         assert_eq!(measured(0, 0, 1, 9), Verdict::Unfinished);

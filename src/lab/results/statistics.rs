@@ -116,7 +116,7 @@ impl Samples {
     }
 
     /// Returns a copy that is padded with censored samples up to `total`.
-    pub(in crate::lab) fn among(&self, total: usize) -> Self {
+    pub(in crate::lab) fn censored_up_to(&self, total: usize) -> Self {
         Self {
             finished: self.finished.clone(),
             censored: total.saturating_sub(self.finished.len()),
@@ -284,7 +284,7 @@ mod tests {
     /// For 5, 1 and "not reached", the median is 5 and the maximum is not reached. For 5 and "not reached", the median
     /// is not reached either.
     #[test]
-    fn a_run_that_did_not_get_there_counts_as_the_slowest() {
+    fn an_unreached_value_counts_as_the_slowest() {
         let three = Spread::of(&[Some(5.0), None, Some(1.0)]);
         assert_eq!((three.median, three.min, three.max), (Some(5.0), Some(1.0), None));
         assert_eq!(Spread::of(&[None, Some(5.0)]).median, None);

@@ -106,13 +106,13 @@ pub(in crate::lab) struct Model {
 
 impl Model {
     pub(in crate::lab) fn expected(self, seed: u64) -> RoundsExpected {
-        let mut random = fastrand::Rng::with_seed(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
         let writes = if self.nodes <= NODES_SMALL { WRITES_SMALL } else { WRITES_LARGE };
         let (mut pooled, mut medians) = (Vec::new(), Vec::new());
         for _ in 0..self.clusters() {
-            let phases = self.phases(&mut random);
+            let phases = self.phases(&mut rng);
             let mut of_run: Vec<f64> =
-                (0..writes).map(|_| latest(&self.arrivals(&phases, &mut random))).collect();
+                (0..writes).map(|_| latest(&self.arrivals(&phases, &mut rng))).collect();
             medians.push(percentile(&mut of_run, 50));
             pooled.append(&mut of_run);
         }
@@ -127,12 +127,10 @@ impl Model {
 
     /// Percentiles 1 to 100 of the time until a given other peer has a write, among at least 2 nodes.
     pub(in crate::lab) fn to_peer(self, seed: u64) -> Vec<f64> {
-        let (mut random, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
+        let (mut rng, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
         for _ in 0..(SAMPLES / self.nodes).max(self.clusters()) {
             all.extend(
-                self.arrivals(&self.phases(&mut random), &mut random)
-                    .into_iter()
-                    .filter(|at| *at > 0.0),
+                self.arrivals(&self.phases(&mut rng), &mut rng).into_iter().filter(|at| *at > 0.0),
             );
         }
         (1..=100).map(|percent| percentile(&mut all, percent)).collect()
@@ -142,8 +140,8 @@ impl Model {
         (SAMPLES / self.nodes.max(1)).clamp(CLUSTERS / 20, CLUSTERS)
     }
 
-    fn phases(self, random: &mut fastrand::Rng) -> Vec<f64> {
-        (0..self.nodes).map(|_| random.f64()).collect()
+    fn phases(self, rng: &mut fastrand::Rng) -> Vec<f64> {
+        (0..self.nodes).map(|_| rng.f64()).collect()
     }
 
     fn closed_form(self) -> f64 {
@@ -161,46 +159,48 @@ impl Model {
     }
 
     /// Returns the delays from the start of a round until the initiator sends its delta, and until the partner does.
-    fn sends(self) -> (f64, f64) {
+    fn send_delays(self) -> (f64, f64) {
         (2.0 * self.hop, if self.nodes <= INLINE_RANGES_MAX { self.hop } else { 3.0 * self.hop })
     }
 
     /// When each node has a write that is issued at a random instant at a random node.
-    fn arrivals(self, phases: &[f64], random: &mut fastrand::Rng) -> Vec<f64> {
-        let (nodes, issued) = (self.nodes, random.f64());
+    fn arrivals(self, phases: &[f64], rng: &mut fastrand::Rng) -> Vec<f64> {
+        let (nodes, issued) = (self.nodes, rng.f64());
         if nodes < 2 {
             return Vec::new();
         }
         let wait = |phase: f64| (self.classic.map_or(phase, |_| 0.0) - issued).rem_euclid(1.0);
         let mut order: Vec<(f64, usize)> = phases.iter().map(|it| wait(*it)).zip(0..).collect();
         order.sort_unstable_by(|left, right| left.0.total_cmp(&right.0));
-        let mut cycles: Vec<Cycle> = (0..nodes).map(|_| Cycle::midway(nodes, random)).collect();
-        let mut has_at = vec![f64::INFINITY; nodes];
-        has_at[random.usize(..nodes)] = 0.0;
-        let (push, pull) = self.sends();
+        let mut cycles: Vec<PartnerCycle> =
+            (0..nodes).map(|_| PartnerCycle::midway(nodes, rng)).collect();
+        let mut arrival_times = vec![f64::INFINITY; nodes];
+        arrival_times[rng.usize(..nodes)] = 0.0;
+        let (push, pull) = self.send_delays();
         // Rounds that are already in progress when the write is issued can carry it too.
         let mut round = -push.max(pull).ceil();
-        while round < latest(&has_at) {
+        while round < latest(&arrival_times) {
             for &(wait, node) in &order {
                 if self.classic.is_some() {
                     cycles[node].left = 0;
                 }
                 for _ in 0..self.classic.unwrap_or(1).clamp(1, nodes - 1) {
-                    let partner = cycles[node].next(node, nodes, random);
+                    let partner = cycles[node].next(node, nodes, rng);
                     let ways = [
                         (self.strategy.gives(), node, partner, push),
                         (self.strategy.takes(), partner, node, pull),
                     ];
                     for (applies, from, to, delay) in ways {
-                        if applies && has_at[from] < round + wait + delay {
-                            has_at[to] = has_at[to].min(round + wait + (delay + self.hop));
+                        if applies && arrival_times[from] < round + wait + delay {
+                            arrival_times[to] =
+                                arrival_times[to].min(round + wait + (delay + self.hop));
                         }
                     }
                 }
             }
             round += 1.0;
         }
-        has_at
+        arrival_times
     }
 }
 
@@ -209,15 +209,10 @@ fn latest(times: &[f64]) -> f64 {
 }
 
 /// Simulates one write under `schedule`, with fresh phases, and returns the number of rounds that it takes.
-pub fn play(
-    strategy: Strategy,
-    schedule: Schedule,
-    nodes: usize,
-    random: &mut fastrand::Rng,
-) -> f64 {
+pub fn play(strategy: Strategy, schedule: Schedule, nodes: usize, rng: &mut fastrand::Rng) -> f64 {
     let model =
         Model { strategy, nodes, hop: 0.0, classic: (schedule == Schedule::InStep).then_some(1) };
-    let time = latest(&model.arrivals(&model.phases(random), random));
+    let time = latest(&model.arrivals(&model.phases(rng), rng));
     model.classic.map_or(time, |_| time.ceil())
 }
 
@@ -248,30 +243,30 @@ pub(in crate::lab) fn rumor_residue(k: u8) -> f64 {
 }
 
 /// A node's position in a random permutation of its partners. The permutation is generated lazily.
-struct Cycle {
+struct PartnerCycle {
     /// How many partners the permutation still holds.
     left: usize,
     /// The partners drawn since the simulation began, which must not repeat until the permutation is used up.
-    named: Vec<usize>,
+    drawn: Vec<usize>,
 }
 
-impl Cycle {
+impl PartnerCycle {
     /// A permutation of which a random part was used before. The rest is a uniformly random subset
     /// in random order, so its draws need only differ from each other.
-    fn midway(nodes: usize, random: &mut fastrand::Rng) -> Self {
-        Self { left: random.usize(1..nodes), named: Vec::new() }
+    fn midway(nodes: usize, rng: &mut fastrand::Rng) -> Self {
+        Self { left: rng.usize(1..nodes), drawn: Vec::new() }
     }
 
-    fn next(&mut self, node: usize, nodes: usize, random: &mut fastrand::Rng) -> usize {
+    fn next(&mut self, node: usize, nodes: usize, rng: &mut fastrand::Rng) -> usize {
         if self.left == 0 {
             self.left = nodes - 1;
-            self.named.clear();
+            self.drawn.clear();
         }
         self.left -= 1;
         loop {
-            let partner = other_than(node, nodes, random);
-            if !self.named.contains(&partner) {
-                self.named.push(partner);
+            let partner = other_than(node, nodes, rng);
+            if !self.drawn.contains(&partner) {
+                self.drawn.push(partner);
                 return partner;
             }
         }
@@ -279,8 +274,8 @@ impl Cycle {
 }
 
 /// Any node but `node`, each with equal chance.
-fn other_than(node: usize, nodes: usize, random: &mut fastrand::Rng) -> usize {
-    let partner = random.usize(..nodes - 1);
+fn other_than(node: usize, nodes: usize, rng: &mut fastrand::Rng) -> usize {
+    let partner = rng.usize(..nodes - 1);
     partner + usize::from(partner >= node)
 }
 
@@ -307,12 +302,12 @@ mod tests {
         }
     }
 
-    fn mean(strategy: Strategy, schedule: Schedule, nodes: usize, plays: usize) -> f64 {
-        let mut random = fastrand::Rng::with_seed(1);
-        (0..plays).map(|_| play(strategy, schedule, nodes, &mut random)).sum::<f64>() / plays as f64
+    fn mean(strategy: Strategy, schedule: Schedule, nodes: usize, trials: usize) -> f64 {
+        let mut rng = fastrand::Rng::with_seed(1);
+        (0..trials).map(|_| play(strategy, schedule, nodes, &mut rng)).sum::<f64>() / trials as f64
     }
 
-    fn near(found: f64, wanted: f64, tolerance: f64) {
+    fn assert_near(found: f64, wanted: f64, tolerance: f64) {
         assert!((found - wanted).abs() <= tolerance, "{found} is not {wanted} ± {tolerance}");
     }
 
@@ -322,10 +317,10 @@ mod tests {
     fn two_nodes_with_one_way_rounds_wait_for_one_timer() {
         for strategy in [Strategy::Push, Strategy::Pull] {
             let expected = rounds_expected(strategy, 2, 1);
-            near(expected.p50, 0.5, 0.01);
-            near(expected.p99, 0.99, 0.005);
-            near(expected.run_p50_low, 0.5, 0.1);
-            near(expected.run_p50_high, 0.5, 0.1);
+            assert_near(expected.p50, 0.5, 0.01);
+            assert_near(expected.p99, 0.99, 0.005);
+            assert_near(expected.run_p50_low, 0.5, 0.1);
+            assert_near(expected.run_p50_high, 0.5, 0.1);
         }
     }
 
@@ -336,19 +331,19 @@ mod tests {
     #[test]
     fn two_nodes_with_push_pull_wait_for_the_earlier_timer() {
         let expected = rounds_expected(Strategy::PushPull, 2, 1);
-        near(expected.p50, 1.0 - 0.5f64.sqrt(), 0.01);
-        near(expected.p99, 0.9, 0.02);
-        near(expected.run_p50_low, 0.25, 0.03);
-        near(expected.run_p50_high, 0.475, 0.05);
+        assert_near(expected.p50, 1.0 - 0.5f64.sqrt(), 0.01);
+        assert_near(expected.p99, 0.9, 0.02);
+        assert_near(expected.run_p50_low, 0.25, 0.03);
+        assert_near(expected.run_p50_high, 0.475, 0.05);
     }
 
     /// Three nodes, push: at worst the writer's old permutation ends with A in its first period, and
     /// the fresh one names A again before B, so B has it before the third period ends.
     #[test]
     fn a_permutation_bounds_the_wait_among_three() {
-        let mut random = fastrand::Rng::with_seed(3);
+        let mut rng = fastrand::Rng::with_seed(3);
         let slowest = (0..20_000)
-            .map(|_| play(Strategy::Push, Schedule::OwnPhases, 3, &mut random))
+            .map(|_| play(Strategy::Push, Schedule::OwnPhases, 3, &mut rng))
             .fold(0.0, f64::max);
         assert!(slowest < 3.0, "{slowest}");
         assert!(slowest > 1.5, "{slowest}");
@@ -366,8 +361,8 @@ mod tests {
     fn push_in_step_obeys_pittel() {
         let small = mean(Strategy::Push, Schedule::InStep, 64, 300);
         let large = mean(Strategy::Push, Schedule::InStep, 1_024, 100);
-        near(large - small, 4.0 + 16f64.ln(), 0.5);
-        near(large, closed_form(Strategy::Push, 1_024), 1.5);
+        assert_near(large - small, 4.0 + 16f64.ln(), 0.5);
+        assert_near(large, closed_form(Strategy::Push, 1_024), 1.5);
     }
 
     /// Karp et al. 2000: from 64 to 4,096 nodes push-pull in step needs log₃ 64 = 3.79 rounds more,
@@ -376,8 +371,8 @@ mod tests {
     fn push_pull_in_step_triples() {
         let small = mean(Strategy::PushPull, Schedule::InStep, 64, 300);
         let large = mean(Strategy::PushPull, Schedule::InStep, 4_096, 30);
-        near(large - small, 64f64.ln() / 3f64.ln() + 1.0, 0.5);
-        near(large, closed_form(Strategy::PushPull, 4_096), 2.0);
+        assert_near(large - small, 64f64.ln() / 3f64.ln() + 1.0, 0.5);
+        assert_near(large, closed_form(Strategy::PushPull, 4_096), 2.0);
     }
 
     /// Pull in step: from 64 to 1,024 nodes four doublings, and log₂ (ln 1024 / ln 64) = 0.74 for the
@@ -386,16 +381,16 @@ mod tests {
     fn pull_in_step_doubles_then_squares() {
         let small = mean(Strategy::Pull, Schedule::InStep, 64, 300);
         let large = mean(Strategy::Pull, Schedule::InStep, 1_024, 100);
-        near(large - small, 4.74, 0.5);
-        near(large, closed_form(Strategy::Pull, 1_024), 2.0);
+        assert_near(large - small, 4.74, 0.5);
+        assert_near(large, closed_form(Strategy::Pull, 1_024), 2.0);
     }
 
     /// The recursions at a half: push 0.5·e^−½ = 0.3033, pull 0.25, push-pull 0.25·e^−½ = 0.1516.
     #[test]
     fn the_mean_field_recursions_are_those_of_demers() {
-        near(ignorant_after_round(Strategy::Push, 0.5), 0.303_265, 1e-6);
-        near(ignorant_after_round(Strategy::Pull, 0.5), 0.25, 1e-12);
-        near(ignorant_after_round(Strategy::PushPull, 0.5), 0.151_633, 1e-6);
+        assert_near(ignorant_after_round(Strategy::Push, 0.5), 0.303_265, 1e-6);
+        assert_near(ignorant_after_round(Strategy::Pull, 0.5), 0.25, 1e-12);
+        assert_near(ignorant_after_round(Strategy::PushPull, 0.5), 0.151_633, 1e-6);
     }
 
     /// With 20,000 nodes, one simulated synchronous round changes the uninformed share as the mean-field recursion
@@ -403,15 +398,15 @@ mod tests {
     #[test]
     fn one_round_of_exchanges_follows_the_recursion() {
         let nodes = 20_000;
-        let mut random = fastrand::Rng::with_seed(5);
+        let mut rng = fastrand::Rng::with_seed(5);
         for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
             let model = Model { strategy, nodes, hop: 0.0, classic: Some(1) };
-            let arrivals = model.arrivals(&model.phases(&mut random), &mut random);
+            let arrivals = model.arrivals(&model.phases(&mut rng), &mut rng);
             let ignorant = |round: u8| {
                 arrivals.iter().filter(|at| **at > f64::from(round)).count() as f64 / nodes as f64
             };
             let round = (0..99).find(|round| ignorant(*round) < 0.7).unwrap();
-            near(ignorant(round + 1), ignorant_after_round(strategy, ignorant(round)), 0.01);
+            assert_near(ignorant(round + 1), ignorant_after_round(strategy, ignorant(round)), 0.01);
         }
     }
 

@@ -33,7 +33,7 @@ use disks::Disks;
 use run::{READ_KEYS, Runner};
 use session::Session;
 use slowest::Delays;
-use watch::Watch;
+use watch::DropoutMonitor;
 
 /// The most writes and keys of a run. A node's limit leaves room for late writes of the previous run.
 const WRITES_MAX: usize = OPERATIONS_MAX / 2;
@@ -110,13 +110,13 @@ pub(crate) struct Attached<'a> {
 }
 
 impl Attached<'_> {
-    /// Measures until done or `stop` completes, then restores the cluster. Finished runs stay in `into`
+    /// Measures until done or `stop` completes, then restores the cluster. Finished runs stay in `measurements`
     /// after an error.
     pub(crate) async fn measure(
         &self,
         relay: &impl Relay,
         stop: impl Future<Output = ()>,
-        into: &mut Measurements,
+        measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
         let CompareConfig { writes, keys, runs, value_bytes, .. } = *self.config;
         let values = writes.max(keys.min(writes.saturating_mul(runs)));
@@ -124,15 +124,15 @@ impl Attached<'_> {
             return Err(AttachError::TooLarge);
         }
         let mut stop = std::pin::pin!(stop);
-        let survey = Box::pin(self.survey(relay, into));
+        let survey = Box::pin(self.survey(relay, measurements));
         let (session, cluster) = future::or(interrupt(&mut stop), survey).await?;
-        let runs = Box::pin(self.run_all(&session, &cluster, into));
+        let runs = Box::pin(self.run_all(&session, &cluster, measurements));
         let result = future::or(interrupt(stop), future::or(runs, session.keep_alive())).await;
-        into.notes.extend(session.losses());
+        measurements.notes.extend(session.dropout_messages());
         let closed = session.close().await;
         match &closed {
             Ok(())
-                if self.switches(&cluster)
+                if self.switches_mode(&cluster)
                     || !self.axes.methods.is_empty()
                     || self.axes.varies_gossip() =>
             {
@@ -144,11 +144,11 @@ impl Attached<'_> {
             Ok(()) | Err(AttachError::NotRestored) => {}
             Err(_) => self.announce(
                 format!("The nodes undo the comparison when their lease ends, in {LEASE:?}."),
-                into,
+                measurements,
             ),
         }
         if let (Err(error), Err(AttachError::NotRestored)) = (&result, &closed) {
-            self.announce(format!("Stopped early: {error}."), into);
+            self.announce(format!("Stopped early: {error}."), measurements);
             return closed;
         }
         result.and(closed)
@@ -158,11 +158,11 @@ impl Attached<'_> {
     async fn survey<'r, R: Relay>(
         &self,
         relay: &'r R,
-        into: &mut Measurements,
+        measurements: &mut Measurements,
     ) -> Result<(Session<'r, R>, Description), AttachError> {
         let mut session = Session::discover(relay, self.coordinator).await?;
         let mut others = session.ready().await?;
-        if !session.absent().is_empty() && others.get(&0).is_some_and(|it| self.switches(it)) {
+        if !session.absent().is_empty() && others.get(&0).is_some_and(|it| self.switches_mode(it)) {
             self.notify("Waiting a few seconds for the members that do not answer.");
             session = session.await_absent().await?;
             others = session.ready().await?;
@@ -173,19 +173,19 @@ impl Attached<'_> {
         };
         let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
         if let Some(((shards, replicas), live)) = layout.zip(fewest_replicas) {
-            let needs_majority = cluster.mode == Mode::Strong || self.switches(&cluster);
+            let needs_majority = cluster.mode == Mode::Strong || self.switches_mode(&cluster);
             if live == 0 || needs_majority && 2 * live <= replicas {
                 return Err(AttachError::Refused(format!(
                     "a shard has only {live} of {replicas} replicas up: start the nodes that `quorumor shards` \
                      shows as down. Nothing was changed"
                 )));
             }
-            into.notes.push(format!(
+            measurements.notes.push(format!(
                 "The cluster is partitioned with --shards {shards} --replicas {replicas}. A write has reached \
                  all when every live replica of its shard holds it."
             ));
         }
-        if into.question.as_deref() == Some("failover") {
+        if measurements.question.as_deref() == Some("failover") {
             let refuse = |why: &str| Err(AttachError::Refused(why.to_owned()));
             if self.points(&cluster, session.names().len()).len() * self.config.runs > 1 {
                 return refuse(
@@ -195,15 +195,15 @@ impl Attached<'_> {
                 return refuse(
                     "a shard has only one replica up, so no other could take over: see `quorumor shards`",
                 );
-            } else if cluster.mode == Mode::Strong && self.switches(&cluster) {
+            } else if cluster.mode == Mode::Strong && self.switches_mode(&cluster) {
                 return refuse(
                     "strong mode could not be restored while a machine is down: run `quorumor mode eventual` first",
                 );
             }
         }
-        if into.question.as_deref() == Some("gossip")
+        if measurements.question.as_deref() == Some("gossip")
             && cluster.mode == Mode::Strong
-            && !self.switches(&cluster)
+            && !self.switches_mode(&cluster)
         {
             return Err(AttachError::NoGossip);
         } else if session.level < LEVEL_0_9 && !self.axes.read_at.is_empty() {
@@ -211,11 +211,11 @@ impl Attached<'_> {
                 "timing reads needs wire level 28: finish the upgrade".to_owned(),
             ));
         } else if session.level < LEVEL_0_9 && self.config.value_bytes >= VALUE_BYTES_MIN {
-            self.announce(EQUAL_VALUES.to_owned(), into);
+            self.announce(EQUAL_VALUES.to_owned(), measurements);
         }
-        self.announce_absent(&session, &cluster, into)?;
-        if !session.is_current() {
-            self.announce(NOT_UPGRADED.to_owned(), into);
+        self.announce_absent(&session, &cluster, measurements)?;
+        if !session.reports_dots() {
+            self.announce(NOT_UPGRADED.to_owned(), measurements);
         }
         let (names, gossip) =
             (session.names(), |it: &Description| (it.spreading, it.interval, it.fanout));
@@ -223,7 +223,9 @@ impl Attached<'_> {
         if !others.is_empty() {
             let others: Vec<_> = others.keys().map(|peer| names[*peer].as_str()).collect();
             let (own, others) = (&names[0], others.join(", "));
-            into.notes.push(format!("Gossip settings are shown for {own} and differ at {others}."));
+            measurements
+                .notes
+                .push(format!("Gossip settings are shown for {own} and differ at {others}."));
         }
         Ok((session, cluster))
     }
@@ -233,27 +235,27 @@ impl Attached<'_> {
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
-        into: &mut Measurements,
+        measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
         let absent: Vec<_> = session.absent().iter().map(|(_, name)| name.as_str()).collect();
         let (names, count) = (absent.join(", "), absent.len());
         let members = count + session.names().len();
         if count == 0 {
             return Ok(());
-        } else if self.switches(cluster) && 2 * count >= members {
+        } else if self.switches_mode(cluster) && 2 * count >= members {
             return Err(AttachError::Refused(format!(
                 "cannot reach {names} ({count} of {members} members), and switching modes needs a \
                  majority: start them, or leave out --consistency. Nothing was changed"
             )));
         }
-        self.announce(format!("Unreachable and not measured: {names}."), into);
-        if self.switches(cluster) {
+        self.announce(format!("Unreachable and not measured: {names}."), measurements);
+        if self.switches_mode(cluster) {
             let sentence = format!(
                 "The switch to strong mode leaves out {names} ({count} of {members} members). \
                  Writes that only they hold merge when they return, and lose any conflict with a \
                  strong write."
             );
-            self.announce(sentence, into);
+            self.announce(sentence, measurements);
         }
         Ok(())
     }
@@ -262,20 +264,20 @@ impl Attached<'_> {
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
-        into: &mut Measurements,
+        measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
-        let restore = self.switches(cluster).then_some((cluster.mode, cluster.epoch));
+        let restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
         let keys = self.config.keys + READ_KEYS;
         let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
         let terms = Terms { coordinator: self.coordinator, keys, restore, absent };
         // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
         // decode.
-        let open = match session.is_current() {
+        let open = match session.reports_dots() {
             true => Command::OpenHidden(terms),
             false => Command::Open(terms),
         };
         for peers in [&[0], &session.live()[1..]] {
-            session.ask(peers, |_| open.clone()).await?;
+            session.request(peers, |_| open.clone()).await?;
         }
 
         let (mut mode, mut epoch) = (cluster.mode, cluster.epoch);
@@ -287,7 +289,7 @@ impl Attached<'_> {
             if point.configuration.consistency != consistency(mode) {
                 mode = if point.is_strong() { Mode::Strong } else { Mode::Eventual };
                 self.notify(&format!("Switching the cluster to {mode} mode."));
-                session.ask(&[0], |_| Command::Switch).await?;
+                session.request(&[0], |_| Command::Switch).await?;
                 epoch = session.ready().await?.values().map(|it| it.epoch).max().unwrap_or(epoch);
             }
             let wanted =
@@ -308,7 +310,7 @@ impl Attached<'_> {
             if let Some(place) = point.conditions.read_at
                 && !runner.has_reader().await?
             {
-                into.notes.push(format!(
+                measurements.notes.push(format!(
                     "Nothing was read {}, as no peer has that role.",
                     place.phrase()
                 ));
@@ -321,7 +323,8 @@ impl Attached<'_> {
             for run in 0..self.config.runs {
                 (self.report)(Update::Run { point, total });
                 let before = Disks::read(session).await?;
-                let (mut watch, notify) = (Watch::new(session).await?, |it: &str| self.notify(it));
+                let (mut watch, notify) =
+                    (DropoutMonitor::new(session).await?, |it: &str| self.notify(it));
                 if point.keeps_clients {
                     notify(&watch.instruction(point.config.issuing()));
                 }
@@ -331,7 +334,9 @@ impl Attached<'_> {
                 )
                 .await?;
                 run.detail.dropouts = watch.dropouts();
-                if 2 * session.losses().len() > session.ids().len() + session.absent().len() {
+                if 2 * session.dropout_messages().len()
+                    > session.ids().len() + session.absent().len()
+                {
                     // Their leases may have expired, in which case they have deleted the probe keys.
                     return Err(AttachError::Unreachable(
                         "most peers dropped out, so the run was discarded".to_owned(),
@@ -341,20 +346,20 @@ impl Attached<'_> {
                 }
                 let disks = Disks::read(session).await?.since(&before);
                 if session.ready().await?.values().any(|it| (it.mode, it.epoch) != (mode, epoch)) {
-                    session.ask_all(|_| Command::KeepMode).await?;
+                    session.request_all(|_| Command::KeepMode).await?;
                     return Err(AttachError::ModeChanged);
                 }
-                disks.note(&mut run);
-                into.runs.push(run);
+                disks.record_in(&mut run);
+                measurements.runs.push(run);
             }
             let slowest = delays.describe(&session.names()).filter(|_| !self.axes.is_focused());
             let name =
                 if self.axes.methods.len() > 1 { format!(" with {wanted}") } else { String::new() };
-            into.notes.extend(slowest.map(|it| format!("In {mode} mode{name}: {it}.")));
+            measurements.notes.extend(slowest.map(|it| format!("In {mode} mode{name}: {it}.")));
         }
         let disks = Disks::read(session).await?.since(&disks_at_start);
-        into.notes.extend(disks.describe(&session.names()));
-        into.runs.first().map(drop).ok_or_else(|| {
+        measurements.notes.extend(disks.describe(&session.names()));
+        measurements.runs.first().map(drop).ok_or_else(|| {
             AttachError::Refused("no peer has the role that --read-at names".to_owned())
         })
     }
@@ -407,14 +412,14 @@ impl Attached<'_> {
         }
     }
 
-    fn switches(&self, cluster: &Description) -> bool {
+    fn switches_mode(&self, cluster: &Description) -> bool {
         self.axes.levels.iter().any(|it| it.mode != consistency(cluster.mode))
     }
 
     /// Shows a message now, and also saves it in the report.
-    fn announce(&self, sentence: String, into: &mut Measurements) {
+    fn announce(&self, sentence: String, measurements: &mut Measurements) {
         self.notify(&sentence);
-        into.notes.push(sentence);
+        measurements.notes.push(sentence);
     }
 
     /// Shows a progress message that is not saved in the report.

@@ -13,7 +13,7 @@ use crate::lab::plan::workload::{PlannedWrite, key_name, write_number};
 use crate::lab::results::placement::Placement;
 use crate::lab::results::record::AVAILABLE_WITHIN;
 use crate::lab::results::staleness::Read;
-use crate::lab::run::observations::Notes;
+use crate::lab::run::observations::RunState;
 use crate::lab::run::outages::Outages;
 use crate::lab::run::readers;
 use crate::lab::run::testbed::{FORMING_TIME_MAX, Testbed};
@@ -43,9 +43,9 @@ pub(in crate::lab) struct ReadBack {
 }
 
 pub(in crate::lab) struct Clients<'a, B> {
-    pub(in crate::lab) bed: &'a B,
+    pub(in crate::lab) testbed: &'a B,
     pub(in crate::lab) point: &'a Point,
-    pub(in crate::lab) notes: &'a Notes,
+    pub(in crate::lab) run_state: &'a RunState,
     pub(in crate::lab) placement: &'a Placement,
     /// The highest acknowledged stamp of each key.
     pub(in crate::lab) latest: Mutex<BTreeMap<usize, Stamp>>,
@@ -55,27 +55,32 @@ impl<B: Testbed> Clients<'_, B> {
     /// Issues the planned operations, and waits for their clients until the deadline. Clients of a node that is
     /// scheduled to fail use another node, unless the point has `keeps_clients`.
     pub(in crate::lab) async fn load(&self, outages: &Outages) -> Vec<ReadBack> {
-        let moved = |write: PlannedWrite| {
-            if (self.point.keeps_clients || outages.spares(write.node))
-                && self.bed.id(write.node).is_some()
+        let reassign = |write: PlannedWrite| {
+            if (self.point.keeps_clients || outages.stays_up(write.node))
+                && self.testbed.id(write.node).is_some()
             {
                 return write;
             }
-            let mut nodes = self.bed.running();
-            if nodes.iter().any(|node| outages.spares(*node)) {
-                nodes.retain(|node| outages.spares(*node));
+            let mut nodes = self.testbed.running();
+            if nodes.iter().any(|node| outages.stays_up(*node)) {
+                nodes.retain(|node| outages.stays_up(*node));
             }
             let client = if self.appends() { 0 } else { write.index };
-            PlannedWrite { node: self.random(!client).choice(nodes).unwrap_or(write.node), ..write }
+            PlannedWrite { node: self.rng(!client).choice(nodes).unwrap_or(write.node), ..write }
         };
-        let (bed, deadline) = (self.bed, self.point.config.deadline);
+        let (testbed, deadline) = (self.testbed, self.point.config.deadline);
         let timed = |all: &[PlannedWrite]| all.iter().map(|it| (it.at, *it)).collect::<Vec<_>>();
         let (mut own, others) = future::zip(
-            open_loop(bed, timed(&self.notes.plan), |it| self.client(moved(it), outages), deadline),
             open_loop(
-                bed,
-                timed(&self.notes.reads),
-                |it| self.reader(moved(it), outages),
+                testbed,
+                timed(&self.run_state.plan),
+                |it| self.client(reassign(it), outages),
+                deadline,
+            ),
+            open_loop(
+                testbed,
+                timed(&self.run_state.reads),
+                |it| self.reader(reassign(it), outages),
                 deadline,
             ),
         )
@@ -86,49 +91,50 @@ impl<B: Testbed> Clients<'_, B> {
 
     /// Gives each key of the load a first value. Returns whether all were acknowledged.
     pub(in crate::lab) async fn store_keys(&self) -> bool {
-        let Notes { plan, reads, workload, .. } = self.notes;
+        let RunState { plan, reads, workload, .. } = self.run_state;
         let keys: BTreeSet<_> = plan.iter().chain(reads).map(|it| it.key).collect();
         let times = (0..).map(|at| Duration::from_secs_f64(f64::from(at) / workload.rate));
         let count = keys.len();
         let set = |key| async move {
-            self.bed.set(0, &key_name(key), &workload.value(plan.len() + key)).await
+            self.testbed.set(0, &key_name(key), &workload.value(plan.len() + key)).await
         };
         let keys = times.zip(keys).collect();
-        open_loop(self.bed, keys, set, FORMING_TIME_MAX).await.len() == count
+        open_loop(self.testbed, keys, set, FORMING_TIME_MAX).await.len() == count
     }
 
     /// Gives the cluster `--keys` keys that the load does not touch.
     pub(in crate::lab) async fn preload(&self) {
-        let (config, Notes { workload, plan, .. }) = (&self.point.config, self.notes);
+        let (config, RunState { workload, plan, .. }) = (&self.point.config, self.run_state);
         let keys =
             (0..config.keys).map(|key| (Duration::from_secs_f64(key as f64 / config.rate), key));
         let set = |key| async move {
-            self.bed
+            self.testbed
                 .set(0, format!("base{key:012}").as_bytes(), &workload.value(plan.len() + key))
                 .await
         };
-        open_loop(self.bed, keys.collect(), set, config.deadline).await;
+        open_loop(self.testbed, keys.collect(), set, config.deadline).await;
     }
 
     /// Writes fresh keys and reads each at another node. A read without an answer is left out: it is not stale.
     pub(in crate::lab) async fn probe(&self) -> Vec<Read> {
-        let (bed, nodes) = (self.bed, &self.bed.running());
+        let (testbed, nodes) = (self.testbed, &self.testbed.running());
         let count = if nodes.len() < 2 { 0 } else { PROBES };
         let probe = |number: u32| async move {
-            let mut random = self.random(number as usize);
-            let (key, writer) = (format!("read-probe{number}"), random.usize(..nodes.len()));
-            let reader = nodes[(writer + random.usize(1..nodes.len())) % nodes.len()];
-            bed.set(nodes[writer], key.as_bytes(), b"probe").await?;
-            let acked = bed.now();
-            bed.sleep(Duration::from_millis(
-                PROBE_DELAYS_MS[number as usize % PROBE_DELAYS_MS.len()],
-            ))
-            .await;
-            let after = bed.now().since(acked);
-            Some(Read { after, stale: bed.get(reader, key.as_bytes()).await?.is_none() })
+            let mut rng = self.rng(number as usize);
+            let (key, writer) = (format!("read-probe{number}"), rng.usize(..nodes.len()));
+            let reader = nodes[(writer + rng.usize(1..nodes.len())) % nodes.len()];
+            testbed.set(nodes[writer], key.as_bytes(), b"probe").await?;
+            let acked = testbed.now();
+            testbed
+                .sleep(Duration::from_millis(
+                    PROBE_DELAYS_MS[number as usize % PROBE_DELAYS_MS.len()],
+                ))
+                .await;
+            let after = testbed.now().since(acked);
+            Some(Read { after, stale: testbed.get(reader, key.as_bytes()).await?.is_none() })
         };
         open_loop(
-            bed,
+            testbed,
             (0..count).map(|it| (PROBE_SPACING * it, it)).collect(),
             probe,
             PROBE_TIMEOUT,
@@ -137,22 +143,22 @@ impl<B: Testbed> Clients<'_, B> {
     }
 
     async fn client(&self, write: PlannedWrite, outages: &Outages) -> Option<ReadBack> {
-        let Self { bed, point, notes, placement, .. } = *self;
+        let Self { testbed, point, run_state, placement, .. } = *self;
         let key = key_name(write.key);
-        let value = (!self.appends()).then(|| notes.workload.value(write.index));
-        let issued = notes.elapsed(bed.now());
-        notes.recorder.amend(write.index, |it| (it.planned, it.issued) = (write, Some(issued)));
+        let value = (!self.appends()).then(|| run_state.workload.value(write.index));
+        let issued = run_state.elapsed(testbed.now());
+        run_state.recorder.amend(write.index, |it| (it.planned, it.issued) = (write, Some(issued)));
         let written = match value {
-            Some(value) => bed.set(write.node, &key, &value).await?,
-            None => bed.append(write.node, &key, APPENDED).await?,
+            Some(value) => testbed.set(write.node, &key, &value).await?,
+            None => testbed.append(write.node, &key, APPENDED).await?,
         };
         let replicas = &placement.shards.get(usize::from(written.shard.0))?.replicas;
         if point.conditions.guarantee == Some(Guarantee::Majority) && replicas.len() > 1 {
-            bed.wait_copies(write.node, written, replicas.len() / 2, replicas).await;
+            testbed.wait_copies(write.node, written, replicas.len() / 2, replicas).await;
         }
-        let acked = notes.elapsed(bed.now());
-        notes.recorder.acked(write.index, written.stamp, acked);
-        notes.recorder.amend(write.index, |it| it.dot = Some((written.shard, written.dot)));
+        let acked = run_state.elapsed(testbed.now());
+        run_state.recorder.acked(write.index, written.stamp, acked);
+        run_state.recorder.amend(write.index, |it| it.dot = Some((written.shard, written.dot)));
         if point.conditions.has_readers() {
             let mut latest = self.latest.lock();
             let stamp = latest.entry(write.key).or_insert(written.stamp);
@@ -164,19 +170,17 @@ impl<B: Testbed> Clients<'_, B> {
         let others = replicas
             .iter()
             .copied()
-            .filter(|it| *it != write.node && bed.id(*it).is_some() && outages.spares(*it));
+            .filter(|it| *it != write.node && testbed.id(*it).is_some() && outages.stays_up(*it));
         let reader = match point.conditions.read_at {
             Some(role) => self.node_with(role, write, outages)?,
-            None => {
-                self.random(write.index).choice(others.collect::<Vec<_>>()).unwrap_or(write.node)
-            }
+            None => self.rng(write.index).choice(others.collect::<Vec<_>>()).unwrap_or(write.node),
         };
         if point.conditions.guarantee == Some(Guarantee::Session) {
-            bed.wait_visible(reader, written).await;
+            testbed.wait_visible(reader, written).await;
         }
         let found = self.read(reader, &key).await?;
-        let took = notes.elapsed(bed.now()).saturating_sub(acked);
-        notes.recorder.amend(write.index, |it| it.read = Some(took));
+        let took = run_state.elapsed(testbed.now()).saturating_sub(acked);
+        run_state.recorder.amend(write.index, |it| it.read = Some(took));
         let is_in_time = took.max(acked.saturating_sub(issued)) <= AVAILABLE_WITHIN;
         Some(ReadBack { expected: Some(written.stamp), took, is_in_time, found })
     }
@@ -188,9 +192,9 @@ impl<B: Testbed> Clients<'_, B> {
             None => read.node,
         };
         let expected = self.latest.lock().get(&read.key).copied();
-        let began = self.bed.now();
+        let began = self.testbed.now();
         let found = self.read(node, &key_name(read.key)).await?;
-        let took = self.bed.now().since(began);
+        let took = self.testbed.now().since(began);
         Some(ReadBack { expected, took, is_in_time: took <= AVAILABLE_WITHIN, found })
     }
 
@@ -198,48 +202,48 @@ impl<B: Testbed> Clients<'_, B> {
     /// any.
     async fn read(&self, node: usize, key: &[u8]) -> Option<Option<usize>> {
         let value = match self.point.conditions.read_at {
-            Some(ReadAt::Local) => self.bed.get_locally(node, key).await?,
-            _ => self.bed.get(node, key).await?,
+            Some(ReadAt::Local) => self.testbed.get_locally(node, key).await?,
+            _ => self.testbed.get(node, key).await?,
         };
-        Some(value.and_then(|it| write_number(&it)).filter(|it| *it < self.notes.plan.len()))
+        Some(value.and_then(|it| write_number(&it)).filter(|it| *it < self.run_state.plan.len()))
     }
 
     /// A random node with this role for the client's key: if possible one that stays up, and not the client's own.
     fn node_with(&self, role: ReadAt, client: PlannedWrite, outages: &Outages) -> Option<usize> {
         let shard = self.point.layout().unwrap_or(Layout::ONE).shard_of(&key_name(client.key));
         let shard = self.placement.shards.get(usize::from(shard.0))?;
-        let mut nodes = readers::with_role(self.bed, shard, role);
-        self.random(client.index).shuffle(&mut nodes);
-        nodes.into_iter().min_by_key(|node| (!outages.spares(*node), *node == client.node))
+        let mut nodes = readers::with_role(self.testbed, shard, role);
+        self.rng(client.index).shuffle(&mut nodes);
+        nodes.into_iter().min_by_key(|node| (!outages.stays_up(*node), *node == client.node))
     }
 
     fn appends(&self) -> bool {
         self.point.conditions.workload == Some(Mix::Append)
     }
 
-    fn random(&self, client: usize) -> fastrand::Rng {
-        fastrand::Rng::with_seed(self.notes.workload.seed.rotate_left(32) ^ client as u64)
+    fn rng(&self, client: usize) -> fastrand::Rng {
+        fastrand::Rng::with_seed(self.run_state.workload.seed.rotate_left(32) ^ client as u64)
     }
 }
 
 /// Starts each client at its scheduled time, whether or not earlier ones have finished. Returns the results that arrive
-/// within `patience` of the last start.
+/// within `timeout` of the last start.
 async fn open_loop<A, T, F: Future<Output = Option<T>>>(
-    bed: &impl Testbed,
+    testbed: &impl Testbed,
     clients: Vec<(Duration, A)>,
     start: impl Fn(A) -> F,
-    patience: Duration,
+    timeout: Duration,
 ) -> Vec<T> {
-    let (began, mut running, mut results) = (bed.now(), FuturesUnordered::new(), Vec::new());
+    let (began, mut running, mut results) = (testbed.now(), FuturesUnordered::new(), Vec::new());
     for (at, client) in clients {
         let serve = async {
             finish(&mut running, &mut results).await;
             future::pending().await
         };
-        future::or(serve, bed.sleep_until(began + at)).await;
+        future::or(serve, testbed.sleep_until(began + at)).await;
         running.push(start(client));
     }
-    future::or(finish(&mut running, &mut results), bed.sleep(patience)).await;
+    future::or(finish(&mut running, &mut results), testbed.sleep(timeout)).await;
     results
 }
 

@@ -21,8 +21,8 @@ use crate::lab::plan::point::Point;
 use crate::lab::results::finished::Run;
 use crate::lab::results::hosts::Hosts;
 use crate::lab::results::result::RunResult;
-use crate::lab::run::driver::{self, until};
-use crate::lab::run::observations::Notes;
+use crate::lab::run::driver::{self, poll_until};
+use crate::lab::run::observations::RunState;
 use crate::lab::run::testbed::{RunError, Testbed, value_in};
 use crate::lock::Mutex;
 use crate::net::{Emulation, NodeIdentity, Secret};
@@ -54,7 +54,7 @@ const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The poll interval while the nodes are linking.
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Performs run number `run` of one configuration.
 ///
@@ -84,45 +84,45 @@ pub(crate) async fn measure_point(
     run: usize,
     stop: impl Future<Output = ()>,
 ) -> Result<Run, RunError> {
-    let bed = Real::new(point, Arc::new(Notes::new(point, run)))?;
+    let testbed = RealTestbed::new(point, Arc::new(RunState::new(point, run)))?;
     let measured = Box::pin(async {
-        for node in 0..point.founders() {
-            bed.launch(node).await?;
+        for node in 0..point.initial_nodes() {
+            testbed.launch(node).await?;
         }
-        let mut run = driver::measure(&bed, point, &bed.notes).await?;
-        let emulations = bed.all().into_iter().filter_map(|it| it.config().emulation.clone());
-        run.detail.measures.note_delays(emulations.flat_map(|it| it.delays()));
+        let mut run = driver::measure(&testbed, point, &testbed.run_state).await?;
+        let emulations = testbed.all().into_iter().filter_map(|it| it.config().emulation.clone());
+        run.detail.measures.record_delays(emulations.flat_map(|it| it.delays()));
         Ok(run)
     });
     let stopped = async {
         stop.await;
-        drop(bed.changing.lock().await);
+        drop(testbed.changing.lock().await);
         Err(RunError::Interrupted)
     };
     let measured = future::or(stopped, measured).await;
-    bed.close().await;
+    testbed.close().await;
     measured
 }
 
 /// Forwards one node's events to the run's recorder.
 struct Observer {
     number: usize,
-    notes: Arc<Notes>,
+    run_state: Arc<RunState>,
 }
 
 impl Recording for Observer {
     fn event(&self, now: Time, event: &Event) {
-        self.notes.observe(self.number, now, event);
+        self.run_state.observe(self.number, now, event);
     }
 
     fn vector(&self, now: Time, shard: ShardId, vector: &VersionVector) {
-        self.notes.observe_vector(self.number, now, shard, vector);
+        self.run_state.observe_vector(self.number, now, shard, vector);
     }
 }
 
-struct Real<'a> {
+struct RealTestbed<'a> {
     point: &'a Point,
-    notes: Arc<Notes>,
+    run_state: Arc<RunState>,
     epoch: Instant,
     secret: Secret,
     identities: Vec<NodeIdentity>,
@@ -138,14 +138,14 @@ struct Real<'a> {
     changing: async_lock::Mutex<()>,
 }
 
-impl<'a> Real<'a> {
-    fn new(point: &'a Point, notes: Arc<Notes>) -> Result<Self, RunError> {
+impl<'a> RealTestbed<'a> {
+    fn new(point: &'a Point, run_state: Arc<RunState>) -> Result<Self, RunError> {
         let identities = (0..point.configuration.nodes).map(|_| NodeIdentity::fresh());
         let identities: Vec<_> =
             identities.collect::<Result<_, _>>().map_err(MeasureError::from)?;
         Ok(Self {
             point,
-            notes,
+            run_state,
             epoch: Instant::now(),
             secret: Secret::ephemeral().map_err(MeasureError::from)?,
             overlay: point.overlay(identities.iter().map(NodeIdentity::node_id).collect()),
@@ -174,14 +174,14 @@ impl<'a> Real<'a> {
     /// Starts a node, without links.
     async fn launch(&self, number: usize) -> Result<Node, MeasureError> {
         let Point { config, configuration, clock, conditions, .. } = self.point;
-        let (seed, layout) = (self.notes.workload.seed, self.point.layout());
+        let (seed, layout) = (self.run_state.workload.seed, self.point.layout());
         let mut node = NodeConfig::new(format!("n{}", number + 1), self.identities[number].clone());
         node.secret = Some(self.secret.clone());
         if self.point.is_strong() {
             (node.consistency, node.voters) = (Mode::Strong, self.point.voters());
         }
         // Only the first node of a partitioned cluster may bootstrap it alone.
-        node.expects_peers = layout.is_some() && number > 0 || number >= self.point.founders();
+        node.expects_peers = layout.is_some() && number > 0 || number >= self.point.initial_nodes();
         node.strategy = configuration.spreading.strategy;
         node.eager = configuration.spreading.eager;
         node.interval = config.interval;
@@ -205,23 +205,25 @@ impl<'a> Real<'a> {
         };
         let _changing = self.changing.lock().await;
         let node = Node::start_with(node, options).await?;
-        node.host()
-            .record_with(Some(Arc::new(Observer { number, notes: Arc::clone(&self.notes) })));
+        node.host().record_with(Some(Arc::new(Observer {
+            number,
+            run_state: Arc::clone(&self.run_state),
+        })));
         *self.nodes[number].lock() = Some(node.clone());
         Ok(node)
     }
 
     /// Gives every node's link emulation the profile number of each peer's address.
-    fn place(&self) {
-        let mut parts: Vec<usize> = (0..self.size()).collect();
-        parts.swap(0, *self.first.lock());
+    fn assign_profile_numbers(&self) {
+        let mut numbers: Vec<usize> = (0..self.size()).collect();
+        numbers.swap(0, *self.first.lock());
         let nodes: Vec<_> =
-            (0..self.size()).filter_map(|it| Some((parts[it], self.node(it)?))).collect();
+            (0..self.size()).filter_map(|it| Some((numbers[it], self.node(it)?))).collect();
         for (own, emulation) in
-            nodes.iter().filter_map(|(part, it)| Some((part, it.config().emulation.as_ref()?)))
+            nodes.iter().filter_map(|(number, it)| Some((number, it.config().emulation.as_ref()?)))
         {
-            for (part, peer) in nodes.iter().filter(|(part, _)| part != own) {
-                emulation.place(peer.address(), *part);
+            for (number, peer) in nodes.iter().filter(|(number, _)| number != own) {
+                emulation.place(peer.address(), *number);
             }
             emulation.renumber(*own);
         }
@@ -240,7 +242,7 @@ impl<'a> Real<'a> {
     }
 }
 
-impl Hosts for Real<'_> {
+impl Hosts for RealTestbed<'_> {
     fn size(&self) -> usize {
         self.nodes.len()
     }
@@ -253,17 +255,17 @@ impl Hosts for Real<'_> {
         self.node(node).as_slice().table(0)
     }
 
-    fn look<T>(
+    fn with_shard<T>(
         &self,
         node: usize,
         shard: ShardId,
-        look: impl FnOnce(&Shard, Time) -> T,
+        read: impl FnOnce(&Shard, Time) -> T,
     ) -> Option<T> {
-        self.node(node).as_slice().look(0, shard, look)
+        self.node(node).as_slice().with_shard(0, shard, read)
     }
 }
 
-impl Testbed for Real<'_> {
+impl Testbed for RealTestbed<'_> {
     fn now(&self) -> Time {
         Time::START + self.epoch.elapsed()
     }
@@ -279,11 +281,12 @@ impl Testbed for Real<'_> {
 
     async fn link(&self) -> Result<(), RunError> {
         let nodes = self.all();
-        self.place();
+        self.assign_profile_numbers();
         // Two nodes that met before they met the first could bootstrap a second control shard.
         for node in nodes.iter().skip(1).filter(|node| node.layout().is_some()) {
             node.dial(nodes[0].address());
-            let peer = until(self, LINKING_TIME_MAX, || node.enter().shard().peers().next()).await;
+            let peer =
+                poll_until(self, LINKING_TIME_MAX, || node.enter().shard().peers().next()).await;
             peer.ok_or(RunError::NotFormed)?;
         }
         link_all(&nodes).await?;
@@ -291,13 +294,13 @@ impl Testbed for Real<'_> {
         Timer::after(SETTLING_TIME_PER_NODE * nodes.len() as u32).await;
         let summary = |node: &Node| node.enter().shard().summary();
         let agree = || nodes.iter().all(|node| summary(node) == summary(&nodes[0])).then_some(());
-        until(self, SETTLING_TIME_MAX, agree).await;
+        poll_until(self, SETTLING_TIME_MAX, agree).await;
         Ok(())
     }
 
     fn begin(&self, first: usize) {
         *self.first.lock() = first;
-        self.place();
+        self.assign_profile_numbers();
         let now = Instant::now();
         self.all().iter().flat_map(|node| &node.config().emulation).for_each(|it| it.begin(now));
     }
@@ -353,7 +356,7 @@ impl Testbed for Real<'_> {
 
     async fn start(&self, node: usize) -> Result<(), RunError> {
         let (others, node) = (self.all(), self.launch(node).await?);
-        self.place();
+        self.assign_profile_numbers();
         others.iter().for_each(|other| node.dial(other.address()));
         Ok(())
     }
@@ -395,7 +398,7 @@ async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
             dialled += 1;
         }
         // Poll less often in a large cluster, because counting the links costs CPU time too.
-        Timer::after(LOOK_INTERVAL * (1 + nodes.len() as u32 / 8)).await;
+        Timer::after(POLL_INTERVAL * (1 + nodes.len() as u32 / 8)).await;
     }
 }
 

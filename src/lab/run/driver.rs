@@ -15,7 +15,7 @@ use crate::lab::plan::workload::key_name;
 use crate::lab::results::finished::Run;
 use crate::lab::results::footprint::Footprint;
 use crate::lab::results::hosts::Hosts;
-use crate::lab::results::placement::{Holders, Placement};
+use crate::lab::results::placement::{Placement, ShardNodes};
 use crate::lab::results::record::{AVAILABLE_WITHIN, Measured, NodeEnd, Observed, Route, Trace};
 use crate::lab::results::result::{Costs, Verdict, rounded};
 use crate::lab::results::saturation::LoadMeter;
@@ -23,7 +23,7 @@ use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::{Samples, milliseconds};
 use crate::lab::results::traffic::Traffic;
 use crate::lab::run::clients::{Clients, ReadBack};
-use crate::lab::run::observations::Notes;
+use crate::lab::run::observations::RunState;
 use crate::lab::run::outages::Outages;
 use crate::lab::run::testbed::{FORMING_TIME_MAX, RunError, Testbed};
 use crate::protocol::cluster::layout::Layout;
@@ -33,84 +33,95 @@ use crate::protocol::shard::Shard;
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The pause between two polls is the time waited so far divided by this, within the bounds below.
-const LOOK_SHARE: u32 = 50;
-const LOOK_PAUSE_MIN: Duration = Duration::from_micros(250);
-const LOOK_PAUSE_MAX: Duration = Duration::from_millis(20);
+const POLL_DIVISOR: u32 = 50;
+const POLL_PAUSE_MIN: Duration = Duration::from_micros(250);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 pub(in crate::lab) async fn measure(
-    bed: &impl Testbed,
+    testbed: &impl Testbed,
     point: &Point,
-    notes: &Notes,
+    run_state: &RunState,
 ) -> Result<Run, RunError> {
-    let (deadline, last) = (point.config.deadline, bed.size() - 1);
-    let placement = form(bed, point).await?;
-    let clients = Clients { bed, point, notes, placement: &placement, latest: Default::default() };
+    let (deadline, last) = (point.config.deadline, testbed.size() - 1);
+    let placement = form(testbed, point).await?;
+    let clients =
+        Clients { testbed, point, run_state, placement: &placement, latest: Default::default() };
     if point.conditions.workload.is_some() {
         clients.store_keys().await.then_some(()).ok_or(RunError::NotLoaded)?;
-        let agreed = until(bed, FORMING_TIME_MAX, || agree(bed, &placement).then_some(())).await;
+        let agreed =
+            poll_until(testbed, FORMING_TIME_MAX, || agree(testbed, &placement).then_some(()))
+                .await;
         agreed.ok_or(RunError::NotLoaded)?;
     }
     if let Some(joiner) = point.conditions.joiner {
         clients.preload().await;
-        until(bed, deadline, || agree(bed, &placement).then_some(())).await;
+        poll_until(testbed, deadline, || agree(testbed, &placement).then_some(())).await;
         if joiner == Joiner::Returning {
-            if point.has_latecomer {
-                bed.start(last).await?;
-                let joined = || Placement::read(bed).filter(|it| agree(bed, it));
-                until(bed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
+            if point.has_late_joiner {
+                testbed.start(last).await?;
+                let joined = || Placement::read(testbed).filter(|it| agree(testbed, it));
+                poll_until(testbed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
             }
-            bed.stop(last).await;
+            testbed.stop(last).await;
         }
     }
 
-    let first = placement.shards[0].primary(bed).unwrap_or(placement.shards[0].replicas[0]);
+    let first = placement.shards[0].primary(testbed).unwrap_or(placement.shards[0].replicas[0]);
     // Profiles, charts and exports number the nodes starting at the first primary.
-    let mut numbers: Vec<_> = (0..bed.size()).collect();
+    let mut numbers: Vec<_> = (0..testbed.size()).collect();
     numbers.swap(0, first);
-    let mut down = notes.failure_order.clone();
+    let mut down = run_state.failure_order.clone();
     if point.conditions.voters_wanted.is_some() || point.has_non_voter {
         down.sort_by_key(|node| !placement.shards[0].voters.contains(node));
     }
     down.truncate(point.conditions.down);
     let outages = Outages::new(point, &numbers, &placement, &down);
-    bed.begin(first);
-    down.iter().for_each(|node| bed.silence(*node, true));
-    let traffic = || Traffic::of(bed.sent(), point.is_strong());
+    testbed.begin(first);
+    down.iter().for_each(|node| testbed.silence(*node, true));
+    let traffic = || Traffic::of(testbed.sent(), point.is_strong());
     let (meter, before) = ((!point.config.simulate).then(LoadMeter::start), traffic());
-    notes.begin(bed.now());
+    run_state.begin(testbed.now());
     let (reads_back, voters_down) =
-        future::zip(clients.load(&outages), outages.apply(bed, &placement)).await;
-    until(bed, deadline, || agree(bed, &placement).then_some(())).await;
-    let (seconds, sent) = (notes.elapsed(bed.now()).as_secs_f64(), traffic().since(before));
+        future::zip(clients.load(&outages), outages.apply(testbed, &placement)).await;
+    poll_until(testbed, deadline, || agree(testbed, &placement).then_some(())).await;
+    let (seconds, sent) = (run_state.elapsed(testbed.now()).as_secs_f64(), traffic().since(before));
     let load = meter.and_then(|meter| meter.read());
 
     let costs = Costs {
         messages: sent.messages(),
         bytes: sent.bytes,
-        conflicts: notes.conflicts(),
+        conflicts: run_state.conflicts(),
         seconds,
     };
-    let live =
-        placement.shards.iter().flat_map(|it| &it.replicas).filter(|node| bed.id(**node).is_some());
+    let live = placement
+        .shards
+        .iter()
+        .flat_map(|it| &it.replicas)
+        .filter(|node| testbed.id(**node).is_some());
     let copies = live.count() as f64 / placement.shards.len() as f64;
     let peers = numbers.iter().map(|it| format!("n{}", it + 1)).collect();
-    let mut observed =
-        Observed { costs, peers, copies, routes: routes(bed, &placement), ..Observed::default() };
+    let mut observed = Observed {
+        costs,
+        peers,
+        copies,
+        routes: routes(testbed, &placement),
+        ..Observed::default()
+    };
     let stranded =
-        point.keeps_clients.then(|| drop_stranded(bed, point, notes, &placement, &outages));
-    let by_shard = judge(bed, point, notes, &placement, &mut observed);
-    let memory = placement.memory_bytes(bed);
+        point.keeps_clients.then(|| drop_stranded(testbed, point, run_state, &placement, &outages));
+    let by_shard = evaluate_shards(testbed, point, run_state, &placement, &mut observed);
+    let memory = placement.memory_bytes(testbed);
     let mut counted = placement.clone();
-    counted.count_keys(bed);
+    counted.count_keys(testbed);
     let has_reads = point.conditions.reads_back || point.conditions.has_readers();
     if has_reads {
-        observed.reads = reads_back.iter().map(|read| staleness(read, notes)).collect();
+        observed.reads = reads_back.iter().map(|read| staleness(read, run_state)).collect();
     } else if point.conditions.joiner.is_none() && (point.is_strong() || point.layout().is_some()) {
         // Linearizable and forwarded reads cost messages, so they come after the load.
         observed.reads = clients.probe().await;
     }
 
-    let mut run = Run::new(point, notes.run, &notes.recorder, observed);
+    let mut run = Run::new(point, run_state.run, &run_state.recorder, observed);
     run.detail.stranded = stranded;
     run.traces.iter_mut().for_each(|it| it.planned.node = numbers[it.planned.node]);
     (run.detail.busy_percent, run.detail.measures.queued_percent) =
@@ -130,52 +141,56 @@ pub(in crate::lab) async fn measure(
         )
     });
     if has_reads {
-        note_reads(&reads_back, point, notes, costs, &mut run);
+        record_reads(&reads_back, point, run_state, costs, &mut run);
     }
     if point.conditions.joiner.is_some() {
-        catch_up(bed, point, &mut run).await?;
+        catch_up(testbed, point, &mut run).await?;
     }
     Ok(run)
 }
 
 /// Links the nodes and waits until every shard is placed and takes requests.
-async fn form(bed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
-    bed.link().await?;
-    let is_in_mode = |shard: &Holders| {
+async fn form(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
+    testbed.link().await?;
+    let is_in_mode = |shard: &ShardNodes| {
         shard.voters.is_empty() != point.is_strong()
             && shard.voters.len() >= point.conditions.voters_wanted.unwrap_or(0)
     };
-    let settled = || Placement::read(bed).filter(|it| it.shards.iter().all(is_in_mode));
-    let placement = match until(bed, FORMING_TIME_MAX, settled).await {
+    let settled = || Placement::read(testbed).filter(|it| it.shards.iter().all(is_in_mode));
+    let placement = match poll_until(testbed, FORMING_TIME_MAX, settled).await {
         Some(placement) => placement,
         None if point.layout().is_some() => return Err(RunError::NotFormed),
         // The verdict will say that nothing was acknowledged.
-        None if point.config.simulate => Placement::whole(bed),
+        None if point.config.simulate => Placement::unsharded(testbed),
         None => return Err(MeasureError::NotOpened.into()),
     };
-    let is_led = |shard: &Holders| {
-        !shard.voters.contains(&shard.replicas[0]) || shard.primary(bed) == Some(shard.replicas[0])
+    let has_preferred_primary = |shard: &ShardNodes| {
+        !shard.voters.contains(&shard.replicas[0])
+            || shard.primary(testbed) == Some(shard.replicas[0])
     };
     if point.layout().is_some() {
-        until(bed, HANDOVER_TIME_MAX, || placement.shards.iter().all(is_led).then_some(())).await;
+        poll_until(testbed, HANDOVER_TIME_MAX, || {
+            placement.shards.iter().all(has_preferred_primary).then_some(())
+        })
+        .await;
     }
     Ok(placement)
 }
 
 /// Polls until the closure returns a value, or `within` has passed.
-pub(in crate::lab) async fn until<T>(
-    bed: &impl Testbed,
+pub(in crate::lab) async fn poll_until<T>(
+    testbed: &impl Testbed,
     within: Duration,
-    look: impl Fn() -> Option<T>,
+    poll: impl Fn() -> Option<T>,
 ) -> Option<T> {
-    let began = bed.now();
+    let began = testbed.now();
     loop {
-        let waited = bed.now().since(began);
-        match look() {
+        let waited = testbed.now().since(began);
+        match poll() {
             None if waited < within => {}
             found => return found,
         }
-        bed.sleep((waited / LOOK_SHARE).clamp(LOOK_PAUSE_MIN, LOOK_PAUSE_MAX)).await;
+        testbed.sleep((waited / POLL_DIVISOR).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX)).await;
     }
 }
 
@@ -183,7 +198,8 @@ pub(in crate::lab) async fn until<T>(
 fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     placement.shards.iter().all(|shard| {
         let summary = |it: &Shard, _| (!it.is_filling()).then(|| it.summary());
-        let mut all = shard.replicas.iter().filter_map(|node| hosts.look(*node, shard.id, summary));
+        let mut all =
+            shard.replicas.iter().filter_map(|node| hosts.with_shard(*node, shard.id, summary));
         all.next().is_none_or(|first| first.is_some() && all.all(|other| other == first))
     })
 }
@@ -193,7 +209,7 @@ fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
 fn drop_stranded(
     hosts: &impl Hosts,
     point: &Point,
-    notes: &Notes,
+    run_state: &RunState,
     placement: &Placement,
     outages: &Outages,
 ) -> usize {
@@ -201,36 +217,40 @@ fn drop_stranded(
     let is_stranded = |(shard, dot)| {
         let replicas =
             placement.shards.iter().filter(|it| it.id == shard).flat_map(|it| &it.replicas);
-        let held =
-            Vec::from_iter(replicas.map(|node| hosts.look(*node, shard, |it, _| it.holds(dot))));
+        let held = Vec::from_iter(
+            replicas.map(|node| hosts.with_shard(*node, shard, |it, _| it.holds(dot))),
+        );
         !point.is_strong() && held.contains(&None) && held.iter().flatten().max() == Some(&false)
     };
     let mut stranded = 0;
-    for write in &notes.recorder.history(&[]).writes {
+    for write in &run_state.recorder.history(&[]).writes {
         let has_failed =
-            !outages.spares(write.planned.node) || hosts.id(write.planned.node).is_none();
+            !outages.stays_up(write.planned.node) || hosts.id(write.planned.node).is_none();
         if write.dot.map_or(has_failed, is_stranded) {
             stranded += usize::from(write.acked.is_some());
-            notes.recorder.amend(write.planned.index, |it| (it.issued, it.acked) = (None, None));
+            run_state
+                .recorder
+                .amend(write.planned.index, |it| (it.issued, it.acked) = (None, None));
         }
     }
     stranded
 }
 
 /// Evaluates each shard, if layouts are compared. Without shards, it stores the nodes' final states in `observed`.
-fn judge(
+fn evaluate_shards(
     hosts: &impl Hosts,
     point: &Point,
-    notes: &Notes,
+    run_state: &RunState,
     placement: &Placement,
     observed: &mut Observed,
 ) -> Vec<Measured> {
     let layout = point.layout().unwrap_or(Layout::ONE);
     let owners: Vec<_> =
-        (0..notes.workload.keys).map(|key| layout.shard_of(&key_name(key))).collect();
-    let written: BTreeMap<_, _> = notes.plan.iter().map(|it| (it.key, key_name(it.key))).collect();
-    let ends = |holders: &Holders| -> Vec<_> {
-        let end = |shard: &Shard, _| {
+        (0..run_state.workload.keys).map(|key| layout.shard_of(&key_name(key))).collect();
+    let written: BTreeMap<_, _> =
+        run_state.plan.iter().map(|it| (it.key, key_name(it.key))).collect();
+    let final_states = |holders: &ShardNodes| -> Vec<_> {
+        let final_state = |shard: &Shard, _| {
             let (reader, (digest_hash, fingerprint)) = (shard.reader(), shard.summary());
             let mut stamps = vec![None; owners.len()];
             for (key, name) in written.iter().filter(|(key, _)| owners[**key] == holders.id) {
@@ -238,16 +258,21 @@ fn judge(
             }
             NodeEnd { stamps, digest_hash, fingerprint }
         };
-        (0..hosts.size()).map(|node| hosts.look(node, holders.id, end)).collect()
+        (0..hosts.size()).map(|node| hosts.with_shard(node, holders.id, final_state)).collect()
     };
     if point.layout().is_none() {
-        observed.ends = ends(&placement.shards[0]);
-        return point.shape.iter().map(|_| notes.recorder.finish(&observed.ends)).collect();
+        observed.final_states = final_states(&placement.shards[0]);
+        return point
+            .shape
+            .iter()
+            .map(|_| run_state.recorder.finish(&observed.final_states))
+            .collect();
     }
-    let judged =
-        |shard: &Holders| notes.recorder.finish_keys(&ends(shard), |key| owners[key] == shard.id);
-    let by_shard: Vec<_> = placement.shards.iter().map(judged).collect();
-    observed.by_shard = Some(notes.recorder.combine(&by_shard));
+    let evaluate = |shard: &ShardNodes| {
+        run_state.recorder.finish_keys(&final_states(shard), |key| owners[key] == shard.id)
+    };
+    let by_shard: Vec<_> = placement.shards.iter().map(evaluate).collect();
+    observed.by_shard = Some(run_state.recorder.combine(&by_shard));
     by_shard
 }
 
@@ -258,7 +283,7 @@ fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
     for (shard, node) in
         placement.shards.iter().flat_map(|it| it.replicas.iter().map(|node| (it.id, *node)))
     {
-        hosts.look(node, shard, |shard, _| {
+        hosts.with_shard(node, shard, |shard, _| {
             routes.extend(Route::all(node, shard.gossip().arrivals(), |id| {
                 numbers.get(&id).copied()
             }));
@@ -268,15 +293,22 @@ fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
 }
 
 /// A read is stale if it should see a write, and found none or one that lost to it.
-fn staleness(read: &ReadBack, notes: &Notes) -> Read {
-    let is_older = |found| notes.recorder.stamp(found).is_some_and(|it| Some(it) < read.expected);
+fn staleness(read: &ReadBack, run_state: &RunState) -> Read {
+    let is_older =
+        |found| run_state.recorder.stamp(found).is_some_and(|it| Some(it) < read.expected);
     Read {
         after: Duration::ZERO,
         stale: read.expected.is_some() && read.found.is_none_or(is_older),
     }
 }
 
-fn note_reads(reads: &[ReadBack], point: &Point, notes: &Notes, costs: Costs, run: &mut Run) {
+fn record_reads(
+    reads: &[ReadBack],
+    point: &Point,
+    run_state: &RunState,
+    costs: Costs,
+    run: &mut Run,
+) {
     let (result, measures) = (&mut run.result, &mut run.detail.measures);
     let is_in_time = |it: &&Trace| {
         it.issued.zip(it.acked).is_some_and(|(issued, acked)| acked.0 <= issued + AVAILABLE_WITHIN)
@@ -284,13 +316,13 @@ fn note_reads(reads: &[ReadBack], point: &Point, notes: &Notes, costs: Costs, ru
     // A client that reads back its write counts as served through its read, so its write is not counted separately.
     let (issued, writers_served) = match point.conditions.reads_back {
         true => (result.acked, 0),
-        false => (notes.reads.len(), run.traces.iter().filter(is_in_time).count()),
+        false => (run_state.reads.len(), run.traces.iter().filter(is_in_time).count()),
     };
     let unanswered = issued.saturating_sub(reads.len());
     let summary = Samples::new(reads.iter().map(|read| read.took).collect(), unanswered).summary();
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
     let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
-    let clients = result.writes + notes.reads.len();
+    let clients = result.writes + run_state.reads.len();
     measures.pairs_available_percent = Some(rounded(100.0 * served as f64 / clients.max(1) as f64));
     if !point.conditions.counts_reads() {
         return;
@@ -307,15 +339,16 @@ fn note_reads(reads: &[ReadBack], point: &Point, notes: &Notes, costs: Costs, ru
 }
 
 /// Starts the last node, and measures until it is a full member that holds what the others do.
-async fn catch_up(bed: &impl Testbed, point: &Point, run: &mut Run) -> Result<(), RunError> {
-    let bytes = || Traffic::of(bed.sent(), point.is_strong()).bytes;
+async fn catch_up(testbed: &impl Testbed, point: &Point, run: &mut Run) -> Result<(), RunError> {
+    let bytes = || Traffic::of(testbed.sent(), point.is_strong()).bytes;
     let before = bytes();
-    bed.start(bed.size() - 1).await?;
-    let began = bed.now();
-    let agreed =
-        || Placement::read(bed).filter(|it| agree(bed, it)).map(|_| bed.now().since(began));
+    testbed.start(testbed.size() - 1).await?;
+    let began = testbed.now();
+    let agreed = || {
+        Placement::read(testbed).filter(|it| agree(testbed, it)).map(|_| testbed.now().since(began))
+    };
     let (took, measures) =
-        (until(bed, point.config.deadline, agreed).await, &mut run.detail.measures);
+        (poll_until(testbed, point.config.deadline, agreed).await, &mut run.detail.measures);
     measures.catch_up_ms = took.map(milliseconds);
     measures.catch_up_bytes = took.map(|_| bytes().saturating_sub(before) as f64);
     if took.is_none() {

@@ -55,7 +55,7 @@ struct Caller<'a, R> {
     id: u64,
 }
 
-struct Test<'a, R> {
+struct LinkTest<'a, R> {
     caller: &'a Caller<'a, R>,
     progress: &'a (dyn Fn(&str) + Sync),
     names: BTreeMap<NodeId, String>,
@@ -71,20 +71,24 @@ pub(crate) async fn measure(
 ) -> Result<Network, AttachError> {
     let (caller, (names, paths, network)) =
         (&Caller { relay, id: fastrand::u64(..) }, Default::default());
-    let mut test = Test { caller, progress, names, paths, network };
-    let able = test.find_members(coordinator).await?;
+    let mut test = LinkTest { caller, progress, names, paths, network };
+    let participants = test.find_members(coordinator).await?;
     let result = async {
-        caller.reserve(&able, RESERVATION).await?;
-        future::or(Box::pin(test.run(coordinator, &able)), caller.keep_reserved(&able)).await
+        caller.reserve(&participants, RESERVATION).await?;
+        future::or(
+            Box::pin(test.run(coordinator, &participants)),
+            caller.keep_reserved(&participants),
+        )
+        .await
     };
     let result = result.await;
     // A reservation that is not released expires.
-    drop(caller.reserve(&able, Duration::ZERO).await);
+    drop(caller.reserve(&participants, Duration::ZERO).await);
     result
 }
 
 impl<R: Relay> Caller<'_, R> {
-    async fn ask(
+    async fn request(
         &self,
         commands: Vec<(NodeId, Command)>,
     ) -> Result<Vec<Option<Outcome>>, AttachError> {
@@ -99,7 +103,7 @@ impl<R: Relay> Caller<'_, R> {
     }
 
     async fn reserve(&self, nodes: &[NodeId], time: Duration) -> Result<(), AttachError> {
-        self.ask(nodes.iter().map(|it| (*it, Command::Reserve(time))).collect()).await.map(drop)
+        self.request(nodes.iter().map(|it| (*it, Command::Reserve(time))).collect()).await.map(drop)
     }
 
     /// Renews the reservation until an error occurs. A silent member does not delay the next renewal.
@@ -119,11 +123,15 @@ impl<R: Relay> Caller<'_, R> {
     }
 }
 
-impl<R: Relay> Test<'_, R> {
-    async fn run(mut self, coordinator: NodeId, able: &[NodeId]) -> Result<Network, AttachError> {
-        self.ping(able).await?;
+impl<R: Relay> LinkTest<'_, R> {
+    async fn run(
+        mut self,
+        coordinator: NodeId,
+        participants: &[NodeId],
+    ) -> Result<Network, AttachError> {
+        self.ping(participants).await?;
         let mut members =
-            Vec::from_iter(able.iter().filter_map(|it| Some((*it, self.member(*it)?))));
+            Vec::from_iter(participants.iter().filter_map(|it| Some((*it, self.member(*it)?))));
         members.sort_by(|one, other| one.1.round_trip_ms.total_cmp(&other.1.round_trip_ms));
         if members.is_empty() {
             let why = self.network.unmeasured.join(" ");
@@ -137,7 +145,7 @@ impl<R: Relay> Test<'_, R> {
         self.measure_rates(hub, &mut members).await?;
         let medium_mbit = self.find_medium(hub, &mut members).await?;
         let answers =
-            self.caller.ask(members.iter().map(|it| (it.0, Command::Levels)).collect()).await?;
+            self.caller.request(members.iter().map(|it| (it.0, Command::Levels)).collect()).await?;
         for ((_, member), answer) in members.iter().zip(answers) {
             if answer.is_none() {
                 self.network.unmeasured.push(format!("{} dropped out.", member.name));
@@ -156,7 +164,7 @@ impl<R: Relay> Test<'_, R> {
     async fn find_members(&mut self, coordinator: NodeId) -> Result<Vec<NodeId>, AttachError> {
         let answers = self
             .caller
-            .ask(vec![(coordinator, Command::Describe), (coordinator, Command::Levels)])
+            .request(vec![(coordinator, Command::Describe), (coordinator, Command::Levels)])
             .await?;
         let [Some(Outcome::Described(cluster)), Some(Outcome::Levels(levels))] = &answers[..]
         else {
@@ -165,10 +173,10 @@ impl<R: Relay> Test<'_, R> {
         self.names = cluster.members.iter().map(|(id, name)| (*id, printable(name))).collect();
         distinguish(self.names.iter_mut().map(|(id, name)| (*id, name)));
         self.names.entry(coordinator).or_insert_with(|| coordinator.to_string());
-        let mut able = Vec::new();
+        let mut participants = Vec::new();
         for (id, name) in &self.names {
             match levels.iter().find(|it| it.0 == *id) {
-                Some((_, LEVEL_0_9..)) => able.push(*id),
+                Some((_, LEVEL_0_9..)) => participants.push(*id),
                 Some(_) if *id == coordinator => {
                     return Err(AttachError::Refused(format!(
                         "{name} runs at an older wire level: restart it without --wire-level, or ask another member"
@@ -178,8 +186,8 @@ impl<R: Relay> Test<'_, R> {
                 None => self.network.unmeasured.push(format!("{name} is unreachable.")),
             }
         }
-        able.sort_by_key(|it| &self.names[it]);
-        Ok(able)
+        participants.sort_by_key(|it| &self.names[it]);
+        Ok(participants)
     }
 
     async fn ping(&mut self, nodes: &[NodeId]) -> Result<(), AttachError> {
@@ -197,7 +205,7 @@ impl<R: Relay> Test<'_, R> {
         let commands = (0..size).map(|at| {
             (nodes[at], Command::Ping { peers: peers(at), count, pause: PING_PAUSE * size as u32 })
         });
-        let outcomes = self.caller.ask(commands.collect()).await?;
+        let outcomes = self.caller.request(commands.collect()).await?;
         let silent =
             Vec::from_iter((0..size).filter(|at| outcomes[*at].is_none()).map(|at| nodes[at]));
         for (at, outcome) in outcomes.into_iter().enumerate() {
@@ -227,15 +235,15 @@ impl<R: Relay> Test<'_, R> {
     /// Summarizes a member's paths. Returns `None` if it has no direct link.
     fn member(&self, node: NodeId) -> Option<Member> {
         let paths = || self.paths.iter().filter(|it| it.0.0 == node).map(|it| it.1);
-        let better_half = |of: fn(&Path) -> f64| {
+        let lower_median = |of: fn(&Path) -> f64| {
             let mut all = Vec::from_iter(paths().map(of));
             all.sort_by(f64::total_cmp);
             all.get(all.len().saturating_sub(1) / 2).copied()
         };
         Some(Member {
             name: self.names[&node].clone(),
-            round_trip_ms: better_half(|it| it.round_trip_ms)?,
-            loss_percent: better_half(|it| it.loss_percent)?,
+            round_trip_ms: lower_median(|it| it.round_trip_ms)?,
+            loss_percent: lower_median(|it| it.loss_percent)?,
             ..Member::default()
         })
     }
@@ -250,11 +258,11 @@ impl<R: Relay> Test<'_, R> {
         for flow @ (from, to) in flows {
             let Some(path) = self.paths.get(flow) else { continue };
             // The congestion window needs some round trips to grow, but the test's total time is limited.
-            let growing = Duration::from_secs_f64(20.0 * path.round_trip_ms / 1e3);
-            let time = time.max(growing.min(TRANSFERS_TIME / self.names.len() as u32));
+            let ramp_up = Duration::from_secs_f64(20.0 * path.round_trip_ms / 1e3);
+            let time = time.max(ramp_up.min(TRANSFERS_TIME / self.names.len() as u32));
             commands.push((*to, Command::Fetch(*from, time)));
         }
-        Ok(Vec::from_iter(self.caller.ask(commands).await?.into_iter().filter_map(|outcome| {
+        Ok(Vec::from_iter(self.caller.request(commands).await?.into_iter().filter_map(|outcome| {
             match outcome {
                 Some(Outcome::Rate(rate)) => {
                     rate.filter(|it| *it > 0.0).map(|it| f64::from(it) * 8e-6)
@@ -322,7 +330,7 @@ impl<R: Relay> Test<'_, R> {
 
     /// Fails if the hub has dropped out, because every transfer would then fail.
     async fn check_hub(&self, hub: NodeId) -> Result<(), AttachError> {
-        let answer = self.caller.ask(vec![(hub, Command::Levels)]).await?.pop().flatten();
+        let answer = self.caller.request(vec![(hub, Command::Levels)]).await?.pop().flatten();
         answer.map(drop).ok_or_else(|| {
             let name = &self.names[&hub];
             AttachError::Unreachable(format!(
@@ -359,9 +367,9 @@ impl<R: Relay> Test<'_, R> {
                     self.rates(&[(*anchor, hub), (hub, *node)], self.transfer_time()).await?;
                 // On a shared medium both transfers slow down. If only one does, its acknowledgements have queued
                 // behind the other.
-                let kept =
+                let rate_fractions =
                     <[f64; 2]>::try_from(both).ok().map(|it| [it[0] / sends, it[1] / receives]);
-                if kept
+                if rate_fractions
                     .is_some_and(|[one, other]| one + other < SHARED_BELOW && one.max(other) < 0.9)
                 {
                     sharing.push((*node, *receives));

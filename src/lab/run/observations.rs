@@ -14,7 +14,7 @@ use crate::protocol::time::Time;
 use crate::protocol::version::VersionVector;
 
 /// The state of one run, shared by the driver, the clients and the nodes' observers.
-pub(in crate::lab) struct Notes {
+pub(in crate::lab) struct RunState {
     pub(in crate::lab) run: usize,
     pub(in crate::lab) workload: Workload,
     /// The planned writes. None is issued at a node that `--down` stops.
@@ -30,7 +30,7 @@ pub(in crate::lab) struct Notes {
     start: Mutex<Time>,
 }
 
-impl Notes {
+impl RunState {
     pub(in crate::lab) fn new(point: &Point, run: usize) -> Self {
         let (nodes, has_joiner) = (point.configuration.nodes, point.conditions.joiner.is_some());
         let mut writers: Vec<_> = (0..nodes - usize::from(has_joiner)).collect();
@@ -40,7 +40,7 @@ impl Notes {
         writers.sort_unstable();
         let mut workload = point.config.workload(writers.len(), run);
         let [mut plan, mut reads] = match point.conditions.workload {
-            Some(mix) => mix.divide(&workload, point.zipf_ranks),
+            Some(mix) => mix.plan_operations(&workload, point.zipf_ranks),
             None => [workload.plan(), Vec::new()],
         };
         for write in plan.iter_mut().chain(&mut reads) {
@@ -81,7 +81,7 @@ impl Notes {
         shard: ShardId,
         vector: &VersionVector,
     ) {
-        self.recorder.holds(node, shard, vector, self.elapsed(now));
+        self.recorder.record_vector(node, shard, vector, self.elapsed(now));
     }
 
     pub(in crate::lab) fn observe(&self, node: usize, now: Time, event: &Event) {

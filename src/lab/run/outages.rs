@@ -48,28 +48,32 @@ impl Outages {
     }
 
     /// Whether a node has not failed, and is not expected to.
-    pub(in crate::lab) fn spares(&self, node: usize) -> bool {
+    pub(in crate::lab) fn stays_up(&self, node: usize) -> bool {
         self.0.lock().iter().all(|(victim, _)| *victim != node)
     }
 
     /// Applies the faults on schedule, until the last failure or recovery. Returns the most voters of one shard that
     /// were down at once.
-    pub(in crate::lab) async fn apply(&self, bed: &impl Testbed, placement: &Placement) -> usize {
+    pub(in crate::lab) async fn apply(
+        &self,
+        testbed: &impl Testbed,
+        placement: &Placement,
+    ) -> usize {
         let changes = |(_, it): &(usize, Fault)| [it.start, it.end().unwrap_or(it.start)];
         let times: BTreeSet<_> = self.0.lock().iter().flat_map(changes).collect();
-        let (began, mut voters_down) = (bed.now(), placement.voters_down(bed));
+        let (began, mut voters_down) = (testbed.now(), placement.voters_down(testbed));
         for at in times {
-            bed.sleep_until(began + at).await;
-            let (mut faults, mut primary) = (self.0.lock(), placement.shards[0].primary(bed));
+            testbed.sleep_until(began + at).await;
+            let (mut faults, mut primary) = (self.0.lock(), placement.shards[0].primary(testbed));
             for (victim, _) in
                 faults.iter_mut().filter(|(_, it)| it.start == at && it.node.is_none())
             {
                 *victim = primary.take().unwrap_or(*victim);
             }
             for (victim, _) in faults.iter().filter(|it| changes(it).contains(&at)) {
-                bed.silence(*victim, is_down(&faults, *victim, at));
+                testbed.silence(*victim, is_down(&faults, *victim, at));
             }
-            voters_down = voters_down.max(placement.voters_down(bed));
+            voters_down = voters_down.max(placement.voters_down(testbed));
         }
         voters_down
     }

@@ -50,7 +50,7 @@ pub(crate) struct Store {
     pub(crate) name: String,
     servers: Vec<Client>,
     /// The URLs without their passwords.
-    pub(crate) shown: Vec<String>,
+    pub(crate) redacted_urls: Vec<String>,
 }
 
 /// Errors never quote a URL, which may hold a password.
@@ -65,7 +65,7 @@ impl FromStr for Store {
         };
         let is_name = |name: &str| !name.is_empty() && !name.contains("://");
         let (name, urls) = text.split_once('=').filter(|it| is_name(it.0)).ok_or_else(expected)?;
-        let (mut servers, mut shown) = (Vec::new(), Vec::new());
+        let (mut servers, mut redacted_urls) = (Vec::new(), Vec::new());
         let mut addresses = Vec::new();
         for url in urls.split(',').map(str::trim) {
             let url =
@@ -87,10 +87,10 @@ impl FromStr for Store {
                 None => url.set_username(""),
             };
             hidden.map_err(|()| expected())?;
-            shown.push(url.to_string());
+            redacted_urls.push(url.to_string());
         }
         (servers.len() > 1)
-            .then(|| Self { name: name.to_owned(), servers, shown })
+            .then(|| Self { name: name.to_owned(), servers, redacted_urls })
             .ok_or_else(expected)
     }
 }
@@ -168,7 +168,7 @@ impl Store {
             Some("NOAUTH") => "give the password as in redis://:PASSWORD@HOST",
             _ => "check that it runs, and its URL",
         };
-        printable(&format!("{}: {error}; {advice}", self.shown[server]))
+        printable(&format!("{}: {error}; {advice}", self.redacted_urls[server]))
     }
 }
 
@@ -219,9 +219,8 @@ impl Trial<'_> {
             let written: Vec<_> =
                 writing.into_iter().map(|it| it.join().expect("no panic")).collect();
             let written: Result<(), _> = written.into_iter().collect();
-            let patience =
-                if written.is_ok() { self.point.config.deadline } else { Duration::ZERO };
-            self.end.get_or_init(|| Instant::now() + patience);
+            let timeout = if written.is_ok() { self.point.config.deadline } else { Duration::ZERO };
+            self.end.get_or_init(|| Instant::now() + timeout);
             written.and(polling.into_iter().map(|it| it.join().expect("no panic")).collect())
         })
     }
@@ -257,18 +256,18 @@ impl Trial<'_> {
         mut connection: Connection,
         issued: &Receiver<(usize, Duration)>,
     ) -> Result<Vec<Sighting>, String> {
-        let (mut sightings, mut open) =
+        let (mut sightings, mut pending) =
             (vec![Sighting::default(); self.plan.len()], VecDeque::new());
         while self.end.get().is_none_or(|end| Instant::now() < *end) {
-            if open.is_empty() {
+            if pending.is_empty() {
                 let Ok(first) = issued.recv() else { break };
-                open.push_back(first);
+                pending.push_back(first);
             } else {
                 thread::sleep(POLL_PAUSE);
             }
-            open.extend(issued.try_iter());
+            pending.extend(issued.try_iter());
             let (polled, mut gets) =
-                (open.drain(..open.len().min(POLLED_MAX)).collect::<Vec<_>>(), redis::pipe());
+                (pending.drain(..pending.len().min(POLLED_MAX)).collect::<Vec<_>>(), redis::pipe());
             for (write, _) in &polled {
                 gets.get(self.key(*write));
             }
@@ -283,7 +282,7 @@ impl Trial<'_> {
                         Some((now, now.saturating_sub(sighting.missed.unwrap_or(issued))));
                 } else {
                     sighting.missed = Some(began);
-                    open.push_back((write, issued));
+                    pending.push_back((write, issued));
                 }
             }
         }
@@ -306,23 +305,23 @@ impl Trial<'_> {
     }
 
     fn evaluate(&self, run: usize, sightings: &[Vec<Sighting>], seconds: f64) -> Run {
-        let end = NodeEnd {
+        let empty_state = NodeEnd {
             stamps: vec![None; self.plan.len()],
             digest_hash: <_>::default(),
             fingerprint: <_>::default(),
         };
-        let (mut ends, mut gaps) = (vec![end; 1 + sightings.len()], Vec::new());
+        let (mut final_states, mut gaps) = (vec![empty_state; 1 + sightings.len()], Vec::new());
         for (write, acked) in
             self.acks.iter().enumerate().filter_map(|(write, at)| Some((write, *at.get()?)))
         {
             self.recorder.acked(write, STAMP, acked);
             self.recorder.seen(0, write, STAMP, acked);
-            ends[0].stamps[write] = Some(STAMP);
+            final_states[0].stamps[write] = Some(STAMP);
             for (server, sighting) in (1..).zip(sightings).map(|(server, all)| (server, all[write]))
             {
                 if let Some((at, gap)) = sighting.seen {
                     self.recorder.seen(server, write, STAMP, at);
-                    ends[server].stamps[write] = Some(STAMP);
+                    final_states[server].stamps[write] = Some(STAMP);
                     gaps.push(gap);
                 }
             }
@@ -333,11 +332,11 @@ impl Trial<'_> {
             .iter()
             .map(|it| it.get_connection_info().addr().to_string())
             .collect();
-        let (ends, costs) =
-            (ends.into_iter().map(Some).collect(), Costs { seconds, ..Costs::default() });
-        let observed = Observed { ends, costs, peers, ..Observed::default() };
+        let (final_states, costs) =
+            (final_states.into_iter().map(Some).collect(), Costs { seconds, ..Costs::default() });
+        let observed = Observed { final_states, costs, peers, ..Observed::default() };
         let mut run = Run::new(self.point, run, &self.recorder, observed);
-        run.detail.measures.note_resolution(gaps);
+        run.detail.measures.record_resolution(gaps);
         (run.result.messages_per_write, run.result.bytes_per_write) = (f64::NAN, f64::NAN);
         run
     }

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_come_in_order_whatever_takes_long() {
+    fn results_arrive_in_order_despite_uneven_job_times() {
         let mut seen = Vec::new();
         let job = |number: u64| {
             (0..(number % 7) * 1_000).for_each(|more| _ = std::hint::black_box(more));
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn who_breaks_off_ends_the_jobs() {
+    fn a_break_stops_the_remaining_jobs() {
         let mut seen = 0;
         in_order(
             u64::MAX,

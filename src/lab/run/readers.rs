@@ -2,13 +2,13 @@
 
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::results::hosts::Hosts;
-use crate::lab::results::placement::Holders;
+use crate::lab::results::placement::ShardNodes;
 
 /// The running nodes that have the role now. During a failover, the backups stand in for the primary. A local read in a
 /// shard without backups goes to any replica.
-pub(super) fn with_role(hosts: &impl Hosts, shard: &Holders, role: ReadAt) -> Vec<usize> {
+pub(super) fn with_role(hosts: &impl Hosts, shard: &ShardNodes, role: ReadAt) -> Vec<usize> {
     let role_of = |node| {
-        let status = hosts.look(node, shard.id, |it, _| it.strong_status());
+        let status = hosts.with_shard(node, shard.id, |it, _| it.strong_status());
         match status.filter(|it| it.voter.is_some()) {
             Some(status) if status.primary == hosts.id(node) => ReadAt::Primary,
             Some(_) => ReadAt::Backup,

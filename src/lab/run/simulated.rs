@@ -21,7 +21,7 @@ use crate::lab::results::finished::Run;
 use crate::lab::results::hosts::Hosts;
 use crate::lab::results::result::RunResult;
 use crate::lab::run::driver;
-use crate::lab::run::observations::Notes;
+use crate::lab::run::observations::RunState;
 use crate::lab::run::testbed::{RunError, Testbed, value_in};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::StoredTable;
@@ -45,25 +45,25 @@ pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize
 }
 
 pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> {
-    let notes = Notes::new(point, run);
+    let run_state = RunState::new(point, run);
     let state = State {
-        rig: rig(point, notes.workload.seed),
+        rig: rig(point, run_state.workload.seed),
         layout: point.layout().unwrap_or(Layout::ONE),
-        numbers: 0,
+        last_number: 0,
         waiting: BTreeMap::new(),
         replies: BTreeMap::new(),
         copies: BTreeMap::new(),
     };
-    let bed = Simulated { point, notes: &notes, state: RefCell::new(state) };
+    let testbed = Simulated { point, run_state: &run_state, state: RefCell::new(state) };
     let woken = Arc::new(Woken::default());
     let (waker, mut measured) =
-        (Waker::from(Arc::clone(&woken)), Box::pin(driver::measure(&bed, point, &notes)));
+        (Waker::from(Arc::clone(&woken)), Box::pin(driver::measure(&testbed, point, &run_state)));
     loop {
         if let Poll::Ready(run) = measured.as_mut().poll(&mut Context::from_waker(&waker)) {
             return run;
         }
         while !woken.0.swap(false, Ordering::Relaxed) {
-            bed.state.borrow_mut().advance(&notes);
+            testbed.state.borrow_mut().advance(&run_state);
         }
     }
 }
@@ -92,7 +92,7 @@ fn rig(point: &Point, seed: u64) -> Rig {
         layout: point.layout(),
         overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
         orders_some_reads: !point.conditions.counts_reads(),
-        founders: point.founders(),
+        founders: point.initial_nodes(),
         restarts: point.conditions.joiner.is_some(),
         decides_locally: point.conditions.workload == Some(Mix::Append),
     };
@@ -124,7 +124,7 @@ struct State {
     rig: Rig,
     layout: Layout,
     /// The last number given to a request or a wait.
-    numbers: u64,
+    last_number: u64,
     waiting: BTreeMap<(Awaited, u64), Waker>,
     replies: BTreeMap<Token, Reply>,
     /// Each open `WAIT`.
@@ -133,26 +133,26 @@ struct State {
 
 impl State {
     /// Makes one step, or advances to the first timer.
-    fn advance(&mut self, notes: &Notes) {
+    fn advance(&mut self, run_state: &RunState) {
         let Some(&(Awaited::Time(end), _)) = self.waiting.keys().next() else {
             unreachable!("every wait of the driver has a deadline");
         };
         match self.rig.step(end) {
-            Some(node) => self.hear(notes, node),
+            Some(node) => self.process_output(run_state, node),
             None => wake(&mut self.waiting, Awaited::Time(end)),
         }
     }
 
     /// Processes the events and replies from a node's last step, and wakes the clients that wait for them.
-    fn hear(&mut self, notes: &Notes, node: usize) {
+    fn process_output(&mut self, run_state: &RunState, node: usize) {
         let now = self.rig.now();
         for id in self.layout.ids() {
             if let Some(shard) = self.rig.shard(node, id) {
-                notes.observe_vector(node, now, id, shard.vector());
+                run_state.observe_vector(node, now, id, shard.vector());
             }
         }
-        self.rig.hear(|heard| match heard {
-            Heard::Event(node, event) => notes.observe(node, now, event),
+        self.rig.hear(|output| match output {
+            Heard::Event(node, event) => run_state.observe(node, now, event),
             Heard::Reply(token, reply) => {
                 self.replies.insert(token, reply);
                 wake(&mut self.waiting, Awaited::Reply(token));
@@ -174,22 +174,22 @@ fn wake(waiting: &mut BTreeMap<(Awaited, u64), Waker>, awaited: Awaited) {
 
 struct Simulated<'a> {
     point: &'a Point,
-    notes: &'a Notes,
+    run_state: &'a RunState,
     state: RefCell<State>,
 }
 
 impl Simulated<'_> {
     fn next_number(&self) -> u64 {
         let mut state = self.state.borrow_mut();
-        state.numbers += 1;
-        state.numbers
+        state.last_number += 1;
+        state.last_number
     }
 
-    async fn wait<T>(&self, awaited: Awaited, look: impl Fn(&mut State) -> Option<T>) -> T {
+    async fn wait<T>(&self, awaited: Awaited, check: impl Fn(&mut State) -> Option<T>) -> T {
         let number = self.next_number();
         let poll = |context: &mut Context<'_>| {
             let mut state = self.state.borrow_mut();
-            let Some(found) = look(&mut state) else {
+            let Some(found) = check(&mut state) else {
                 state.waiting.insert((awaited, number), context.waker().clone());
                 return Poll::Pending;
             };
@@ -202,7 +202,7 @@ impl Simulated<'_> {
     fn act(&self, node: usize, act: impl FnOnce(&mut Rig)) {
         let mut state = self.state.borrow_mut();
         act(&mut state.rig);
-        state.hear(self.notes, node);
+        state.process_output(self.run_state, node);
     }
 
     async fn write(&self, node: usize, name: &[u8], key: &[u8], value: &[u8]) -> Option<Written> {
@@ -210,9 +210,9 @@ impl Simulated<'_> {
         Some(Written { shard: self.state.borrow().layout.shard_of(key), stamp, dot })
     }
 
-    async fn request(&self, node: usize, words: &[&[u8]]) -> Reply {
+    async fn request(&self, node: usize, arguments: &[&[u8]]) -> Reply {
         let token = Token(self.next_number());
-        self.act(node, |rig| rig.submit(node, token, words));
+        self.act(node, |rig| rig.submit(node, token, arguments));
         self.wait(Awaited::Reply(token), |state| state.replies.remove(&token)).await
     }
 }
@@ -230,14 +230,14 @@ impl Hosts for Simulated<'_> {
         self.point.layout().and_then(|_| self.state.borrow().rig.table(node))
     }
 
-    fn look<T>(
+    fn with_shard<T>(
         &self,
         node: usize,
         shard: ShardId,
-        look: impl FnOnce(&Shard, Time) -> T,
+        read: impl FnOnce(&Shard, Time) -> T,
     ) -> Option<T> {
         let state = self.state.borrow();
-        Some(look(state.rig.shard(node, shard)?, state.rig.now()))
+        Some(read(state.rig.shard(node, shard)?, state.rig.now()))
     }
 }
 
@@ -280,17 +280,17 @@ impl Testbed for Simulated<'_> {
     /// Queries the peers as a server does. At a node that lacks the shard, a round trip to a replica is added.
     async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]) {
         let is_holder = |it: &&usize| {
-            self.look(**it, written.shard, |shard, _| shard.holds(written.dot)) == Some(true)
+            self.with_shard(**it, written.shard, |shard, _| shard.holds(written.dot)) == Some(true)
         };
-        let asker = *[node].iter().chain(replicas).find(is_holder).unwrap_or(&replicas[0]);
+        let querying_node = *[node].iter().chain(replicas).find(is_holder).unwrap_or(&replicas[0]);
         let (token, mut is_enough) = (Token(self.next_number()), false);
         while !is_enough {
             {
                 let state = &mut *self.state.borrow_mut();
                 let copies =
                     state.copies.entry(token).or_insert_with(|| Copies::new(token, written.dot));
-                state.rig.ask(asker, written.shard, copies);
-                state.hear(self.notes, asker);
+                state.rig.ask(querying_node, written.shard, copies);
+                state.process_output(self.run_state, querying_node);
             }
             let enough =
                 |state: &mut State| (state.copies[&token].confirmed() >= count).then_some(true);
@@ -301,7 +301,8 @@ impl Testbed for Simulated<'_> {
             is_enough = future::or(self.wait(Awaited::Reply(token), enough), late).await;
         }
         self.state.borrow_mut().copies.remove(&token);
-        let trip = (asker != node).then(|| self.state.borrow_mut().rig.round_trip(node, asker));
+        let trip = (querying_node != node)
+            .then(|| self.state.borrow_mut().rig.round_trip(node, querying_node));
         self.sleep(trip.unwrap_or(Duration::ZERO)).await;
     }
 

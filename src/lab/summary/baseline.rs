@@ -116,7 +116,7 @@ impl Baseline {
         let detail = &Detail::default();
         let pair = |(group, now): (Vec<&RunResult>, _)| {
             let same: Vec<_> =
-                self.like(group[0], detail).into_iter().map(|old| old.result).collect();
+                self.matching_runs(group[0], detail).into_iter().map(|old| old.result).collect();
             Some(Match { now, before: summarised(&same).into_iter().next()? })
         };
         grouped(runs).into_iter().zip(summarised(runs)).map(pair).collect()
@@ -169,7 +169,7 @@ impl Baseline {
         };
         if point.conditions.joiner == Some(Joiner::Returning)
             && self.runs.iter().any(had_voter)
-            && std::mem::take(&mut point.has_latecomer)
+            && std::mem::take(&mut point.has_late_joiner)
         {
             notes.push("As in the baseline, the returning node votes. Without --baseline it does not, like the new node.");
         }
@@ -181,20 +181,20 @@ impl Baseline {
     }
 
     /// Returns the baseline's runs with the same parameters.
-    pub(in crate::lab) fn like(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
-        let same = self.with(run, detail);
+    pub(in crate::lab) fn matching_runs(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
+        let same = self.runs_with(run, detail);
         if !same.is_empty() {
             return same;
         }
-        self.with(run, &Detail { conditions: detail.conditions.as_of_0_4(), ..detail.clone() })
+        self.runs_with(run, &Detail { conditions: detail.conditions.as_of_0_4(), ..detail.clone() })
     }
 
-    fn with(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
+    fn runs_with(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
         let missed = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
         let earlier = || {
-            self.runs
-                .iter()
-                .filter(|old| old.detail.is_like(detail) && missed(run) == missed(&old.result))
+            self.runs.iter().filter(|old| {
+                old.detail.has_same_settings(detail) && missed(run) == missed(&old.result)
+            })
         };
         // An exact name wins: a baseline can hold one file under two spellings.
         let is_exact = earlier().any(|old| old.result.profile == run.profile);
@@ -214,7 +214,7 @@ pub(crate) fn adopt_load(
     config: &mut CompareConfig,
     axes: &Axes,
     baseline: &[Run],
-    is_typed: impl Fn(&str) -> bool,
+    is_set_by_user: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let is_alike = |run: &&Run| {
         let conditions = &run.detail.conditions;
@@ -224,8 +224,9 @@ pub(crate) fn adopt_load(
     let mut changed = Vec::new();
     let mut adopt = |flag: &str, own: f64, of: &dyn Fn(&Run) -> Option<f64>| {
         // A report with only the stable fields has 0 for the others.
-        let told = || baseline.iter().filter(is_alike).filter_map(of).filter(|it| *it > 0.0);
-        let other = told().next().filter(|_| !is_typed(flag) && told().all(|it| it != own));
+        let recorded = || baseline.iter().filter(is_alike).filter_map(of).filter(|it| *it > 0.0);
+        let other =
+            recorded().next().filter(|_| !is_set_by_user(flag) && recorded().all(|it| it != own));
         changed.extend(other.map(|it| format!("--{flag} {it}")));
         other.unwrap_or(own)
     };
@@ -265,7 +266,7 @@ impl Match {
 
 impl Change {
     pub(in crate::lab) fn between(now: Spread, before: Spread) -> Self {
-        let apart = |low: Spread, high: Spread| match (low.max, high.min) {
+        let is_below = |low: Spread, high: Spread| match (low.max, high.min) {
             (Some(low), Some(high)) => low < high,
             (Some(_), None) => true,
             (None, _) => false,
@@ -273,7 +274,7 @@ impl Change {
         let runs = now.n.min(before.n);
         Change {
             ratio: ratio(now.median, before.median),
-            clear: runs >= RUNS_CLEAR && (apart(now, before) || apart(before, now)),
+            clear: runs >= RUNS_CLEAR && (is_below(now, before) || is_below(before, now)),
         }
     }
 }
@@ -291,7 +292,7 @@ mod tests {
     /// 2.5 and clear. Against 300, 500 and 600 it is as large but not clear, since both have a run
     /// at 300.
     #[test]
-    fn a_difference_is_clear_if_the_runs_do_not_touch() {
+    fn a_difference_is_clear_if_the_ranges_do_not_overlap() {
         let runs = |factors: [u64; 3]| -> Vec<RunResult> {
             factors.iter().enumerate().map(|(run, factor)| sample_run(run, *factor)).collect()
         };
@@ -313,7 +314,7 @@ mod tests {
     /// A configuration that the baseline does not have has no match; ninety-nine samples are too
     /// few, one hundred enough.
     #[test]
-    fn what_cannot_be_compared_is_said() {
+    fn missing_configurations_and_small_samples_are_reported() {
         let baseline = Baseline::of(vec![sample_run(0, 1)]);
         let larger = RunResult { nodes: 5, ..sample_run(0, 1) };
         assert_eq!(baseline.matches(&[larger]), [None]);

@@ -7,14 +7,14 @@ use crate::lab::results::result::Percentiles;
 use crate::lab::summary::row::Row;
 
 pub(in crate::lab) fn acknowledged(row: &Row) -> Vec<(f64, f64)> {
-    or_known(pooled(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
+    or_percentiles(pooled(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
 }
 
 /// Returns the cumulative distribution of the convergence time. Plot data covers only acknowledged writes, so the curve
 /// ends at their share.
 pub(in crate::lab) fn converged(row: &Row) -> Vec<(f64, f64)> {
     let acked = |run: &Run| run.result.acked as f64 / run.result.writes.max(1) as f64;
-    or_known(pooled(row, |it| &it.issue_to_all_ms, acked), row.totals.issue_to_all_ms)
+    or_percentiles(pooled(row, |it| &it.issue_to_all_ms, acked), row.totals.issue_to_all_ms)
 }
 
 /// The share of other peers that an acknowledged write has reached.
@@ -57,7 +57,7 @@ fn pooled(row: &Row, pick: fn(&Plots) -> &Vec<f64>, share: fn(&Run) -> f64) -> V
 }
 
 /// Falls back to the summary's four percentiles if there is no plot data.
-fn or_known(curve: Vec<(f64, f64)>, times: Percentiles) -> Vec<(f64, f64)> {
+fn or_percentiles(curve: Vec<(f64, f64)>, times: Percentiles) -> Vec<(f64, f64)> {
     if !curve.is_empty() {
         return curve;
     }

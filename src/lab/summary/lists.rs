@@ -47,7 +47,7 @@ const LISTS: [List; 17] = [
 impl List {
     /// Returns the lists with more than one value in `rows`. The cluster size is left out if it just follows the number
     /// of voters.
-    pub(in crate::lab) fn among(rows: &[&Row]) -> Vec<Self> {
+    pub(in crate::lab) fn varied_in(rows: &[&Row]) -> Vec<Self> {
         let all_vote =
             rows.iter().all(|it| it.totals.conditions.voters_wanted == Some(it.summary.nodes));
         let lists = LISTS.into_iter().filter(|list| !(all_vote && *list == SIZE));
@@ -61,7 +61,7 @@ impl List {
             Self::Mode => Some(row.level()),
             Self::Profile | Self::Number(Swept::Nodes) if conditions.store.is_some() => None,
             Self::Voters => conditions.voters_wanted.map(|it| counted(it, "voter")),
-            Self::Strategy => (!row.is_strong() && conditions.outsider().is_none())
+            Self::Strategy => (!row.is_strong() && conditions.external_system().is_none())
                 .then(|| row.method().to_string()),
             Self::Profile => Some(printable(&row.summary.profile)),
             Self::Topology => row.names_topology.then(|| conditions.topology.to_string()),
@@ -87,8 +87,8 @@ impl List {
     }
 
     /// If the list has exactly `compare`'s two default values, returns the one that an answer reports on.
-    pub(in crate::lab) fn usual(self, rows: &[&Row]) -> Option<&'static str> {
-        let [usual, other] = match self {
+    pub(in crate::lab) fn primary_default(self, rows: &[&Row]) -> Option<&'static str> {
+        let [primary_default, other] = match self {
             Self::Mode => ["eventual", "strong"],
             Self::Strategy => ["eager+push-pull", "push-pull"],
             Self::Profile => ["lan", "loopback"],
@@ -97,6 +97,7 @@ impl List {
             _ => return None,
         };
         let values = self.values(rows);
-        (values == [usual, other] || values == [other, usual]).then_some(usual)
+        (values == [primary_default, other] || values == [other, primary_default])
+            .then_some(primary_default)
     }
 }

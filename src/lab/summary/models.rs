@@ -46,9 +46,9 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
         ),
     ];
     let named = listed(all.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()), "and");
-    let models = (!named.is_empty())
+    let mismatch = (!named.is_empty())
         .then(|| format!("These are different experiments: they differ in {named}."));
-    models
+    mismatch
         .into_iter()
         .chain(
             (one.has_repeated_values() || other.has_repeated_values())

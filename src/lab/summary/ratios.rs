@@ -26,19 +26,19 @@ pub(in crate::lab) struct Pair {
 impl Pair {
     pub(in crate::lab) fn new(now: &Row, before: &Row) -> Self {
         let differ = now.runs[0].detail.reached_by != before.runs[0].detail.reached_by;
-        let [now_then, before_then] =
+        let [now_by_stamp, before_by_stamp] =
             [now, before].map(|it| differ.then(|| it.by_stamp()).flatten());
         Self {
-            is_by_stamp: now_then.is_some() || before_then.is_some(),
-            now: now_then.unwrap_or_else(|| now.clone()),
-            before: before_then.unwrap_or_else(|| before.clone()),
+            is_by_stamp: now_by_stamp.is_some() || before_by_stamp.is_some(),
+            now: now_by_stamp.unwrap_or_else(|| now.clone()),
+            before: before_by_stamp.unwrap_or_else(|| before.clone()),
         }
     }
 
     /// Returns the caveats on this pair's ratios.
     pub(in crate::lab) fn notes(&self) -> impl Iterator<Item = String> {
-        let models = super::models::differences(&self.now.runs[0], &self.before.runs[0]);
-        models.into_iter().chain(self.is_by_stamp.then(|| BY_STAMP.to_owned()))
+        let mismatches = super::models::differences(&self.now.runs[0], &self.before.runs[0]);
+        mismatches.into_iter().chain(self.is_by_stamp.then(|| BY_STAMP.to_owned()))
     }
 
     /// Formats the ratio of one metric. An incomplete row would look faster and cheaper, so it has no ratio.
@@ -75,22 +75,26 @@ impl Ratios {
             BTreeSet::from_iter(rows.iter().flat_map(|it| &it.totals.conditions.program)).len()
         };
         let are_versions = (programs(a), programs(b)) == (1, 1);
-        let terms = |row: &Row, mut conditions: Conditions| {
+        let match_key = |row: &Row, mut conditions: Conditions| {
             conditions.program.iter_mut().filter(|_| are_versions).for_each(String::clear);
             (row.totals.clock, row.shape(), conditions)
         };
-        let is_like = |one: &Row, other: &Row, spelled: fn(&Conditions) -> Conditions| {
+        let is_match = |one: &Row, other: &Row, normalize: fn(&Conditions) -> Conditions| {
             one.summary.name() == other.summary.name()
-                && terms(one, spelled(&one.totals.conditions))
-                    == terms(other, spelled(&other.totals.conditions))
+                && match_key(one, normalize(&one.totals.conditions))
+                    == match_key(other, normalize(&other.totals.conditions))
                 && axes.iter().all(|axis| one.value(**axis) == other.value(**axis))
         };
         let mut notes = BTreeSet::new();
         let line = |row: &Row| {
-            let find = |spelled| a.iter().find(|it| is_like(it, row, spelled));
+            let find = |normalize| a.iter().find(|it| is_match(it, row, normalize));
             let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_of_0_4))?;
-            let name =
-                format!("{}: {}{}", row.setting(), row.variant(), row.mark().max(earlier.mark()));
+            let name = format!(
+                "{}: {}{}",
+                row.setting(),
+                row.variant(),
+                row.incomplete_suffix().max(earlier.incomplete_suffix())
+            );
             let pair = Pair::new(row, earlier);
             notes.extend(pair.notes());
             Some([name].into_iter().chain(columns.iter().map(|it| pair.cell(it))).collect())

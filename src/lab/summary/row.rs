@@ -68,11 +68,11 @@ pub(in crate::lab) struct Totals {
 impl Row {
     /// Groups runs, in the order in which each configuration first occurs.
     pub(crate) fn group(runs: &[Run]) -> Vec<Self> {
-        let groups = groups_of(runs.iter().cloned(), Run::repeats);
+        let groups = groups_of(runs.iter().cloned(), Run::is_same_row);
         let has_clocks = runs.iter().any(|run| run.detail.clock != Clock::default());
         let has_topologies =
             runs.iter().any(|run| run.detail.conditions.topology != Topology::Mesh);
-        let swept = Swept::among(runs);
+        let swept = Swept::varied_in(runs);
         groups.into_iter().map(|runs| Self::new(runs, has_clocks, has_topologies, &swept)).collect()
     }
 
@@ -81,7 +81,7 @@ impl Row {
         let details = || runs.iter().map(|run| &run.detail);
         let busy_percent = details().filter_map(|it| it.busy_percent).reduce(f64::max);
         let Run { result: first, detail: Detail { conditions, .. }, .. } = &runs[0];
-        let measures = Measures::over(&details().map(|it| it.measures).collect::<Vec<_>>());
+        let measures = Measures::combine(&details().map(|it| it.measures).collect::<Vec<_>>());
         let saturation = warnings::saturation(&runs[0], &summary, busy_percent, &measures);
         let shortfall = warnings::shortfall(&runs);
         let unanswered = measures.reads_unanswered.filter(|it| *it > 0).zip(measures.reads);
@@ -114,7 +114,7 @@ impl Row {
                 .collect(),
             stale_reads: details().filter_map(|it| it.stale_reads).reduce(StaleReads::plus),
             inversions: details().filter_map(|it| it.inversions).reduce(Inversions::plus),
-            layout: Footprint::over(
+            layout: Footprint::combine(
                 &details().filter_map(|it| it.layout.as_ref()).collect::<Vec<_>>(),
             ),
         };
@@ -149,7 +149,7 @@ impl Row {
     pub(in crate::lab) fn level(&self) -> String {
         let level =
             Level { mode: self.summary.consistency, guarantee: self.totals.conditions.guarantee };
-        self.totals.conditions.outsider().map_or(level.to_string(), printable)
+        self.totals.conditions.external_system().map_or(level.to_string(), printable)
     }
 
     pub(in crate::lab) fn value(&self, axis: Swept) -> Option<f64> {
@@ -201,7 +201,7 @@ impl Row {
     /// The variant without its layout, and `without` one of its axes.
     pub(in crate::lab) fn label(&self, without: Option<Swept>) -> String {
         let conditions @ Conditions { topology, joiner, .. } = &self.totals.conditions;
-        let mut parts = vec![match self.is_strong() || conditions.outsider().is_some() {
+        let mut parts = vec![match self.is_strong() || conditions.external_system().is_some() {
             true => self.level(),
             false => format!("{} {}{}", self.level(), self.method(), self.clock_suffix()),
         }];
@@ -252,7 +252,7 @@ impl Row {
         let percent = |Run { result, .. }: &Run| {
             Some(100.0 * result.conflicts as f64 / result.writes.max(1) as f64)
         };
-        match self.totals.conditions.outsider() {
+        match self.totals.conditions.external_system() {
             Some(_) => Spread::default(),
             None => pooled(&self.runs, percent),
         }
@@ -318,7 +318,7 @@ impl Row {
     }
 
     /// Returns the suffix that marks an incomplete row's name.
-    pub(in crate::lab) fn mark(&self) -> &'static str {
+    pub(in crate::lab) fn incomplete_suffix(&self) -> &'static str {
         if self.totals.complete { "" } else { " (incomplete)" }
     }
 }
@@ -358,8 +358,8 @@ pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
         }
         _ => caveat.clone(),
     };
-    let sentence = |(caveat, those): (String, Vec<(&String, &Row)>)| {
-        let names: Vec<_> = those.iter().map(|(_, row)| name(row)).collect();
+    let sentence = |(caveat, affected): (String, Vec<(&String, &Row)>)| {
+        let names: Vec<_> = affected.iter().map(|(_, row)| name(row)).collect();
         match names.len() == rows.len() {
             true => format!("Note: {caveat}."),
             false => format!("Note on {}: {caveat}.", names.join("; ")),

@@ -19,7 +19,7 @@ pub(in crate::lab) enum Swept {
 
 impl Swept {
     /// The axes that tell some of `runs` apart, or that are not at their default.
-    pub(in crate::lab) fn among(runs: &[Run]) -> Vec<Self> {
+    pub(in crate::lab) fn varied_in(runs: &[Run]) -> Vec<Self> {
         let is_named = |axis: &Self| {
             let first = runs.iter().find_map(|run| axis.value(run));
             // Classic rounds have a default fan-out of their own.

@@ -168,18 +168,18 @@ impl Threshold {
 
     /// Returns the rows to check, with their indexes. If there are user programs, Quorumor's rows are only a reference
     /// and are skipped, except for metrics that depend on keys and values, which a program does not get.
-    pub(in crate::lab) fn judged<'a>(
+    pub(in crate::lab) fn rows_to_check<'a>(
         &self,
         rows: &'a [Row],
     ) -> impl Iterator<Item = (usize, &'a Row)> {
         let is_program = |row: &Row| row.totals.conditions.program.is_some();
-        let judges_all = matches!(self.metric, Metric::BytesPerWrite | Metric::Conflicts)
+        let checks_all = matches!(self.metric, Metric::BytesPerWrite | Metric::Conflicts)
             || !rows.iter().any(is_program);
         // Rows without writes are skipped. If there are no others, they stay, so that the verdict is unknown.
         let lacks_writes = move |row: &Row| self.metric.lacks_writes(&row.summary);
         let all_lack = rows.iter().all(lacks_writes);
         rows.iter().enumerate().filter(move |(_, row)| {
-            (judges_all || is_program(row)) && lacks_writes(row) == all_lack
+            (checks_all || is_program(row)) && lacks_writes(row) == all_lack
         })
     }
 }
@@ -361,13 +361,13 @@ mod tests {
     }
 
     #[test]
-    fn a_load_without_writes_is_not_judged_on_their_times() {
+    fn write_times_are_not_checked_for_a_load_without_writes() {
         let reads = RunResult { writes: 0, nodes: 5, ..sample_run(0, 1) };
         let rows = Row::group(&[reads.clone().into(), sample_run(0, 1).into()]);
         let limit: Threshold = "p99>1ms".parse().unwrap();
-        assert_eq!(limit.judged(&rows).map(|it| it.0).collect::<Vec<_>>(), [1]);
+        assert_eq!(limit.rows_to_check(&rows).map(|it| it.0).collect::<Vec<_>>(), [1]);
         assert_eq!(
-            (limit.judged(&rows[..1]).count(), check("p99>1ms", reads)),
+            (limit.rows_to_check(&rows[..1]).count(), check("p99>1ms", reads)),
             (1, Finding::Unknown)
         );
     }

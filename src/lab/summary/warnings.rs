@@ -91,8 +91,8 @@ pub(in crate::lab) fn of_method(
 ) -> impl Iterator<Item = String> {
     let has_few =
         (1..SAMPLES_MIN).contains(&summary.writes) && run.detail.conditions.joiner.is_none();
-    let is_by_stamp =
-        run.detail.reached_by == ReachedBy::Stamp && run.detail.conditions.outsider().is_none();
+    let is_by_stamp = run.detail.reached_by == ReachedBy::Stamp
+        && run.detail.conditions.external_system().is_none();
     let all = [
         (is_by_stamp && summary.conflicts > 0).then(|| {
             "a write that lost a conflict counts as present wherever the winner is, as in all reports before \
@@ -234,7 +234,7 @@ mod tests {
             let mut run = Run::from(sample_run(0, 1));
             // One stalled packet changes nothing.
             let packets = [micros, 90_000, micros].map(Duration::from_micros).into_iter();
-            run.detail.measures.note_delays(packets.map(|it| (Duration::from_micros(250), it)));
+            run.detail.measures.record_delays(packets.map(|it| (Duration::from_micros(250), it)));
             run
         };
         for (micros, expected) in [

@@ -62,10 +62,10 @@ impl Answer {
         let figures = match view.topic.plot {
             Plot::Bars => Vec::new(),
             Plot::Waits => {
-                let hit = view.rows.iter().filter(|row| {
+                let with_faults = view.rows.iter().filter(|row| {
                     row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
                 });
-                keys.extend(hit.map(|row| (view.name(row), pen(row))));
+                keys.extend(with_faults.map(|row| (view.name(row), pen(row))));
                 vec![waits(&view.rows, &pen)]
             }
             Plot::Curves(axis, metrics) => sweep(axis, &curves, metrics),
@@ -81,7 +81,7 @@ impl Answer {
         let bars = view.rows.iter().filter(|_| curves.is_empty()).map(row).collect();
         let (title, text) = (format!("{tag}{}", view.title()), text.replace(" %", "\u{a0}%"));
         let has_set_up = !text.is_empty()
-            && view.rows.iter().all(|it| it.totals.conditions.outsider().is_none());
+            && view.rows.iter().all(|it| it.totals.conditions.external_system().is_none());
         let set_up = if has_set_up {
             crate::lab::summary::method::set_up(&view.rows)
         } else {
@@ -163,13 +163,21 @@ fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
         Figure { title: metric.title, caption, svg: chart.svg(size, x.clone(), y) }
     };
     let measured = metrics.iter().filter(|it| rows().any(|row| it.value(row).is_some()));
-    let grows = matches!(axis, Swept::Nodes | Swept::Missed);
+    let uses_log_scale = matches!(axis, Swept::Nodes | Swept::Missed);
     let figures = measured.map(|&metric| match metric.unit {
         "ms" => figure(metric, "ms (log scale)", true),
         "%" => figure(metric, "%", false),
-        "B" => figure(metric, if grows { "Bytes (log scale)" } else { "Bytes" }, grows),
+        "B" => figure(
+            metric,
+            if uses_log_scale { "Bytes (log scale)" } else { "Bytes" },
+            uses_log_scale,
+        ),
         _ if metric.title == criteria::ROUNDS.title => figure(metric, "Rounds", false),
-        _ => figure(metric, if grows { "Messages (log scale)" } else { "Messages" }, grows),
+        _ => figure(
+            metric,
+            if uses_log_scale { "Messages (log scale)" } else { "Messages" },
+            uses_log_scale,
+        ),
     });
     figures.collect()
 }

@@ -30,7 +30,7 @@ impl Drawing {
                 .map(|it| it.edges.clone())
                 .filter(|it| !it.is_empty())?,
         };
-        let nodes: Vec<_> = (0..count).map(|node| place(topology, node, count)).collect();
+        let nodes: Vec<_> = (0..count).map(|node| position(topology, node, count)).collect();
         let nodes: Vec<_> =
             nodes.iter().map(|(x, y)| ((x * 100.0) as i32, (y * 60.0) as i32)).collect();
         let line = |(one, other): &(usize, usize)| {
@@ -42,7 +42,7 @@ impl Drawing {
 }
 
 /// Returns a node's position in the unit square.
-fn place(topology: Topology, node: usize, count: usize) -> (f64, f64) {
+fn position(topology: Topology, node: usize, count: usize) -> (f64, f64) {
     let middle = |at: usize, of: usize| (at as f64 + 0.5) / of as f64;
     let on_circle = |at: usize, of: usize| {
         let (sin, cos) = (TAU * at as f64 / of as f64).sin_cos();
@@ -59,10 +59,10 @@ fn place(topology: Topology, node: usize, count: usize) -> (f64, f64) {
         Topology::Tree | Topology::Tree3 | Topology::Tree4 => {
             let branches = topology.branches().unwrap_or(2);
             let depth = |node: usize| (node * (branches - 1) + 1).ilog(branches);
-            let places = branches.pow(depth(node));
-            let first = (places - 1) / (branches - 1);
+            let level_width = branches.pow(depth(node));
+            let first = (level_width - 1) / (branches - 1);
             (
-                middle(node - first, places),
+                middle(node - first, level_width),
                 middle(depth(node) as usize, depth(count - 1) as usize + 1),
             )
         }

@@ -76,10 +76,11 @@ fn availability(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figure> {
         chart.add(Mark::Line(*pen), curve(|it| it.mean_percent));
         chart.add(Mark::Markers(*pen), curve(|it| it.mean_percent));
     }
-    let most = chart.values().0.into_iter().reduce(f64::max).filter(|most| *most > 0.0)?;
-    let mut x = Axis::linear("Nodes that fail at once", most);
-    if most <= 10.0 {
-        x.ticks = (0..=most as u32).map(f64::from).map(tick).collect();
+    let failures_max =
+        chart.values().0.into_iter().reduce(f64::max).filter(|failures_max| *failures_max > 0.0)?;
+    let mut x = Axis::linear("Nodes that fail at once", failures_max);
+    if failures_max <= 10.0 {
+        x.ticks = (0..=failures_max as u32).map(f64::from).map(tick).collect();
     }
     let rule = match panel.columns[0].0.is_strong() {
         true => "A shard needs a majority of its voters.",

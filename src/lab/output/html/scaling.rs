@@ -16,7 +16,7 @@ const NOTE: &str = "Nodes are processes on loopback, in memory. Replicated: ever
 impl Answer {
     pub(super) fn of_peak(report: &Report) -> Self {
         let rows = report.rows();
-        let (question, text) = throughput::ask(report, &rows);
+        let (question, text) = throughput::choose_and_answer(report, &rows);
         let (axis, position) = question.axis;
         let series = split_by(&rows, |Row { setup, .. }| {
             let size = match axis {
@@ -27,8 +27,8 @@ impl Answer {
         });
         let workloads = split_by(&rows, |it| it.setup.workload.to_string());
         let size = if workloads.len() == 3 { THIRD } else { HALF };
-        let figures = workloads.iter().map(|(_, own)| {
-            let (workload, mut chart) = (own[0].setup.workload, Chart::default());
+        let figures = workloads.iter().map(|(_, workload_rows)| {
+            let (workload, mut chart) = (workload_rows[0].setup.workload, Chart::default());
             for ((_, rows), pen) in series.iter().zip((0..).map(Pen)) {
                 let points = |rate: fn(&Row) -> Option<f64>| {
                     let rows = rows.iter().filter(|it| it.setup.workload == workload);
@@ -44,8 +44,8 @@ impl Answer {
                 chart.add(Mark::Markers(pen), measured);
             }
             let (positions, rates) = chart.values();
-            let most = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
-            let x = Axis::linear(axis, most(&positions)).ticked_at(positions);
+            let max_of = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
+            let x = Axis::linear(axis, max_of(&positions)).ticked_at(positions);
             let projected =
                 if report.has_projection() { " Dashed and hollow: projected." } else { "" };
             Figure {
@@ -54,7 +54,7 @@ impl Answer {
                     "{workload}, {:.0} % reads. Solid: measured.{projected}",
                     100.0 * workload.read_share()
                 ),
-                svg: chart.svg(size, x, Axis::linear("Thousand ops/s", most(&rates))),
+                svg: chart.svg(size, x, Axis::linear("Thousand ops/s", max_of(&rates))),
             }
         });
         let keys = series.iter().map(|it| it.0.clone()).zip((0..).map(Pen)).collect();

@@ -61,9 +61,9 @@ mod tests {
     }
 
     /// Simulates a call at time `at` to a peer whose clock is `ahead`, and which takes 7 s to respond.
-    fn call(at: u64, ahead: u64, there: u64, back: u64) -> Offset {
-        let arrived = at + there + ahead;
-        let caller = (seconds(at), seconds(at + there + 7 + back));
+    fn call(at: u64, ahead: u64, request_delay: u64, response_delay: u64) -> Offset {
+        let arrived = at + request_delay + ahead;
+        let caller = (seconds(at), seconds(at + request_delay + 7 + response_delay));
         Offset::of(Timing { caller, callee: (seconds(arrived), seconds(arrived + 7)) })
     }
 

@@ -30,8 +30,8 @@ impl Disks {
     /// Reads each node's totals since its start.
     pub(super) async fn read<R: Relay>(session: &Session<'_, R>) -> Result<Self, AttachError> {
         let mut all = Self::default();
-        if session.is_current() {
-            for (peer, (outcome, _)) in session.ask_all(|_| Command::Syncs).await? {
+        if session.reports_dots() {
+            for (peer, (outcome, _)) in session.request_all(|_| Command::Syncs).await? {
                 if let Outcome::Syncs(syncs) = outcome {
                     all.0.insert(peer, syncs);
                 }
@@ -50,7 +50,7 @@ impl Disks {
     }
 
     /// Records the sync time, with a caveat if syncs explain half of the writer's median wait.
-    pub(super) fn note(&self, run: &mut Run) {
+    pub(super) fn record_in(&self, run: &mut Run) {
         run.detail.measures.sync_ms = self.median_ms(|_| true);
         let (awaited, syncs) = match run.result.consistency {
             Consistency::Strong => (run.detail.measures.sync_ms, SYNCS_PER_STRONG_WRITE),
@@ -75,16 +75,16 @@ impl Disks {
         Some(format!("A disk sync took {slowest} ms at {}, the slowest{median}.", names[peer]))
     }
 
-    fn median_ms(&self, counts: fn(&Syncs) -> bool) -> Option<f64> {
-        let means = self.means_ms(counts);
+    fn median_ms(&self, include: fn(&Syncs) -> bool) -> Option<f64> {
+        let means = self.means_ms(include);
         means.get(means.len() / 2).map(|it| it.0).filter(|it| *it > 0.0)
     }
 
-    /// Returns (mean sync time, peer) in ascending order. The mean is 0 if the peer has not synced, or `counts`
+    /// Returns (mean sync time, peer) in ascending order. The mean is 0 if the peer has not synced, or `include`
     /// excludes it.
-    fn means_ms(&self, counts: fn(&Syncs) -> bool) -> Vec<(f64, usize)> {
+    fn means_ms(&self, include: fn(&Syncs) -> bool) -> Vec<(f64, usize)> {
         let mean = |it: &Syncs| match u32::try_from(it.count) {
-            Ok(count @ 1..) if counts(it) => milliseconds(it.time / count),
+            Ok(count @ 1..) if include(it) => milliseconds(it.time / count),
             _ => 0.0,
         };
         let mut means: Vec<_> = self.0.iter().map(|(peer, it)| (mean(it), *peer)).collect();
@@ -126,7 +126,7 @@ mod tests {
         ] {
             let mut run = Run::from(sample_run(0, 1));
             (run.result.consistency, run.result.ack_ms.p50) = (mode, Some(wait));
-            disks(micros, is_always).note(&mut run);
+            disks(micros, is_always).record_in(&mut run);
             let totals = Row::group(&[run]).remove(0).totals;
             let caveat = totals.caveats.iter().find(|it| it.starts_with(SLOW_DISK));
             assert_eq!((totals.measures.sync_ms, caveat.is_some()), (sync, is_blamed), "{wait}");

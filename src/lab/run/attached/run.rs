@@ -83,12 +83,14 @@ impl<R: Relay> Runner<'_, R> {
         }
         let load = self.phase(&steps, self.point.config.value_bytes, &mut offsets).await?;
 
-        let reached_by = if self.session.is_current() { ReachedBy::Dot } else { ReachedBy::Stamp };
+        let reached_by =
+            if self.session.reports_dots() { ReachedBy::Dot } else { ReachedBy::Stamp };
         let recorder = Recorder::with(reached_by, peers.len(), &plan);
         for named in load.arrivals.writes.iter().filter(|it| it.write < plan.len()) {
             recorder.amend(named.write, |it| it.dot = Some((named.shard, named.dot)));
         }
-        let (mut ends, mut routes, ids) = (vec![None; peers.len()], Vec::new(), self.session.ids());
+        let (mut final_states, mut routes, ids) =
+            (vec![None; peers.len()], Vec::new(), self.session.ids());
         for (peer, records) in &load.records {
             for (write, at) in records.issued.iter().filter(|it| it.0 < plan.len()) {
                 recorder.issued(*write, *at);
@@ -103,7 +105,7 @@ impl<R: Relay> Runner<'_, R> {
                 recorder.received(*peer, *write, *at);
             }
             let (digest_hash, fingerprint) = records.summary;
-            ends[*peer] =
+            final_states[*peer] =
                 Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint });
             for shard in &records.shards {
                 routes.extend(Route::all(*peer, &shard.arrivals, |id| {
@@ -112,26 +114,31 @@ impl<R: Relay> Runner<'_, R> {
             }
         }
         delays.add(&recorder.history_at(load.records.keys().copied()));
-        let by_shard = self.layout.map(|layout| self.judge_shards(layout, &recorder, &load));
-        ends.retain(|_| by_shard.is_none());
+        let by_shard = self.layout.map(|layout| self.evaluate_shards(layout, &recorder, &load));
+        final_states.retain(|_| by_shard.is_none());
 
         let spread = by_shard
             .clone()
-            .unwrap_or_else(|| recorder.finish(&ends))
+            .unwrap_or_else(|| recorder.finish(&final_states))
             .converge_from_issue
             .percentile(90);
-        let horizon =
+        let read_window =
             (2 * spread.unwrap_or(self.point.config.interval)).min(self.point.config.deadline);
         let (point, place) = (self.point, self.point.conditions.read_at);
         // Without shards, the arrivals of eventual mode show which reads would be stale.
         let needs_reads =
             (point.is_strong() || self.layout.is_some() || place.is_some()) && !point.keeps_clients;
-        let (mut reading, mut operations) = (Phase::default(), Vec::new());
+        let (mut read_phase, mut operations) = (Phase::default(), Vec::new());
         if needs_reads {
             let states = self.session.snapshots(&self.session.live()).await?;
-            operations =
-                self.plan_reads(&steps, &load, &states, horizon, self.point.config.run_seed(run));
-            reading = self
+            operations = self.plan_reads(
+                &steps,
+                &load,
+                &states,
+                read_window,
+                self.point.config.run_seed(run),
+            );
+            read_phase = self
                 .phase(
                     &operations,
                     self.point.config.value_bytes.max(VALUE_HEAD_BYTES),
@@ -139,11 +146,11 @@ impl<R: Relay> Runner<'_, R> {
                 )
                 .await?;
         }
-        let margin = load.clock_error.max(reading.clock_error);
+        let margin = load.clock_error.max(read_phase.clock_error);
         let shards = self.layout.map_or(1, Layout::shards);
         let replicas: usize = load.records.values().map(|it| it.shards.len()).sum();
         let copies = replicas as f64 / shards as f64;
-        let (costs, mut reads, clock_error) = (load.costs, reading.reads(), Some(margin));
+        let (costs, mut reads, clock_error) = (load.costs, read_phase.reads(), Some(margin));
         if point.is_strong() && place != Some(ReadAt::Local) {
             // Within the clock error, a read that missed the write may have overlapped it.
             reads.retain(|read| !read.stale || read.after > margin);
@@ -152,22 +159,23 @@ impl<R: Relay> Runner<'_, R> {
         point.configuration.nodes =
             if point.keeps_clients { live.len() } else { self.session.live().len() };
         let observed =
-            Observed { ends, costs, peers, clock_error, reads, routes, copies, by_shard };
+            Observed { final_states, costs, peers, clock_error, reads, routes, copies, by_shard };
         let mut run = Run::new(&point, run, &recorder, observed);
         run.detail.equal_values = self.session.level < LEVEL_0_9;
         if place.is_some() {
-            self.note_waits(&operations, reading.costs, &mut run).await?;
+            self.record_read_waits(&operations, read_phase.costs, &mut run).await?;
         }
         Ok(run)
     }
 
-    async fn note_waits(
+    async fn record_read_waits(
         &self,
         steps: &[(usize, Step)],
         costs: Costs,
         run: &mut Run,
     ) -> Result<(), AttachError> {
-        let (answers, mut waits) = (self.session.ask_all(|_| Command::Waits).await?, Vec::new());
+        let (answers, mut waits) =
+            (self.session.request_all(|_| Command::Waits).await?, Vec::new());
         let issued =
             steps.iter().filter(|(peer, it)| it.is_read && answers.contains_key(peer)).count();
         for (outcome, _) in answers.into_values() {
@@ -195,7 +203,7 @@ impl<R: Relay> Runner<'_, R> {
     fn readers(&self, states: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
         let (ids, shard) =
             (self.session.ids(), self.layout.map(|it| it.shard_of(&self.session.key(key))));
-        let suits = |(peer, state): &(&usize, &Snapshot)| {
+        let has_role = |(peer, state): &(&usize, &Snapshot)| {
             let own = ids[**peer];
             let replica = shard.map_or(Some((state.primary, state.voters.contains(&own))), |it| {
                 Some((state.replicas.get(&it)?.primary, true))
@@ -210,38 +218,38 @@ impl<R: Relay> Runner<'_, R> {
                 None => true,
             }
         };
-        states.iter().filter(suits).map(|it| *it.0).collect()
+        states.iter().filter(has_role).map(|it| *it.0).collect()
     }
 
     /// Evaluates each shard on the peers that serve it.
-    fn judge_shards(&self, layout: Layout, recorder: &Recorder, load: &Phase) -> Measured {
+    fn evaluate_shards(&self, layout: Layout, recorder: &Recorder, load: &Phase) -> Measured {
         let owners: Vec<_> = (0..self.point.config.keys)
             .map(|key| layout.shard_of(&self.session.key(key)))
             .collect();
-        let judge = |shard: ShardId| {
-            let end = |peer| {
+        let evaluate = |shard: ShardId| {
+            let final_state = |peer| {
                 let records = load.records.get(&peer)?;
                 let (digest_hash, fingerprint) =
                     records.shards.iter().find(|it| it.shard == shard)?.summary;
                 Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint })
             };
-            let ends: Vec<_> = (0..self.session.ids().len()).map(end).collect();
-            recorder.finish_keys(&ends, |key| owners[key] == shard)
+            let final_states: Vec<_> = (0..self.session.ids().len()).map(final_state).collect();
+            recorder.finish_keys(&final_states, |key| owners[key] == shard)
         };
-        recorder.combine(&layout.ids().map(judge).collect::<Vec<_>>())
+        recorder.combine(&layout.ids().map(evaluate).collect::<Vec<_>>())
     }
 
-    /// Repeats the first writes, each followed by reads at other peers up to `horizon` after its expected
+    /// Repeats the first writes, each followed by reads at other peers up to `read_window` after its expected
     /// acknowledgement. Reads are scheduled because a signal from the writer is no faster than the write.
     fn plan_reads(
         &self,
         writes: &[(usize, Step)],
         load: &Phase,
         states: &ByPeer<Snapshot>,
-        horizon: Duration,
+        read_window: Duration,
         seed: u64,
     ) -> Vec<(usize, Step)> {
-        let mut random = fastrand::Rng::with_seed(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
         let issued: BTreeMap<_, _> =
             load.records.values().flat_map(|it| it.issued.iter().copied()).collect();
         let (acks, mut steps) = (load.acks(), Vec::new());
@@ -257,18 +265,18 @@ impl<R: Relay> Runner<'_, R> {
                 others.retain(|peer| peer != writer);
             }
             // With `--read-at`, there is one read, as soon as the write is likely to be acknowledged.
-            let (count, horizon) =
-                place.map_or((READS_PER_WRITE, horizon), |_| (1, acked.saturating_sub(*issued)));
+            let (count, read_window) = place
+                .map_or((READS_PER_WRITE, read_window), |_| (1, acked.saturating_sub(*issued)));
             for _ in 0..count {
                 // Squaring favours short delays, where the curve changes.
-                let delay = acked.saturating_sub(*issued) + horizon.mul_f64(random.f64().powi(2));
+                let delay = acked.saturating_sub(*issued) + read_window.mul_f64(rng.f64().powi(2));
                 let read = Step {
                     at: write.at + delay,
                     is_read: true,
                     is_local: place == Some(ReadAt::Local),
                     ..write
                 };
-                steps.extend(random.choice(&others).map(|reader| (*reader, read)));
+                steps.extend(rng.choice(&others).map(|reader| (*reader, read)));
             }
         }
         steps.sort_by_key(|(_, step)| step.at);
@@ -294,15 +302,15 @@ impl<R: Relay> Runner<'_, R> {
                 variation: self.variation.clone(),
             })
         };
-        session.ask_all(prepare).await?;
+        session.request_all(prepare).await?;
         let one_way = offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
         let start = session.now() + START_MARGIN + 2 * one_way;
-        session.ask_all(|peer| Command::Start(offsets[&peer].to_peer(start))).await?;
+        session.request_all(|peer| Command::Start(offsets[&peer].to_peer(start))).await?;
         let end = start + steps.last().map(|it| it.1.at).unwrap_or_default();
         Timer::after(end.saturating_sub(session.now())).await;
         let deadline = Instant::now() + self.point.config.deadline;
         let (mut sent, mut arrivals) = (self.converge(deadline).await?, Arrivals::default());
-        if session.is_current() && steps.iter().all(|(_, step)| !step.is_read) {
+        if session.reports_dots() && steps.iter().all(|(_, step)| !step.is_read) {
             arrivals = self.await_dots(deadline).await?;
             sent = self.converge(deadline).await?;
         }
@@ -336,7 +344,7 @@ impl<R: Relay> Runner<'_, R> {
     async fn converge(&self, deadline: Instant) -> Result<(u64, u64), AttachError> {
         loop {
             let (mut pending, mut states, mut sent) = (0, BTreeSet::new(), (0, 0));
-            for (outcome, _) in self.session.ask_all(|_| Command::Poll).await?.into_values() {
+            for (outcome, _) in self.session.request_all(|_| Command::Poll).await?.into_values() {
                 if let Outcome::Progress(progress) = outcome {
                     pending += progress.pending;
                     states.insert((None, progress.state));
@@ -361,17 +369,17 @@ impl<R: Relay> Runner<'_, R> {
         let mut received = ByPeer::new();
         while self.session.live().iter().any(|peer| !received.contains_key(peer)) {
             let is_last = Instant::now() > deadline;
-            let mut open = self.session.live();
-            open.retain(|peer| !received.contains_key(peer));
-            let ask = |_| Command::Received(writes.clone());
-            for (peer, outcome) in self.ask_in_batches(&open, writes.len(), ask).await? {
+            let mut waiting = self.session.live();
+            waiting.retain(|peer| !received.contains_key(peer));
+            let command = |_| Command::Received(writes.clone());
+            for (peer, outcome) in self.request_in_batches(&waiting, writes.len(), command).await? {
                 let times = if let Outcome::Received(times) = outcome { times } else { Vec::new() };
                 if is_last || times.iter().all(|(_, at)| at.is_some()) {
                     let arrived = times.into_iter().filter_map(|(write, at)| Some((write, at?)));
                     received.insert(peer, arrived.collect::<Vec<_>>());
                 }
             }
-            if open.iter().any(|peer| !received.contains_key(peer)) {
+            if waiting.iter().any(|peer| !received.contains_key(peer)) {
                 Timer::after(POLL_INTERVAL).await;
             }
         }
@@ -383,7 +391,7 @@ impl<R: Relay> Runner<'_, R> {
     async fn writes(&self) -> Result<Writes, AttachError> {
         let (mut all, peers) = (Writes::default(), self.session.live());
         let outcomes =
-            self.ask_in_batches(&peers, self.point.config.writes, |_| Command::Writes).await?;
+            self.request_in_batches(&peers, self.point.config.writes, |_| Command::Writes).await?;
         for outcome in outcomes.into_values() {
             if let Outcome::Writes(Writes { own, losers }) = outcome {
                 all.own.extend(own);
@@ -394,7 +402,7 @@ impl<R: Relay> Runner<'_, R> {
     }
 
     /// Sends a command to the peers in batches that fit one request and response, given `items` entries per peer.
-    async fn ask_in_batches(
+    async fn request_in_batches(
         &self,
         peers: &[usize],
         items: usize,
@@ -402,7 +410,7 @@ impl<R: Relay> Runner<'_, R> {
     ) -> Result<ByPeer<Outcome>, AttachError> {
         let mut all = ByPeer::new();
         for batch in peers.chunks((super::WRITES_MAX / items.max(1)).max(1)) {
-            let outcomes = self.session.ask(batch, &command).await?;
+            let outcomes = self.session.request(batch, &command).await?;
             all.extend(outcomes.into_iter().map(|(peer, (outcome, _))| (peer, outcome)));
         }
         Ok(all)
@@ -413,7 +421,7 @@ impl<R: Relay> Runner<'_, R> {
         let weight = 1 + usize::from(self.variation.is_some());
         let (peers, items) =
             (self.session.live(), weight * steps.max(self.point.config.keys + READ_KEYS));
-        let outcomes = self.ask_in_batches(&peers, items, |_| Command::Collect).await?;
+        let outcomes = self.request_in_batches(&peers, items, |_| Command::Collect).await?;
         let records = outcomes.into_iter().filter_map(|(peer, outcome)| match outcome {
             Outcome::Records(records) => Some((peer, *records)),
             _ => None,

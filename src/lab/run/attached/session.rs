@@ -24,11 +24,11 @@ const CLOCK_SAMPLES: usize = 10;
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 /// How long a mode switch waits for a member that no peer reaches. This outlasts a Wi-Fi stall of 2 s.
-const ABSENT_PATIENCE: Duration = Duration::from_secs(3);
+const ABSENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a mode switch waits for a member that only the coordinator cannot reach: twice the longest pause between
 /// dials.
-const RELINK_PATIENCE: Duration = Duration::from_secs(10);
+const RELINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -62,7 +62,7 @@ impl<'a, R: Relay> Session<'a, R> {
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
         crate::text::distinguish(session.peers.iter_mut().map(|(id, name)| (*id, name)));
         session.peers.sort_by_key(|(id, name)| (*id != coordinator, name.clone()));
-        session.ask_all(|_| Command::Describe).await?;
+        session.request_all(|_| Command::Describe).await?;
         let absent = std::mem::take(&mut *session.lost.lock());
         session.absent = absent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
         session.absent.reverse();
@@ -81,8 +81,8 @@ impl<'a, R: Relay> Session<'a, R> {
         while !self.absent.is_empty() {
             let waited = self.now().saturating_sub(began);
             match self.reached_by_others().await? {
-                None if waited >= ABSENT_PATIENCE => break,
-                Some((member, peer)) if waited >= RELINK_PATIENCE => {
+                None if waited >= ABSENT_TIMEOUT => break,
+                Some((member, peer)) if waited >= RELINK_TIMEOUT => {
                     return Err(AttachError::Refused(format!(
                         "{member} is up, but the attached node cannot reach it, and a switch would \
                          leave it out: attach to {peer}, or leave out --consistency. Nothing was changed"
@@ -107,7 +107,7 @@ impl<'a, R: Relay> Session<'a, R> {
     }
 
     /// Whether the nodes are recent enough to hide the probe keys and to report when dots arrive.
-    pub(super) fn is_current(&self) -> bool {
+    pub(super) fn reports_dots(&self) -> bool {
         self.level >= LEVEL_0_7
     }
 
@@ -119,7 +119,7 @@ impl<'a, R: Relay> Session<'a, R> {
     }
 
     /// Leaves a peer out from now on. Fails for the coordinator.
-    pub(super) fn lose(&self, peer: usize, why: &str) -> Result<(), AttachError> {
+    pub(super) fn drop_peer(&self, peer: usize, why: &str) -> Result<(), AttachError> {
         let loss = format!("{} dropped out: {why}.", self.peers[peer].1);
         if peer == 0 {
             return Err(AttachError::Unreachable(loss));
@@ -150,7 +150,7 @@ impl<'a, R: Relay> Session<'a, R> {
     }
 
     /// A sentence for each peer that dropped out.
-    pub(super) fn losses(&self) -> Vec<String> {
+    pub(super) fn dropout_messages(&self) -> Vec<String> {
         self.lost.lock().values().cloned().collect()
     }
 
@@ -175,7 +175,7 @@ impl<'a, R: Relay> Session<'a, R> {
     }
 
     /// Sends commands. A peer that is silent or has lost the session is left out from then on.
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &self,
         peers: &[usize],
         command: impl Fn(usize) -> Command,
@@ -192,16 +192,16 @@ impl<'a, R: Relay> Session<'a, R> {
                 Some((Err(why), _)) => return Err(AttachError::Refused(format!("{name}: {why}"))),
                 None => "it died or became unreachable".to_owned(),
             };
-            self.lose(peer, &why)?;
+            self.drop_peer(peer, &why)?;
         }
         Ok(outcomes)
     }
 
-    pub(super) async fn ask_all(
+    pub(super) async fn request_all(
         &self,
         command: impl Fn(usize) -> Command,
     ) -> Result<ByPeer<(Outcome, Timing)>, AttachError> {
-        self.ask(&self.live(), command).await
+        self.request(&self.live(), command).await
     }
 
     /// Waits until all live peers serve clients in the same epoch.
@@ -209,7 +209,7 @@ impl<'a, R: Relay> Session<'a, R> {
         let deadline = Instant::now() + SETTLE_TIME;
         loop {
             let mut all = ByPeer::new();
-            for (peer, (outcome, _)) in self.ask_all(|_| Command::Describe).await? {
+            for (peer, (outcome, _)) in self.request_all(|_| Command::Describe).await? {
                 if let Outcome::Described(description) = outcome {
                     all.insert(peer, description);
                 }
@@ -229,7 +229,7 @@ impl<'a, R: Relay> Session<'a, R> {
     pub(super) async fn offsets(&self) -> Result<ByPeer<Offset>, AttachError> {
         let mut offsets = ByPeer::new();
         for _ in 0..CLOCK_SAMPLES {
-            for (peer, (_, timing)) in self.ask_all(|_| Command::Renew).await? {
+            for (peer, (_, timing)) in self.request_all(|_| Command::Renew).await? {
                 let sample = Offset::of(timing);
                 offsets.entry(peer).or_insert(sample).narrow(sample);
             }

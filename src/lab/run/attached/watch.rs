@@ -14,9 +14,9 @@ use crate::protocol::version::VersionVector;
 use crate::server::rpc::member::Snapshot;
 
 /// The poll interval while no peer is absent. A silent peer loses its link only after about 2 s.
-const CALM_INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) struct Watch<'a, R> {
+pub(super) struct DropoutMonitor<'a, R> {
     session: &'a Session<'a, R>,
     /// The peers at the start, and those of them that were the primary of a shard.
     peers: Vec<usize>,
@@ -26,14 +26,14 @@ pub(super) struct Watch<'a, R> {
 
 struct Absence {
     /// The time of the last poll at which the peer had no link.
-    missed: Instant,
+    last_unlinked: Instant,
     began: Instant,
     /// The other peers' states when it returned, which it must catch up with.
     targets: Option<Vec<Snapshot>>,
     catch_up: Option<Duration>,
 }
 
-impl<'a, R: Relay> Watch<'a, R> {
+impl<'a, R: Relay> DropoutMonitor<'a, R> {
     pub(super) async fn new(session: &'a Session<'a, R>) -> Result<Self, AttachError> {
         let (peers, ids) = (session.live(), session.ids());
         let snapshots = session.snapshots(&peers).await?;
@@ -74,9 +74,9 @@ impl<'a, R: Relay> Watch<'a, R> {
     ) -> Result<T, AttachError> {
         let (session, ids, names) = (self.session, self.session.ids(), self.session.names());
         loop {
-            let is_calm = self.absences.values().all(|it| it.catch_up.is_some());
-            Timer::after(if is_calm { CALM_INTERVAL } else { POLL_INTERVAL }).await;
-            let missed = Instant::now();
+            let is_idle = self.absences.values().all(|it| it.catch_up.is_some());
+            Timer::after(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+            let last_unlinked = Instant::now();
             let Some(own) = session.snapshots(&[0]).await?.remove(&0) else { continue };
             let (linked, away): (Vec<usize>, Vec<usize>) = self
                 .peers
@@ -87,16 +87,16 @@ impl<'a, R: Relay> Watch<'a, R> {
                     .absences
                     .get(&peer)
                     .filter(|it| it.targets.is_none())
-                    .map_or(missed, |it| it.began);
+                    .map_or(last_unlinked, |it| it.began);
                 if self
                     .absences
-                    .insert(peer, Absence { missed, began, targets: None, catch_up: None })
+                    .insert(peer, Absence { last_unlinked, began, targets: None, catch_up: None })
                     .is_none()
                 {
                     notify(&format!("{} has dropped out.", names[peer]));
                 }
                 if leaves_out {
-                    session.lose(peer, "its link ended")?;
+                    session.drop_peer(peer, "its link ended")?;
                 }
             }
             for (peer, absence) in self
@@ -104,12 +104,12 @@ impl<'a, R: Relay> Watch<'a, R> {
                 .iter_mut()
                 .filter(|(peer, it)| linked.contains(peer) && it.catch_up.is_none())
             {
-                let asked = if absence.targets.is_none() { &linked[..] } else { &[*peer] };
-                let mut all = session.snapshots(asked).await?;
+                let queried = if absence.targets.is_none() { &linked[..] } else { &[*peer] };
+                let mut all = session.snapshots(queried).await?;
                 let held = all.remove(peer);
                 let targets = absence.targets.get_or_insert_with(|| all.into_values().collect());
                 if held.is_some_and(|held| targets.iter().all(|it| covers(&held, it))) {
-                    absence.catch_up = Some(absence.missed.elapsed());
+                    absence.catch_up = Some(absence.last_unlinked.elapsed());
                     notify(&format!("{} is back, and has caught up.", names[*peer]));
                 }
             }
@@ -125,7 +125,7 @@ impl<'a, R: Relay> Watch<'a, R> {
             was_primary: self.primaries.contains(peer),
             returned: self.absences.get(peer).is_some_and(|it| it.targets.is_some()),
             unlinked_ms:
-                self.absences.get(peer).map_or(0.0, |it| milliseconds(it.missed - it.began)),
+                self.absences.get(peer).map_or(0.0, |it| milliseconds(it.last_unlinked - it.began)),
             catch_up_ms: self.absences.get(peer).and_then(|it| it.catch_up).map(milliseconds),
         }))
     }

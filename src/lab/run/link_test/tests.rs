@@ -116,7 +116,7 @@ impl Relay for Lan {
 fn each_kind_of_weak_part_is_named_among_few_and_many_members() {
     for (size, time_max) in [(5, 30), (50, 180)] {
         let (last, laptop) = (size - 1, Machine { is_wireless: true, delay_ms: 2.0, ..WIRED });
-        for (machines, words) in [
+        for (machines, expected) in [
             (&[][..], "No measured member is clearly the weakest".to_owned()),
             (&[Machine { loss: 0.1, ..WIRED }], format!("is the loss at m{last}:")),
             (
@@ -130,14 +130,17 @@ fn each_kind_of_weak_part_is_named_among_few_and_many_members() {
             (&[laptop; 3], "is the shared medium of 30.0 Mbit/s".to_owned()),
         ] {
             let lan = Lan::new(size, machines);
-            let said = lan.test().unwrap();
-            assert!(said.contains(&words) && !said.contains("differs"), "{words}: {said}");
-            assert_eq!(said.contains("slow each other"), machines.len() == 3, "{said}");
-            assert!(*lan.elapsed.lock() < Duration::from_secs(time_max), "{words}");
+            let report = lan.test().unwrap();
+            assert!(
+                report.contains(&expected) && !report.contains("differs"),
+                "{expected}: {report}"
+            );
+            assert_eq!(report.contains("slow each other"), machines.len() == 3, "{report}");
+            assert!(*lan.elapsed.lock() < Duration::from_secs(time_max), "{expected}");
         }
-        let said = Lan { detour: Some([1, 3]), ..Lan::new(size, &[]) }.test().unwrap();
-        assert!(said.contains("The pair m1 and m3 differs: 30.4 ms"), "{said}");
-        assert!(said.ends_with("is the link between m1 and m3."), "{said}");
+        let report = Lan { detour: Some([1, 3]), ..Lan::new(size, &[]) }.test().unwrap();
+        assert!(report.contains("The pair m1 and m3 differs: 30.4 ms"), "{report}");
+        assert!(report.ends_with("is the link between m1 and m3."), "{report}");
     }
 }
 
@@ -146,9 +149,9 @@ fn a_member_that_drops_out_is_named_and_no_other() {
     let leaving = |mbit, seconds| Machine { mbit, lifetime: Duration::from_secs(seconds), ..WIRED };
     // The member leaves while the rates are measured (9 s), or during the search for a medium (16 s).
     for seconds in [9, 16] {
-        let said = Lan::new(5, &[leaving(10.0, seconds)]).test().unwrap();
-        assert!(said.contains("Not measured: m4 dropped out."), "{said}");
-        assert_eq!(said.matches("Not measured").count(), 1, "{said}");
+        let report = Lan::new(5, &[leaving(10.0, seconds)]).test().unwrap();
+        assert!(report.contains("Not measured: m4 dropped out."), "{report}");
+        assert_eq!(report.matches("Not measured").count(), 1, "{report}");
     }
     let slow = Machine { mbit: 10.0, ..WIRED };
     let error = Lan::new(3, &[slow, slow, leaving(1e3, 4)]).test().unwrap_err().to_string();

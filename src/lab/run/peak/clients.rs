@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::lab::plan::peak::Pipeline;
 
 /// A node that does not reply for this long has failed, because a running node refuses a held request after 5 s.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Connections to each node, in the order of their next use.
 pub(super) struct Client(Vec<VecDeque<Connection>>);
@@ -62,7 +62,7 @@ impl Connection {
     ) -> io::Result<Option<Duration>> {
         let issued = Instant::now();
         let limit = deadline.saturating_duration_since(issued);
-        self.stream.get_ref().set_read_timeout(Some(limit + SILENCE_MAX))?;
+        self.stream.get_ref().set_read_timeout(Some(limit + REPLY_TIMEOUT))?;
         // A `WAIT` timeout of 0 would mean no timeout.
         let requests = format!("SET {key} 1\r\nWAIT {peers} {}\r\n", limit.as_millis().max(1));
         self.send(requests.as_bytes(), 2)?;
@@ -109,10 +109,10 @@ impl Connection {
 }
 
 pub(super) fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, SILENCE_MAX)?;
+    let stream = TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(SILENCE_MAX))?;
-    stream.set_write_timeout(Some(SILENCE_MAX))?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
     Ok(stream)
 }
 
@@ -124,7 +124,7 @@ pub(super) fn name(node: usize) -> String {
 pub(super) fn failed(node: usize) -> impl Fn(io::Error) -> String {
     move |error| match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-            format!("{} did not answer for {SILENCE_MAX:?}", name(node))
+            format!("{} did not answer for {REPLY_TIMEOUT:?}", name(node))
         }
         _ => format!("a request to {} failed: {error}", name(node)),
     }
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     /// Runs a client against a server that sends `replies` and nothing more.
-    fn served<T>(replies: &str, run: impl FnOnce(Client) -> T) -> T {
+    fn with_mock_server<T>(replies: &str, run: impl FnOnce(Client) -> T) -> T {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = Client::connect(&[listener.local_addr().unwrap()], 1).unwrap();
         let mut server = listener.accept().unwrap().0;
@@ -152,7 +152,7 @@ mod tests {
         (pipeline.reads, pipeline.writes) = (1, 2);
         let replay = |last: &str| {
             let replies = format!("+OK\r\n$4\r\n\r\n-x\r\n+OK\r\n+OK\r\n+OK\r\n{last}");
-            served(&replies, |mut client| client.replay([&pipeline; 2].into_iter()))
+            with_mock_server(&replies, |mut client| client.replay([&pipeline; 2].into_iter()))
         };
         assert_eq!(replay("$0\r\n\r\n"), Ok((2, 4)));
         assert_eq!(
@@ -166,8 +166,9 @@ mod tests {
 
     #[test]
     fn a_probe_has_a_time_only_if_every_peer_confirms() {
-        let probe =
-            |replies| served(replies, |mut it| it.0[0][0].probe("a", 2, Instant::now()).unwrap());
+        let probe = |replies| {
+            with_mock_server(replies, |mut it| it.0[0][0].probe("a", 2, Instant::now()).unwrap())
+        };
         assert!(probe("+OK\r\n:2\r\n").is_some());
         assert_eq!(probe("+OK\r\n:1\r\n"), None);
     }

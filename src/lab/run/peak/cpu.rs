@@ -29,8 +29,10 @@ impl Reading {
     /// count as one, because its watchdog replaces one with the next.
     pub(super) fn busiest_seconds(&self, before: &Self) -> Option<f64> {
         let mut busiest = 0;
-        for ((total, threads), (earlier, then)) in self.nodes.iter().zip(&before.nodes) {
-            let lasting = threads.iter().filter_map(|(id, it)| it[0].checked_sub(then.get(id)?[0]));
+        for ((total, threads), (earlier, earlier_threads)) in self.nodes.iter().zip(&before.nodes) {
+            let lasting = threads
+                .iter()
+                .filter_map(|(id, it)| it[0].checked_sub(earlier_threads.get(id)?[0]));
             let replaced = total.saturating_sub(earlier + lasting.clone().sum::<u64>());
             busiest = lasting.fold(busiest.max(replaced), u64::max);
         }

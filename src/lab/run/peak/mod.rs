@@ -88,9 +88,9 @@ fn apply(
     let connections = CONNECTIONS.next_multiple_of(setup.threads).div_ceil(threads);
     let clients = (0..threads).map(|_| Client::connect(nodes, connections));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
-    let (mut random, mut probes) = (fastrand::Rng::with_seed(load.seed), Vec::new());
+    let (mut rng, mut probes) = (fastrand::Rng::with_seed(load.seed), Vec::new());
     for key in (0..PROBES).filter(|_| peers > 0).map(|it| format!("probe:{it}")) {
-        let node = routes.choose(&key, &mut random);
+        let node = routes.choose(&key, &mut rng);
         probes.push((key, node, Connection::open(nodes[node]).map_err(failed(node))?));
     }
 

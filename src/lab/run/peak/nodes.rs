@@ -135,11 +135,11 @@ impl Nodes {
         adopted
     }
 
-    fn await_start<T>(&mut self, ask: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
+    fn await_start<T>(&mut self, poll: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
         let start = Instant::now();
         while start.elapsed() < LINKING_TIME_MAX {
             self.check_running()?;
-            if let Some(answer) = ask(self) {
+            if let Some(answer) = poll(self) {
                 return Ok(answer);
             }
             thread::sleep(POLL_INTERVAL);

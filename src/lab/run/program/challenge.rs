@@ -43,7 +43,7 @@ pub(super) async fn run(
     let graph = topology.graph(challenge.nodes, &profile);
     let mut requests =
         Requests::set_up(network, graph.as_ref(), SET_UP_TIME_MAX, "use more cores").await?;
-    requests.patience = OPERATION_TIME_MAX;
+    requests.timeout = OPERATION_TIME_MAX;
     requests.network.begin(&profile);
     let mut clients = Clients { requests, history: History::default() };
     clients.load(challenge, fastrand::Rng::with_seed(seed)).await?;
@@ -53,36 +53,32 @@ pub(super) async fn run(
         clients.step(Duration::MAX).await?;
     }
     clients.history.messages = clients.requests.network.costs.messages;
-    clients.history.mistakes = clients.requests.mistakes.into_values().collect();
-    clients.history.mistakes.extend(clients.requests.network.mistake);
+    clients.history.malformed_replies = clients.requests.mistakes.into_values().collect();
+    clients.history.malformed_replies.extend(clients.requests.network.mistake);
     clients.history.warnings = clients.requests.warnings.into_values().collect();
     Ok(clients.history)
 }
 
 impl Clients<'_> {
-    async fn load(
-        &mut self,
-        challenge: &Challenge,
-        mut random: fastrand::Rng,
-    ) -> Result<(), Failure> {
+    async fn load(&mut self, challenge: &Challenge, mut rng: fastrand::Rng) -> Result<(), Failure> {
         let mut due = Duration::ZERO;
         while due < challenge.load {
             self.wait_until(due).await?;
             let is_free = |node: &usize| self.requests.open().all(|it| it.node != *node);
             let free: Vec<_> = (0..challenge.nodes).filter(is_free).collect();
-            let Some(node) = random.choice(free) else {
+            let Some(node) = rng.choice(free) else {
                 self.step(challenge.load).await?;
                 due = self.requests.network.now();
                 continue;
             };
-            if random.bool() {
+            if rng.bool() {
                 let value = self.history.broadcast();
                 let body = json!({ "message": value });
                 self.requests.send(Operation::Broadcast(value), "broadcast", node, body);
             } else {
                 self.read(Operation::Read, node);
             }
-            due += Duration::from_secs_f64(2.0 * random.f64() / f64::from(challenge.rate));
+            due += Duration::from_secs_f64(2.0 * rng.f64() / f64::from(challenge.rate));
         }
         Ok(())
     }
@@ -115,7 +111,7 @@ impl Clients<'_> {
                 let number =
                     |it: &Value| write_number(it).ok_or_else(|| excerpt(it.to_string().as_bytes()));
                 let values = request.values(&reply)?.iter().map(number);
-                self.history.returned(request.node, (request.sent, now), values, is_final);
+                self.history.record_read_reply(request.node, (request.sent, now), values, is_final);
             }
         }
         Ok(())

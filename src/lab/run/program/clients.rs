@@ -26,7 +26,7 @@ const POLL_PAUSE_PER_VALUE: Duration = Duration::from_nanos(600);
 const PROBES: usize = 200;
 
 /// The shortest reply timeout. It applies if `--deadline` is shorter.
-const PATIENCE_MIN: Duration = Duration::from_secs(5);
+const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// A node is overloaded if it keeps a read waiting this long. If it has printed nothing for `SILENCE_MAX`, it counts as
 /// blocked instead.
@@ -54,12 +54,12 @@ enum Purpose {
 
 #[derive(Clone, Copy, Default)]
 struct Polling {
-    is_open: bool,
+    is_in_flight: bool,
     next: Duration,
     /// When the last successful poll was sent.
     succeeded: Duration,
     /// The time since which all polls have returned errors.
-    refused: Option<Duration>,
+    failing_since: Option<Duration>,
 }
 
 pub(super) struct Clients<'a> {
@@ -80,10 +80,10 @@ impl<'a> Clients<'a> {
         let (nodes, graph) = (point.configuration.nodes, point.graph());
         let mut plan = point.config.workload(nodes, number).plan();
         plan.iter_mut().for_each(|write| write.key = write.index);
-        let patience = point.config.deadline.max(PATIENCE_MIN);
+        let timeout = point.config.deadline.max(TIMEOUT_MIN);
         let mut clients = Self {
             point,
-            requests: Requests::set_up(network, graph.as_ref(), patience, REMEDY).await?,
+            requests: Requests::set_up(network, graph.as_ref(), timeout, REMEDY).await?,
             readings: Readings::new(nodes, &plan),
             polling: vec![Polling::default(); nodes],
             paused: Duration::ZERO,
@@ -99,7 +99,7 @@ impl<'a> Clients<'a> {
         }
         let mut run = clients.readings.into_run(point, number, costs);
         run.detail.busy_percent = load.map(|it| it.busy_percent);
-        if graph.is_some_and(|it| !clients.requests.network.has_followed(&it)) {
+        if graph.is_some_and(|it| !clients.requests.network.respects_topology(&it)) {
             (run.detail.measures.hops_p50_ms, run.detail.measures.hops_max_ms) = (None, None);
         }
         if !clients.paused.is_zero() {
@@ -166,16 +166,16 @@ impl<'a> Clients<'a> {
         let (now, mut wake) = (self.now(), until);
         for node in 0..self.polling.len() {
             match self.polling[node] {
-                it if it.is_open || !needs_poll(self, node) => {}
+                it if it.is_in_flight || !needs_poll(self, node) => {}
                 it if it.next > now => wake = wake.min(it.next),
                 _ => {
-                    self.polling[node].is_open = true;
+                    self.polling[node].is_in_flight = true;
                     self.requests.send(Purpose::Poll, "read", node, json!({}));
                 }
             }
         }
         match self.requests.next(wake).await? {
-            Some((request, Some(reply))) => return self.take(&request, &reply),
+            Some((request, Some(reply))) => return self.on_reply(&request, &reply),
             // A node may leave a broadcast unanswered, as in a partition, but must answer every read.
             Some((Request { purpose: Purpose::Broadcast(write), .. }, None)) => {
                 self.readings.failed(write, "no reply");
@@ -186,7 +186,7 @@ impl<'a> Clients<'a> {
         Ok(())
     }
 
-    fn take(&mut self, request: &Request<Purpose>, reply: &Value) -> Result<(), Failure> {
+    fn on_reply(&mut self, request: &Request<Purpose>, reply: &Value) -> Result<(), Failure> {
         let (now, nodes, is_error) = (self.now(), self.polling.len(), is_error(reply));
         let &Request { purpose, node, sent, .. } = request;
         let polling = &mut self.polling[node];
@@ -206,9 +206,9 @@ impl<'a> Clients<'a> {
             Purpose::Probe(write) => self.readings.probed(write, request.values(reply)?),
             Purpose::Poll
                 if is_error
-                    && now < *polling.refused.get_or_insert(now) + self.requests.patience =>
+                    && now < *polling.failing_since.get_or_insert(now) + self.requests.timeout =>
             {
-                (polling.is_open, polling.next) = (false, now + POLL_PAUSE * nodes as u32);
+                (polling.is_in_flight, polling.next) = (false, now + POLL_PAUSE * nodes as u32);
             }
             Purpose::Poll => {
                 let values = request.values(reply)?;

@@ -21,13 +21,13 @@ pub(super) fn of(program: &str) -> String {
     if !path.is_file() {
         return program.to_owned();
     }
-    let usual = || {
+    let by_extension = || {
         let extension = path.extension()?;
         let (_, names) = INTERPRETERS.iter().find(|it| extension == it.0)?;
         names.iter().find(|it| is_on_path(it)).or(names.first()).map(|it| (*it).to_owned())
     };
     let file = quoted(&path.to_string_lossy());
-    named_interpreter(&path).or_else(usual).map_or(file.clone(), |it| format!("{it} {file}"))
+    named_interpreter(&path).or_else(by_extension).map_or(file.clone(), |it| format!("{it} {file}"))
 }
 
 fn is_on_path(name: &str) -> bool {
@@ -39,7 +39,7 @@ fn is_on_path(name: &str) -> bool {
 fn named_interpreter(path: &Path) -> Option<String> {
     let file = BufReader::new(File::open(path).ok()?.take(FIRST_LINE_BYTES_MAX));
     let line = file.lines().next()?.ok()?;
-    let words: Vec<_> = line.strip_prefix("#!")?.split_whitespace().collect();
-    let is_installed = Path::new(words.first()?).is_file();
-    is_installed.then(|| words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
+    let arguments: Vec<_> = line.strip_prefix("#!")?.split_whitespace().collect();
+    let is_installed = Path::new(arguments.first()?).is_file();
+    is_installed.then(|| arguments.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
 }

@@ -59,9 +59,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_judged_by_maelstroms_schema() {
+    fn a_line_is_validated_against_maelstroms_schema() {
         let good = r#"{"id": 7, "src": "n0", "dest": "n1", "body": {"msg_id": 1}}"#;
-        for (old, new, words) in [
+        for (old, new, expected_text) in [
             ("}}", "}} \r\n", None),
             ("\"id\": 7, ", "", None),
             ("n0", "c1", None),
@@ -82,8 +82,8 @@ mod tests {
             (r#"{"msg_id": 1}"#, "[1]", Some("its body is [1]")),
         ] {
             let found = flaw(good.replace(old, new).as_bytes(), 2);
-            let is_named = found.as_ref().map(|it| it.contains(words.unwrap_or("?")));
-            assert_eq!(is_named, words.map(|_| true), "{new}: {found:?}");
+            let is_named = found.as_ref().map(|it| it.contains(expected_text.unwrap_or("?")));
+            assert_eq!(is_named, expected_text.map(|_| true), "{new}: {found:?}");
         }
     }
 }

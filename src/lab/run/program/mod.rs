@@ -80,7 +80,7 @@ mod tests {
     use futures_lite::future::block_on;
 
     use super::*;
-    use crate::lab::results::challenge::Verdict;
+    use crate::lab::results::challenge::GradeOutcome;
 
     #[test]
     #[ignore = "needs Python, so tests/run runs it"]
@@ -92,17 +92,17 @@ mod tests {
                 Challenge { load, recovery, nodes: 5, rate: 40, ..name.parse().unwrap() };
             block_on(grade(example, &challenge, Topology::Line, 1))
         };
-        let (whole, cut) = (grade("3b", 1), grade("3e", 3));
+        let (connected, cut) = (grade("3b", 1), grade("3e", 3));
         assert_eq!(
-            (whole.verdict, cut.verdict),
-            (Verdict::Pass, Verdict::Fail),
-            "{whole:?} {cut:?}"
+            (connected.verdict, cut.verdict),
+            (GradeOutcome::Pass, GradeOutcome::Fail),
+            "{connected:?} {cut:?}"
         );
-        let figures = whole.figures.unwrap();
+        let figures = connected.figures.unwrap();
         // Each value crosses the 4 edges of the line once.
         assert_eq!(figures.messages, 4 * figures.broadcasts as u64);
         assert!(cut.figures.unwrap().lost == 0 && cut.lost_with_partitions > Some(0), "{cut:?}");
-        assert!(whole.warnings.is_empty(), "{whole:?}");
+        assert!(connected.warnings.is_empty(), "{connected:?}");
     }
 
     #[test]
@@ -121,7 +121,7 @@ mod tests {
             std::fs::write(&file, example.replace(old, new)).unwrap();
             let grade = block_on(grade(file.to_str().unwrap(), &challenge, Topology::Line, 1));
             assert!(
-                grade.verdict == Verdict::Fail && format!("{grade:?}").contains(reason),
+                grade.verdict == GradeOutcome::Fail && format!("{grade:?}").contains(reason),
                 "{grade:?}"
             );
         }

@@ -19,13 +19,13 @@ use crate::protocol::profile::topology::Graph;
 use crate::protocol::profile::{Fate, Junction, LinkState, Profile};
 
 /// The most bytes of messages that are in flight or queued for a node's input.
-const HELD_BYTES_MAX: usize = 32 << 20;
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
 
 /// The nodes count as flooding once their replies exceed the requests by this many.
 const STRAY_REPLIES_MAX: u64 = 200_000;
 
 /// The loop yields after this many lines, so that other tasks and Ctrl-C are handled.
-const LINES_PER_TURN: u64 = 64;
+const LINES_PER_YIELD: u64 = 64;
 
 #[derive(Deserialize)]
 #[serde(expecting = "an object with src, dest and body")]
@@ -52,11 +52,11 @@ pub(super) struct Network<'a> {
     /// By sender and receiver. Empty until the load begins.
     links: Vec<LinkState>,
     ports: Vec<Option<LinkState>>,
-    junction: Junction,
-    random: fastrand::Rng,
+    bottlenecks: Junction,
+    rng: fastrand::Rng,
     /// The messages in flight as (receiver, line), keyed by arrival time and id.
-    held: BTreeMap<(Duration, u64), (usize, String)>,
-    held_bytes: usize,
+    in_flight: BTreeMap<(Duration, u64), (usize, String)>,
+    in_flight_bytes: usize,
     last_id: u64,
     lines: u64,
     replies_left: u64,
@@ -78,10 +78,10 @@ impl<'a> Network<'a> {
             start: Instant::now(),
             links: Vec::new(),
             ports: Vec::new(),
-            junction: Junction::default(),
-            random: fastrand::Rng::with_seed(seed),
-            held: BTreeMap::new(),
-            held_bytes: 0,
+            bottlenecks: Junction::default(),
+            rng: fastrand::Rng::with_seed(seed),
+            in_flight: BTreeMap::new(),
+            in_flight_bytes: 0,
             last_id: 0,
             lines: 0,
             replies_left: STRAY_REPLIES_MAX,
@@ -98,7 +98,7 @@ impl<'a> Network<'a> {
         let link = |at: usize| LinkState::new(profile.link(at / self.nodes, at % self.nodes));
         self.links = (0..self.nodes * self.nodes).map(link).collect();
         self.ports = (0..self.nodes).map(|node| profile.port(node)).collect();
-        (self.junction, self.start, self.costs) =
+        (self.bottlenecks, self.start, self.costs) =
             (Junction::of(profile), Instant::now(), Costs::default());
     }
 
@@ -115,7 +115,7 @@ impl<'a> Network<'a> {
     }
 
     /// Whether the nodes have sent messages to their neighbours only.
-    pub(super) fn has_followed(&self, graph: &Graph) -> bool {
+    pub(super) fn respects_topology(&self, graph: &Graph) -> bool {
         self.pairs.iter().all(|(from, to)| from == to || graph.neighbours(*from).contains(to))
     }
 
@@ -132,7 +132,7 @@ impl<'a> Network<'a> {
     pub(super) async fn next_reply(&mut self, until: Duration) -> Result<Option<Reply>, Failure> {
         loop {
             self.deliver();
-            let wake = self.held.keys().next().map_or(until, |(due, _)| until.min(*due));
+            let wake = self.in_flight.keys().next().map_or(until, |(due, _)| until.min(*due));
             let timer = async {
                 Timer::at(self.start + wake).await;
                 None
@@ -140,10 +140,10 @@ impl<'a> Network<'a> {
             let line = future::or(async { Some(self.processes.next_line().await) }, timer).await;
             if let Some((node, line)) = line.transpose()? {
                 self.lines += 1;
-                if self.lines.is_multiple_of(LINES_PER_TURN) {
+                if self.lines.is_multiple_of(LINES_PER_YIELD) {
                     future::yield_now().await;
                 }
-                let reply = self.route(node, &line).map_err(|what| Failure { node, what })?;
+                let reply = self.route(node, &line).map_err(|problem| Failure { node, problem })?;
                 self.check_flood()?;
                 if reply.is_some() {
                     return Ok(reply);
@@ -156,17 +156,17 @@ impl<'a> Network<'a> {
     }
 
     fn check_flood(&self) -> Result<(), Failure> {
-        let what = if self.held_bytes + self.processes.queued_bytes() > HELD_BYTES_MAX {
+        let problem = if self.in_flight_bytes + self.processes.queued_bytes() > BUFFERED_BYTES_MAX {
             format!(
                 "floods the network: over {} MiB of messages are waiting. Pass on only what is new",
-                HELD_BYTES_MAX >> 20
+                BUFFERED_BYTES_MAX >> 20
             )
         } else if self.replies_left == 0 {
             "floods its clients. Reply once to each request".to_owned()
         } else {
             return Ok(());
         };
-        Err(Failure { node: self.processes.loudest(), what })
+        Err(Failure { node: self.processes.most_verbose_node(), problem })
     }
 
     /// Puts a message for a node on its link. A message for a client is returned instead.
@@ -210,17 +210,17 @@ impl<'a> Network<'a> {
         self.costs.bytes += bytes as u64;
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
             Some(link) => {
-                let [medium, downlink] = self.junction.passages(from, Some(to), now);
+                let [medium, downlink] = self.bottlenecks.passages(from, Some(to), now);
                 let wires = [(self.ports[from].as_mut(), now, 1), medium, downlink];
-                link.fate_behind(wires, now, bytes, &mut self.random)
+                link.fate_behind(wires, now, bytes, &mut self.rng)
             }
             None => Fate::Deliver { after: Duration::ZERO, again: None },
         };
         if let Fate::Deliver { after, again } = fate {
             for delay in [after].into_iter().chain(again) {
                 let line = self.line(src, to, body);
-                self.held_bytes += line.len();
-                self.held.insert((now + delay, self.last_id), (to, line));
+                self.in_flight_bytes += line.len();
+                self.in_flight.insert((now + delay, self.last_id), (to, line));
             }
         }
         Ok(None)
@@ -234,9 +234,9 @@ impl<'a> Network<'a> {
 
     fn deliver(&mut self) {
         let now = self.now();
-        while let Some(first) = self.held.first_entry().filter(|it| it.key().0 <= now) {
+        while let Some(first) = self.in_flight.first_entry().filter(|it| it.key().0 <= now) {
             let (to, line) = first.remove();
-            self.held_bytes -= line.len();
+            self.in_flight_bytes -= line.len();
             self.processes.send(to, &line);
         }
     }

@@ -24,13 +24,13 @@ const LOG_LINES_MAX: usize = 12;
 const SHOWN_BYTES_MAX: usize = 200;
 
 /// How long a node that has failed may take to finish its standard error and exit.
-const LAST_WORDS: Duration = Duration::from_millis(300);
+const EXIT_GRACE: Duration = Duration::from_millis(300);
 
 /// What a node did wrong.
 pub(super) struct Failure {
     pub(super) node: usize,
     /// Continues a sentence that begins with the node's name.
-    pub(super) what: String,
+    pub(super) problem: String,
 }
 
 type Unfinished = std::sync::Arc<crate::lock::Mutex<Vec<u8>>>;
@@ -106,7 +106,7 @@ impl Processes {
     }
 
     /// The node that has printed the most lines.
-    pub(super) fn loudest(&self) -> usize {
+    pub(super) fn most_verbose_node(&self) -> usize {
         (0..self.all.len()).max_by_key(|node| self.all[*node].lines).unwrap_or(0)
     }
 
@@ -121,18 +121,18 @@ impl Processes {
         if line.is_empty() {
             return Err(Failure {
                 node,
-                what: "ended early. A node must run until its input ends".to_owned(),
+                problem: "ended early. A node must run until its input ends".to_owned(),
             });
         }
         self.all[node].lines += 1;
         self.all[node].printed = Instant::now();
         line[..line.len().min(SHOWN_BYTES_MAX + 1)].clone_into(&mut self.all[node].last_line);
         if line.len() >= self.line_bytes_max {
-            let what = format!(
+            let problem = format!(
                 "printed a line of over {} bytes. End each message with a newline",
                 line.len()
             );
-            return Err(Failure { node, what });
+            return Err(Failure { node, problem });
         }
         Ok((node, line))
     }
@@ -148,14 +148,14 @@ impl Processes {
     }
 
     /// Builds the error message for a failure, with the node's exit status, last line and standard error.
-    pub(super) async fn explain(&mut self, Failure { node, what }: Failure) -> String {
+    pub(super) async fn explain(&mut self, Failure { node, problem }: Failure) -> String {
         let listen = poll_fn(|context| {
             self.read_log(context);
             Poll::Pending
         });
-        future::or(Timer::after(LAST_WORDS), listen).await;
+        future::or(Timer::after(EXIT_GRACE), listen).await;
         let Process { child, log, lines, last_line, unfinished, .. } = &mut self.all[node];
-        let mut text = vec![format!("n{node} {what}.")];
+        let mut text = vec![format!("n{node} {problem}.")];
         text.extend(
             child.try_status().ok().flatten().map(|status| format!("It ended with {status}.")),
         );

@@ -115,7 +115,7 @@ impl Readings {
     }
 
     pub(super) fn into_run(self, point: &Point, number: usize, costs: Costs) -> Run {
-        let end = |node: &Node| {
+        let final_state = |node: &Node| {
             Some(NodeEnd {
                 stamps: node.holds.iter().map(|it| it.then_some(STAMP)).collect(),
                 digest_hash: <_>::default(),
@@ -124,14 +124,14 @@ impl Readings {
         };
         let findings = self.findings();
         let observed = Observed {
-            ends: self.nodes.iter().map(end).collect(),
+            final_states: self.nodes.iter().map(final_state).collect(),
             peers: (0..self.nodes.len()).map(|it| format!("n{it}")).collect(),
             reads: self.probes,
             costs,
             ..Observed::default()
         };
         let mut run = Run::new(point, number, &self.recorder, observed);
-        run.detail.measures.note_resolution(self.gaps);
+        run.detail.measures.record_resolution(self.gaps);
         run.detail.findings =
             findings.iter().map(|it| format!("in run {}, {it}", number + 1)).collect();
         run.result.diverged = self.nodes.iter().filter(|it| it.invented.is_some()).count();

@@ -21,7 +21,7 @@ pub(super) struct Request<T> {
 pub(super) struct Requests<'a, T> {
     pub(super) network: Network<'a>,
     /// How long a node may take to answer.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// What the user can do about nodes that are too slow.
     remedy: &'static str,
     /// The unanswered requests by `msg_id`, and therefore oldest first.
@@ -38,7 +38,7 @@ impl<'a, T> Requests<'a, T> {
     pub(super) async fn set_up(
         network: Network<'a>,
         graph: Option<&Graph>,
-        patience: Duration,
+        timeout: Duration,
         remedy: &'static str,
     ) -> Result<Self, Failure> {
         let nodes = 0..network.nodes();
@@ -51,19 +51,21 @@ impl<'a, T> Requests<'a, T> {
         };
         let topology: BTreeMap<_, _> =
             nodes.clone().map(|it| (&names[it], neighbours(it))).collect();
-        let mut first = Requests::new(network, patience, remedy);
-        first.ask_all("init", |node| json!({ "node_id": names[node], "node_ids": names })).await?;
-        first.ask_all("topology", |_| json!({ "topology": topology })).await?;
+        let mut first = Requests::new(network, timeout, remedy);
+        first
+            .request_all("init", |node| json!({ "node_id": names[node], "node_ids": names }))
+            .await?;
+        first.request_all("topology", |_| json!({ "topology": topology })).await?;
         Ok(Self {
             mistakes: first.mistakes,
             warnings: first.warnings,
-            ..Self::new(first.network, patience, remedy)
+            ..Self::new(first.network, timeout, remedy)
         })
     }
 
-    fn new(network: Network<'a>, patience: Duration, remedy: &'static str) -> Self {
+    fn new(network: Network<'a>, timeout: Duration, remedy: &'static str) -> Self {
         let (open, answered, mistakes, warnings) = Default::default();
-        Self { network, patience, remedy, open, answered, mistakes, warnings }
+        Self { network, timeout, remedy, open, answered, mistakes, warnings }
     }
 
     pub(super) fn send(&mut self, purpose: T, kind: &'static str, node: usize, mut body: Value) {
@@ -83,7 +85,7 @@ impl<'a, T> Requests<'a, T> {
         until: Duration,
     ) -> Result<Option<(Request<T>, Option<Value>)>, Failure> {
         let now = self.network.now();
-        let expiry = self.open().next().map_or(now, |it| it.sent) + self.patience;
+        let expiry = self.open().next().map_or(now, |it| it.sent) + self.timeout;
         if now >= expiry {
             return Ok(self.open.pop_first().map(|(_, request)| (request, None)));
         }
@@ -111,13 +113,13 @@ impl<'a, T> Requests<'a, T> {
     /// Explains a timeout. It distinguishes a program that never answers this kind of request, one that is overloaded,
     /// and one that hangs.
     pub(super) fn unanswered(&self, &Request { kind, node, .. }: &Request<T>) -> Failure {
-        let Self { network, patience, remedy, .. } = self;
-        let late = format!("did not answer {kind} within {patience:?}");
-        let what = if !self.answered.contains(kind) {
+        let Self { network, timeout, remedy, .. } = self;
+        let late = format!("did not answer {kind} within {timeout:?}");
+        let problem = if !self.answered.contains(kind) {
             format!(
                 "{late}. Reply with in_reply_to and flush the output. If it is only slow, {remedy}"
             )
-        } else if network.silence(node) < *patience / 2 {
+        } else if network.silence(node) < *timeout / 2 {
             format!(
                 "is overloaded: it still sends messages, but {late}. The nodes have sent each other {} messages. \
                  Pass on only what is new, or {remedy}",
@@ -128,12 +130,12 @@ impl<'a, T> Requests<'a, T> {
                 "{late}, and prints nothing. Either it hangs, or this machine is overloaded: {remedy}"
             )
         };
-        Failure { node, what }
+        Failure { node, problem }
     }
 }
 
 impl Requests<'_, ()> {
-    async fn ask_all(
+    async fn request_all(
         &mut self,
         kind: &'static str,
         body: impl Fn(usize) -> Value,
@@ -175,8 +177,8 @@ impl<T> Request<T> {
 
     fn wrong(&self, reply: &Value, expected: &str) -> Failure {
         let reply = excerpt(reply.to_string().as_bytes());
-        let what = format!("answered {} with {reply}. Expected {expected}", self.kind);
-        Failure { node: self.node, what }
+        let problem = format!("answered {} with {reply}. Expected {expected}", self.kind);
+        Failure { node: self.node, problem }
     }
 }
 
