@@ -9,7 +9,7 @@ use crate::protocol::state::Replicated;
 /// origins, because the stamps of this node's own origin must increase.
 pub(crate) fn backdate(state: &Replicated, mut cells: Vec<(Stamp, CellWrite)>) -> Vec<Stamped> {
     let (config, held) = (state.config(), state.context());
-    let origins = (0..).map(|turn| Origin::of(config.node, !config.incarnation ^ turn));
+    let origins = (0..).map(|attempt| Origin::of(config.node, !config.incarnation ^ attempt));
     let mut unused = origins.filter(|origin| held.last(*origin, u64::MAX) == 0);
     let mut last: Option<Dot> = None;
     cells.sort_by_key(|(stamp, _)| *stamp);

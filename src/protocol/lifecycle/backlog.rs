@@ -31,10 +31,10 @@ const WAITING_ORIGINS_MAX: usize = ORIGINS_MAX / 4;
 const WAITING_MEMBERS_MAX: usize = MEMBERS_MAX / 4;
 
 /// How long collection gets to take effect before the next member loses its backlog.
-const GIVE_UP_PAUSE: Duration = Duration::from_secs(5);
+const DROP_PAUSE: Duration = Duration::from_secs(5);
 
 /// How many cells are measured in one step. That takes a fraction of a millisecond, unless a single key has more cells.
-const WEIGHED_MAX: usize = 2_048;
+const MEASURED_CELLS_MAX: usize = 2_048;
 
 /// One replica's part of the node's backlog.
 #[derive(Debug, Default)]
@@ -43,33 +43,33 @@ pub(crate) struct Backlog {
     size: Option<usize>,
     /// The backlog of the node's other replicas.
     other_bytes: usize,
-    expired: Census<(u64, Slot)>,
-    foldable: Census<Slot>,
+    expired: IncrementalSum<(u64, Slot)>,
+    foldable: IncrementalSum<Slot>,
     /// How many members had a backlog at the last step, and when a member last lost its backlog.
     members: usize,
-    given_up: Option<Time>,
+    last_dropped_at: Option<Time>,
 }
 
 /// A byte total that is recomputed continually by an incremental scan.
 #[derive(Debug, Default)]
-struct Census<Position> {
+struct IncrementalSum<Position> {
     next: Position,
     partial: usize,
     last: usize,
 }
 
-impl<Position: Default + Copy> Census<Position> {
-    /// Continues the scan. `weigh` finds the first item at or after a position, and returns the position after that
+impl<Position: Default + Copy> IncrementalSum<Position> {
+    /// Continues the scan. `measure` finds the first item at or after a position, and returns the position after that
     /// item, its cells and its bytes.
-    fn step(&mut self, weigh: impl Fn(Position) -> Option<(Position, usize, usize)>) {
-        let mut weighed = 0;
-        while weighed < WEIGHED_MAX {
-            let Some((next, cells, bytes)) = weigh(self.next) else {
+    fn step(&mut self, measure: impl Fn(Position) -> Option<(Position, usize, usize)>) {
+        let mut measured = 0;
+        while measured < MEASURED_CELLS_MAX {
+            let Some((next, cells, bytes)) = measure(self.next) else {
                 *self = Self { last: self.partial, ..Self::default() };
                 return;
             };
             (self.next, self.partial) = (next, self.partial + bytes);
-            weighed += cells.max(1);
+            measured += cells.max(1);
         }
     }
 
@@ -105,31 +105,31 @@ impl Backlog {
             + ORIGIN_BYTES * origins
     }
 
-    /// Returns the members that lose their backlog now: all of them if the node `must_forget`.
+    /// Returns the members that lose their backlog now: all of them if the node `must_free_memory`.
     pub(crate) fn step(
         &mut self,
         state: &Replicated,
         roster: &Roster,
-        must_forget: bool,
+        must_free_memory: bool,
     ) -> Vec<NodeId> {
         let (mut members, now) = (roster.backlogged(), state.now());
         if members.len() < std::mem::replace(&mut self.members, members.len()) {
-            (self.expired, self.foldable, self.given_up) =
-                (Census::default(), Census::default(), Some(now));
+            (self.expired, self.foldable, self.last_dropped_at) =
+                (IncrementalSum::default(), IncrementalSum::default(), Some(now));
         }
-        if members.is_empty() || must_forget || self.size(state) == 0 {
+        if members.is_empty() || must_free_memory || self.size(state) == 0 {
             return members;
         }
-        self.weigh(state, roster.awaited().count());
+        self.measure(state, roster.awaited().count());
         let is_full = self.bytes(state, roster) + self.other_bytes > self.size(state)
             || state.vector().len() > WAITING_ORIGINS_MAX
             || roster.members().count() > WAITING_MEMBERS_MAX;
-        let is_due = self.given_up.is_none_or(|at| now.since(at) >= GIVE_UP_PAUSE);
+        let is_due = self.last_dropped_at.is_none_or(|at| now.since(at) >= DROP_PAUSE);
         members.truncate(usize::from(is_full && is_due));
         members
     }
 
-    fn weigh(&mut self, state: &Replicated, writers: usize) {
+    fn measure(&mut self, state: &Replicated, writers: usize) {
         let (store, after) = (state.store(), |slot: Slot| Slot(slot.0.saturating_add(1)));
         self.expired.step(|from| {
             let (deadline, slot) = store.ended_from(from, state.wall()).next()?;

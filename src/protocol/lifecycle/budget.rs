@@ -52,7 +52,7 @@ pub(crate) struct Budget {
 }
 
 /// A replica that takes part in an eviction pass.
-pub(crate) struct Contender<'a> {
+pub(crate) struct EvictingReplica<'a> {
     pub(crate) eviction: &'a Eviction,
     pub(crate) state: &'a Replicated,
     pub(crate) usage: Usage,
@@ -79,7 +79,7 @@ impl Budget {
     /// Chooses the keys of one pass, as a list for each replica.
     pub(crate) fn choose(
         &self,
-        replicas: &[Contender<'_>],
+        replicas: &[EvictingReplica<'_>],
         rng: &mut fastrand::Rng,
     ) -> Vec<Vec<Key>> {
         let mut victims = vec![Vec::new(); replicas.len()];

@@ -95,7 +95,7 @@ const CLAIM_PAUSE: Duration = Duration::from_secs(4);
 const CLAIM_BYTES_MAX: usize = 1 << 20;
 
 /// The longest time between two checks of the wall clock while any key has a TTL, because the clock may be adjusted.
-const LOOK_MAX: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// How many keys are examined in one wake-up, and about how many cells are purged. That takes a millisecond, unless a
 /// single key has more cells.
@@ -106,7 +106,7 @@ const SLICE_CELLS_MAX: usize = 4_096;
 const SLICE_BYTES_MAX: usize = 1 << 20;
 
 /// The longest delay of an expiry event, so that many expirations share one wake-up.
-const TELL_PAUSE: Duration = Duration::from_millis(50);
+const EVENT_DELAY: Duration = Duration::from_millis(50);
 
 /// The pause between two slices of purging, in which the node serves clients and peers.
 const SLICE_PAUSE: Duration = Duration::from_millis(2);
@@ -118,23 +118,23 @@ pub(crate) struct Expiry {
     next: Option<Time>,
     scheduled: Option<WallTime>,
     /// Whether the check was scheduled under memory pressure.
-    was_hurried: bool,
+    was_urgent: bool,
     /// The expiry time up to which a member that is short of memory wants keys purged.
-    urged: WallTime,
+    urgent_until: WallTime,
     /// This node's claim, its stamp, and when it was published.
     own: Claim,
     stamp: Option<Stamp>,
-    claimed: Option<Time>,
+    published_at: Option<Time>,
     /// Each member's latest claim that all members hold.
     known: BTreeMap<NodeId, (Stamp, Claim)>,
-    slice: Option<Slice>,
+    slice: Option<PurgeCursor>,
     /// The first (expiry time, slot) in the TTL index for which no expiry event has been emitted.
-    untold: (u64, Slot),
+    event_cursor: (u64, Slot),
 }
 
 /// The cursor of an incremental purge.
 #[derive(Debug)]
-struct Slice {
+struct PurgeCursor {
     agreed: Purgeable,
     /// The first (expiry time, slot) that has not been examined.
     from: (u64, Slot),
@@ -145,7 +145,7 @@ impl Expiry {
     ///
     /// A directory that was restored from a backup has only other members' claims. The node adopts one, as after a
     /// join, because those members already write keys without the marker that would remove the expired cells here.
-    pub(crate) fn of(state: &Replicated) -> Self {
+    pub(crate) fn recover(state: &Replicated) -> Self {
         let claims = state.store().claims();
         if let Some((_, stamp, _, own)) = claims.iter().find(|it| it.0 == state.config().node) {
             return Self { own: own.clone(), stamp: Some(*stamp), ..Self::default() };
@@ -157,31 +157,32 @@ impl Expiry {
 
     /// Handles a wall clock that was set back to `wall`.
     pub(crate) fn rewind(&mut self, now: Time, wall: WallTime) {
-        self.urged = self.urged.min(wall);
-        self.untold = self.untold.min((wall.0.saturating_add(1), Slot(0)));
+        self.urgent_until = self.urgent_until.min(wall);
+        self.event_cursor = self.event_cursor.min((wall.0.saturating_add(1), Slot(0)));
         self.next = self.next.map(|_| now);
     }
 
     /// Passes the agreed part of this node's claim to the store again, unless the node is resyncing.
-    pub(crate) fn go_on_claiming(&self, state: &mut Replicated) {
+    pub(crate) fn restore_agreed(&self, state: &mut Replicated) {
         if state.may(Duty::Upkeep) {
             state.store_mut().agree(self.own.agreed.clone());
         }
     }
 
     /// Starts emitting events for keys that expire from now on, skipping those that have already expired.
-    pub(crate) fn tell_deadlines(&mut self, state: &Replicated) {
-        self.untold = (state.wall().0.saturating_add(1), Slot(0));
+    pub(crate) fn start_expiry_events(&mut self, state: &Replicated) {
+        self.event_cursor = (state.wall().0.saturating_add(1), Slot(0));
     }
 
     /// Emits an event for each key that has expired by this node's clock since the last call.
-    fn tell_passed(&mut self, state: &Replicated, output: &mut Output) {
-        let (untold, wall) = (self.untold, state.wall());
-        if !state.tells_changes() || untold.0 > wall.0 {
+    fn emit_expiry_events(&mut self, state: &Replicated, output: &mut Output) {
+        let (event_cursor, wall) = (self.event_cursor, state.wall());
+        if !state.tells_changes() || event_cursor.0 > wall.0 {
             return;
         }
-        let passed: Vec<_> = state.store().ended_from(untold, wall).take(SLICE_KEYS_MAX).collect();
-        for (_, slot) in &passed {
+        let expired: Vec<_> =
+            state.store().ended_from(event_cursor, wall).take(SLICE_KEYS_MAX).collect();
+        for (_, slot) in &expired {
             if let Some(key) = state.store().key_at(*slot)
                 && state.store().reader().remains(&key)
             {
@@ -189,61 +190,62 @@ impl Expiry {
             }
         }
         // A full slice resumes at the next slot, because very many keys may share one expiry time.
-        self.untold = match passed.get(SLICE_KEYS_MAX - 1) {
+        self.event_cursor = match expired.get(SLICE_KEYS_MAX - 1) {
             Some((deadline, slot)) => (*deadline, Slot(slot.0.saturating_add(1))),
             None => (wall.0.saturating_add(1), Slot(0)),
         };
     }
 
     /// Returns the time until the next expiry event is due.
-    fn until_told(&self, state: &Replicated) -> Option<Duration> {
+    fn until_next_event(&self, state: &Replicated) -> Option<Duration> {
         if !state.tells_changes() {
             return None;
         }
-        let (deadline, _) = state.store().ended_from(self.untold, WallTime(u64::MAX)).next()?;
+        let (deadline, _) =
+            state.store().ended_from(self.event_cursor, WallTime(u64::MAX)).next()?;
         let left = Duration::from_millis(deadline.saturating_sub(state.wall().0));
-        Some(left.clamp(TELL_PAUSE, LOOK_MAX))
+        Some(left.clamp(EVENT_DELAY, CHECK_INTERVAL_MAX))
     }
 
     /// Returns the time at which to evaluate a client request made at `wall`. It is never before this node's claim,
     /// unless the clock has been set back since.
-    pub(crate) fn judged_at(&self, state: &Replicated, wall: WallTime) -> WallTime {
-        let claimed = self.own.judged.max(state.store().bound());
-        wall.max(claimed.min(state.wall()))
+    pub(crate) fn evaluation_time(&self, state: &Replicated, wall: WallTime) -> WallTime {
+        let promised = self.own.judged.max(state.store().bound());
+        wall.max(promised.min(state.wall()))
     }
 
     /// Returns the earliest key that has been expired for the whole grace period.
-    fn first_ended(&self, state: &Replicated) -> Option<(WallTime, Key)> {
-        state.store().first_ending().filter(|(deadline, _)| *deadline <= self.well_passed(state))
+    fn first_expired(&self, state: &Replicated) -> Option<(WallTime, Key)> {
+        state.store().first_ending().filter(|(deadline, _)| *deadline <= self.grace_cutoff(state))
     }
 
     /// Returns the wall time minus the grace period. Only keys that expire by then may be purged.
-    pub(crate) fn well_passed(&self, state: &Replicated) -> WallTime {
-        let grace = if self.is_hurried(state) { GRACE_MIN } else { GRACE };
+    pub(crate) fn grace_cutoff(&self, state: &Replicated) -> WallTime {
+        let grace = if self.is_urgent(state) { GRACE_MIN } else { GRACE };
         WallTime(state.wall().0.saturating_sub(grace.as_millis() as u64))
     }
 
     /// Whether this member, or another that waits for its claim, needs the memory of expired keys.
-    fn is_hurried(&self, state: &Replicated) -> bool {
-        let is_wanted = |first| first <= self.urged || state.uses_memory(HURRY_PERCENT);
+    fn is_urgent(&self, state: &Replicated) -> bool {
+        let is_wanted = |first| first <= self.urgent_until || state.uses_memory(URGENT_PERCENT);
         state.store().first_deadline().is_some_and(is_wanted)
     }
 
     /// Handles a member's new claim, which may ask for urgent purging.
-    pub(crate) fn hear_claim(&mut self, state: &Replicated, content: &Content) {
+    pub(crate) fn on_claim(&mut self, state: &Replicated, content: &Content) {
         if let Some(claim) = content.value().and_then(Claim::decode).filter(|claim| claim.urgent) {
             let plausible = WallTime(state.wall().0.saturating_add(GRACE.as_millis() as u64));
-            self.urged = self.urged.max(claim.judged.min(plausible));
+            self.urgent_until = self.urgent_until.max(claim.judged.min(plausible));
         }
     }
 
     /// Whether the store still has keys that expired more than the grace period ago.
-    pub(crate) fn has_ended_keys(&self, state: &Replicated) -> bool {
-        state.store().first_deadline().is_some_and(|deadline| deadline <= self.well_passed(state))
+    pub(crate) fn has_expired_keys(&self, state: &Replicated) -> bool {
+        state.store().first_deadline().is_some_and(|deadline| deadline <= self.grace_cutoff(state))
     }
 
     /// Whether this node's claim is from an earlier incarnation, so that other members ignore it.
-    fn claim_is_old(&self, state: &Replicated) -> bool {
+    fn claim_is_stale(&self, state: &Replicated) -> bool {
         self.stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
 
@@ -256,24 +258,24 @@ impl Expiry {
     pub(crate) fn schedule(&mut self, state: &Replicated, now: Time) {
         let first = state.store().first_deadline();
         // This runs after every input, so return early if nothing has changed.
-        let is_hurried = self.is_hurried(state);
-        let is_same = (self.scheduled, self.was_hurried) == (first, is_hurried);
+        let is_urgent = self.is_urgent(state);
+        let is_same = (self.scheduled, self.was_urgent) == (first, is_urgent);
         if self.next.is_some() && is_same && !state.tells_changes() {
             return;
         }
-        (self.scheduled, self.was_hurried) = (first, is_hurried);
-        let ends = first.map(|deadline| {
-            let left = deadline.0.saturating_sub(self.well_passed(state).0);
-            Duration::from_millis(left).min(LOOK_MAX)
+        (self.scheduled, self.was_urgent) = (first, is_urgent);
+        let until_cutoff = first.map(|deadline| {
+            let left = deadline.0.saturating_sub(self.grace_cutoff(state).0);
+            Duration::from_millis(left).min(CHECK_INTERVAL_MAX)
         });
         let wait = match &self.slice {
             Some(_) => Some(SLICE_PAUSE),
-            None if self.claim_is_old(state) || self.claim_is_ahead(state) => {
+            None if self.claim_is_stale(state) || self.claim_is_ahead(state) => {
                 Some(state.config().interval)
             }
-            None => ends.map(|wait| wait.max(state.config().interval)),
+            None => until_cutoff.map(|wait| wait.max(state.config().interval)),
         };
-        let wait = wait.into_iter().chain(self.until_told(state)).min();
+        let wait = wait.into_iter().chain(self.until_next_event(state)).min();
         let next = self.next.into_iter().chain(wait.map(|wait| now + wait));
         self.next = next.min();
     }
@@ -309,25 +311,29 @@ impl Expiry {
     }
 
     /// Returns the keys that all members have declared agreed, which may be purged.
-    fn agreed_by_all(&self, state: &Replicated, claims: Option<&Claims>) -> Option<Purgeable> {
+    fn agreed_by_all(
+        &self,
+        state: &Replicated,
+        claims: Option<&MemberClaims>,
+    ) -> Option<Purgeable> {
         #[cfg(test)]
         if state.is_careless(Careless::ForgetsEarly) {
             return Some(Purgeable {
-                until: self.well_passed(state),
+                until: self.grace_cutoff(state),
                 dots: state.vector().clone(),
             });
         }
         let mut agreed = Purgeable::common(claims?.iter().map(|(.., claim)| claim.agreed.clone()))?;
         // Another member's fast clock must not make this node purge early.
-        agreed.until = agreed.until.min(self.well_passed(state));
+        agreed.until = agreed.until.min(self.grace_cutoff(state));
         Some(agreed)
     }
 
     /// Returns the keys that this node may declare purgeable, given the members' claims.
-    fn becomes_purgeable(
+    fn newly_purgeable(
         &self,
         state: &Replicated,
-        claims: Option<&Claims>,
+        claims: Option<&MemberClaims>,
         log: &LogView,
     ) -> Option<Purgeable> {
         let claims = claims?;
@@ -339,29 +345,29 @@ impl Expiry {
             .map(|(.., claim)| Purgeable { until: claim.judged, dots: claim.held.clone() });
         let mut purgeable = Purgeable::common(held)?;
         if let Some(voters) = &log.other_voters {
-            purgeable.until = purgeable.until.min(passed_in_the_log(claims, log.wall, voters));
+            purgeable.until = purgeable.until.min(log_time_bound(claims, log.wall, voters));
         }
         Some(purgeable)
     }
 
     /// Returns the claim to publish now, if it brings the earliest expired key closer to being purged, or the current
     /// one must be renewed.
-    fn claim(
+    fn next_claim(
         &mut self,
         state: &mut Replicated,
         ClusterView { gossip, roster, log }: ClusterView<'_>,
         stable: VersionVector,
-        claims: Option<&Claims>,
+        claims: Option<&MemberClaims>,
         output: &mut Output,
     ) -> Option<Claim> {
-        let pause = self.claimed.is_some_and(|at| state.now().since(at) < CLAIM_PAUSE)
-            && !self.is_hurried(state)
+        let pause = self.published_at.is_some_and(|at| state.now().since(at) < CLAIM_PAUSE)
+            && !self.is_urgent(state)
             && !self.claim_is_ahead(state);
         let others = roster.actives().filter(|(node, _)| *node != state.config().node);
-        let all_here = others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
+        let all_live = others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
         // A peer that is receiving a full copy adopts this node's claim, so it must not change meanwhile.
         if pause
-            || !all_here
+            || !all_live
             || roster.is_leaving()
             || log.is_fenced
             || gossip.is_sending_full_copy()
@@ -370,37 +376,38 @@ impl Expiry {
         }
         if self.claim_is_ahead(state) {
             let claim = self.retract(state, gossip, claims, output);
-            return (claim != self.own || self.claim_is_old(state)).then_some(claim);
+            return (claim != self.own || self.claim_is_stale(state)).then_some(claim);
         }
         let own = &self.own;
         let mut claim = own.clone();
-        claim.judged = claim.judged.max(bound_before(self.well_passed(state)));
-        claim.urgent = state.uses_memory(HURRY_PERCENT);
+        claim.judged = claim.judged.max(bound_before(self.grace_cutoff(state)));
+        claim.urgent = state.uses_memory(URGENT_PERCENT);
         claim.held.join(&stable);
-        if let Some(purgeable) = self.becomes_purgeable(state, claims, log) {
+        if let Some(purgeable) = self.newly_purgeable(state, claims, log) {
             claim.purgeable.merge(&purgeable);
         }
         let purgeable = claims.into_iter().flatten().map(|(.., claim)| claim.purgeable.clone());
         claim.agreed.merge(&Purgeable::common(purgeable).unwrap_or_default());
-        let counts = self.stamp.is_some_and(|stamp| {
+        let is_current = self.stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
         });
-        let useful = self.first_ended(state).is_some_and(|(deadline, key)| {
+        let useful = self.first_expired(state).is_some_and(|(deadline, key)| {
             let within = |dots: &VersionVector| state.store().is_within(&key, dots);
-            let reach = |claim: &Claim, counts: bool| {
-                let is = |until: WallTime, dots| counts && until >= deadline && within(dots);
-                let purgeable = is(claim.purgeable.until, &claim.purgeable.dots);
-                let agreed = is(claim.agreed.until, &claim.agreed.dots);
-                (is(claim.judged, &claim.held), purgeable, agreed)
+            let stages_reached = |claim: &Claim, is_current: bool| {
+                let covers_key =
+                    |until: WallTime, dots| is_current && until >= deadline && within(dots);
+                let purgeable = covers_key(claim.purgeable.until, &claim.purgeable.dots);
+                let agreed = covers_key(claim.agreed.until, &claim.agreed.dots);
+                (covers_key(claim.judged, &claim.held), purgeable, agreed)
             };
-            reach(&claim, true) != reach(own, counts)
+            stages_reached(&claim, true) != stages_reached(own, is_current)
         });
-        (useful || self.claim_is_old(state)).then_some(claim)
+        (useful || self.claim_is_stale(state)).then_some(claim)
     }
 
     /// Adopts the claim that `donor` had when it began the copy that this node has just joined. Returns the claim to
     /// publish.
-    pub(crate) fn take_over_claim(
+    pub(crate) fn adopt_claim(
         &mut self,
         state: &Replicated,
         donor: Option<NodeId>,
@@ -424,18 +431,18 @@ impl Expiry {
     }
 
     /// Purges one slice of the keys that all members have agreed on.
-    fn take_out(
+    fn purge_slice(
         &mut self,
         state: &mut Replicated,
         gossip: &Gossip,
-        Slice { agreed, from }: Slice,
+        PurgeCursor { agreed, from }: PurgeCursor,
         output: &mut Output,
     ) {
-        let looked_at: Vec<_> =
+        let candidates: Vec<_> =
             state.store().ended_from(from, agreed.until).take(SLICE_KEYS_MAX).collect();
         let mut last = None;
-        let (mut forgotten, mut cells, mut bytes) = (Vec::new(), 0, 0);
-        for (deadline, slot) in looked_at {
+        let (mut purged, mut cells, mut bytes) = (Vec::new(), 0, 0);
+        for (deadline, slot) in candidates {
             if cells >= SLICE_CELLS_MAX || bytes >= SLICE_BYTES_MAX {
                 break;
             }
@@ -449,14 +456,14 @@ impl Expiry {
             }
             cells += dots.len();
             bytes += key.len();
-            forgotten.push((key, stamp));
+            purged.push((key, stamp));
         }
         if let Some(from) = last {
-            self.slice = Some(Slice { agreed, from });
+            self.slice = Some(PurgeCursor { agreed, from });
         }
-        if !forgotten.is_empty() {
-            output.events.push(Event::Expired { count: forgotten.len() });
-            self.forget(state, forgotten, output);
+        if !purged.is_empty() {
+            output.events.push(Event::Expired { count: purged.len() });
+            self.purge(state, purged, output);
             state.store_mut().forget_displaced();
         }
     }
@@ -486,10 +493,10 @@ impl Expiry {
         // A peer that has received part of the key would never get the rest, so abort its delta.
         let given_up = gossip.abort_deltas_with_unsent(&state.store().dots_at(key));
         state.counters_mut().deltas_given_up += given_up;
-        self.forget(state, vec![(key.clone(), stamp)], output);
+        self.purge(state, vec![(key.clone(), stamp)], output);
     }
 
-    pub(crate) fn forget(
+    pub(crate) fn purge(
         &mut self,
         state: &mut Replicated,
         keys: Vec<(Key, Stamp)>,
@@ -514,7 +521,7 @@ impl Expiry {
         output: &mut Output,
     ) -> Option<bool> {
         self.next.take_if(|at| *at <= now)?;
-        self.tell_passed(state, output);
+        self.emit_expiry_events(state, output);
         #[cfg(test)]
         if state.is_careless(Careless::KeepsExpired) {
             return None;
@@ -524,15 +531,15 @@ impl Expiry {
             return None;
         }
         if let Some(slice) = slice {
-            self.take_out(state, gossip, slice, output);
+            self.purge_slice(state, gossip, slice, output);
             return None;
         }
-        self.awaits_reports(state).then(|| self.has_ended_keys(state))
+        self.awaits_reports(state).then(|| self.has_expired_keys(state))
     }
 
     /// Whether expired keys, or a claim that must be renewed, are waiting for the members' stability reports.
     pub(crate) fn awaits_reports(&self, state: &Replicated) -> bool {
-        self.has_ended_keys(state) || self.claim_is_old(state) || self.claim_is_ahead(state)
+        self.has_expired_keys(state) || self.claim_is_stale(state) || self.claim_is_ahead(state)
     }
 
     /// Purges the keys that all members have agreed on, and returns the next claim to publish.
@@ -541,18 +548,18 @@ impl Expiry {
         state: &mut Replicated,
         cluster @ ClusterView { gossip, roster, .. }: ClusterView<'_>,
         stable: VersionVector,
-        ended: bool,
+        has_expired: bool,
         output: &mut Output,
     ) -> Option<Claim> {
         let claims = self.claims(state, roster, &stable);
-        if ended && let Some(agreed) = self.agreed_by_all(state, claims.as_deref()) {
-            self.take_out(state, gossip, Slice { agreed, from: (0, Slot(0)) }, output);
+        if has_expired && let Some(agreed) = self.agreed_by_all(state, claims.as_deref()) {
+            self.purge_slice(state, gossip, PurgeCursor { agreed, from: (0, Slot(0)) }, output);
         }
-        self.claim(state, cluster, stable, claims.as_deref(), output)
+        self.next_claim(state, cluster, stable, claims.as_deref(), output)
     }
 
     /// Records that this node's claim was written with `stamp`.
-    pub(crate) fn note_claim(
+    pub(crate) fn record_claim(
         &mut self,
         state: &mut Replicated,
         now: Time,
@@ -560,12 +567,12 @@ impl Expiry {
         stamp: Stamp,
     ) {
         state.store_mut().agree(claim.agreed.clone());
-        (self.own, self.stamp, self.claimed) = (claim, Some(stamp), Some(now));
+        (self.own, self.stamp, self.published_at) = (claim, Some(stamp), Some(now));
     }
 }
 
 /// Each member's claim, with its stamp.
-type Claims = [(NodeId, Stamp, Claim)];
+type MemberClaims = [(NodeId, Stamp, Claim)];
 
 /// The state of the links, the members and the log that expiry reads.
 #[derive(Clone, Copy)]
@@ -590,7 +597,7 @@ pub(crate) struct LogView {
 
 /// Returns a time that every future log entry treats as past. A node without the log's time `wall` derives it from the
 /// voters' claims.
-fn passed_in_the_log(claims: &Claims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
+fn log_time_bound(claims: &MemberClaims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
     let voters = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
         || voters.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default(),
@@ -619,7 +626,7 @@ pub(crate) fn claim_cell(
 }
 
 /// From this share of the memory limit on, expired keys are purged with a short clock tolerance.
-const HURRY_PERCENT: usize = 50;
+const URGENT_PERCENT: usize = 50;
 
 #[cfg(test)]
 mod clock_tests;

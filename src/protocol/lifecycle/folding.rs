@@ -65,7 +65,7 @@ const PRUNE_PAUSE: Duration = Duration::from_millis(4);
 pub(crate) struct Folding {
     /// `None` if this replica never leads.
     interval: Option<Duration>,
-    next_look: Option<Time>,
+    next_check: Option<Time>,
     attempt: Option<Attempt>,
     /// When the next keys are pruned, and the first of their slots.
     pruning: Option<(Time, usize)>,
@@ -98,26 +98,26 @@ pub(crate) enum Step {
 }
 
 /// The members and the origin that a fold must keep for the replicated log.
-pub(crate) struct Needed {
+pub(crate) struct LogDependencies {
     pub(crate) voters: BTreeSet<NodeId>,
     pub(crate) log: Option<Origin>,
 }
 
 impl Folding {
     pub(crate) fn start(&mut self, now: Time, interval: Option<Duration>) {
-        (self.interval, self.next_look) = (interval, interval.map(|it| now + it));
+        (self.interval, self.next_check) = (interval, interval.map(|it| now + it));
         self.restart_pruning(now);
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next_look.into_iter().chain(self.pruning.map(|(at, _)| at)).min()
+        self.next_check.into_iter().chain(self.pruning.map(|(at, _)| at)).min()
     }
 
     /// Whether a check is due. If so, schedules the next one.
     pub(crate) fn begin_step(&mut self, now: Time) -> bool {
-        let is_due = self.next_look.is_some_and(|at| at <= now);
+        let is_due = self.next_check.is_some_and(|at| at <= now);
         if is_due {
-            self.next_look = self.interval.map(|it| now + it);
+            self.next_check = self.interval.map(|it| now + it);
         }
         is_due
     }
@@ -130,19 +130,24 @@ impl Folding {
     /// often would prevent every fold.
     pub(crate) fn pause(&mut self, now: Time) {
         if self.attempt.is_some() {
-            self.next_look = self.interval.map(|it| now + it / PAUSED_POLLS);
+            self.next_check = self.interval.map(|it| now + it / PAUSED_POLLS);
         }
     }
 
     /// Begins a fold if there is something to drop. Returns whether a fold is in progress.
-    pub(crate) fn pick(&mut self, state: &Replicated, roster: &Roster, needed: &Needed) -> bool {
+    pub(crate) fn pick(
+        &mut self,
+        state: &Replicated,
+        roster: &Roster,
+        needed: &LogDependencies,
+    ) -> bool {
         let basis = (state.config().origin, state.epoch(), state.vector().marker());
         self.attempt.take_if(|it| it.basis != basis);
         if self.attempt.is_none() {
             let dropped = finished(state, roster, needed);
             let is_alone = roster.actives().all(|(node, _)| node == state.config().node);
             let is_minority = roster.may_be_minority(state.vector().floor());
-            let least = match (is_minority, is_alone && basis.2.is_none()) {
+            let origins_min = match (is_minority, is_alone && basis.2.is_none()) {
                 (true, _) => MINORITY_ORIGINS_MIN,
                 (_, true) => ALONE_ORIGINS_MIN,
                 _ => 1,
@@ -153,17 +158,14 @@ impl Folding {
             });
             // Fold after each retirement. Otherwise members that are retired one by one would add up to look like the
             // larger side of a split.
-            let is_due = is_provisional || !roster.rivals(state.vector().floor()).is_empty();
+            let is_due =
+                is_provisional || !roster.recently_retired(state.vector().floor()).is_empty();
             let (awaited, stage) = (dropped.clone(), Stage::Picked);
-            self.attempt = (dropped.len() >= least || is_due && !is_minority).then_some(Attempt {
-                basis,
-                dropped,
-                awaited,
-                stage,
-            });
+            self.attempt = (dropped.len() >= origins_min || is_due && !is_minority)
+                .then_some(Attempt { basis, dropped, awaited, stage });
         }
         if self.attempt.is_some() {
-            self.next_look = self.interval.map(|it| state.now() + it / POLLS);
+            self.next_check = self.interval.map(|it| state.now() + it / POLLS);
         }
         self.attempt.is_some()
     }
@@ -173,7 +175,7 @@ impl Folding {
         &mut self,
         state: &mut Replicated,
         roster: &Roster,
-        needed: &Needed,
+        needed: &LogDependencies,
         stable: &VersionVector,
     ) -> Step {
         let Some(attempt) = self.attempt.as_mut().filter(|it| stable.covers(&it.awaited)) else {
@@ -190,7 +192,7 @@ impl Folding {
             Stage::Announced(stamp) => {
                 let marker = marker(stamp.lamport, state.rng().u32(..));
                 let terms =
-                    terms(state, marker, attempt.dropped.clone(), &roster.lasting(&needed.voters));
+                    terms(state, marker, attempt.dropped.clone(), &roster.retained(&needed.voters));
                 attempt.stage = Stage::Recorded(marker);
                 // The field depends on the leader and alternates, so that an attempt overwrites neither the current
                 // record nor a record that another leader may have applied.
@@ -207,7 +209,7 @@ impl Folding {
     }
 
     /// Records that the cell of [`Step::Write`] was written with `stamp`.
-    pub(crate) fn note_written(&mut self, state: &Replicated, stamp: Stamp) {
+    pub(crate) fn record_written(&mut self, state: &Replicated, stamp: Stamp) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.awaited.clone_from(state.vector());
         if let Stage::Picked = attempt.stage {
@@ -251,31 +253,32 @@ pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
 }
 
 /// Returns the held dots of the origins that no member writes under any more.
-fn finished(state: &Replicated, roster: &Roster, needed: &Needed) -> VersionVector {
+fn finished(state: &Replicated, roster: &Roster, needed: &LogDependencies) -> VersionVector {
     let mut finished = state.vector().clone();
     let own = [Some(state.config().origin), needed.log, finished.marker().map(|it| it.origin)];
-    let members = roster.lasting(&needed.voters).into_iter().flat_map(|it| roster.open_origins(it));
+    let members =
+        roster.retained(&needed.voters).into_iter().flat_map(|it| roster.open_origins(it));
     members.chain(own.into_iter().flatten()).for_each(|origin| finished.forget(origin));
     finished
 }
 
-/// Builds the content of a fold record. It keeps the roster entries and expiry claims of the members in `lasting`.
+/// Builds the content of a fold record. It keeps the roster entries and expiry claims of the members in `retained`.
 fn terms(
     state: &Replicated,
     marker: Dot,
     dropped: VersionVector,
-    lasting: &BTreeSet<NodeId>,
+    retained: &BTreeSet<NodeId>,
 ) -> Terms {
     let previous = state.vector().marker();
     let mut cut = state.vector().without(&dropped);
     previous.into_iter().for_each(|it| cut.forget(it.origin));
     let cells =
         [RESERVED_PREFIX, CLAIMS_KEY].into_iter().flat_map(|key| state.store().cells_of(key));
-    let lasts = |field: &Field| {
-        field.as_bytes().try_into().is_ok_and(|id| lasting.contains(&NodeId::from_bytes(id)))
+    let is_retained = |field: &Field| {
+        field.as_bytes().try_into().is_ok_and(|id| retained.contains(&NodeId::from_bytes(id)))
     };
     let mut kept: Vec<_> =
-        cells.filter(|(.., cell)| lasts(&cell.field)).map(|(_, dot, _)| dot).collect();
+        cells.filter(|(.., cell)| is_retained(&cell.field)).map(|(_, dot, _)| dot).collect();
     kept.sort_unstable();
     let number = state.fold().map_or(1, |last| last.terms.number + 1);
     let level = state.level().recorded();

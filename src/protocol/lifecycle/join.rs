@@ -26,7 +26,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::claim::{CLAIMS_KEY, Claim, Purgeable};
 use crate::protocol::wire::ledger::Ledger;
-use verdict::{Sides, Verdict, is_live_count};
+use verdict::{CellDisposition, Sides, is_live_count};
 
 /// Which new cells of client keys are merged as they arrive. The others are buffered and journaled in one step, which
 /// doubles their memory.
@@ -60,7 +60,7 @@ pub(crate) struct Trust<'a> {
     /// Whether the replica may lack cells that its vector lists. Its causal context then deletes nothing.
     pub(crate) is_damaged: bool,
     /// Whether no other node ever had the cells that this replica has deleted and collected.
-    pub(crate) is_stranger: bool,
+    pub(crate) never_had_peer: bool,
     /// The ledger, if a mode switch has left this replica out. Its causal context then deletes nothing, because voters
     /// cannot join a copy.
     pub(crate) left_out: Option<&'a Ledger>,
@@ -72,7 +72,7 @@ pub(crate) struct Plan {
     /// The cells to remove, by key.
     pub(crate) removed: Vec<(Key, VersionVector)>,
     /// The cells to merge after the removals: the peer's cells, and new tombstones for some of them.
-    pub(crate) taken: Vec<Stamped>,
+    pub(crate) to_merge: Vec<Stamped>,
     pub(crate) orphans: Vec<Stamped>,
     /// The cells of client keys that are kept although the peer has not seen them.
     pub(crate) kept: VersionVector,
@@ -85,7 +85,7 @@ pub(crate) struct Plan {
 
 /// Why a copy cannot be joined now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Obstacle {
+pub(crate) enum JoinBlocker {
     /// The copy lacks the record of its fold, or data that this replica depends on.
     Incomplete,
     /// This replica has cells of an origin that the peer's fold has dropped. Members below wire level 23 would reject
@@ -108,19 +108,19 @@ struct Join<'a> {
     theirs: Context<'a>,
     copy: &'a FullCopy,
     /// This replica's fold, if the peer has not applied it.
-    foreign: Option<&'a Fold>,
+    unshared_fold: Option<&'a Fold>,
     /// Whether there is no peer, so that the cluster's data is unknown.
-    is_blind: bool,
+    has_no_peer: bool,
     /// Whether the peer has collected or folded deletes that this replica has not seen.
-    has_forgotten: bool,
+    has_unseen_deletes: bool,
     /// The expired keys that the peer drops as soon as they are written.
     purgeable: Purgeable,
 }
 
 impl Peer<'_> {
     /// Returns the record of the peer's fold, if it has folded.
-    pub(crate) fn fold(&self, state: &Replicated) -> Result<Option<Fold>, Obstacle> {
-        let record = |marker| self.copy.fold(state, marker).ok_or(Obstacle::Incomplete);
+    pub(crate) fn fold(&self, state: &Replicated) -> Result<Option<Fold>, JoinBlocker> {
+        let record = |marker| self.copy.fold(state, marker).ok_or(JoinBlocker::Incomplete);
         self.vector.marker().map(record).transpose()
     }
 }
@@ -208,7 +208,7 @@ fn holds(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
 }
 
 /// Whether this replica has seen every dot that a peer has collected or folded.
-fn has_seen_forgotten(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
+fn has_seen_collected(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
     let Some(Fold { terms, .. }) = fold else { return ours.covers(horizon) };
     let mut collected = horizon.clone();
     collected.forget(terms.marker.origin);
@@ -222,35 +222,43 @@ pub(crate) fn plan(
     state: &Replicated,
     trust: Trust<'_>,
     peer: Option<Peer<'_>>,
-) -> Result<Plan, Obstacle> {
-    let (nothing, is_blind) = (VersionVector::default(), peer.is_none());
+) -> Result<Plan, JoinBlocker> {
+    let (empty, has_no_peer) = (VersionVector::default(), peer.is_none());
     let peer = peer.unwrap_or(Peer {
         node: NodeId(0),
         copy: FullCopy::default(),
-        vector: &nothing,
-        horizon: &nothing,
+        vector: &empty,
+        horizon: &empty,
     });
     let fold = peer.fold(state)?;
     let Peer { node, mut copy, vector, horizon } = peer;
     let theirs = Context { vector, fold: fold.as_ref() };
-    let foreign = state.fold().filter(|own| !theirs.has_applied(own.terms.marker));
+    let unshared_fold = state.fold().filter(|own| !theirs.has_applied(own.terms.marker));
     let purgeable = copy.claim(state, node).unwrap_or_default().purgeable;
     let mut cells = std::mem::take(&mut copy.cells);
     for count in copy.shared_counts.drain(..).filter(|it| state.store().stamp(it.1).is_none()) {
         cells.entry(count.2.key.clone()).or_default().push(count);
     }
-    let unshared = state.store().folded_dots(&nothing).without(&copy.shared);
+    let unshared = state.store().folded_dots(&empty).without(&copy.shared);
     for (_, cell) in state.store().cells_among(&unshared) {
         cells.entry(cell.key).or_default();
     }
     let origins: BTreeSet<_> = cells.values().flatten().map(|(stamp, ..)| stamp.origin).collect();
-    let has_forgotten = !has_seen_forgotten(state.context(), horizon, theirs.fold);
-    let join =
-        Join { state, trust, theirs, copy: &copy, foreign, is_blind, has_forgotten, purgeable };
+    let has_unseen_deletes = !has_seen_collected(state.context(), horizon, theirs.fold);
+    let join = Join {
+        state,
+        trust,
+        theirs,
+        copy: &copy,
+        unshared_fold,
+        has_no_peer,
+        has_unseen_deletes,
+        purgeable,
+    };
     let mut plan = Plan::default();
     let deleted = cells.into_iter().flat_map(|(key, cells)| join.plan_key(key, cells, &mut plan));
     let tombstones = join.tombstones(deleted.collect());
-    plan.taken.extend(tombstones);
+    plan.to_merge.extend(tombstones);
     join.plan_context(origins, horizon, &mut plan)?;
     Ok(plan)
 }
@@ -282,21 +290,24 @@ impl Join<'_> {
         let (shared, only_ours): (Vec<_>, Vec<_>) =
             self.state.store().cells_of(&key).into_iter().partition(is_shared);
         let sides = Sides::new(self, &key, shared, only_ours, only_theirs);
-        let (verdicts, mut removed) = (sides.verdicts(), VersionVector::default());
+        let (dispositions, mut removed) = (sides.dispositions(), VersionVector::default());
         // A key with orphans takes the peer's content.
-        let is_contested = verdicts.iter().any(|(_, verdict)| {
-            !matches!(verdict, Verdict::Stays | Verdict::Gone | Verdict::Deleted)
+        let is_contested = dispositions.iter().any(|(_, disposition)| {
+            !matches!(
+                disposition,
+                CellDisposition::Keep | CellDisposition::Remove | CellDisposition::NeedsTombstone
+            )
         });
         let deletes =
-            self.deletes() && !is_contested && (self.foreign.is_none() || !key.is_reserved());
+            self.deletes() && !is_contested && (self.unshared_fold.is_none() || !key.is_reserved());
         let mut emptied = BTreeSet::new();
         for (stamp, dot, cell) in &sides.only_theirs {
             let own = self.state.store().cell(*dot);
             // An end marker that the peer has not seen may have cleared the cell's value here.
             if deletes
-                && own
-                    .as_ref()
-                    .is_some_and(|(of, it)| of == stamp && it.content == Content::Tombstone)
+                && own.as_ref().is_some_and(|(own_stamp, it)| {
+                    own_stamp == stamp && it.content == Content::Tombstone
+                })
             {
                 emptied.insert(*dot);
             } else if deletes && sides.has_deleted_part(*stamp, *dot, cell) {
@@ -306,22 +317,22 @@ impl Join<'_> {
                 || !self.state.context().contains(*dot)
                 || sides.may_be_folded(cell)
             {
-                plan.taken.push((*stamp, *dot, cell.clone()));
+                plan.to_merge.push((*stamp, *dot, cell.clone()));
             }
         }
-        let is_ours: BTreeSet<_> = sides.only_ours.iter().map(|(_, dot, _)| *dot).collect();
+        let our_dots: BTreeSet<_> = sides.only_ours.iter().map(|(_, dot, _)| *dot).collect();
         let mut deleted = Vec::new();
-        for (version, verdict) in verdicts {
+        for (version, disposition) in dispositions {
             let dot = version.1;
-            match verdict {
-                Verdict::Stays if !key.is_reserved() => _ = plan.kept.insert(dot),
-                Verdict::Stays | Verdict::Deleted => {}
-                _ if is_ours.contains(&dot) && !emptied.contains(&dot) => _ = removed.insert(dot),
+            match disposition {
+                CellDisposition::Keep if !key.is_reserved() => _ = plan.kept.insert(dot),
+                CellDisposition::Keep | CellDisposition::NeedsTombstone => {}
+                _ if our_dots.contains(&dot) && !emptied.contains(&dot) => _ = removed.insert(dot),
                 _ => {}
             }
-            match verdict {
-                Verdict::Aside => plan.orphans.push(version),
-                Verdict::Deleted => deleted.push(version),
+            match disposition {
+                CellDisposition::Orphan => plan.orphans.push(version),
+                CellDisposition::NeedsTombstone => deleted.push(version),
                 _ => {}
             }
         }
@@ -337,20 +348,20 @@ impl Join<'_> {
         origins: BTreeSet<Origin>,
         horizon: &VersionVector,
         plan: &mut Plan,
-    ) -> Result<(), Obstacle> {
-        let Self { state, trust, theirs, foreign, .. } = self;
-        let (nothing, store) = (VersionVector::default(), state.store());
-        let (mut ours, mut forgotten) = (state.vector().clone(), state.horizon().clone());
+    ) -> Result<(), JoinBlocker> {
+        let Self { state, trust, theirs, unshared_fold, .. } = self;
+        let (empty, store) = (VersionVector::default(), state.store());
+        let (mut ours, mut new_horizon) = (state.vector().clone(), state.horizon().clone());
         if trust.is_damaged {
             ours = plan.kept.clone();
             ours.merge(&self.copy.shared);
             let own = state.last_dot();
             (1..=own.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own }));
             store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
-        } else if let Some(fold) = foreign {
+        } else if let Some(fold) = unshared_fold {
             // The fold record has only hashes of its origins, so origins without a cell on either side cannot be
             // recovered.
-            let own = store.folded_dots(&nothing);
+            let own = store.folded_dots(&empty);
             origins
                 .into_iter()
                 .chain(own.iter().map(|(origin, _)| origin))
@@ -358,43 +369,46 @@ impl Join<'_> {
         }
         // The new tombstones cover only this peer's cells. In eventual mode, keeping the horizon makes the other
         // members join as well.
-        let joins_nobody = |it: &Ledger| {
+        let members_cannot_join = |it: &Ledger| {
             it.mode() == Mode::Strong || !it.merges_late_writes() || it.legacy_epoch().is_some()
         };
-        if trust.is_damaged || trust.is_stranger || trust.left_out.is_some_and(joins_nobody) {
-            forgotten = nothing.clone();
+        if trust.is_damaged
+            || trust.never_had_peer
+            || trust.left_out.is_some_and(members_cannot_join)
+        {
+            new_horizon = empty.clone();
         }
         if let Some(marker) = state.vector().marker() {
             ours.forget(marker.origin);
-            forgotten.forget(marker.origin);
+            new_horizon.forget(marker.origin);
         }
         ours.merge(theirs.vector);
-        plan.taken.iter().for_each(|(_, dot, _)| _ = ours.insert(*dot));
-        forgotten.merge(horizon);
-        for vector in [&mut ours, &mut forgotten] {
+        plan.to_merge.iter().for_each(|(_, dot, _)| _ = ours.insert(*dot));
+        new_horizon.merge(horizon);
+        for vector in [&mut ours, &mut new_horizon] {
             theirs.fold.inspect(|fold| fold.strip(vector));
         }
         plan.shrinks = trust.is_damaged
-            || foreign.is_some()
-            || !Context { vector: &forgotten, ..*theirs }.covers(state.horizon());
+            || unshared_fold.is_some()
+            || !Context { vector: &new_horizon, ..*theirs }.covers(state.horizon());
         if let Some(fold) = theirs.fold.filter(|_| state.level().get() < LEVEL_0_4) {
             let late: Vec<_> =
                 ours.iter().map(|(origin, _)| origin).filter(|it| fold.drops(*it)).collect();
             if late.iter().any(|origin| plan.kept.origin(*origin).is_some()) {
-                return Err(Obstacle::Level);
+                return Err(JoinBlocker::Level);
             }
             plan.shrinks |= !late.is_empty();
             late.into_iter().for_each(|origin| {
-                [&mut ours, &mut forgotten].into_iter().for_each(|it| it.forget(origin))
+                [&mut ours, &mut new_horizon].into_iter().for_each(|it| it.forget(origin))
             });
         }
-        (plan.vector, plan.horizon) = (ours, forgotten);
+        (plan.vector, plan.horizon) = (ours, new_horizon);
         Ok(())
     }
 
     /// Whether the peer has certainly seen no version of this local count. Returns false if in doubt.
     fn is_new_count(&self, (stamp, dot, cell): &Stamped) -> bool {
-        let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.is_blind) else {
+        let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.has_no_peer) else {
             return false;
         };
         // A handshake may have brought the peer later dots.

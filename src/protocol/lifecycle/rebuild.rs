@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use super::join::{FullCopy, Obstacle, Peer, Plan, Streamed, Trust, plan};
+use super::join::{FullCopy, JoinBlocker, Peer, Plan, Streamed, Trust, plan};
 use super::roster::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::delta::PATIENCE;
@@ -39,15 +39,15 @@ const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Resync {
     /// The resync in progress. Other components learn of it through `Integrity`.
-    need: Option<Need>,
+    need: Option<ResyncState>,
     copy: Option<(RoundId, FullCopy)>,
     /// When the source was chosen or last sent a chunk.
-    heard: Time,
+    source_last_seen: Time,
     /// The earliest time at which a copy may be requested.
-    resumes: Time,
-    began: Option<Time>,
-    asked: Option<Time>,
-    renewed: Option<Time>,
+    resumes_at: Time,
+    began_at: Option<Time>,
+    join_requested_at: Option<Time>,
+    renewed_at: Option<Time>,
     /// The sync token that reports when the last join's orphans are durable. Until then no peer may learn that their
     /// dots are seen: after a crash, the next join would treat them as deleted.
     unsynced: Option<u64>,
@@ -55,11 +55,11 @@ pub(crate) struct Resync {
 
 /// The reason for a resync, and its progress.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Need {
+pub(crate) struct ResyncState {
     /// Whether the replica may lack cells that its vector lists.
     pub(crate) is_damaged: bool,
     /// Whether the replica has never had a peer, so that its collected deletes concern no other node.
-    pub(crate) is_stranger: bool,
+    pub(crate) never_had_peer: bool,
     /// Whether the replica had no data, and now has part of a copy.
     pub(crate) is_partial: bool,
     /// Whether the replica started from the journal of an interrupted resync.
@@ -67,10 +67,10 @@ pub(crate) struct Need {
     /// The preferred source: the peer that revealed the need to resync.
     preferred: Option<NodeId>,
     /// Since when the resync has had no source.
-    lonely: Time,
+    sourceless_since: Time,
 }
 
-impl Need {
+impl ResyncState {
     /// Restores the state of a resync that a restart has interrupted.
     pub(crate) fn resumed(is_resumed: bool, is_partial: bool) -> Self {
         Self { is_resumed, is_partial, ..Self::default() }
@@ -79,50 +79,51 @@ impl Need {
 
 impl Resync {
     /// Creates the state after a start, with the resync to resume, if any.
-    pub(crate) fn resumed(need: Option<Need>) -> Self {
+    pub(crate) fn resumed(need: Option<ResyncState>) -> Self {
         Self { need, ..Self::default() }
     }
 
-    pub(crate) fn need(&self) -> Option<Need> {
+    pub(crate) fn need(&self) -> Option<ResyncState> {
         self.need
     }
 
     /// Whether clients should wait for the resync: the store is partial, or a copy is likely to come soon.
     pub(crate) fn expects_copy(&self, gossip: &Gossip, now: Time) -> bool {
         let peers = gossip.peers();
-        let has_giver =
+        let has_possible_source =
             || peers.ids().any(|peer| peers.live(peer).is_some_and(|it| !it.awaits_full_copy));
         self.need.is_some_and(|need| {
             need.is_partial
                 || gossip.source().is_some()
-                || now.since(need.lonely) < PATIENCE && has_giver()
+                || now.since(need.sourceless_since) < PATIENCE && has_possible_source()
         })
     }
 
     /// Whether the resync has gone [`LONELY_MAX`] without a source.
     pub(crate) fn has_waited_enough(&self, now: Time) -> bool {
-        self.need.is_some_and(|need| now.since(need.lonely) >= LONELY_MAX)
+        self.need.is_some_and(|need| now.since(need.sourceless_since) >= LONELY_MAX)
     }
 
     /// Whether a new incarnation may begin now. If so, starts the pause before the next one.
     pub(crate) fn may_renew(&mut self, now: Time) -> bool {
-        let may_renew = take_turn(&mut self.renewed, now);
+        let may_renew = pass_rate_limit(&mut self.renewed_at, now);
         // A new incarnation interrupts a join, which may start again at once.
-        self.asked.take_if(|_| may_renew);
+        self.join_requested_at.take_if(|_| may_renew);
         may_renew
     }
 
     /// Whether a join may begin now, outside a resync. If so, starts the pause before the next one.
-    pub(crate) fn may_ask(&mut self, now: Time) -> bool {
-        take_turn(&mut self.asked, now)
+    pub(crate) fn may_request_join(&mut self, now: Time) -> bool {
+        pass_rate_limit(&mut self.join_requested_at, now)
     }
 
     /// Begins a resync, unless one is in progress or began very recently. Returns whether it did.
     pub(crate) fn begin(&mut self, now: Time, why: Distrust, preferred: Option<NodeId>) -> bool {
-        let begins =
-            self.need.is_none() && (why == Distrust::LeftOut || take_turn(&mut self.began, now));
+        let begins = self.need.is_none()
+            && (why == Distrust::LeftOut || pass_rate_limit(&mut self.began_at, now));
         if begins {
-            self.need = Some(Need { preferred, lonely: now, ..Need::default() });
+            self.need =
+                Some(ResyncState { preferred, sourceless_since: now, ..ResyncState::default() });
         }
         if let Some(need) = &mut self.need {
             need.is_damaged |= why == Distrust::Differs;
@@ -130,14 +131,14 @@ impl Resync {
         begins
     }
 
-    pub(crate) fn note_stranger(&mut self) {
-        self.need.iter_mut().for_each(|need| need.is_stranger = true);
+    pub(crate) fn mark_never_had_peer(&mut self) {
+        self.need.iter_mut().for_each(|need| need.never_had_peer = true);
     }
 
     /// Makes a peer the source.
     pub(crate) fn choose(&mut self, gossip: &mut Gossip, now: Time, source: NodeId) {
         gossip.set_source(Some(source));
-        (self.copy, self.heard) = (None, now);
+        (self.copy, self.source_last_seen) = (None, now);
     }
 
     /// Requests the source's copy, unless it is already arriving. A resync chooses a source first.
@@ -150,30 +151,31 @@ impl Resync {
     ) {
         self.copy.take_if(|(round, _)| !gossip.is_receiving(*round));
         if self.copy.is_some()
-            || now < self.resumes
+            || now < self.resumes_at
             || state.transfers().is_receiving(&[Kind::Delta], now)
         {
             return;
         }
-        let gives =
+        let can_supply =
             |gossip: &Gossip, peer| gossip.peers().live(peer).is_some_and(|it| it.accepts_writes);
         if let Some(need) = &mut self.need {
-            let is_silent = now.since(self.heard) >= PATIENCE + gossip.exchange_slack(now);
-            if gossip.source().is_some_and(|source| is_silent || !gives(gossip, source)) {
+            let is_silent =
+                now.since(self.source_last_seen) >= PATIENCE + gossip.exchange_slack(now);
+            if gossip.source().is_some_and(|source| is_silent || !can_supply(gossip, source)) {
                 gossip.set_source(None);
-                (need.preferred, need.lonely) = (None, now);
+                (need.preferred, need.sourceless_since) = (None, now);
                 output.events.push(Event::Refilling);
             }
             // Wait for the preferred peer, because another peer may be as empty as this node.
             let is_awaited = |peer: &NodeId| {
-                now.since(need.lonely) < PATIENCE
+                now.since(need.sourceless_since) < PATIENCE
                     && gossip.peers().live(*peer).is_some_and(|it| !it.awaits_full_copy)
             };
             let preferred = need.preferred.filter(is_awaited);
             let sources = gossip
                 .peers()
                 .ids()
-                .filter(|it| gives(gossip, *it) && preferred.is_none_or(|one| one == *it));
+                .filter(|it| can_supply(gossip, *it) && preferred.is_none_or(|one| one == *it));
             let sources: Vec<_> = sources.collect();
             if gossip.source().is_none()
                 && let Some(source) = state.rng().choice(sources)
@@ -181,7 +183,7 @@ impl Resync {
                 self.choose(gossip, now, source);
             }
         }
-        if let Some(source) = gossip.source().filter(|it| gives(gossip, *it)) {
+        if let Some(source) = gossip.source().filter(|it| can_supply(gossip, *it)) {
             gossip.request_all(state, source, output);
         }
     }
@@ -195,7 +197,7 @@ impl Resync {
         output: &mut Output,
     ) -> Option<&mut FullCopy> {
         self.copy.take_if(|(other, _)| !gossip.is_receiving(*other));
-        self.heard = state.now();
+        self.source_last_seen = state.now();
         if self.copy.is_none() {
             // A replica without data merges cells as they arrive, and refuses requests until the copy is complete.
             let streamed = match self.need {
@@ -228,8 +230,11 @@ impl Resync {
     ) -> Option<Plan> {
         let (need, now) = (self.need, state.now());
         let is_damaged = state.integrity().is_damaged() || need.is_some_and(|it| it.is_damaged);
-        let trust =
-            Trust { is_damaged, is_stranger: need.is_some_and(|it| it.is_stranger), left_out };
+        let trust = Trust {
+            is_damaged,
+            never_had_peer: need.is_some_and(|it| it.never_had_peer),
+            left_out,
+        };
         let Some(peer) = peer else {
             let is_sound = !is_damaged && left_out.is_none();
             return need.and_then(|_| {
@@ -242,7 +247,7 @@ impl Resync {
         let is_behind = match left_out {
             Some(ledger) => ledger.opened.as_ref().is_some_and(|it| !peer.vector.spans(&it.base.0)),
             None => {
-                !trust.is_stranger
+                !trust.never_had_peer
                     && !is_damaged
                     && peer.vector.fold_order() < state.vector().fold_order()
             }
@@ -250,19 +255,19 @@ impl Resync {
         let planned = match (is_behind, left_out) {
             (false, _) => plan(state, trust, Some(peer)),
             (true, None) if need.is_some() => Ok(Plan::unchanged(state)),
-            (true, _) => Err(Obstacle::Incomplete),
+            (true, _) => Err(JoinBlocker::Incomplete),
         };
         match planned {
             Ok(plan) => return Some(plan),
-            Err(Obstacle::Incomplete) if need.is_none() => gossip.set_source(None),
-            Err(Obstacle::Incomplete) => _ = self.postpone(gossip, now, state.config().interval),
-            Err(Obstacle::Level) if self.postpone(gossip, now, UPGRADE_PAUSE) => {
+            Err(JoinBlocker::Incomplete) if need.is_none() => gossip.set_source(None),
+            Err(JoinBlocker::Incomplete) => _ = self.postpone(gossip, now, state.config().interval),
+            Err(JoinBlocker::Level) if self.postpone(gossip, now, UPGRADE_PAUSE) => {
                 state.notify(Notice::Warning(format!(
                     "this node has writes that the cluster can take only at wire level {LEVEL_0_4}. It serves its own \
                      data, and rejoins once every member runs 0.4.0 or later without --wire-level"
                 )));
             }
-            Err(Obstacle::Level) => {}
+            Err(JoinBlocker::Level) => {}
         }
         None
     }
@@ -273,7 +278,7 @@ impl Resync {
             need.preferred = None;
             gossip.set_source(None);
         }
-        std::mem::replace(&mut self.resumes, now + pause) == Time::START
+        std::mem::replace(&mut self.resumes_at, now + pause) == Time::START
     }
 
     pub(crate) fn await_sync(&mut self, token: u64) {
@@ -286,16 +291,16 @@ impl Resync {
     }
 
     /// Records that the journal is durable up to `token`. Returns whether this releases the waiting handshakes.
-    pub(crate) fn note_durable(&mut self, token: u64) -> bool {
+    pub(crate) fn on_durable(&mut self, token: u64) -> bool {
         self.unsynced.take_if(|awaited| *awaited <= token).is_some()
     }
 
     pub(crate) fn end(&mut self) {
-        (self.need, self.copy, self.resumes) = (None, None, Time::START);
+        (self.need, self.copy, self.resumes_at) = (None, None, Time::START);
     }
 
     /// Returns the time at which a resync stops waiting, if all other members have left or were retired.
-    pub(crate) fn left_alone(
+    pub(crate) fn sole_member_deadline(
         &self,
         state: &Replicated,
         gossip: &Gossip,
@@ -303,12 +308,14 @@ impl Resync {
     ) -> Option<Time> {
         let need = self.need.filter(|_| gossip.peers().is_empty())?;
         let mut members = roster.actives();
-        members.all(|(node, _)| node == state.config().node).then(|| need.lonely + LONELY_MAX)
+        members
+            .all(|(node, _)| node == state.config().node)
+            .then(|| need.sourceless_since + LONELY_MAX)
     }
 }
 
 /// Whether [`PAUSE`] has passed since `last`. If so, sets `last` to `now`.
-fn take_turn(last: &mut Option<Time>, now: Time) -> bool {
+fn pass_rate_limit(last: &mut Option<Time>, now: Time) -> bool {
     let is_due = last.is_none_or(|at| now.since(at) >= PAUSE);
     if is_due {
         *last = Some(now);
@@ -341,7 +348,7 @@ mod tests {
             )
         });
         for (is_partial, streamed) in [(true, &writes[1..]), (false, &writes[..0])] {
-            let mut resync = Resync::resumed(Some(Need::resumed(false, is_partial)));
+            let mut resync = Resync::resumed(Some(ResyncState::resumed(false, is_partial)));
             let copy = resync.copy_of(shard.state(), shard.gossip(), RoundId(1), output).unwrap();
             assert_eq!(copy.add(shard.state(), writes.to_vec()), streamed);
         }

@@ -219,25 +219,32 @@ pub(crate) fn missing(
         }
     }
     // The cells are sorted by stamp, so a whole-key cell comes first.
-    let begins = missing.iter().any(|kept| role::begins(&kept.cell.field));
+    let has_whole_key_write = missing.iter().any(|kept| role::begins(&kept.cell.field));
     let deadline = role::deadline_field();
-    let decides = missing.iter().any(|kept| kept.cell.field == deadline);
-    let beginning = match missing.first() {
-        Some(first) if !begins => beginning(state, wall, &first.cell.key, decides),
+    let backup_has_ttl = missing.iter().any(|kept| kept.cell.field == deadline);
+    let reset = match missing.first() {
+        Some(first) if !has_whole_key_write => {
+            reset_cells(state, wall, &first.cell.key, backup_has_ttl)
+        }
         _ => Vec::new(),
     };
-    if begins || !beginning.is_empty() {
+    if has_whole_key_write || !reset.is_empty() {
         missing.iter_mut().for_each(|kept| role::count_from_now(&mut kept.cell));
     }
-    (beginning, missing)
+    (reset, missing)
 }
 
 /// Returns the cells that reset a key that has expired here: a delete, and its expiry time unless the backup sets one.
 /// They are needed because only some members may have purged the key's remaining cells.
-fn beginning(state: &Replicated, wall: WallTime, key: &Key, decides: bool) -> Vec<CellWrite> {
+fn reset_cells(
+    state: &Replicated,
+    wall: WallTime,
+    key: &Key,
+    backup_has_ttl: bool,
+) -> Vec<CellWrite> {
     let Some(at) = state.store().ended(key, wall) else { return Vec::new() };
     let mut cells = vec![state.cell_write(key, Content::Tombstone, wall)];
-    if !decides {
+    if !backup_has_ttl {
         let field = role::deadline_field();
         let (key, seen) = state.store().prepare(key, &field, state.config().origin);
         let content = Content::from(&role::deadline_value(at)[..]);
@@ -380,7 +387,7 @@ mod tests {
         /// In its original shard a backup changes nothing, whatever was written and deleted since.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
-        fn nothing_comes_back_and_nothing_goes_back(
+        fn restore_into_the_source_changes_nothing(
             before in steps(),
             after in steps(),
             bytes_max in 1..200usize,
@@ -389,17 +396,17 @@ mod tests {
             before.into_iter().for_each(|one| step(&mut shard, one));
             let backup = backup(&shard);
             after.into_iter().for_each(|one| step(&mut shard, one));
-            let was = (shard.state().store().dump(), shard.summary(), shard.lamport());
+            let state_before = (shard.state().store().dump(), shard.summary(), shard.lamport());
             let counts = restore(&mut shard, &backup, bytes_max);
             prop_assert_eq!(counts.restored + counts.older, 0);
-            prop_assert!(was == (shard.state().store().dump(), shard.summary(), shard.lamport()));
+            prop_assert!(state_before == (shard.state().store().dump(), shard.summary(), shard.lamport()));
         }
 
         /// In another shard a backup restores exactly the visible data. A second restore changes nothing, whatever was
         /// written and deleted since.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
-        fn what_showed_comes_back_elsewhere_once(
+        fn restore_into_another_shard_is_complete_and_idempotent(
             before in steps(),
             after in steps(),
             bytes_max in 1..200usize,
@@ -414,16 +421,16 @@ mod tests {
             prop_assert_eq!(counts.cells(), old.state().store().dump().len() as u64);
             prop_assert!(new.state().vector().iter().all(|(origin, _)| origin == Origin(2)));
             after.into_iter().for_each(|one| step(&mut new, one));
-            let was = (new.state().store().dump(), new.summary(), new.lamport());
+            let state_before = (new.state().store().dump(), new.summary(), new.lamport());
             prop_assert_eq!(restore(&mut new, &backup, bytes_max).restored, 0);
-            prop_assert!(was == (new.state().store().dump(), new.summary(), new.lamport()));
+            prop_assert!(state_before == (new.state().store().dump(), new.summary(), new.lamport()));
         }
 
         /// A shard has part of the backup and has diverged since. The restore adds only missing cells, and removes no
         /// cell with a greater stamp.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
-        fn what_is_newer_stays(
+        fn restore_keeps_newer_cells(
             shared in steps(),
             lost in steps(),
             own in steps(),
@@ -436,20 +443,20 @@ mod tests {
             lost.into_iter().for_each(|one| step(&mut old, one));
             let backup = backup(&old);
             own.into_iter().for_each(|one| step(&mut other, one));
-            let was = other.state().store().dump();
+            let state_before = other.state().store().dump();
             restore(&mut other, &backup, bytes_max);
             let (theirs, now) = (old.state().store().dump(), other.state().store().dump());
-            for (name, (stamp, _, content)) in &was {
+            for (name, (stamp, _, content)) in &state_before {
                 let of_key = theirs.iter().filter(|((key, _), _)| *key == name.0);
                 let newer = of_key.map(|(_, cell)| cell.0).any(|theirs| theirs > *stamp);
-                let stands = now.get(name).is_some_and(|(_, _, now)| now == content);
-                prop_assert!(stands || newer, "{:?} is gone", name);
+                let is_unchanged = now.get(name).is_some_and(|(_, _, now)| now == content);
+                prop_assert!(is_unchanged || newer, "{:?} is gone", name);
             }
         }
 
         /// An unknown kind of record is refused. A changed byte is refused too, or every cell is accounted for.
         #[test]
-        fn rubbish_is_refused(
+        fn corrupt_backup_is_refused(
             before in steps(),
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),

@@ -68,7 +68,7 @@ struct Incarnation {
     origin: Option<Origin>,
     handshake_number: u32,
     /// All incarnations up to and including this number have ended.
-    over: u64,
+    ended_up_to: u64,
 }
 
 /// The decoded member list, and this node's own membership state.
@@ -106,7 +106,7 @@ pub(crate) struct Roster {
 
 impl Roster {
     /// Applies a roster cell that has won its merge. Ignores an invalid entry.
-    pub(crate) fn note(&mut self, field: &Field, stamp: Stamp, content: &Content) {
+    pub(crate) fn apply_entry(&mut self, field: &Field, stamp: Stamp, content: &Content) {
         let id = <[u8; 16]>::try_from(field.as_bytes()).map(NodeId::from_bytes);
         let (Ok(node), Some(value)) = (id, content.value()) else { return };
         let Some((member, declaration, levels)) = declaration::decode(value) else { return };
@@ -121,12 +121,12 @@ impl Roster {
             }
             return;
         }
-        let over = match member.state {
+        let ended_up_to = match member.state {
             State::Active => member.incarnation.saturating_sub(1),
             State::Retired | State::Left => member.incarnation,
         };
         let instance = self.incarnations.entry(node).or_default();
-        instance.over = instance.over.max(over);
+        instance.ended_up_to = instance.ended_up_to.max(ended_up_to);
         self.members.insert(node, (stamp, member));
         self.levels.insert(node, levels);
         self.level_in_use = self.level_in_use.max(levels.in_use);
@@ -177,7 +177,7 @@ impl Roster {
 
     /// Records a peer's handshake. Returns whether it begins a new incarnation, or `None` if it is outdated or there is
     /// no room for the peer.
-    pub(crate) fn meet(
+    pub(crate) fn record_handshake(
         &mut self,
         peer: NodeId,
         origin: Origin,
@@ -206,15 +206,15 @@ impl Roster {
         self.incarnations.get(&peer).is_some_and(|instance| incarnation < instance.incarnation)
     }
 
-    pub(crate) fn is_over(&self, peer: NodeId, incarnation: u64) -> bool {
-        self.incarnations.get(&peer).is_some_and(|instance| incarnation <= instance.over)
+    pub(crate) fn has_ended(&self, peer: NodeId, incarnation: u64) -> bool {
+        self.incarnations.get(&peer).is_some_and(|instance| incarnation <= instance.ended_up_to)
     }
 
     /// Loads the roster from the store, as a shard does when it starts.
-    pub(crate) fn of(config: &Config, store: &Store) -> Self {
+    pub(crate) fn load(config: &Config, store: &Store) -> Self {
         let mut roster = Self::default();
         for (stamp, dot, cell) in store.cells_of(ROSTER_KEY) {
-            roster.note(&cell.field, stamp, &cell.content);
+            roster.apply_entry(&cell.field, stamp, &cell.content);
             let own = cell.field.as_bytes() == config.node.to_bytes();
             if own && roster.active(config.node) == Some(config.origin) {
                 roster.own = Some(dot);
@@ -231,7 +231,7 @@ impl Roster {
 
 /// The action that a changed entry requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Consequence {
+pub(crate) enum RosterAction {
     /// There is no room for this member.
     Unlisted(NodeId),
     /// The link to this member is based on an outdated handshake.
@@ -320,7 +320,7 @@ impl Roster {
     }
 
     /// Takes back a decision to leave. Returns whether there was one.
-    pub(crate) fn stay(&mut self) -> bool {
+    pub(crate) fn cancel_leave(&mut self) -> bool {
         std::mem::take(&mut self.leaving)
     }
 
@@ -338,12 +338,12 @@ impl Roster {
         self.changed.insert(node);
     }
 
-    pub(crate) fn linked(&mut self, peer: NodeId) {
+    pub(crate) fn on_link_up(&mut self, peer: NodeId) {
         self.away.remove(&peer);
     }
 
     /// Starts timing a member's absence, unless it is already absent. Returns when the absence began.
-    pub(crate) fn unlinked(&mut self, peer: NodeId, now: Time) -> Option<Time> {
+    pub(crate) fn on_link_down(&mut self, peer: NodeId, now: Time) -> Option<Time> {
         self.members.contains_key(&peer).then(|| *self.away.entry(peer).or_insert(now))
     }
 
@@ -373,11 +373,11 @@ impl Roster {
         let Some((_, member)) = self.members.get(&state.config().node) else {
             return Vec::new();
         };
-        let nobody = Dot { origin: Origin(0), seq: 0 };
-        let last = Former { origin: member.origin, first: 1, last: 0, by: nobody };
-        let is_over = member.origin != state.config().origin;
+        let no_dot = Dot { origin: Origin(0), seq: 0 };
+        let last = Former { origin: member.origin, first: 1, last: 0, by: no_dot };
+        let has_ended = member.origin != state.config().origin;
         let mut former: Vec<_> =
-            member.former.iter().copied().chain(is_over.then_some(last)).collect();
+            member.former.iter().copied().chain(has_ended.then_some(last)).collect();
         former.drain(..former.len().saturating_sub(FORMER_MAX));
         former
     }
@@ -395,15 +395,15 @@ impl Roster {
     }
 
     /// Processes changed entries until one requires an action, and returns that action.
-    pub(crate) fn next_consequence(
+    pub(crate) fn next_action(
         &mut self,
         state: &Replicated,
         gossip: &Gossip,
         now: Time,
-    ) -> Option<Consequence> {
+    ) -> Option<RosterAction> {
         while let Some(node) = self.changed.pop_first() {
             let Some((_, member)) = self.members.get(&node) else {
-                return Some(Consequence::Unlisted(node));
+                return Some(RosterAction::Unlisted(node));
             };
             let (entry, origin, incarnation) = (member.state, member.origin, member.incarnation);
             if node != state.config().node {
@@ -419,18 +419,18 @@ impl Roster {
                     .live(node)
                     .is_some_and(|link| link.accepts_writes || link.sends_writes);
                 if open && (entry != State::Active || !self.is_incarnation(node, origin)) {
-                    return Some(Consequence::RepeatHandshake(node));
+                    return Some(RosterAction::RepeatHandshake(node));
                 }
                 continue;
             }
             let is_own = origin == state.config().origin;
             match entry {
                 State::Active | State::Left if is_own => {}
-                State::Retired if is_own => return Some(Consequence::Renew { after: 0 }),
+                State::Retired if is_own => return Some(RosterAction::Renew { after: 0 }),
                 _ if incarnation >= state.config().incarnation => {
-                    return Some(Consequence::Renew { after: incarnation });
+                    return Some(RosterAction::Renew { after: incarnation });
                 }
-                _ if !gossip.peers().is_empty() => return Some(Consequence::Enroll),
+                _ if !gossip.peers().is_empty() => return Some(RosterAction::Enroll),
                 _ => self.own = None,
             }
         }
@@ -450,7 +450,7 @@ impl Roster {
     }
 
     /// Records how many orphans this node has set aside. Returns whether the number has changed.
-    pub(crate) fn count_orphans(&mut self, count: usize) -> bool {
+    pub(crate) fn set_orphan_count(&mut self, count: usize) -> bool {
         let count = NonZeroUsize::new(count);
         std::mem::replace(&mut self.orphans, count) != count
     }
@@ -527,9 +527,9 @@ impl Roster {
 
 /// Whether a write is a peer's own entry, under its present origin.
 pub(crate) fn is_entry_of(peer: NodeId, origin: Origin, entry: &Write) -> bool {
-    let is_it =
+    let is_peer_entry =
         |cell: &CellWrite| &*cell.key == ROSTER_KEY && cell.field.as_bytes() == peer.to_bytes();
-    matches!(&entry.cells[..], [cell] if is_it(cell)) && entry.stamp.origin == origin
+    matches!(&entry.cells[..], [cell] if is_peer_entry(cell)) && entry.stamp.origin == origin
 }
 
 #[cfg(test)]
@@ -548,22 +548,22 @@ mod tests {
 
     /// When an unreachable member's active entry arrives through other peers, its absence is timed from then.
     #[test]
-    fn who_is_heard_of_is_not_lost() {
+    fn active_entry_restarts_the_absence_timer() {
         let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
         let (node, later) = (NodeId(1), Time::START + Duration::from_secs(9));
-        let mut hear = |state, now| {
+        let mut receive_entry = |state, now| {
             shard.roster_mut().away.entry(node).or_insert(Time::START);
             shard.enroll(now, node, member(state, 1), false, &mut Output::default());
             shard.settle_roster(now, &mut Output::default());
             shard.away_since(node)
         };
-        assert_eq!(hear(State::Retired, later), Some(Time::START));
-        assert_eq!(hear(State::Active, later), Some(later));
+        assert_eq!(receive_entry(State::Retired, later), Some(Time::START));
+        assert_eq!(receive_entry(State::Active, later), Some(later));
     }
 
     /// The roster holds at most `MEMBERS_MAX` members, and reports only the first node that does not fit.
     #[test]
-    fn a_full_roster_says_so_once() {
+    fn full_roster_is_reported_once() {
         let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
         let mut unlisted = Vec::new();
         for node in 1..MEMBERS_MAX as u64 + 3 {

@@ -91,22 +91,22 @@ pub struct CollectionStatus {
 pub(crate) struct Collection {
     /// The time of the next collection step.
     next: Option<Time>,
-    slice: Option<Slice>,
+    slice: Option<SweepCursor>,
     /// Members that were retired for lack of memory and have not linked since. Each is retired only once.
-    evicted: BTreeSet<NodeId>,
+    retired_for_memory: BTreeSet<NodeId>,
     /// Each member's latest report.
     rows: BTreeMap<NodeId, Row>,
 }
 
 /// The cursor of a sweep over the tombstones, which advances one slice per wake-up.
 #[derive(Debug)]
-struct Slice {
+struct SweepCursor {
     /// The dots that were stable when the sweep began.
     stable: VersionVector,
     /// The first dot that has not been examined.
     from: Dot,
     /// Whether this node has reported to all peers that it holds the stable dots.
-    told: bool,
+    has_reported: bool,
 }
 
 /// A [`Message::Report`], with its sender's incarnation.
@@ -125,11 +125,11 @@ impl Collection {
     /// Forgets the reports from before a fold or a join.
     pub(crate) fn forget_reports(&mut self, roster: &Roster) {
         (self.rows, self.slice) = (BTreeMap::new(), None);
-        self.evicted.retain(|node| roster.member(*node).is_some());
+        self.retired_for_memory.retain(|node| roster.member(*node).is_some());
     }
 
-    pub(crate) fn linked(&mut self, node: NodeId) {
-        self.evicted.remove(&node);
+    pub(crate) fn on_link_up(&mut self, node: NodeId) {
+        self.retired_for_memory.remove(&node);
     }
 
     /// Whether a peer's vector `held` covers this node's horizon, and everything that the peer has reported under
@@ -149,16 +149,16 @@ impl Collection {
         held.covers(state.horizon()) && row.is_none_or(|row| held.covers(&row.vector))
     }
 
-    /// Returns the progress of tombstone collection. `ended` says whether expired keys are waiting as well.
+    /// Returns the progress of tombstone collection. `has_expired_keys` says whether expired keys are waiting as well.
     pub(crate) fn status(
         &self,
         state: &Replicated,
         gossip: &Gossip,
         roster: &Roster,
-        ended: bool,
+        has_expired_keys: bool,
     ) -> CollectionStatus {
         let tombstones = state.store().tombstones();
-        let retires = roster.is_with_most(state, gossip, &[]);
+        let retires = roster.is_linked_to_majority(state, gossip, &[]);
         let mut status = CollectionStatus { tombstones, blocked_by: Vec::new(), retires };
         if !state.config().roster {
             return status;
@@ -167,7 +167,7 @@ impl Collection {
             let has_all = self.row(state, node, origin).is_some_and(|row| row == state.vector());
             let down = gossip.peers().live(node).is_none();
             // Expired keys wait for every member's expiry claim, which a live member publishes within seconds.
-            if (tombstones > 0 && !has_all) || (ended && down) {
+            if (tombstones > 0 && !has_all) || (has_expired_keys && down) {
                 let since = roster.away_since(node);
                 let reason = if down { Reason::Down } else { Reason::Behind };
                 status.blocked_by.push((node, since, reason));
@@ -179,10 +179,10 @@ impl Collection {
     #[cfg_attr(not(test), expect(unused_variables, reason = "only tests break the rule"))]
     fn row(&self, state: &Replicated, node: NodeId, origin: Origin) -> Option<&VersionVector> {
         let row = self.rows.get(&node)?;
-        let counts = row.origin == origin;
+        let is_current = row.origin == origin;
         #[cfg(test)]
-        let counts = counts || state.is_careless(Careless::KeepsOldRows);
-        counts.then_some(&row.vector)
+        let is_current = is_current || state.is_careless(Careless::KeepsOldRows);
+        is_current.then_some(&row.vector)
     }
 
     /// Sends this node's report to a peer and requests the peer's, each only if it may have changed. Does nothing
@@ -207,14 +207,14 @@ impl Collection {
         self.report(state, gossip, peer, None, wants, output);
     }
 
-    /// Sends this node's vector to a peer, unless it was already sent or matches the hash `has`. With `wants`, also
+    /// Sends this node's vector to a peer, unless it was already sent or matches the hash `known_hash`. With `wants`, also
     /// requests the peer's vector if its hash differs from that.
     fn report(
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
         peer: NodeId,
-        has: Option<DigestHash>,
+        known_hash: Option<DigestHash>,
         wants: Option<DigestHash>,
         output: &mut Output,
     ) {
@@ -224,7 +224,7 @@ impl Collection {
         else {
             return;
         };
-        let known = has.or(link.reported);
+        let known = known_hash.or(link.reported);
         let vector = (known != Some(hash)).then(|| Digest(state.reportable().to_send()));
         if vector.is_none() && wants.is_none() {
             return;
@@ -250,9 +250,9 @@ impl Collection {
                 _ => drop(self.rows.insert(peer, Row { origin, vector })),
             }
         }
-        if let Some(has) = wants {
+        if let Some(known_hash) = wants {
             state.make_reportable(output);
-            self.report(state, gossip, peer, Some(has), None, output);
+            self.report(state, gossip, peer, Some(known_hash), None, output);
         }
     }
 
@@ -298,9 +298,11 @@ impl Collection {
             state.make_reportable(output);
             let Some(stable) = self.stable(state, roster) else { return };
             let from = Dot { origin: Origin(0), seq: 0 };
-            self.slice = Some(Slice { stable, from, told: false });
+            self.slice = Some(SweepCursor { stable, from, has_reported: false });
         }
-        let Some(Slice { stable, from, mut told }) = self.slice.take() else { return };
+        let Some(SweepCursor { stable, from, mut has_reported }) = self.slice.take() else {
+            return;
+        };
         let ranges = |origin| match state.has_dropped(origin) {
             true => &[(1, u64::MAX)][..],
             false => stable.origin(origin).map_or(&[][..], Intervals::ranges),
@@ -309,7 +311,7 @@ impl Collection {
             state.store().tombstones_among(ranges, from).take(SLICE_MAX).collect();
         let last = ready.get(SLICE_MAX - 1).copied();
         if !ready.is_empty() {
-            if !std::mem::replace(&mut told, true) {
+            if !std::mem::replace(&mut has_reported, true) {
                 let peers: Vec<_> = gossip.peers().ids().collect();
                 peers
                     .into_iter()
@@ -328,7 +330,7 @@ impl Collection {
         }
         if let Some(last) = last {
             let next = Dot { seq: last.seq.saturating_add(1), ..last };
-            self.slice = Some(Slice { stable, from: next, told });
+            self.slice = Some(SweepCursor { stable, from: next, has_reported });
             self.next = Some(now + SLICE_PERIOD);
         }
     }
@@ -383,8 +385,8 @@ mod tests {
     use crate::protocol::wire::message::Envelope;
     use crate::protocol::wire::outcome::Token;
 
-    /// Two members. Their messages are queued until `carry` delivers them.
-    struct Two {
+    /// Two members. Their messages are queued until `deliver` delivers them.
+    struct TwoNodes {
         now: Time,
         shards: [Shard; 2],
         wire: Vec<(usize, Envelope)>,
@@ -393,19 +395,19 @@ mod tests {
         reports: bool,
     }
 
-    impl Two {
+    impl TwoNodes {
         fn new(reports: bool) -> Self {
             let shard =
                 |node: u64| Shard::new(Config::new(NodeId(u128::from(node)), Origin(node), node));
             let shards = [shard(1), shard(2)];
             let wire = Vec::new();
-            let mut two = Self { now: Time::START, shards, wire, conflicts: 0, reports };
+            let mut nodes = Self { now: Time::START, shards, wire, conflicts: 0, reports };
             for at in [0, 1] {
                 let peer = NodeId(2 - at as u128);
-                two.handle(at, Input::PeerUp(peer, Duration::from_millis(1)));
+                nodes.handle(at, Input::PeerUp(peer, Duration::from_millis(1)));
             }
-            two.carry();
-            two
+            nodes.deliver();
+            nodes
         }
 
         fn handle(&mut self, at: usize, input: Input<'_>) {
@@ -421,7 +423,7 @@ mod tests {
             self.handle(at, Input::Request(Token(0), set));
         }
 
-        fn carry(&mut self) {
+        fn deliver(&mut self) {
             while !self.wire.is_empty() {
                 let (to, envelope) = self.wire.remove(0);
                 let withheld = to == 1
@@ -439,7 +441,7 @@ mod tests {
             for _ in 0..times {
                 self.now = self.now + Duration::from_secs(1);
                 self.handle(at, Input::Wake(WallTime(0)));
-                self.carry();
+                self.deliver();
             }
         }
     }
@@ -449,46 +451,46 @@ mod tests {
     #[test]
     fn a_write_after_a_deletion_that_its_writer_has_collected_is_no_conflict() {
         for reports in [true, false] {
-            let mut two = Two::new(reports);
-            two.set(0, b"before");
-            two.carry();
-            two.wake(0, 3);
+            let mut nodes = TwoNodes::new(reports);
+            nodes.set(0, b"before");
+            nodes.deliver();
+            nodes.wake(0, 3);
             let delete = Request::Delete(&[b"key"]);
-            two.handle(1, Input::Request(Token(0), delete));
-            two.carry();
-            two.wake(0, 5);
-            let tombstones = [0, 1].map(|at| two.shards[at].state().store().tombstones());
+            nodes.handle(1, Input::Request(Token(0), delete));
+            nodes.deliver();
+            nodes.wake(0, 5);
+            let tombstones = [0, 1].map(|at| nodes.shards[at].state().store().tombstones());
             assert_eq!(tombstones, [0, 1], "the first one has collected it, the second has not");
-            two.set(0, b"after");
-            two.carry();
-            assert_eq!(two.conflicts, usize::from(!reports), "reports: {reports}");
+            nodes.set(0, b"after");
+            nodes.deliver();
+            assert_eq!(nodes.conflicts, usize::from(!reports), "reports: {reports}");
         }
     }
 
     /// A delete that loses to a concurrent write is reported as a conflict, even if the writer holds the delete by the
     /// time that its write arrives.
     #[test]
-    fn a_deletion_that_was_not_known_is_told_to_be_lost() {
-        let mut two = Two::new(true);
-        two.set(0, b"before");
-        two.carry();
-        two.wake(0, 3);
+    fn concurrent_delete_is_reported_as_a_conflict() {
+        let mut nodes = TwoNodes::new(true);
+        nodes.set(0, b"before");
+        nodes.deliver();
+        nodes.wake(0, 3);
         let delete = Request::Delete(&[b"key"]);
-        two.handle(1, Input::Request(Token(0), delete));
-        let late: Vec<_> = two.wire.drain(..).collect();
+        nodes.handle(1, Input::Request(Token(0), delete));
+        let late: Vec<_> = nodes.wire.drain(..).collect();
         // The first of these writes loses to the delete. The second has a greater stamp and wins.
-        two.set(0, b"meanwhile");
-        two.set(0, b"after");
-        let writes: Vec<_> = two.wire.drain(..).collect();
-        two.wire = late;
-        two.carry();
-        assert_eq!(two.conflicts, 1, "at the first");
+        nodes.set(0, b"meanwhile");
+        nodes.set(0, b"after");
+        let writes: Vec<_> = nodes.wire.drain(..).collect();
+        nodes.wire = late;
+        nodes.deliver();
+        assert_eq!(nodes.conflicts, 1, "at the first");
         // The first node's report, which covers the delete and the writes, overtakes those writes.
-        let report = two.shards[0].state().reportable().clone();
+        let report = nodes.shards[0].state().reportable().clone();
         let report = Message::Report { vector: Some(Digest(report)), wants: None };
-        two.wire = vec![(1, two.shards[0].state().sender().envelope(report))];
-        two.wire.extend(writes);
-        two.carry();
-        assert_eq!(two.conflicts, 3, "at the second as well, and the first write to it there");
+        nodes.wire = vec![(1, nodes.shards[0].state().sender().envelope(report))];
+        nodes.wire.extend(writes);
+        nodes.deliver();
+        assert_eq!(nodes.conflicts, 3, "at the second as well, and the first write to it there");
     }
 }

@@ -101,7 +101,7 @@ pub(crate) struct StartupView {
     pub(crate) is_durable: bool,
     pub(crate) is_catching_up: bool,
     /// Whether this node should be an up-to-date voter and is not.
-    pub(crate) owes_vote: bool,
+    pub(crate) is_voting_pending: bool,
     pub(crate) is_strong: bool,
     pub(crate) is_switch_due: bool,
     /// Whether the node waits for the initial voters of a strong cluster. It is ready meanwhile, but its start-up
@@ -173,17 +173,17 @@ impl Startup {
         match self.stage {
             Stage::Ready => None,
             Stage::Alone { since } if !view.has_peer => {
-                let patience = match view.is_durable {
+                let timeout = match view.is_durable {
                     true if !view.has_members && view.has_data => Duration::ZERO,
                     true => LINK_TIME,
                     false => REDIAL_TIME,
                 };
-                (now.since(since) < patience).then_some(Unready::Alone)
+                (now.since(since) < timeout).then_some(Unready::Alone)
             }
             _ if view.is_catching_up => Some(Unready::Behind),
             Stage::Alone { .. } | Stage::Linking { .. } => Some(Unready::Linking),
             Stage::Joined { since }
-                if view.owes_vote && (view.is_strong || now.since(since) < VOTE_TIME) =>
+                if view.is_voting_pending && (view.is_strong || now.since(since) < VOTE_TIME) =>
             {
                 Some(Unready::NotVoting)
             }
@@ -257,16 +257,16 @@ mod tests {
         assert_eq!(step(&view), (false, Some(Unready::Linking)));
         (view.has_open_link, view.has_all_links, view.is_catching_up) = (true, true, true);
         assert_eq!(step(&view), (false, Some(Unready::Behind)));
-        (view.is_catching_up, view.owes_vote) = (false, true);
+        (view.is_catching_up, view.is_voting_pending) = (false, true);
         assert_eq!(step(&view), (true, Some(Unready::NotVoting)));
-        view.owes_vote = false;
+        view.is_voting_pending = false;
         assert_eq!(
             startup.unready(now, &view),
             Some(Unready::NotVoting),
             "not before the next step"
         );
         assert!(!startup.advance(now, [NodeId(2)].into_iter(), &view));
-        view.owes_vote = true;
+        view.is_voting_pending = true;
         assert_eq!(startup.unready(now, &view), None);
         assert!(startup.is_ready() && startup.has_met(NodeId(2)));
     }

@@ -27,31 +27,31 @@ pub(crate) struct Sweep {
     cursor: usize,
     /// When the last slice was proposed, and one of its keys.
     proposed: Option<(Time, Option<Key>)>,
-    next_look: Option<Time>,
+    next_check: Option<Time>,
 }
 
 impl Sweep {
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next_look
+        self.next_check
     }
 
     /// Returns the slice to propose now, if any. An empty slice ends a flush. `wall` must not be later than the time at
     /// which the slice is applied.
     pub(crate) fn next(&mut self, store: &Store, now: Time, wall: WallTime) -> Option<Vec<Key>> {
-        if self.next_look.is_some_and(|at| now < at) {
+        if self.next_check.is_some_and(|at| now < at) {
             return None;
         }
-        self.next_look = Some(now + PAUSE);
-        let has_ended = store.unswept(wall).any(|(_, keys)| keys == 0);
+        self.next_check = Some(now + PAUSE);
+        let is_flush_done = store.unswept(wall).any(|(_, keys)| keys == 0);
         let is_awaited = |(at, key): &(Time, Option<Key>)| {
             now.since(*at) < RETRY_TIME
-                && key.as_ref().map_or(has_ended, |key| store.awaits_sweep(key, wall))
+                && key.as_ref().map_or(is_flush_done, |key| store.awaits_sweep(key, wall))
         };
         if self.proposed.as_ref().is_some_and(is_awaited) {
             return None;
         }
-        let keys = if has_ended { Vec::new() } else { self.gather(store, wall) };
-        (has_ended || !keys.is_empty()).then(|| {
+        let keys = if is_flush_done { Vec::new() } else { self.gather(store, wall) };
+        (is_flush_done || !keys.is_empty()).then(|| {
             self.proposed = Some((now, keys.first().cloned()));
             keys
         })

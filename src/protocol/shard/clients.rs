@@ -52,7 +52,7 @@ impl Shard {
         let place = ticket.map_or(self.replica_state().service.into(), |_| Place::Logged);
         match (order::path(Access::of(task), accepts_stale, place), &task.step) {
             (Path::Read, _) => {
-                let wall = self.expiry.judged_at(&self.state, moment.wall);
+                let wall = self.expiry.evaluation_time(&self.state, moment.wall);
                 Some(task.read_store(self.store(), Moment { wall, ..moment }).into())
             }
             (Path::Set, Step::Operation(Operation::Text(Text::Set { key, value, .. }))) => {
@@ -130,7 +130,7 @@ impl Shard {
     fn advised(&self, outcome: Outcome) -> Outcome {
         if let Err(full @ (Failure::OutOfMemory | Failure::Refused(Refusal::OutOfMemory))) =
             &outcome.answer
-            && (self.state.store().tombstones() > 0 || self.expiry.has_ended_keys(&self.state))
+            && (self.state.store().tombstones() > 0 || self.expiry.has_expired_keys(&self.state))
             && let Some(advice) = self.roster.absence_advice(&self.state, &self.gossip)
         {
             return Outcome::failed(Failure::Advised(Box::new(full.clone()), advice));
@@ -275,7 +275,7 @@ impl Shard {
     /// Sets whether the shard emits an event for each change of a key.
     pub fn tell_changes(&mut self, tells: bool) {
         if self.state.watch_changes(tells) {
-            self.expiry.tell_deadlines(&self.state);
+            self.expiry.start_expiry_events(&self.state);
         }
     }
 

@@ -107,7 +107,8 @@ impl Shard {
             self.gossip.forget_difference(peer);
         }
 
-        let Some(is_new_incarnation) = self.roster.meet(peer, origin, &handshake) else {
+        let Some(is_new_incarnation) = self.roster.record_handshake(peer, origin, &handshake)
+        else {
             self.state.counters_mut().messages_gated += 1;
             if self.roster.is_older(peer, handshake.incarnation) {
                 self.request_handshake(now, peer, output);
@@ -131,7 +132,7 @@ impl Shard {
         if self.is_stranger_to(&handshake)
             && self.begin_resync(now, Distrust::Behind, Some(peer), output)
         {
-            return self.resync.note_stranger();
+            return self.resync.mark_never_had_peer();
         }
         if handshake.filling && self.gossip.source() == Some(peer) {
             // The source of this node's resync is itself resyncing, so it cannot send a full copy.
@@ -147,7 +148,7 @@ impl Shard {
         }
         let covered = self.gossip.awaits_full_copy(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, held);
-        if !self.roster.is_over(peer, handshake.incarnation)
+        if !self.roster.has_ended(peer, handshake.incarnation)
             && (covered || handshake.filling)
             && let Some(entry) = handshake.entry.take()
         {
@@ -315,7 +316,7 @@ impl Shard {
         if !self.state.store().has_data() {
             return self.begin_resync(now, Distrust::Behind, Some(peer), output);
         }
-        if !self.resync.may_ask(now) {
+        if !self.resync.may_request_join(now) {
             return false;
         }
         self.gossip.close(&mut self.state, peer, output);
@@ -390,7 +391,7 @@ impl Shard {
         let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {
             return;
         };
-        let Plan { removed, taken, orphans, kept, vector, horizon, shrinks } = plan;
+        let Plan { removed, to_merge: taken, orphans, kept, vector, horizon, shrinks } = plan;
         if self.has_log() {
             self.feed(now, StrongInput::StopFollowing, output);
         }
@@ -440,10 +441,10 @@ impl Shard {
         if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
             self.enroll_self(now, output);
         }
-        if let Some(claim) = self.expiry.take_over_claim(&self.state, source, need.is_none()) {
+        if let Some(claim) = self.expiry.adopt_claim(&self.state, source, need.is_none()) {
             self.writer().make_claim(now, claim, output);
         }
-        self.expiry.go_on_claiming(&mut self.state);
+        self.expiry.restore_agreed(&mut self.state);
         output
             .events
             .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });

@@ -142,7 +142,7 @@ impl Shard {
     /// Adopts the incarnations of this node's earlier, deleted replica of the shard, so that their writes keep this
     /// node's name.
     pub(crate) fn inherit_incarnations(&mut self, ended: Vec<u64>) {
-        self.roster.note_ended(&self.state, ended);
+        self.roster.record_ended(&self.state, ended);
     }
 
     pub(crate) fn set_now(&mut self, now: Time) {

@@ -177,7 +177,7 @@ impl Shard {
             is_catching_up: self.state.integrity().is_resyncing()
                 || self.gossip.source().is_some()
                 || self.gossip.missing_dots(&self.state) > 0,
-            owes_vote: self.owes_vote(),
+            is_voting_pending: self.owes_vote(),
             is_strong: self.has_log(),
             is_switch_due: self.strong.switch().is_switch_due(self.view(), self.strong.voters()),
             awaits_strong: self.awaits_strong(),

@@ -1,7 +1,7 @@
 //! Membership: roster entries, the wire level and start-up.
 
 use super::Shard;
-use crate::protocol::lifecycle::roster::{Consequence, entry_cell};
+use crate::protocol::lifecycle::roster::{RosterAction, entry_cell};
 use crate::protocol::lifecycle::startup::{Launch, Startup, Unready};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -129,15 +129,15 @@ impl Shard {
         // New origins are rate-limited. If one is refused now, this node must review its own entry again later, because
         // no other node will.
         let mut refused = false;
-        while let Some(consequence) = self.roster.next_consequence(&self.state, &self.gossip, now) {
+        while let Some(consequence) = self.roster.next_action(&self.state, &self.gossip, now) {
             match consequence {
-                Consequence::Unlisted(node) => output.events.push(Event::Unlisted { node }),
-                Consequence::RepeatHandshake(node) => {
+                RosterAction::Unlisted(node) => output.events.push(Event::Unlisted { node }),
+                RosterAction::RepeatHandshake(node) => {
                     self.gossip.close(&mut self.state, node, output);
                     self.handshake(now, node, true, output);
                 }
-                Consequence::Renew { after } => refused |= !self.renew(now, after, output),
-                Consequence::Enroll => drop(self.enroll_self(now, output)),
+                RosterAction::Renew { after } => refused |= !self.renew(now, after, output),
+                RosterAction::Enroll => drop(self.enroll_self(now, output)),
             }
         }
         if refused {
@@ -166,7 +166,7 @@ impl Shard {
     pub(crate) fn declare_orphans(&mut self, now: Time, count: usize, output: &mut Output) {
         let own = self.state.config();
         let is_enrolled = self.roster.active(own.node) == Some(own.origin);
-        if self.roster.count_orphans(count) && is_enrolled {
+        if self.roster.set_orphan_count(count) && is_enrolled {
             self.state.set_now(now);
             self.gossip.restore_held_pushes(output);
             self.enroll_self(now, output);

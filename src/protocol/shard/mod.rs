@@ -19,7 +19,7 @@ use crate::protocol::lifecycle::backlog::Backlog;
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
 use crate::protocol::lifecycle::folding::Folding;
-use crate::protocol::lifecycle::rebuild::{Need, Resync};
+use crate::protocol::lifecycle::rebuild::{Resync, ResyncState};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::{Collection, Report};
 use crate::protocol::lifecycle::startup::Startup;
@@ -92,16 +92,20 @@ pub struct Shard {
 
 impl Shard {
     /// Builds a shard from recovered state. `need` is a resync that must be resumed.
-    pub(super) fn recovered(mut state: Replicated, need: Option<Need>, strong: Strong) -> Self {
+    pub(super) fn recovered(
+        mut state: Replicated,
+        need: Option<ResyncState>,
+        strong: Strong,
+    ) -> Self {
         state.resume(
             strong.standing().ledger.epoch,
             strong.orphans().memory_bytes(),
             need.is_some(),
         );
-        let expiry = Expiry::of(&state);
-        expiry.go_on_claiming(&mut state);
+        let expiry = Expiry::recover(&state);
+        expiry.restore_agreed(&mut state);
         let shard = Self {
-            roster: Roster::of(state.config(), state.store()),
+            roster: Roster::load(state.config(), state.store()),
             state,
             gossip: Gossip::default(),
             collection: Collection::default(),
@@ -225,7 +229,7 @@ impl Shard {
             Input::Message(peer, envelope) => self.receive(now, peer, envelope, output),
             Input::PeerUp(peer, round_trip) => self.peer_up(now, peer, round_trip, output),
             Input::PeerDown(peer) => {
-                self.roster.unlinked(peer, now);
+                self.roster.on_link_down(peer, now);
                 self.gossip.link_down(&mut self.state, now, peer, output);
                 self.feed(now, StrongInput::LinkDown(peer), output);
             }
@@ -253,7 +257,7 @@ impl Shard {
                 self.roster.leave();
                 self.enroll_self(now, output)
             }
-            Request::Stay if !self.roster.stay() => Reply::Nothing,
+            Request::Stay if !self.roster.cancel_leave() => Reply::Nothing,
             Request::Stay if self.renew(now, 0, output) => Reply::Begun,
             // The node takes its new origin later, when a peer's handshake says that it had left.
             Request::Stay => self.enroll_self(now, output),
@@ -342,7 +346,7 @@ impl Shard {
         }
         let deadlines = [
             self.gossip.deadline(self.state.now()),
-            self.resync.left_alone(&self.state, &self.gossip, &self.roster),
+            self.resync.sole_member_deadline(&self.state, &self.gossip, &self.roster),
             self.collection.deadline(),
             self.expiry.deadline(),
             self.folding.deadline(),
@@ -377,9 +381,9 @@ impl Shard {
         if !is_new {
             return;
         }
-        self.collection.linked(peer);
+        self.collection.on_link_up(peer);
         if self.state.config().roster {
-            self.roster.linked(peer);
+            self.roster.on_link_up(peer);
             if self.roster.lacks_own_entry(&self.state) {
                 self.enroll_self(now, output);
             }
@@ -492,7 +496,7 @@ impl Shard {
         self.fold(now, output);
         if self
             .resync
-            .left_alone(&self.state, &self.gossip, &self.roster)
+            .sole_member_deadline(&self.state, &self.gossip, &self.roster)
             .is_some_and(|at| at <= now)
         {
             self.join(now, None, output);
@@ -514,7 +518,7 @@ impl Shard {
     pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.note_durable(token);
         self.feed(now, StrongInput::Durable(token), output);
-        if self.resync.note_durable(token) {
+        if self.resync.on_durable(token) {
             self.handshake_all(now, output);
         }
     }

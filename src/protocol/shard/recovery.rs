@@ -21,7 +21,7 @@
 use bytes::Bytes;
 
 use super::Shard;
-use crate::protocol::lifecycle::rebuild::Need;
+use crate::protocol::lifecycle::rebuild::ResyncState;
 use crate::protocol::lifecycle::roster::{INCARNATION_MAX, Roster};
 use crate::protocol::model::cell::{CellWrite, KeptCell};
 use crate::protocol::model::config::Config;
@@ -327,7 +327,7 @@ impl Recovery {
 
     /// Tells the store which of its cells this node wrote. The roster names origins from before the last snapshot.
     fn note_own_writes(&mut self, config: &Config) {
-        let roster = Roster::of(config, &self.store);
+        let roster = Roster::load(config, &self.store);
         let enrolled = roster
             .member(config.node)
             .into_iter()
@@ -400,11 +400,11 @@ impl Recovery {
         }
         let is_partial = had_data == Some(false) && state.store().has_data();
         let need = (had_data.is_some() || standing.left_out)
-            .then(|| Need::resumed(had_data.is_some(), is_partial));
+            .then(|| ResyncState::resumed(had_data.is_some(), is_partial));
         let strong = Strong::new(&mut state, standing, self.group, self.orphans);
         let (mut shard, mut output) = (Shard::recovered(state, need, strong), Output::default());
         output.append = append;
-        shard.roster.note_ended(&shard.state, self.incarnations);
+        shard.roster.record_ended(&shard.state, self.incarnations);
         // The first start of a restored directory retires the members of the backed-up cluster.
         if shard.standing().lineage.has_old_roster {
             for node in shard.view().members_without(&[shard.config().node]) {

@@ -6,7 +6,7 @@
 use super::Shard;
 use crate::protocol::gossip::Partner;
 use crate::protocol::lifecycle::expiry::ClusterView;
-use crate::protocol::lifecycle::folding::Needed;
+use crate::protocol::lifecycle::folding::LogDependencies;
 use crate::protocol::lifecycle::folding::Step;
 use crate::protocol::lifecycle::stability::{Collection, CollectionStatus};
 use crate::protocol::model::fold::Fold;
@@ -98,7 +98,7 @@ impl Shard {
             &self.state,
             &self.gossip,
             &self.roster,
-            self.expiry.has_ended_keys(&self.state),
+            self.expiry.has_expired_keys(&self.state),
         )
     }
 
@@ -112,7 +112,7 @@ impl Shard {
         }
         let Self { collection, state, gossip, roster, .. } = self;
         collection.sweep(state, gossip, roster, now, output);
-        if Collection::is_hurried(state) {
+        if Collection::is_urgent(state) {
             for peer in gossip.peers().ids().collect::<Vec<_>>() {
                 collection.exchange_reports(state, gossip, roster, peer, false, output);
             }
@@ -126,19 +126,24 @@ impl Shard {
     /// The length of an absence is not persisted, so a restart resets it. The first member whose timer runs out retires
     /// the absent one for the whole cluster.
     pub(crate) fn retire_the_lost(&mut self, now: Time, output: &mut Output) {
-        let retires = self.roster.is_with_most(&self.state, &self.gossip, &[]);
+        let retires = self.roster.is_linked_to_majority(&self.state, &self.gossip, &[]);
         let others = self.roster.actives().map(|(node, _)| node);
         let others: Vec<_> = others.filter(|node| *node != self.state.config().node).collect();
         for node in others {
             if self.gossip.peers().live(node).is_some() {
-                self.roster.linked(node);
+                self.roster.on_link_up(node);
                 continue;
             }
-            let Some(since) = self.roster.unlinked(node, now) else { continue };
+            let Some(since) = self.roster.on_link_down(node, now) else { continue };
             let absence = now.since(since);
             if retires
                 && (absence >= self.state.config().retire_after
-                    || self.collection.evicts(&mut self.state, &self.roster, node, absence))
+                    || self.collection.should_retire_for_memory(
+                        &mut self.state,
+                        &self.roster,
+                        node,
+                        absence,
+                    ))
             {
                 self.retire(now, node, true, output);
             }
@@ -198,7 +203,7 @@ impl Shard {
             return self.folding.pause(now);
         }
         let ledger = self.ledger();
-        let needed = Needed {
+        let needed = LogDependencies {
             voters: ledger.voter_set.values().copied().collect(),
             log: ledger.opened.as_ref().map(|it| it.origin),
         };
@@ -215,7 +220,7 @@ impl Shard {
                 }
             }
             Step::Write(cell) => match self.writer().write_own(now, [cell], output) {
-                Some((stamp, _)) => self.folding.note_written(&self.state, stamp),
+                Some((stamp, _)) => self.folding.record_written(&self.state, stamp),
                 None => self.folding.give_up(),
             },
             Step::Apply(fold) => self.apply_fold(now, fold, None, output),

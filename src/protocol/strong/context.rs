@@ -267,7 +267,7 @@ pub(crate) mod fixture {
                 now: Time::START,
                 standing: Standing::default(),
                 output: Output::default(),
-                roster: Roster::of(state.config(), state.store()),
+                roster: Roster::load(state.config(), state.store()),
                 state,
                 gossip: Gossip::default(),
                 log: Log::default(),

@@ -11,7 +11,7 @@
 //! 4. It gossips and serves again. In eventual mode, gossip now spreads the late writes.
 //!
 //! Every step can be repeated, also by another member with the same writes, because a replica merges each dot once.
-//! Data that cannot merge is first set aside by a resync (`lifecycle::join::verdict`).
+//! Data that cannot merge is first set aside by a resync (`lifecycle::join::disposition`).
 
 mod batch;
 mod expired;

@@ -76,7 +76,7 @@ pub struct Append {
     /// Whether a quorum may be waiting for these records. If so, they must be synced at once, regardless of the sync
     /// interval.
     pub urgent: bool,
-    /// A sync token. The caller passes it back in [`crate::protocol::wire::boundary::Input::Durable`] once these
+    /// A sync token. The caller passes it back in [`crate::protocol::in_flight::boundary::Input::Durable`] once these
     /// records and all earlier ones are durable.
     pub tell: Option<u64>,
     /// The stamp and sequence number of the last cell, relative to which the next cell is encoded.

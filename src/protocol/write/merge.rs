@@ -110,10 +110,10 @@ impl WritePath<'_> {
             if let Some(content) = reserved {
                 match merged {
                     Merged::Won { .. } if is_claim(&key) => {
-                        self.expiry.hear_claim(self.state, &content)
+                        self.expiry.on_claim(self.state, &content)
                     }
                     Merged::Won { .. } if is_mark(&key) => {}
-                    Merged::Won { .. } => self.roster.note(&field, stamp, &content),
+                    Merged::Won { .. } => self.roster.apply_entry(&field, stamp, &content),
                     Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => stands = false,
                 }
                 continue;

@@ -47,7 +47,8 @@ impl WritePath<'_> {
         output: &mut Output,
     ) -> Outcome {
         let origin = self.state.config().origin;
-        let moment = Moment { wall: self.expiry.judged_at(self.state, moment.wall), ..moment };
+        let moment =
+            Moment { wall: self.expiry.evaluation_time(self.state, moment.wall), ..moment };
         let TaskResult { cells, answer, effects, .. } =
             task.execute(self.state.store(), moment, Mode::Eventual, origin, self.state.is_full());
         let written = match task.step.may_grow() {
@@ -76,7 +77,7 @@ impl WritePath<'_> {
         wall: WallTime,
         output: &mut Output,
     ) -> Outcome {
-        let wall = self.expiry.judged_at(self.state, wall);
+        let wall = self.expiry.evaluation_time(self.state, wall);
         let cell = self.state.cell_write(key, Content::from(value), wall);
         outcome(self.write_if_room(now, smallvec![cell], output), Answer::Ok)
     }
@@ -143,13 +144,13 @@ impl WritePath<'_> {
         let Some((claim, cell)) = claim_cell(self.state, claim, output) else { return };
         if let Some((stamp, dot)) = self.write_own(now, [cell], output) {
             output.events.push(Event::Claimed { dot });
-            self.expiry.note_claim(self.state, now, claim, stamp);
+            self.expiry.record_claim(self.state, now, claim, stamp);
         }
     }
 
     /// Continues under a new origin, with an incarnation number above `after`.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
-        self.roster.note_ended(self.state, [self.state.config().incarnation]);
+        self.roster.record_ended(self.state, [self.state.config().incarnation]);
         self.state.begin_incarnation(after, output);
         self.roster.forget_own_entry();
         self.gossip.forget_reports();

@@ -21,7 +21,7 @@ impl WritePath<'_> {
     ) -> Result<(), RestoreRefused> {
         let (mut beginning, mut missing) = missing(
             self.state,
-            self.expiry.judged_at(self.state, self.state.wall()),
+            self.expiry.evaluation_time(self.state, self.state.wall()),
             cells,
             counts,
         );

@@ -17,7 +17,7 @@ use super::list::Replicas;
 use super::reads::Reads;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
-use crate::protocol::lifecycle::budget::Contender;
+use crate::protocol::lifecycle::budget::EvictingReplica;
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::server::host::Host;
 use crate::task;
@@ -116,7 +116,7 @@ impl Evictor {
         }
         let contenders: Vec<_> = locked
             .iter()
-            .map(|(it, guard)| Contender {
+            .map(|(it, guard)| EvictingReplica {
                 eviction: guard.shard().eviction(),
                 state: guard.shard().state(),
                 usage: it.memory_usage(),

@@ -18,12 +18,12 @@ use crate::protocol::wire::message::Envelope;
 use crate::protocol::wire::outcome::Token;
 
 /// The wall time at the start of a test, in milliseconds.
-pub(super) const BEGIN: u64 = 1_700_000_000_000;
+pub(super) const START_MILLIS: u64 = 1_700_000_000_000;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
 /// Long enough for all expired keys to be purged.
-pub(super) const LONG: Duration = Duration::from_secs(180);
+pub(super) const PURGE_TIME: Duration = Duration::from_secs(180);
 
 pub(super) struct Cluster {
     pub(super) now: Time,
@@ -36,17 +36,17 @@ pub(super) struct Cluster {
     pub(super) cut: BTreeSet<(usize, usize)>,
     pub(super) damage: usize,
     /// If set, injects faults: messages are dropped, duplicated and reordered, and disk syncs are delayed.
-    random: Option<fastrand::Rng>,
+    rng: Option<fastrand::Rng>,
     /// For each disk, the number of pieces that survive a crash, and the tokens to report at its next sync.
     synced: Vec<(usize, Vec<u64>)>,
     /// The expiry events so far, as (node, key, time).
-    pub(super) passed: Vec<(usize, Key, Time)>,
-    wire: VecDeque<(usize, usize, Vec<u8>)>,
+    pub(super) expiry_events: Vec<(usize, Key, Time)>,
+    in_flight: VecDeque<(usize, usize, Vec<u8>)>,
     replies: Vec<(Token, Reply)>,
     starts: u64,
-    asked: u64,
-    careless: Careless,
-    change: fn(&mut Config),
+    requests: u64,
+    injected_bug: Careless,
+    configure: fn(&mut Config),
 }
 
 pub(super) fn id(at: usize) -> NodeId {
@@ -63,7 +63,7 @@ impl Cluster {
         self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
     }
 
-    pub(super) fn with(nodes: usize, careless: Careless, change: fn(&mut Config)) -> Self {
+    pub(super) fn with(nodes: usize, injected_bug: Careless, configure: fn(&mut Config)) -> Self {
         let mut cluster = Self {
             now: Time::START,
             shards: Vec::new(),
@@ -72,20 +72,20 @@ impl Cluster {
             asleep: BTreeSet::new(),
             cut: BTreeSet::new(),
             damage: 0,
-            random: None,
+            rng: None,
             synced: Vec::new(),
-            passed: Vec::new(),
-            wire: VecDeque::new(),
+            expiry_events: Vec::new(),
+            in_flight: VecDeque::new(),
             replies: Vec::new(),
             starts: 0,
-            asked: 0,
-            careless,
-            change,
+            requests: 0,
+            injected_bug,
+            configure,
         };
         for _ in 0..nodes {
             cluster.join();
         }
-        cluster.pass(5 * SECOND);
+        cluster.advance(5 * SECOND);
         cluster
     }
 
@@ -104,25 +104,25 @@ impl Cluster {
     pub(super) fn start(&mut self, at: usize) {
         self.stop(at);
         self.starts += 1;
-        if self.random.is_some() {
+        if self.rng.is_some() {
             let (synced, waiting) = &mut self.synced[at];
             self.disks[at].truncate(*synced);
             waiting.clear();
         }
         let mut config = Config::new(id(at), Origin(0), self.starts);
-        config.durability = match self.random {
+        config.durability = match self.rng {
             Some(_) => Durability::Interval,
             None => Durability::Always,
         };
-        (self.change)(&mut config);
+        (self.configure)(&mut config);
         let recovery = Recovery::of(config.hash_seed, &self.disks[at]);
         let (shard, append) = recovery.into_shard(config, self.starts as u32);
         self.disks[at].push(append.records);
         self.synced[at].0 = self.disks[at].len();
-        self.shards[at] = Some(shard.breaking(self.careless));
+        self.shards[at] = Some(shard.breaking(self.injected_bug));
         for other in (0..self.shards.len()).filter(|other| *other != at) {
             if self.shards[other].is_some() && !self.is_cut(at, other) {
-                self.meet(at, other);
+                self.connect(at, other);
             }
         }
         self.wake(at);
@@ -130,14 +130,14 @@ impl Cluster {
 
     pub(super) fn stop(&mut self, at: usize) {
         if self.shards[at].take().is_some() {
-            self.wire.retain(|(from, to, _)| *from != at && *to != at);
+            self.in_flight.retain(|(from, to, _)| *from != at && *to != at);
             for other in 0..self.shards.len() {
                 self.handle(other, Input::PeerDown(id(at)));
             }
         }
     }
 
-    pub(super) fn meet(&mut self, one: usize, other: usize) {
+    pub(super) fn connect(&mut self, one: usize, other: usize) {
         self.handle(one, Input::PeerUp(id(other), Duration::from_millis(1)));
         self.handle(other, Input::PeerUp(id(one), Duration::from_millis(1)));
     }
@@ -159,14 +159,14 @@ impl Cluster {
         } else {
             self.cut.remove(&link);
             if self.shards[one].is_some() && self.shards[other].is_some() {
-                self.meet(one, other);
+                self.connect(one, other);
             }
         }
     }
 
     pub(super) fn wall(&self, at: usize) -> WallTime {
         let since = self.now.as_nanos() / 1_000_000;
-        WallTime(BEGIN + since + self.ahead[at])
+        WallTime(START_MILLIS + since + self.ahead[at])
     }
 
     pub(super) fn shard(&self, at: usize) -> &Shard {
@@ -178,32 +178,32 @@ impl Cluster {
         let mut output = Output::default();
         shard.handle(self.now, input, &mut output);
         shard.finish(self.now, &mut output);
-        let tell = output.append.tell;
+        let sync_token = output.append.tell;
         output.append.check_pieces();
         self.disks[at].extend(output.append.pieces().map(<[u8]>::to_vec));
         for send in output.send {
             let frame = codec::encode(&send.envelope);
             for to in send.to.iter() {
-                self.wire.push_back((at, to.0 as usize - 1, frame.clone()));
+                self.in_flight.push_back((at, to.0 as usize - 1, frame.clone()));
             }
         }
         self.replies.extend(output.reply);
         let is_damage = |event: &&Event| matches!(event, Event::Damage { .. });
         self.damage += output.events.iter().filter(is_damage).count();
         let now = self.now;
-        self.passed.extend(output.events.into_iter().filter_map(|event| match event {
+        self.expiry_events.extend(output.events.into_iter().filter_map(|event| match event {
             Event::Changed { key, change: Change::EXPIRED } => Some((at, key, now)),
             _ => None,
         }));
-        if let Some(token) = tell {
+        if let Some(token) = sync_token {
             self.synced[at].1.push(token);
         }
         self.sync(at, false);
     }
 
-    /// Makes a node's records durable. While faults are injected, does so only if `urgent`.
-    pub(super) fn sync(&mut self, at: usize, urgent: bool) {
-        if self.random.is_some() && !urgent {
+    /// Makes a node's records durable. While faults are injected, does so only if `force`.
+    pub(super) fn sync(&mut self, at: usize, force: bool) {
+        if self.rng.is_some() && !force {
             return;
         }
         self.synced[at].0 = self.disks[at].len();
@@ -213,7 +213,7 @@ impl Cluster {
     }
 
     pub(super) fn wake(&mut self, at: usize) {
-        if self.random.as_mut().is_some_and(|random| random.u8(..4) == 0) {
+        if self.rng.as_mut().is_some_and(|rng| rng.u8(..4) == 0) {
             self.sync(at, true);
         }
         let wall = self.wall(at);
@@ -221,40 +221,40 @@ impl Cluster {
     }
 
     /// With a seed, restarts all nodes and injects message and disk faults from now on. `None` turns faults off.
-    pub(super) fn trouble(&mut self, random: Option<u64>) {
-        self.random = random.map(fastrand::Rng::with_seed);
-        if random.is_some() {
+    pub(super) fn inject_faults(&mut self, seed: Option<u64>) {
+        self.rng = seed.map(fastrand::Rng::with_seed);
+        if seed.is_some() {
             (0..self.shards.len()).for_each(|at| self.start(at));
         }
     }
 
     /// Stops injecting faults, and syncs all disks.
-    pub(super) fn calm(&mut self) {
-        self.random = None;
+    pub(super) fn stop_faults(&mut self) {
+        self.rng = None;
         (0..self.shards.len()).for_each(|at| self.sync(at, true));
     }
 
     /// Drops all messages in flight.
-    pub(super) fn lose(&mut self) {
-        self.wire.clear();
+    pub(super) fn drop_messages(&mut self) {
+        self.in_flight.clear();
     }
 
     pub(super) fn deliver(&mut self) {
         self.deliver_some(usize::MAX);
     }
 
-    /// Delivers up to `most` messages.
-    pub(super) fn deliver_some(&mut self, most: usize) {
-        for _ in 0..most {
-            if self.wire.is_empty() {
+    /// Delivers up to `count_max` messages.
+    pub(super) fn deliver_some(&mut self, count_max: usize) {
+        for _ in 0..count_max {
+            if self.in_flight.is_empty() {
                 return;
             }
-            let at = self.random.as_mut().map_or(0, |random| random.usize(..self.wire.len()));
-            let Some((from, to, frame)) = self.wire.remove(at) else { return };
-            let is_lost = match self.random.as_mut().map(|random| random.u8(..20)) {
+            let at = self.rng.as_mut().map_or(0, |rng| rng.usize(..self.in_flight.len()));
+            let Some((from, to, frame)) = self.in_flight.remove(at) else { return };
+            let is_lost = match self.rng.as_mut().map(|rng| rng.u8(..20)) {
                 Some(0) => true,
                 Some(1) => {
-                    self.wire.push_back((from, to, frame.clone()));
+                    self.in_flight.push_back((from, to, frame.clone()));
                     false
                 }
                 _ => false,
@@ -267,7 +267,7 @@ impl Cluster {
     }
 
     /// Advances time, delivering messages and firing the timers of all nodes that are not asleep.
-    pub(super) fn pass(&mut self, time: Duration) {
+    pub(super) fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
             self.deliver();
@@ -282,9 +282,9 @@ impl Cluster {
         self.now = end;
     }
 
-    pub(super) fn ask<'a>(&mut self, at: usize, operation: impl Into<Operation<'a>>) -> Answer {
+    pub(super) fn execute<'a>(&mut self, at: usize, operation: impl Into<Operation<'a>>) -> Answer {
         let operation = operation.into();
-        let moment = Moment { wall: self.wall(at), dice: self.asked };
+        let moment = Moment { wall: self.wall(at), dice: self.requests };
         let request = Request::Operate { operation: &operation, moment };
         match self.request(at, request) {
             Reply::Operated { answer, .. } => answer,
@@ -293,14 +293,14 @@ impl Cluster {
     }
 
     pub(super) fn request(&mut self, at: usize, request: Request<'_>) -> Reply {
-        self.asked += 1;
-        let token = Token(self.asked);
+        self.requests += 1;
+        let token = Token(self.requests);
         self.handle(at, Input::Request(token, request));
         for _ in 0..2_000 {
             if let Some(found) = self.replies.iter().position(|(of, _)| *of == token) {
                 return self.replies.swap_remove(found).1;
             }
-            self.pass(Duration::from_millis(10));
+            self.advance(Duration::from_millis(10));
         }
         panic!("no answer");
     }
@@ -312,7 +312,7 @@ impl Cluster {
     }
 
     /// Whether all nodes hold the same data, and none has ever reported damage.
-    pub(super) fn agree(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         let mut summaries = self.shards.iter().flatten().map(Shard::summary);
         let first = summaries.next();
         self.damage == 0 && summaries.all(|other| Some(other) == first)
@@ -322,33 +322,36 @@ impl Cluster {
     pub(super) fn set(&mut self, at: usize, key: &str, seconds: u64) -> bool {
         let expiry = Deadline::Ends(Ends::At((self.wall(at).0 + seconds * 1_000) as i64));
         let set = Operation::set(key, "value", expiry);
-        let moment = Moment { wall: self.wall(at), dice: self.asked };
+        let moment = Moment { wall: self.wall(at), dice: self.requests };
         let reply = self.request(at, Request::Operate { operation: &set, moment });
         matches!(reply, Reply::Operated { answer: Answer::Ok, .. })
     }
 
     pub(super) fn get(&mut self, at: usize, key: &str) -> Answer {
-        self.ask(at, Operation::Text(Text::Get(key.into())))
+        self.execute(at, Operation::Text(Text::Get(key.into())))
     }
 
     pub(super) fn expire(&mut self, at: usize, key: &str, seconds: u64) {
         let end = i64::try_from(self.wall(at).0 + seconds * 1_000).unwrap();
         let only = Only::Always;
-        self.ask(at, Operation::Keys(Keys::Expire { key: key.into(), ends: Ends::At(end), only }));
+        self.execute(
+            at,
+            Operation::Keys(Keys::Expire { key: key.into(), ends: Ends::At(end), only }),
+        );
     }
 
     pub(super) fn hset(&mut self, at: usize, key: &str, name: &str) {
-        self.ask(at, Operation::Hash(Hash::Set(key.into(), vec![(name.into(), "v".into())])));
+        self.execute(at, Operation::Hash(Hash::Set(key.into(), vec![(name.into(), "v".into())])));
     }
 
     pub(super) fn hkeys(&mut self, at: usize, key: &str) -> Answer {
-        self.ask(at, Operation::Hash(Hash::Names(key.into())))
+        self.execute(at, Operation::Hash(Hash::Names(key.into())))
     }
 
     pub(super) fn switch(&mut self, to: Mode) {
         let order = SwitchOrder::to(to);
         let reply = self.request(0, Request::Switch(&order));
         assert!(matches!(reply, Reply::Switched(Switched::Done { .. })), "{reply:?}");
-        self.pass(5 * SECOND);
+        self.advance(5 * SECOND);
     }
 }

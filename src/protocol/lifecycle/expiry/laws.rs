@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use super::cluster_tests::{Cluster, LONG, SECOND, id};
+use super::cluster_tests::{Cluster, PURGE_TIME, SECOND, id};
 use crate::protocol::command::operation::laws::reads;
 use crate::protocol::command::operation::{
     Answer, Argument, End, Ends, Expiry as Deadline, Hash, Keys, Lists, Only, Operation, Sets, Text,
@@ -19,96 +19,104 @@ const KEYS: [&str; 3] = ["k", "l", "m"];
 #[derive(Clone, Debug)]
 enum Step {
     /// A client sends a command to a node.
-    Ask { node: usize, kind: u8, key: usize, name: usize, ttl: u64 },
+    Execute { node: usize, kind: u8, key: usize, name: usize, ttl: u64 },
     /// Time passes, in seconds.
-    Pass(u64),
+    Advance(u64),
     /// A node's timers stop (true) or resume.
     Sleep(usize, bool),
     /// A link is cut (true) or restored.
     Cut(usize, usize, bool),
     /// All messages in flight are lost.
-    Lose,
+    DropMessages,
     /// A node crashes and starts again.
     Crash(usize),
     /// A node resyncs.
-    Rebuild(usize),
+    Resync(usize),
     /// The first node retires the second.
     Retire(usize, usize),
 }
 
 /// Generates a run. Without faults, every message is delivered before the next step.
-fn steps(nodes: usize, with_trouble: bool) -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
+fn steps(nodes: usize, with_faults: bool) -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
     let node = move || 0..nodes;
     let ttl = prop_oneof![1..8u64, 30..120u64];
-    let ask = (node(), 0..16u8, 0..KEYS.len(), 0..3usize, ttl);
-    let ask = ask.prop_map(|(node, kind, key, name, ttl)| Step::Ask { node, kind, key, name, ttl });
-    let pass = prop_oneof![1..8u64, 20..90u64].prop_map(Step::Pass);
+    let execute = (node(), 0..16u8, 0..KEYS.len(), 0..3usize, ttl);
+    let execute = execute.prop_map(|(node, kind, key, name, ttl)| Step::Execute {
+        node,
+        kind,
+        key,
+        name,
+        ttl,
+    });
+    let advance = prop_oneof![1..8u64, 20..90u64].prop_map(Step::Advance);
     let sleep = (node(), any::<bool>()).prop_map(|(node, sleeps)| Step::Sleep(node, sleeps));
     let cut = (node(), node(), any::<bool>()).prop_map(|(one, other, cut)| {
         let other = if one == other { (one + 1) % 2 } else { other };
         Step::Cut(one, other, cut)
     });
-    let weight = u32::from(with_trouble);
+    let weight = u32::from(with_faults);
     let step = prop_oneof![
-        12 => ask,
-        6 => pass,
+        12 => execute,
+        6 => advance,
         2 * weight => cut,
         weight => sleep,
-        weight => Just(Step::Lose),
+        weight => Just(Step::DropMessages),
         weight => node().prop_map(Step::Crash),
-        weight => node().prop_map(Step::Rebuild),
+        weight => node().prop_map(Step::Resync),
         weight => (node(), node()).prop_map(|(by, node)| Step::Retire(by, node)),
     ];
     proptest::collection::vec(step, 1..60)
 }
 
-fn operation(kind: u8, key: usize, name: usize, end: u64) -> Operation<'static> {
-    let word: Argument<'static> = KEYS[key].into();
+fn operation(kind: u8, key: usize, name: usize, expires_at: u64) -> Operation<'static> {
+    let key_name: Argument<'static> = KEYS[key].into();
     let name: Argument<'static> = ["x", "y", "z"][name].into();
-    let at = i64::try_from(end).unwrap_or(i64::MAX);
+    let at = i64::try_from(expires_at).unwrap_or(i64::MAX);
     match kind {
-        0 => Operation::set(word, name, Deadline::None),
-        1 => Operation::set(word, name, Deadline::Ends(Ends::At(end as i64))),
-        2 => Operation::Keys(Keys::Delete(vec![word])),
-        3 => Operation::Text(Text::Add { key: word, by: 3 }),
-        4 | 5 => Operation::Hash(Hash::Set(word, vec![(name, "v".into())])),
-        6 => Operation::Hash(Hash::Delete(word, vec![name])),
-        7 | 8 => Operation::Sets(Sets::Add(word, vec![name])),
-        9 => Operation::Sets(Sets::Remove(word, vec![name])),
-        10 => Operation::push(word, vec![name], End::Right),
-        11 => Operation::Keys(Keys::Persist(word)),
-        _ => Operation::Keys(Keys::Expire { key: word, ends: Ends::At(at), only: Only::Always }),
+        0 => Operation::set(key_name, name, Deadline::None),
+        1 => Operation::set(key_name, name, Deadline::Ends(Ends::At(expires_at as i64))),
+        2 => Operation::Keys(Keys::Delete(vec![key_name])),
+        3 => Operation::Text(Text::Add { key: key_name, by: 3 }),
+        4 | 5 => Operation::Hash(Hash::Set(key_name, vec![(name, "v".into())])),
+        6 => Operation::Hash(Hash::Delete(key_name, vec![name])),
+        7 | 8 => Operation::Sets(Sets::Add(key_name, vec![name])),
+        9 => Operation::Sets(Sets::Remove(key_name, vec![name])),
+        10 => Operation::push(key_name, vec![name], End::Right),
+        11 => Operation::Keys(Keys::Persist(key_name)),
+        _ => {
+            Operation::Keys(Keys::Expire { key: key_name, ends: Ends::At(at), only: Only::Always })
+        }
     }
 }
 
 /// Returns a node's answers to all read commands on all keys.
 fn answers(cluster: &mut Cluster, at: usize) -> Vec<Answer> {
-    let mut answers = vec![cluster.ask(at, Operation::Keys(Keys::Size))];
+    let mut answers = vec![cluster.execute(at, Operation::Keys(Keys::Size))];
     let reads = KEYS.into_iter().flat_map(reads);
-    answers.extend(reads.map(|read| cluster.ask(at, read)));
+    answers.extend(reads.map(|read| cluster.execute(at, read)));
     answers
 }
 
-fn run(cluster: &mut Cluster, steps: &[Step], with_trouble: bool) -> Vec<Vec<Answer>> {
-    let mut told = Vec::new();
+fn run(cluster: &mut Cluster, steps: &[Step], with_faults: bool) -> Vec<Vec<Answer>> {
+    let mut replies = Vec::new();
     for step in steps {
         match *step {
-            Step::Ask { node, kind, key, name, ttl } => {
-                let end = cluster.wall(node).0 + ttl * 1_000;
-                told.push(vec![cluster.ask(node, operation(kind, key, name, end))]);
+            Step::Execute { node, kind, key, name, ttl } => {
+                let expires_at = cluster.wall(node).0 + ttl * 1_000;
+                replies.push(vec![cluster.execute(node, operation(kind, key, name, expires_at))]);
             }
-            Step::Pass(seconds) => {
-                cluster.pass(u32::try_from(seconds).unwrap_or(u32::MAX) * SECOND);
+            Step::Advance(seconds) => {
+                cluster.advance(u32::try_from(seconds).unwrap_or(u32::MAX) * SECOND);
                 for at in 0..cluster.shards.len() {
-                    told.push(answers(cluster, at));
+                    replies.push(answers(cluster, at));
                 }
             }
             Step::Sleep(node, true) => drop(cluster.asleep.insert(node)),
             Step::Sleep(node, false) => drop(cluster.asleep.remove(&node)),
             Step::Cut(one, other, cut) => cluster.set_cut(one, other, cut),
-            Step::Lose => cluster.lose(),
+            Step::DropMessages => cluster.drop_messages(),
             Step::Crash(node) => cluster.start(node),
-            Step::Rebuild(node) => {
+            Step::Resync(node) => {
                 cluster.handle(node, Input::Request(Token(0), Request::Rebuild));
             }
             Step::Retire(by, node) => {
@@ -116,20 +124,20 @@ fn run(cluster: &mut Cluster, steps: &[Step], with_trouble: bool) -> Vec<Vec<Ans
                 cluster.handle(by, Input::Request(Token(0), retire));
             }
         }
-        if !with_trouble || !matches!(step, Step::Ask { .. }) {
+        if !with_faults || !matches!(step, Step::Execute { .. }) {
             cluster.deliver();
         }
     }
-    told
+    replies
 }
 
 fn heal(cluster: &mut Cluster) {
     cluster.asleep.clear();
-    cluster.calm();
+    cluster.stop_faults();
     for (one, other) in cluster.cut.clone() {
         cluster.set_cut(one, other, false);
     }
-    cluster.pass(LONG + LONG);
+    cluster.advance(PURGE_TIME + PURGE_TIME);
 }
 
 /// Returns a write that grows a counter, set, hash or list by one. `number` makes the element unique.
@@ -146,7 +154,7 @@ fn addition(kind: u8, number: &str) -> Operation<'_> {
 /// Returns the value of the counter, or the size of the set, hash or list.
 fn size(cluster: &mut Cluster, at: usize, kind: u8) -> Answer {
     let key = "key".into();
-    let answer = cluster.ask(
+    let answer = cluster.execute(
         at,
         match kind {
             0 => Operation::Text(Text::Get(key)),
@@ -171,30 +179,30 @@ proptest! {
     /// or not some nodes have purged the key by then.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn what_several_add_after_a_deadline_is_all_there(
+    fn concurrent_additions_after_expiry_all_survive(
         kind in 0..4u8,
         periods in proptest::collection::vec(
             (proptest::collection::vec((0..3usize, 0..12usize), 1..8), 1..120u32), 1..5),
     ) {
         let mut cluster = Cluster::new(3);
         let mut number = 0;
-        for (additions, over) in periods {
+        for (additions, seconds_after_expiry) in periods {
             let count = additions.len();
             for (at, delivered) in additions {
                 number += 1;
-                cluster.ask(at, addition(kind, &number.to_string()));
+                cluster.execute(at, addition(kind, &number.to_string()));
                 cluster.deliver_some(delivered);
             }
-            cluster.pass(SECOND);
+            cluster.advance(SECOND);
             for at in 0..3 {
                 prop_assert_eq!(size(&mut cluster, at, kind), Answer::count(count));
             }
             cluster.expire(count % 3, "key", 10);
-            cluster.pass((10 + over) * SECOND);
+            cluster.advance((10 + seconds_after_expiry) * SECOND);
             prop_assert_eq!(size(&mut cluster, 0, kind), Answer::Integer(0));
         }
-        cluster.pass(LONG);
-        prop_assert!(cluster.agree() && (0..3).all(|at| cluster.cells(at) == 0));
+        cluster.advance(PURGE_TIME);
+        prop_assert!(cluster.is_consistent() && (0..3).all(|at| cluster.cells(at) == 0));
     }
 }
 
@@ -205,52 +213,52 @@ proptest! {
     /// keys. Nodes that write an expired key concurrently do not know of each other here, so each may recreate it.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn no_answer_tells_whether_anything_was_forgotten(
+    fn purging_changes_no_answer(
         steps in steps(2, false),
         ahead in 0..30_000u64,
     ) {
-        let mut told = Vec::new();
-        for careless in [Careless::No, Careless::KeepsExpired] {
-            let mut cluster = Cluster::with(2, careless, |_| ());
+        let mut replies = Vec::new();
+        for injected_bug in [Careless::No, Careless::KeepsExpired] {
+            let mut cluster = Cluster::with(2, injected_bug, |_| ());
             cluster.ahead[1] = ahead;
             let mut answered = run(&mut cluster, &steps, false);
             heal(&mut cluster);
-            prop_assert!(cluster.agree(), "{:?}", careless);
+            prop_assert!(cluster.is_consistent(), "{:?}", injected_bug);
             answered.extend((0..2).map(|at| answers(&mut cluster, at)));
-            let ended = has_ended_keys(cluster.shard(0));
-            prop_assert!(!ended || careless == Careless::KeepsExpired);
-            told.push(answered);
+            let has_expired = has_expired_keys(cluster.shard(0));
+            prop_assert!(!has_expired || injected_bug == Careless::KeepsExpired);
+            replies.push(answered);
         }
-        prop_assert_eq!(&told[0], &told[1]);
+        prop_assert_eq!(&replies[0], &replies[1]);
     }
 
     /// Despite message loss, crashes, resyncs and retirements, all nodes finally give the same answers, none reports
     /// damage, and no expired key remains.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn all_end_with_the_same(
+    fn nodes_converge_despite_faults(
         steps in steps(3, true),
         ahead in 0..30_000u64,
-        random in proptest::option::of(any::<u64>()),
+        seed in proptest::option::of(any::<u64>()),
     ) {
         let mut cluster = Cluster::new(3);
         cluster.ahead[2] = ahead;
-        cluster.trouble(random);
+        cluster.inject_faults(seed);
         run(&mut cluster, &steps, true);
         heal(&mut cluster);
         let first = answers(&mut cluster, 0);
         cluster.ahead[2] = 0;
         for at in 1..3 {
             prop_assert_eq!(&answers(&mut cluster, at), &first);
-            prop_assert!(!has_ended_keys(cluster.shard(at)));
+            prop_assert!(!has_expired_keys(cluster.shard(at)));
         }
-        prop_assert!(cluster.agree());
-        let prints: BTreeSet<_> =
+        prop_assert!(cluster.is_consistent());
+        let fingerprints: BTreeSet<_> =
             (0..3).map(|at| cluster.shard(at).store().fingerprint().to_string()).collect();
-        prop_assert_eq!(prints.len(), 1);
+        prop_assert_eq!(fingerprints.len(), 1);
     }
 }
 
-fn has_ended_keys(shard: &crate::protocol::shard::Shard) -> bool {
-    shard.expiry().has_ended_keys(shard.state())
+fn has_expired_keys(shard: &crate::protocol::shard::Shard) -> bool {
+    shard.expiry().has_expired_keys(shard.state())
 }

@@ -1,6 +1,6 @@
 //! Tests that deleted and expired keys are freed under a memory limit.
 
-use super::cluster_tests::{Cluster, LONG, SECOND, id};
+use super::cluster_tests::{Cluster, PURGE_TIME, SECOND, id};
 use crate::protocol::command::operation::{Answer, Keys, Mode, Operation};
 use crate::protocol::shard::Careless;
 
@@ -14,7 +14,7 @@ fn limited(mode: Mode) -> Cluster {
 }
 
 fn delete(cluster: &mut Cluster, key: &str) {
-    cluster.ask(0, Operation::Keys(Keys::Delete(vec![key.into()])));
+    cluster.execute(0, Operation::Keys(Keys::Delete(vec![key.into()])));
 }
 
 /// Writes keys that are deleted or expire, until a write is refused.
@@ -38,23 +38,23 @@ fn a_majority_frees_memory_and_the_absent_member_resyncs() {
         for deletes in [true, false] {
             let mut cluster = limited(mode);
             assert!(cluster.set(0, "deleted", 9_000));
-            cluster.pass(SECOND);
+            cluster.advance(SECOND);
             assert!(cluster.set(2, "own", 9_000));
             cluster.stop(2);
             delete(&mut cluster, "deleted");
             fill(&mut cluster, deletes);
-            cluster.pass(25 * SECOND);
+            cluster.advance(25 * SECOND);
             assert!(cluster.cells(0) < 10, "{mode:?}, {deletes}: {}", cluster.cells(0));
             assert!(cluster.set(0, "later", 9_000) && cluster.set(1, "later", 9_000));
             cluster.start(2);
-            cluster.pass(30 * SECOND);
-            assert!(cluster.agree(), "{mode:?}, {deletes}");
+            cluster.advance(30 * SECOND);
+            assert!(cluster.is_consistent(), "{mode:?}, {deletes}");
             // In strong mode this needs the returned member's vote.
             cluster.stop(0);
             for at in 1..3 {
-                let shown =
+                let exists =
                     ["own", "later", "deleted"].map(|key| cluster.get(at, key) != Answer::Nil);
-                assert_eq!(shown, [true, true, false], "{mode:?}, {deletes}");
+                assert_eq!(exists, [true, true, false], "{mode:?}, {deletes}");
             }
         }
     }
@@ -65,10 +65,10 @@ fn a_minority_retires_nobody_and_names_the_command() {
     let mut cluster = limited(Mode::Eventual);
     (1..3).for_each(|at| cluster.stop(at));
     fill(&mut cluster, true);
-    cluster.pass(LONG);
+    cluster.advance(PURGE_TIME);
     assert_eq!(cluster.shard(0).roster().actives().count(), 3);
     let shard = cluster.shard(0);
-    assert!(shard.store().tombstones() > 0 || shard.expiry().has_ended_keys(shard.state()));
+    assert!(shard.store().tombstones() > 0 || shard.expiry().has_expired_keys(shard.state()));
     let advice = shard.roster().absence_advice(shard.state(), shard.gossip()).unwrap();
     assert!(advice.contains("`quorumor retire ") && advice.contains("1 more"), "{advice}");
 }
@@ -83,15 +83,15 @@ fn live_data_below_the_limit_retires_nobody() {
         cluster.set(0, &format!("key{number}"), 9_000);
     }
     delete(&mut cluster, "key1");
-    cluster.pass(LONG);
+    cluster.advance(PURGE_TIME);
     assert!(cluster.shard(0).roster().active(id(2)).is_some());
 }
 
 #[test]
-fn members_without_a_limit_hurry_for_one_that_is_full() {
+fn all_members_purge_early_when_one_is_full() {
     let mut cluster = Cluster::new(3);
     cluster.shards[0].as_mut().unwrap().limit_memory(Some(20_000));
     fill(&mut cluster, false);
-    cluster.pass(25 * SECOND);
+    cluster.advance(25 * SECOND);
     assert_eq!(cluster.cells(0), 0);
 }

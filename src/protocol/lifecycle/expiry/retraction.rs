@@ -8,7 +8,7 @@
 //! 2. waits until all members have done so, and have agreed on the keys that all of them declare purgeable;
 //! 3. purges those keys, and then lowers the rest of its claim.
 
-use super::{Expiry, Slice};
+use super::{Expiry, PurgeCursor};
 use crate::protocol::gossip::Gossip;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Stamp;
@@ -22,9 +22,9 @@ use crate::protocol::wire::boundary::Output;
 impl Expiry {
     /// Whether this node's claim has a time that its clock has not reached.
     pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
-        let (own, heard) = (&self.own, state.wall_heard());
-        let claimed = own.judged.max(own.purgeable.until);
-        WallTime(0) < heard && heard < claimed && state.wall() < claimed
+        let (own, last_reading) = (&self.own, state.wall_heard());
+        let claim_time = own.judged.max(own.purgeable.until);
+        WallTime(0) < last_reading && last_reading < claim_time && state.wall() < claim_time
     }
 
     /// Takes the next step of the retraction, and returns the claim to publish.
@@ -37,7 +37,7 @@ impl Expiry {
     ) -> Claim {
         let (wall, mut own) = (state.wall(), self.own.clone());
         if own.judged > wall {
-            return Claim { judged: bound_before(self.well_passed(state)), ..own };
+            return Claim { judged: bound_before(self.grace_cutoff(state)), ..own };
         }
         let all = || claims.into_iter().flatten().map(|(.., claim)| claim);
         let Some(purgeable) = Purgeable::common(all().map(|claim| claim.purgeable.clone())) else {
@@ -56,7 +56,12 @@ impl Expiry {
         if own.agreed.until > wall
             && state.store().ended_from(from, own.agreed.until).any(is_agreed)
         {
-            self.take_out(state, gossip, Slice { agreed: own.agreed.clone(), from }, output);
+            self.purge_slice(
+                state,
+                gossip,
+                PurgeCursor { agreed: own.agreed.clone(), from },
+                output,
+            );
             return own;
         }
         own.purgeable.until = own.purgeable.until.min(bound_before(wall));

@@ -22,17 +22,17 @@ use crate::protocol::wire::ledger::Ledger;
 
 /// What a join does with one cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum CellDisposition {
     /// The cell merges unchanged.
-    Stays,
+    Keep,
     /// The cell is removed, because the peer has seen it and no longer holds it.
-    Gone,
+    Remove,
     /// The cell is dropped without effect, and the peer's cells apply instead.
-    Void,
+    Redundant,
     /// The peer's cell needs a new tombstone: this replica has deleted it, but holds no cell that supersedes it.
-    Deleted,
+    NeedsTombstone,
     /// The cell becomes an orphan that waits for an operator.
-    Aside,
+    Orphan,
 }
 
 /// The cells of one key on both sides.
@@ -43,7 +43,7 @@ pub(super) struct Sides<'a> {
     pub(super) only_ours: Vec<Stamped>,
     pub(super) only_theirs: Vec<Stamped>,
     /// Whether the peer has a cell that this replica has not seen.
-    has_news: bool,
+    has_unseen_cells: bool,
     /// The stamp of the latest part of a stream that this replica has not deleted.
     stream: Option<Stamp>,
     /// The stamp of the latest sum that only the peer has.
@@ -99,9 +99,9 @@ impl<'a> Sides<'a> {
         let absorbs = |cell: &&CellWrite| {
             role::is_merged(cell) || is_live(cell) && role::role_of(key, &cell.field) == Role::Set
         };
-        let ours = shared.iter().chain(&only_ours).filter(|_| join.foreign.is_some());
+        let ours = shared.iter().chain(&only_ours).filter(|_| join.unshared_fold.is_some());
         Self {
-            has_news: new().next().is_some(),
+            has_unseen_cells: new().next().is_some(),
             stream: new()
                 .chain(&shared)
                 .filter(|(.., cell)| is_stream(cell) && is_live(cell))
@@ -128,38 +128,42 @@ impl<'a> Sides<'a> {
 
     /// Returns the disposition of each cell that only this replica holds, and of each delete that only this replica
     /// made and whose tombstone it has collected.
-    pub(super) fn verdicts(&self) -> Vec<(Stamped, Verdict)> {
+    pub(super) fn dispositions(&self) -> Vec<(Stamped, CellDisposition)> {
         let mut all: Vec<_> =
-            self.only_ours.iter().map(|it| (it.clone(), self.verdict(it))).collect();
+            self.only_ours.iter().map(|it| (it.clone(), self.disposition(it))).collect();
         if self.key.is_reserved() {
             return all;
         }
         let merges = self.join.trust.left_out.is_some_and(Ledger::merges_late_writes);
-        let forgotten =
-            if merges && self.stream.is_none() { Verdict::Deleted } else { Verdict::Aside };
-        all.extend(self.forgotten_deletes().map(|it| (it, forgotten)));
-        let begins =
+        let for_collected_delete = if merges && self.stream.is_none() {
+            CellDisposition::NeedsTombstone
+        } else {
+            CellDisposition::Orphan
+        };
+        all.extend(self.collected_deletes().map(|it| (it, for_collected_delete)));
+        let has_whole_key_write =
             |wanted| all.iter().any(|((.., cell), it)| role::begins(&cell.field) && *it == wanted);
-        if begins(Verdict::Aside) {
+        if has_whole_key_write(CellDisposition::Orphan) {
             // Later cells depend on the write to the whole key, so they become orphans with it.
-            let staying = all.iter_mut().filter(|(_, it)| *it == Verdict::Stays);
-            staying.for_each(|(_, verdict)| *verdict = Verdict::Aside);
-        } else if begins(Verdict::Stays) && !self.has_news {
+            let staying = all.iter_mut().filter(|(_, it)| *it == CellDisposition::Keep);
+            staying.for_each(|(_, disposition)| *disposition = CellDisposition::Orphan);
+        } else if has_whole_key_write(CellDisposition::Keep) && !self.has_unseen_cells {
             // Our write to the whole key has replaced the parts of a sum, but the fold gave the sum a later stamp. So
             // the sum needs a tombstone.
             let store = self.join.state.store();
             let sums = self.only_theirs.iter().filter(|(stamp, dot, cell)| {
                 role::is_merged(cell) && !store.would_lose(*stamp, dot.seq, cell)
             });
-            all.extend(sums.map(|it| (it.clone(), Verdict::Deleted)));
+            all.extend(sums.map(|it| (it.clone(), CellDisposition::NeedsTombstone)));
         }
         all
     }
 
-    fn verdict(&self, version: &Stamped) -> Verdict {
-        let (Join { theirs, foreign, trust, .. }, (stamp, dot, cell)) = (self.join, version);
+    fn disposition(&self, version: &Stamped) -> CellDisposition {
+        let (Join { theirs, unshared_fold: foreign, trust, .. }, (stamp, dot, cell)) =
+            (self.join, version);
         if foreign.is_some() && role::is_merged(cell) && self.has_parts_of(cell) {
-            return Verdict::Void;
+            return CellDisposition::Redundant;
         }
         if let Some(fold) =
             foreign.filter(|it| role::is_merged(cell) && it.is_known_to(theirs.vector, theirs.fold))
@@ -167,37 +171,43 @@ impl<'a> Sides<'a> {
             // The peer has the parts of this sum, or some of them.
             let has_previous = fold.terms.previous.is_none_or(|it| theirs.has_applied(it));
             return if has_previous && theirs.covers(&fold.terms.dropped) {
-                Verdict::Void
+                CellDisposition::Redundant
             } else {
-                Verdict::Aside
+                CellDisposition::Orphan
             };
         }
         if theirs.contains(*dot) {
-            return Verdict::Gone;
+            return CellDisposition::Remove;
         }
         if self.key.is_reserved() {
             // Members below wire level 23 accept no cells of a dropped origin.
             let is_refused =
                 self.join.has_dropped(*dot) && self.join.state.level().get() < LEVEL_0_4;
-            return if is_refused { Verdict::Gone } else { Verdict::Stays };
+            return if is_refused { CellDisposition::Remove } else { CellDisposition::Keep };
         }
         if is_live_count(cell) && self.has_unknown_part(version) {
-            return Verdict::Aside;
+            return CellDisposition::Orphan;
         }
-        let is_replaced = || self.theirs().any(|(of, _, it)| it.field.is_whole_key() && of > stamp);
-        let tears = role::begins(&cell.field)
-            && (self.merged > Some(*stamp) && self.has_news
+        let is_replaced = || {
+            self.theirs().any(|(their_stamp, _, it)| it.field.is_whole_key() && their_stamp > stamp)
+        };
+        let leaves_partial_value = role::begins(&cell.field)
+            && (self.merged > Some(*stamp) && self.has_unseen_cells
                 || self.stream > Some(*stamp) && !is_replaced());
         let refuses = |ledger: &Ledger| {
             self.join.has_missed(ledger, version) && !ledger.can_merge(*stamp, cell)
         };
-        let is_bare_end = Role::of(&cell.field) == Role::End
+        let is_lone_expiry_marker = Role::of(&cell.field) == Role::End
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
-        if tears && is_bare_end {
+        if leaves_partial_value && is_lone_expiry_marker {
             // A lone end marker only removes data that has expired here, so there is nothing to set aside.
-            return Verdict::Void;
+            return CellDisposition::Redundant;
         }
-        if tears || trust.left_out.is_some_and(refuses) { Verdict::Aside } else { Verdict::Stays }
+        if leaves_partial_value || trust.left_out.is_some_and(refuses) {
+            CellDisposition::Orphan
+        } else {
+            CellDisposition::Keep
+        }
     }
 
     /// Whether the peer's counts add up to the local `sum`, and this replica has seen them all. The sum is then
@@ -208,7 +218,7 @@ impl<'a> Sides<'a> {
         let is_part =
             |cell: &&CellWrite| role::is_count(cell) && others().all(|it| it.field != cell.field);
         let parts = self.only_theirs.iter().map(|(.., it)| it).filter(is_part).map(amount);
-        !self.has_news
+        !self.has_unseen_cells
             && !others().any(|it| role::begins(&it.field))
             && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
@@ -225,21 +235,24 @@ impl<'a> Sides<'a> {
         let owner = role::owner(&cell.key, &cell.field);
         let is_dropped = owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
         let floor = role::floor(Role::Count, *stamp, &cell.content);
-        let is_covered = self.theirs().any(|(of, _, it)| role::begins(&it.field) && *of > floor);
-        let may_be_deleted = owner == Some(dot.origin) && !is_covered && self.join.has_forgotten;
+        let is_covered = self
+            .theirs()
+            .any(|(their_stamp, _, it)| role::begins(&it.field) && *their_stamp > floor);
+        let may_be_deleted =
+            owner == Some(dot.origin) && !is_covered && self.join.has_unseen_deletes;
         (is_dropped && self.merged.is_some() || may_be_deleted) && !self.join.is_new_count(version)
     }
 
     /// Recreates tombstones for the peer's cells that a left-out replica has deleted, if it has collected the original
     /// tombstones.
-    fn forgotten_deletes(&self) -> impl Iterator<Item = Stamped> {
+    fn collected_deletes(&self) -> impl Iterator<Item = Stamped> {
         let Join { state, trust, .. } = self.join;
         // An expired key needs no tombstones, unless it was written again and its old TTL would hide that write.
-        let is_over = has_expired(self.theirs(), state.wall())
+        let is_expired = has_expired(self.theirs(), state.wall())
             && self.only_ours.iter().all(|it| self.join.theirs.contains(it.1));
-        let counts = trust.left_out.is_some() && !trust.is_damaged && !is_over;
+        let applies = trust.left_out.is_some() && !trust.is_damaged && !is_expired;
         let is_deleted = move |(stamp, dot, cell): &&Stamped| {
-            counts
+            applies
                 && is_live(cell)
                 && state.context().contains(*dot)
                 && state.store().stamp(*dot).is_none()
@@ -287,7 +300,7 @@ impl Join<'_> {
     /// Whether the last switch to strong mode completed without this cell, which the peer has not seen.
     fn has_missed(&self, ledger: &Ledger, (stamp, dot, cell): &Stamped) -> bool {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
-        let is_folded = self.is_blind && self.state.fold_holds(*dot);
+        let is_folded = self.has_no_peer && self.state.fold_holds(*dot);
         !ledger.admits(floor, *dot) && !is_folded
     }
 }

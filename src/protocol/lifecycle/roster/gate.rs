@@ -33,7 +33,7 @@ impl Roster {
         covered: bool,
     ) -> Clearance {
         match () {
-            () if self.is_over(peer, handshake.incarnation) => Clearance::Retired,
+            () if self.has_ended(peer, handshake.incarnation) => Clearance::Retired,
             () if !covered && !handshake.filling => Clearance::Behind,
             () if self.active(peer) == Some(origin) => Clearance::Active,
             () => Clearance::Unknown,
@@ -55,14 +55,14 @@ impl Roster {
         gossip: &mut Gossip,
         now: Time,
         peer: NodeId,
-        asks: bool,
+        requests_reply: bool,
     ) -> Option<Handshake> {
         let instance = self.incarnations.get(&peer);
         let (origin, yours) = (
             instance.and_then(|instance| instance.origin),
-            instance.map_or(0, |instance| instance.incarnation.max(instance.over)),
+            instance.map_or(0, |instance| instance.incarnation.max(instance.ended_up_to)),
         );
-        let clearance = gossip.record_sent_handshake(state, now, peer, origin, asks)?;
+        let clearance = gossip.record_sent_handshake(state, now, peer, origin, requests_reply)?;
         self.handshakes += 1;
         let entry = self.own.and_then(|dot| Some((dot, state.store().cell(dot)?)));
         Some(Handshake {
@@ -78,7 +78,7 @@ impl Roster {
             knows: None,
             direct: false,
             start: Start::Untold,
-            asks,
+            asks: requests_reply,
         })
     }
 
@@ -99,14 +99,14 @@ impl Roster {
         let own = self.own.and_then(|dot| state.store().stamp(dot));
         // An entry with an earlier epoch or counter loses to entries that other members have written for this node
         // since.
-        let is_late = |stamp: Stamp| (stamp.epoch, stamp.lamport) < (state.epoch(), theirs);
+        let is_outdated = |stamp: Stamp| (stamp.epoch, stamp.lamport) < (state.epoch(), theirs);
         // An entry with the same counter as the peer's may lose too.
-        let is_even = own.is_some_and(|it| (it.epoch, it.lamport) == (state.epoch(), theirs));
-        let tries = is_even && gossip.count_tie(peer);
+        let is_tie = own.is_some_and(|it| (it.epoch, it.lamport) == (state.epoch(), theirs));
+        let retries = is_tie && gossip.count_tie(peer);
         // A leaving node is `Unknown` to every peer that has learned of its leaving. Rewriting its entry each time
         // would leave gaps in its dots, because peers accept nothing else from it, and no peer could confirm that it
         // holds all of this node's writes.
         let leaves = self.leaving && own.is_some();
-        !leaves && (own.is_none_or(is_late) || tries)
+        !leaves && (own.is_none_or(is_outdated) || retries)
     }
 }

@@ -38,7 +38,7 @@ impl Roster {
     }
 
     /// Whether this node and its peers are a majority, apart from the members in `without`.
-    pub(crate) fn is_with_most(
+    pub(crate) fn is_linked_to_majority(
         &self,
         state: &Replicated,
         gossip: &Gossip,
@@ -55,8 +55,9 @@ impl Roster {
     pub(crate) fn begin_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let own = state.config().node;
         let has_successor = self.actives().any(|(node, _)| node != own && !self.rests(node));
-        let begins =
-            self.rest == Rest::Counts && has_successor && self.is_with_most(state, gossip, &[own]);
+        let begins = self.rest == Rest::Counts
+            && has_successor
+            && self.is_linked_to_majority(state, gossip, &[own]);
         if begins || self.rest == Rest::Returned {
             self.rest = Rest::Stopping;
         }
@@ -67,7 +68,7 @@ impl Roster {
     pub(crate) fn end_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let ends = self.rest == Rest::Returned
             && state.may(Duty::Membership)
-            && self.is_with_most(state, gossip, &[]);
+            && self.is_linked_to_majority(state, gossip, &[]);
         if ends {
             self.rest = Rest::Counts;
         }

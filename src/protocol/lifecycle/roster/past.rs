@@ -17,13 +17,13 @@ const PAST_MIN: usize = 8;
 
 impl Roster {
     /// Returns the members whose entries a fold keeps.
-    pub(crate) fn lasting(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    pub(crate) fn retained(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let is_needed = |node: &NodeId| {
             self.active(*node).is_some()
                 || voters.contains(node)
                 || self.declaration(*node).is_some_and(|it| it.fixes_voters)
         };
-        let (mut lasting, mut past): (Vec<_>, Vec<_>) =
+        let (mut retained, mut past): (Vec<_>, Vec<_>) =
             self.members.keys().copied().partition(is_needed);
         past.sort_by_key(|node| {
             Reverse((
@@ -31,8 +31,8 @@ impl Roster {
                 self.stamp(*node),
             ))
         });
-        lasting.extend(past.into_iter().take(PAST_MIN.max(self.actives().count() / 2)));
-        lasting.into_iter().collect()
+        retained.extend(past.into_iter().take(PAST_MIN.max(self.actives().count() / 2)));
+        retained.into_iter().collect()
     }
 
     /// Returns the origins under which a member may write or, if it is retired, may hold writes that no other node has.
@@ -49,27 +49,28 @@ impl Roster {
 
     /// Returns the members with a data directory that were retired since the fold at `floor`. They may be the other
     /// side of a split.
-    pub(crate) fn rivals(&self, floor: u64) -> Vec<NodeId> {
-        let is_rival = |node: &NodeId| {
+    pub(crate) fn recently_retired(&self, floor: u64) -> Vec<NodeId> {
+        let is_recently_retired = |node: &NodeId| {
             self.member(*node).is_some_and(|it| it.state == State::Retired)
                 && self.has_directory(*node)
                 && self.stamp(*node).is_some_and(|it| it.lamport.0 > floor)
         };
-        self.members.keys().copied().filter(is_rival).collect()
+        self.members.keys().copied().filter(is_recently_retired).collect()
     }
 
     /// Whether the recently retired members would be the larger side of a split. If both sides folded, their counter
     /// sums could not be added up when they reconnect.
     pub(crate) fn may_be_minority(&self, floor: u64) -> bool {
-        let (rivals, actives): (_, Vec<_>) =
-            (self.rivals(floor), self.actives().map(|(node, _)| node).collect());
-        (rivals.len(), Reverse(rivals.first())) > (actives.len(), Reverse(actives.first()))
+        let (recently_retired, actives): (_, Vec<_>) =
+            (self.recently_retired(floor), self.actives().map(|(node, _)| node).collect());
+        (recently_retired.len(), Reverse(recently_retired.first()))
+            > (actives.len(), Reverse(actives.first()))
     }
 
     /// Forgets the members whose entries a fold or a join has removed from the store.
     pub(crate) fn forget_past(&mut self, state: &Replicated, gossip: &Gossip) {
         let Self { members, declarations, levels, is_full, .. } =
-            Self::of(state.config(), state.store());
+            Self::load(state.config(), state.store());
         self.incarnations
             .retain(|node, _| members.contains_key(node) || gossip.is_linked(state, *node));
         self.away.retain(|node, _| members.contains_key(node));

@@ -61,6 +61,7 @@ impl Roster {
     ) -> Option<Vec<NodeId>> {
         let replaced: Vec<_> =
             nodes.iter().copied().filter(|node| self.active(*node).is_some()).collect();
-        (replaced.is_empty() || self.is_with_most(state, gossip, nodes)).then_some(replaced)
+        (replaced.is_empty() || self.is_linked_to_majority(state, gossip, nodes))
+            .then_some(replaced)
     }
 }

@@ -33,7 +33,11 @@ impl Roster {
     }
 
     /// Records incarnations of this node that have ended.
-    pub(crate) fn note_ended(&mut self, state: &Replicated, ended: impl IntoIterator<Item = u64>) {
+    pub(crate) fn record_ended(
+        &mut self,
+        state: &Replicated,
+        ended: impl IntoIterator<Item = u64>,
+    ) {
         self.ended.extend(ended);
         self.ended.sort_unstable();
         self.ended.dedup();
@@ -101,7 +105,7 @@ mod tests {
     fn past_origins_are_bounded_and_those_without_data_go_first() {
         let mut shard = Shard::new(Config::new(NodeId(1), Origin::of(NodeId(1), 1), 1));
         let mut starts = 0;
-        let mut live = |shard: &mut Shard, key: Option<usize>| {
+        let mut run_incarnation = |shard: &mut Shard, key: Option<usize>| {
             starts += 1;
             let (origin, output) = (shard.config().origin, &mut Output::default());
             key.inspect(|key| shard.take_set(key.to_string().as_bytes(), b"v", output));
@@ -111,10 +115,10 @@ mod tests {
         let named = |shard: &Shard, origins: &[Origin]| {
             origins.iter().filter(|it| shard.writer_of(**it).node.is_some()).count()
         };
-        let first = [live(&mut shard, Some(0))];
-        let idle: Vec<_> = (0..200).map(|_| live(&mut shard, None)).collect();
+        let first = [run_incarnation(&mut shard, Some(0))];
+        let idle: Vec<_> = (0..200).map(|_| run_incarnation(&mut shard, None)).collect();
         assert_eq!((named(&shard, &first), named(&shard, &idle)), (1, RECENT_ORIGINS));
-        let busy: Vec<_> = (1..200).map(|key| live(&mut shard, Some(key))).collect();
+        let busy: Vec<_> = (1..200).map(|key| run_incarnation(&mut shard, Some(key))).collect();
         assert_eq!((named(&shard, &first), named(&shard, &busy)), (0, PAST_ORIGINS_MAX));
     }
 }

@@ -28,34 +28,36 @@ const RESTART_TIME: Duration = Duration::from_secs(60);
 const GARBAGE_RATIO: usize = 16;
 
 /// From this percentage of the memory limit, an evicting node requests all peers' reports and collects every
-/// `HURRY_INTERVAL`.
-const HURRY_PERCENT: usize = 95;
-const HURRY_INTERVAL: Duration = Duration::from_millis(20);
+/// `URGENT_INTERVAL`.
+const URGENT_PERCENT: usize = 95;
+const URGENT_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Collection {
     /// Whether the tombstones of evicted keys are filling the room below the limit.
-    pub(crate) fn is_hurried(state: &Replicated) -> bool {
-        state.can_evict() && state.uses_memory(HURRY_PERCENT)
+    pub(crate) fn is_urgent(state: &Replicated) -> bool {
+        state.can_evict() && state.uses_memory(URGENT_PERCENT)
     }
 
     /// Returns the time between two collection steps.
     pub(super) fn interval(state: &Replicated) -> Duration {
-        match Self::is_hurried(state) {
-            true => HURRY_INTERVAL.min(state.config().interval),
+        match Self::is_urgent(state) {
+            true => URGENT_INTERVAL.min(state.config().interval),
             false => state.config().interval,
         }
     }
 
     /// Whether to retire a member that has been absent for `absence`, because the data kept for it is about to stop
     /// writes. If so, records that and emits a warning.
-    pub(crate) fn evicts(
+    pub(crate) fn should_retire_for_memory(
         &mut self,
         state: &mut Replicated,
         roster: &Roster,
         node: NodeId,
         absence: Duration,
     ) -> bool {
-        if self.absence_max(state).is_none_or(|most| absence < most) || !self.evicted.insert(node) {
+        if self.absence_max(state).is_none_or(|limit| absence < limit)
+            || !self.retired_for_memory.insert(node)
+        {
             return false;
         }
         state.notify(Notice::Warning(format!(

@@ -144,7 +144,7 @@ impl Switch {
     /// Whether the mode known here is the cluster's, rather than that from before the restart.
     fn knows_mode(&self, view: View<'_>) -> bool {
         let are_most_open = || view.tally(|node| view.is_open_to(node)).missing() == 0;
-        let is_with_most = || view.roster.is_with_most(view.state, view.gossip, &[]);
+        let is_with_most = || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
         match view.members_without(&[]).len() {
             1 => view.standing.has_group() || self.starting.is_declined,
             _ => view.has_joined() && (are_most_open() || is_with_most()),
@@ -257,7 +257,7 @@ impl Switch {
 /// that depends on such members therefore suffices only if the absent members are too few to switch.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     let here = view.members_without(absent).len();
-    match view.roster.is_with_most(view.state, view.gossip, &[]) {
+    match view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
         true => here > absent.len() || here >= STAYING_MIN,
         false => here > absent.len() && absent.len() < STAYING_MIN,
     }
