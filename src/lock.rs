@@ -43,13 +43,13 @@ impl Condvar {
         self.0.wait(guard).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Like [`Condvar::wait`], but returns at `until` at the latest.
+    /// Like [`Condvar::wait`], but returns at `deadline` at the latest.
     pub(crate) fn wait_until<'a, T>(
         &self,
         guard: MutexGuard<'a, T>,
-        until: Instant,
+        deadline: Instant,
     ) -> MutexGuard<'a, T> {
-        let left = until.saturating_duration_since(Instant::now());
+        let left = deadline.saturating_duration_since(Instant::now());
         self.0.wait_timeout(guard, left).unwrap_or_else(PoisonError::into_inner).0
     }
 
