@@ -9,7 +9,7 @@
 //!   silent for `WATCH_AFTER`. Some node then notices a failure within that time, at any cluster size, for one small
 //!   ping.
 //! - **Each node verifies a suspicion itself**, wherever it came from. It pings the suspect on its own link every
-//!   `ASK_INTERVAL` until something arrives. A peer is [`PeerState::Down`] only if it was silent for `CONFIRM_AFTER`
+//!   `PING_INTERVAL` until something arrives. A peer is [`PeerState::Down`] only if it was silent for `CONFIRM_AFTER`
 //!   here *and* SWIM considers it dead, or suspected without a refutation. So packet loss, rumours or a bad link alone
 //!   never mark a peer as down.
 //! - **A ping carries the suspected incarnation.** The reply refutes it with a greater incarnation, which gossip
@@ -45,7 +45,7 @@ use clock::Clock;
 use health::LocalHealth;
 use peer::Peer;
 use swim::Swim;
-use wire::{Identity, Talk};
+use wire::{DecodedDatagram, Identity};
 
 pub use crate::protocol::membership::peer::PeerState;
 
@@ -55,7 +55,7 @@ const PEERS_MAX: usize = 1024;
 /// The watched neighbour is pinged after this much silence.
 const WATCH_AFTER: Duration = Duration::from_millis(700);
 /// How often a silent peer is pinged: four round trips within a site, and one across a continent.
-const ASK_INTERVAL: Duration = Duration::from_millis(100);
+const PING_INTERVAL: Duration = Duration::from_millis(100);
 /// A peer is suspected if it stays silent for this long after the first ping. By then four pings went unanswered on a
 /// short link, or two at a round trip of 200 ms.
 const SUSPECT_AFTER: Duration = Duration::from_millis(400);
@@ -69,7 +69,7 @@ const REFUTE_WITHIN: Duration = Duration::from_millis(600);
 const UNLINKED_AFTER: Duration = Duration::from_secs(1);
 /// How long this node watches another neighbour after the current one has refuted our suspicion. Such a neighbour
 /// answers other nodes but not us. If its link is cut, QUIC will close it.
-const WATCH_REST: Duration = Duration::from_secs(60);
+const WATCH_BACKOFF: Duration = Duration::from_secs(60);
 /// How often this node announces itself to linked peers that SWIM does not know or considers dead.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The largest jump of this node's renewal number that a peer can cause: 34 years in milliseconds.
@@ -173,36 +173,38 @@ impl Membership {
     pub fn handle(&mut self, now: Time, input: MembershipInput<'_>, output: &mut MembershipOutput) {
         self.now = self.clock.advance(now);
         match input {
-            MembershipInput::Linked(peer) => self.linked(peer, now, output),
-            MembershipInput::Unlinked(peer) => self.unlinked(peer, now, output),
-            MembershipInput::Datagram { from, bytes } => self.datagram(from, bytes, now, output),
-            MembershipInput::Heard { from, at } => self.heard(from, now.since(at), now, output),
+            MembershipInput::Linked(peer) => self.on_link_up(peer, now, output),
+            MembershipInput::Unlinked(peer) => self.on_link_down(peer, now, output),
+            MembershipInput::Datagram { from, bytes } => self.on_datagram(from, bytes, now, output),
+            MembershipInput::Heard { from, at } => {
+                self.on_traffic(from, now.since(at), now, output)
+            }
             MembershipInput::Wake => {
                 let linked = self.peers.values().filter(|peer| peer.linked);
                 let silent = linked.clone().filter(|peer| peer.silent_since.is_some()).count();
                 self.clock.observe(linked.count(), silent);
-                if self.clock.looks() {
-                    self.swim.pass_time(self.now);
-                    self.look(now, output);
+                if self.clock.may_check() {
+                    self.swim.run_timers(self.now);
+                    self.check_timeouts(now, output);
                 }
             }
         }
-        self.learn();
+        self.sync_from_swim();
         self.flush(output);
         let due = self.due();
-        output.wake = self.clock.ask(due);
+        output.wake = self.clock.schedule_wake(due);
     }
 
     /// Handles a [`MembershipInput::Heard`] for each peer, and searches for the next deadline only once.
-    pub(crate) fn hear_all(
+    pub(crate) fn on_traffic_from_all(
         &mut self,
         now: Time,
-        heard: impl Iterator<Item = (NodeId, Time)>,
+        last_seen: impl Iterator<Item = (NodeId, Time)>,
         output: &mut MembershipOutput,
     ) {
         self.now = self.clock.advance(now);
-        heard.for_each(|(from, at)| self.heard(from, now.since(at), now, output));
-        output.wake = self.clock.ask(self.due());
+        last_seen.for_each(|(from, at)| self.on_traffic(from, now.since(at), now, output));
+        output.wake = self.clock.schedule_wake(self.due());
     }
 
     /// Sets the current round trip of every link. A [`MembershipInput::Wake`] must follow.
@@ -228,7 +230,7 @@ impl Membership {
         MembershipCounters { late, renewals, ..self.counters }
     }
 
-    fn linked(&mut self, node: NodeId, now: Time, output: &mut MembershipOutput) {
+    fn on_link_up(&mut self, node: NodeId, now: Time, output: &mut MembershipOutput) {
         if node == self.me {
             return;
         }
@@ -238,8 +240,8 @@ impl Membership {
         let fresh = Peer::new(self.now, now);
         let peer = self.peers.entry(node).or_insert(fresh);
         peer.link(self.now);
-        let new = !std::mem::replace(&mut peer.told, true);
-        if peer.become_state(PeerState::Up, now) || new {
+        let new = !std::mem::replace(&mut peer.reported_up, true);
+        if peer.set_state(PeerState::Up, now) || new {
             output.events.push(MembershipEvent::Alive(node));
         }
         let known = peer.renewal.unwrap_or(0);
@@ -247,10 +249,10 @@ impl Membership {
         self.swim.announce(Identity { node, renewal: known }, self.now);
     }
 
-    fn unlinked(&mut self, node: NodeId, now: Time, output: &mut MembershipOutput) {
+    fn on_link_down(&mut self, node: NodeId, now: Time, output: &mut MembershipOutput) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.unlink(self.now);
-        if peer.state == PeerState::Up && peer.become_state(PeerState::Suspected, now) {
+        if peer.state == PeerState::Up && peer.set_state(PeerState::Suspected, now) {
             self.counters.suspected += 1;
             output.events.push(MembershipEvent::Suspected(node));
         }
@@ -263,29 +265,42 @@ impl Membership {
         self.resize();
     }
 
-    fn heard(&mut self, from: NodeId, ago: Duration, now: Time, output: &mut MembershipOutput) {
+    fn on_traffic(
+        &mut self,
+        from: NodeId,
+        ago: Duration,
+        now: Time,
+        output: &mut MembershipOutput,
+    ) {
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.linked) else { return };
-        if peer.hear(self.now, ago / self.clock.slowdown()) && peer.become_state(PeerState::Up, now)
+        if peer.on_packet(self.now, ago / self.clock.slowdown())
+            && peer.set_state(PeerState::Up, now)
         {
             output.events.push(MembershipEvent::Alive(from));
         }
     }
 
-    fn datagram(&mut self, from: NodeId, bytes: &[u8], now: Time, output: &mut MembershipOutput) {
+    fn on_datagram(
+        &mut self,
+        from: NodeId,
+        bytes: &[u8],
+        now: Time,
+        output: &mut MembershipOutput,
+    ) {
         // Ignore senders without a link, because only the link authenticates a sender.
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.linked) else { return };
-        let Ok(talk) = wire::admit(from, self.me, bytes) else {
+        let Ok(message) = wire::decode_datagram(from, self.me, bytes) else {
             self.counters.rubbish += 1;
             return;
         };
-        match talk {
-            Talk::Question(suspected) => {
+        match message {
+            DecodedDatagram::Ping(suspected) => {
                 if let Some(incarnation) = suspected {
-                    self.swim.accused(incarnation, self.now);
+                    self.swim.refute(incarnation, self.now);
                 }
-                self.send(from, wire::answer(self.swim.incarnation()), output);
+                self.send(from, wire::encode_pong(self.swim.incarnation()), output);
             }
-            Talk::Answer(incarnation) => {
+            DecodedDatagram::Pong(incarnation) => {
                 peer.renewal = peer.renewal.max(Some(incarnation.renewal));
                 self.swim.alive(
                     Identity { node: from, renewal: incarnation.renewal },
@@ -293,7 +308,7 @@ impl Membership {
                     self.now,
                 );
             }
-            Talk::Swim { sender, receiver_renewal, mut updates, packet } => {
+            DecodedDatagram::Swim { sender, receiver_renewal, mut updates, packet } => {
                 peer.renewal = peer.renewal.max(Some(sender.renewal));
                 let mut ours = Some(receiver_renewal);
                 updates.retain(|update| {
@@ -305,18 +320,18 @@ impl Membership {
                     let mine = id.node == self.me && id.renewal == self.swim.incarnation().renewal;
                     mine || known == Some(id.renewal)
                 });
-                if let Ok(packet) = packet.with(&updates) {
+                if let Ok(packet) = packet.with_updates(&updates) {
                     self.swim.packet(&packet, self.now);
                 }
-                self.outrank(ours.unwrap_or(0));
+                self.raise_renewal_above(ours.unwrap_or(0));
             }
         }
-        self.heard(from, Duration::ZERO, now, output);
+        self.on_traffic(from, Duration::ZERO, now, output);
     }
 
     /// Raises this node's renewal number above `theirs`, under which peers know it. That is needed if its clock was set
     /// back.
-    fn outrank(&mut self, theirs: u64) {
+    fn raise_renewal_above(&mut self, theirs: u64) {
         let ours = self.swim.incarnation().renewal;
         if theirs > ours && theirs - ours <= RENEWAL_JUMP_MAX {
             self.swim.renew_above(theirs, self.now);
@@ -324,67 +339,74 @@ impl Membership {
     }
 
     /// Handles all timeouts that are due.
-    fn look(&mut self, now: Time, output: &mut MembershipOutput) {
-        self.learn();
+    fn check_timeouts(&mut self, now: Time, output: &mut MembershipOutput) {
+        self.sync_from_swim();
         if let Some(neighbour) = self.neighbour()
             && let Some(peer) = self.peers.get_mut(&neighbour)
             && peer.silent_since.is_none()
-            && self.now >= peer.heard + WATCH_AFTER
+            && self.now >= peer.last_seen + WATCH_AFTER
         {
-            peer.doubt(self.now);
+            peer.start_pinging(self.now);
         }
         for node in self.health.check(&self.peers, self.now) {
-            self.send(node, wire::question(None), output);
+            self.send(node, wire::encode_ping(None), output);
         }
-        let patience = self.clock.patience();
+        let timeout_factor = self.clock.timeout_factor();
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in nodes {
-            self.look_at(node, patience, now, output);
+            self.check_peer(node, timeout_factor, now, output);
         }
         if self.now >= self.announce_at {
             self.announce_at = self.now + ANNOUNCE_INTERVAL;
-            let strange = |peer: &Peer| peer.linked && !peer.swim.is_some_and(|it| it.is_active());
-            let strangers = self.peers.iter().filter(|(_, peer)| strange(peer));
-            let strangers: Vec<_> = strangers
+            let is_unknown_to_swim =
+                |peer: &Peer| peer.linked && !peer.swim.is_some_and(|it| it.is_active());
+            let unknown_peers = self.peers.iter().filter(|(_, peer)| is_unknown_to_swim(peer));
+            let unknown_peers: Vec<_> = unknown_peers
                 .map(|(node, peer)| Identity { node: *node, renewal: peer.renewal.unwrap_or(0) })
                 .collect();
-            for stranger in strangers {
-                self.swim.announce(stranger, self.now);
+            for unknown_peer in unknown_peers {
+                self.swim.announce(unknown_peer, self.now);
             }
         }
     }
 
     /// Pings a silent peer, suspects it or declares it down, depending on the length of its silence.
-    fn look_at(&mut self, node: NodeId, patience: u32, now: Time, output: &mut MembershipOutput) {
+    fn check_peer(
+        &mut self,
+        node: NodeId,
+        timeout_factor: u32,
+        now: Time,
+        output: &mut MembershipOutput,
+    ) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if peer.state == PeerState::Down {
             return;
         }
         let identity = peer.renewal.map(|renewal| Identity { node, renewal });
-        let mut question = None;
-        if peer.linked && peer.silent_since.is_some() && self.now >= peer.ask_at {
-            peer.ask_at = self.now + ASK_INTERVAL;
-            question = Some(wire::question(peer.suspected_incarnation()));
+        let mut ping = None;
+        if peer.linked && peer.silent_since.is_some() && self.now >= peer.ping_at {
+            peer.ping_at = self.now + PING_INTERVAL;
+            ping = Some(wire::encode_ping(peer.suspected_incarnation()));
         }
         let suspected = peer.linked
-            && peer.silent_for(self.now) >= SUSPECT_AFTER * patience
-            && peer.become_state(PeerState::Suspected, now);
+            && peer.silent_for(self.now) >= SUSPECT_AFTER * timeout_factor
+            && peer.set_state(PeerState::Suspected, now);
         if suspected {
             self.counters.suspected += 1;
             output.events.push(MembershipEvent::Suspected(node));
-            peer.raised = true;
+            peer.raised_suspicion = true;
         }
-        let silent_max = if peer.linked { CONFIRM_AFTER } else { UNLINKED_AFTER } * patience;
-        let refutable = REFUTE_WITHIN * patience;
+        let silent_max = if peer.linked { CONFIRM_AFTER } else { UNLINKED_AFTER } * timeout_factor;
+        let refutable = REFUTE_WITHIN * timeout_factor;
         let down = peer.state == PeerState::Suspected
-            && peer.silent_for(self.now) >= silent_max + self.health.allowance(self.now)
-            && peer.is_given_up_by_swim(self.now, refutable);
-        if down && peer.become_state(PeerState::Down, now) {
+            && peer.silent_for(self.now) >= silent_max + self.health.timeout_extension(self.now)
+            && peer.is_down_in_swim(self.now, refutable);
+        if down && peer.set_state(PeerState::Down, now) {
             self.counters.downs += 1;
             output.events.push(MembershipEvent::Down(node));
         }
-        if let Some(question) = question {
-            self.send(node, question, output);
+        if let Some(ping) = ping {
+            self.send(node, ping, output);
         }
         if let Some(identity) = identity {
             if suspected {
@@ -400,18 +422,18 @@ impl Membership {
     fn neighbour(&self) -> Option<NodeId> {
         let after = self.peers.range(self.me..);
         let mut ring = after.chain(self.peers.range(..self.me));
-        ring.find(|(_, peer)| peer.linked && self.now >= peer.rest_until).map(|(node, _)| *node)
+        ring.find(|(_, peer)| peer.linked && self.now >= peer.paused_until).map(|(node, _)| *node)
     }
 
     /// Copies SWIM's current view of each peer, and starts pinging the peers that it suspects.
-    fn learn(&mut self) {
+    fn sync_from_swim(&mut self) {
         if !self.swim.take_changed() {
             return;
         }
         for (identity, view) in self.swim.members() {
             let Some(peer) = self.peers.get_mut(&identity.node) else { continue };
             if peer.renewal == Some(identity.renewal) || peer.renewal.is_none() {
-                peer.learn(identity.renewal, view, self.now, WATCH_REST);
+                peer.update_from_swim(identity.renewal, view, self.now, WATCH_BACKOFF);
             }
         }
     }
@@ -435,25 +457,25 @@ impl Membership {
         if self.peers.is_empty() {
             return None;
         }
-        let patience = self.clock.patience();
+        let timeout_factor = self.clock.timeout_factor();
         let neighbour = self.neighbour().and_then(|node| self.peers.get(&node));
         let watch = neighbour.filter(|peer| peer.silent_since.is_none());
-        let watch = watch.map(|peer| peer.heard + WATCH_AFTER);
+        let watch = watch.map(|peer| peer.last_seen + WATCH_AFTER);
         let silent = self.peers.values().filter_map(|peer| {
             let since = peer.silent_since.filter(|_| peer.state != PeerState::Down)?;
             if peer.linked {
-                return Some(peer.ask_at);
+                return Some(peer.ping_at);
             }
             // An unlinked peer that SWIM reports alive needs no timer until that changes.
             let vouched = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
-            let verdict = since + peer.excused() + UNLINKED_AFTER * patience;
-            let roll_call = Some(since + SUSPECT_AFTER).filter(|at| *at > self.now);
-            (!vouched).then(|| roll_call.unwrap_or(verdict.max(self.now + ASK_INTERVAL)))
+            let down_at = since + peer.grace_period() + UNLINKED_AFTER * timeout_factor;
+            let health_check_at = Some(since + SUSPECT_AFTER).filter(|at| *at > self.now);
+            (!vouched).then(|| health_check_at.unwrap_or(down_at.max(self.now + PING_INTERVAL)))
         });
         let any_linked = self.peers.values().any(|peer| peer.linked);
-        let handshake = any_linked.then_some(self.announce_at);
-        let dues = self.swim.due().into_iter().chain(watch).chain(handshake).chain(silent);
-        dues.chain(self.health.due()).min()
+        let announcement = any_linked.then_some(self.announce_at);
+        let deadlines = self.swim.due().into_iter().chain(watch).chain(announcement).chain(silent);
+        deadlines.chain(self.health.due()).min()
     }
 
     /// Passes the cluster size to SWIM, which retransmits updates more often in a larger cluster.
@@ -467,7 +489,7 @@ impl Membership {
             return;
         }
         let gone = self.peers.iter().filter(|(_, peer)| !peer.linked);
-        let longest = gone.min_by_key(|(_, peer)| peer.heard).map(|(node, _)| *node);
+        let longest = gone.min_by_key(|(_, peer)| peer.last_seen).map(|(node, _)| *node);
         longest.and_then(|node| self.peers.remove(&node));
     }
 }
@@ -497,8 +519,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rubbish_changes_nothing(bytes in prop::collection::vec(any::<u8>(), 0..1_200)) {
-            prop_assume!(wire::admit(PEER, ME, &bytes).is_err());
+        fn invalid_datagram_changes_nothing(bytes in prop::collection::vec(any::<u8>(), 0..1_200)) {
+            prop_assume!(wire::decode_datagram(PEER, ME, &bytes).is_err());
             let input = MembershipInput::Datagram { from: PEER, bytes: &bytes };
             let (mut one, mut other) = (linked(), linked());
             let mut output = MembershipOutput::default();
@@ -520,18 +542,18 @@ mod tests {
         }
 
         #[test]
-        fn who_has_no_link_is_not_heard(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn datagram_without_a_link_is_ignored(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             let mut membership = linked();
             let mut output = MembershipOutput::default();
-            let stranger = MembershipInput::Datagram { from: NodeId(3), bytes: &bytes };
-            membership.handle(Time::START, stranger, &mut output);
+            let unknown_peer = MembershipInput::Datagram { from: NodeId(3), bytes: &bytes };
+            membership.handle(Time::START, unknown_peer, &mut output);
             prop_assert!(output.send.is_empty() && output.events.is_empty());
             prop_assert_eq!(membership.peers().count(), 1);
         }
     }
 
     #[test]
-    fn peers_beyond_the_bound_push_out_who_is_gone_longest() {
+    fn longest_absent_peers_are_forgotten_at_the_limit() {
         let mut membership = Membership::new(ME, 5, 0, Time::START);
         let mut output = MembershipOutput::default();
         for number in 0..PEERS_MAX as u64 + 10 {

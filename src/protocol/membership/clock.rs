@@ -3,7 +3,7 @@
 //! A process that was stopped or starved of processor time wakes to find that every deadline has passed, and would
 //! suspect all its peers. So between two calls this clock advances by at most the intended sleep, plus a small
 //! tolerance. A node that woke late first processes the messages that arrived meanwhile ([`GRACE`]), and then uses
-//! longer timeouts for a while ([`Clock::patience`]). This is the local health multiplier of Lifeguard (Dadgar,
+//! longer timeouts for a while ([`Clock::timeout_factor`]). This is the local health multiplier of Lifeguard (Dadgar,
 //! Phillips, Currey 2018, section 4.A), here called *strain*.
 
 use std::time::Duration;
@@ -35,14 +35,14 @@ const SLOWDOWN_TIME: Duration = Duration::from_secs(10);
 pub(super) struct Clock {
     /// The end of the slowdown, in real time.
     slow_until: Time,
-    world: Time,
+    real: Time,
     own: Time,
     /// The requested wake-up, in real time.
     wake: Option<Time>,
     /// No deadline is checked before this time.
     grace_until: Time,
     /// Whether deadlines have been checked since the last grace period.
-    looked: bool,
+    has_checked: bool,
     strain: u32,
     strain_changed: Time,
     late: u64,
@@ -50,16 +50,16 @@ pub(super) struct Clock {
 
 impl Clock {
     pub(super) fn new(now: Time) -> Self {
-        Self { world: now, looked: true, ..Self::default() }
+        Self { real: now, has_checked: true, ..Self::default() }
     }
 
     /// Advances to the real time `now`, and returns the node's own time.
     pub(super) fn advance(&mut self, now: Time) -> Time {
-        let gap = now.since(self.world);
-        let meant = self.wake.map_or(gap, |wake| wake.since(self.world));
-        let lateness = gap.saturating_sub(meant);
-        self.own = self.own + gap.min(meant + LATENESS_MAX) / self.slowdown();
-        self.world = self.world.max(now);
+        let gap = now.since(self.real);
+        let intended = self.wake.map_or(gap, |wake| wake.since(self.real));
+        let lateness = gap.saturating_sub(intended);
+        self.own = self.own + gap.min(intended + LATENESS_MAX) / self.slowdown();
+        self.real = self.real.max(now);
         if lateness > LATENESS_MAX {
             self.late += 1;
             let steps = lateness.as_millis() / STRAIN_STEP.as_millis() + 1;
@@ -67,7 +67,7 @@ impl Clock {
             self.strain = self.strain.saturating_add(steps).min(STRAIN_MAX);
             self.strain_changed = self.own;
             // Never grant two grace periods in a row, or a node that is always late would never check its deadlines.
-            if std::mem::take(&mut self.looked) {
+            if std::mem::take(&mut self.has_checked) {
                 self.grace_until = self.own + GRACE;
             }
         } else if self.own.since(self.strain_changed) >= STRAIN_STEP {
@@ -79,32 +79,32 @@ impl Clock {
 
     /// Returns how many times slower than real time the clock runs.
     pub(super) fn slowdown(&self) -> u32 {
-        if self.world < self.slow_until { SLOWDOWN } else { 1 }
+        if self.real < self.slow_until { SLOWDOWN } else { 1 }
     }
 
     /// Checks for overload, given the numbers of linked peers and of silent peers that are being pinged.
     pub(super) fn observe(&mut self, links: usize, silent: usize) {
         if links > FULL_SPEED_LINKS_MAX && (self.strain > 0 || silent >= SILENT_PEERS_MAX) {
-            self.slow_until = self.world + SLOWDOWN_TIME;
+            self.slow_until = self.real + SLOWDOWN_TIME;
         }
     }
 
     /// Whether deadlines may be checked now. If so, records that they were.
-    pub(super) fn looks(&mut self) -> bool {
-        let looks = self.own >= self.grace_until;
-        self.looked |= looks;
-        looks
+    pub(super) fn may_check(&mut self) -> bool {
+        let may_check = self.own >= self.grace_until;
+        self.has_checked |= may_check;
+        may_check
     }
 
     /// Converts `due` from the node's own time to real time, and records the result as the requested wake-up.
-    pub(super) fn ask(&mut self, due: Option<Time>) -> Option<Time> {
+    pub(super) fn schedule_wake(&mut self, due: Option<Time>) -> Option<Time> {
         self.wake =
-            due.map(|due| self.world + due.max(self.grace_until).since(self.own) * self.slowdown());
+            due.map(|due| self.real + due.max(self.grace_until).since(self.own) * self.slowdown());
         self.wake
     }
 
     /// Returns the factor by which timeouts are extended: 1 unless the node was late recently.
-    pub(super) fn patience(&self) -> u32 {
+    pub(super) fn timeout_factor(&self) -> u32 {
         1 + self.strain
     }
 
@@ -125,7 +125,7 @@ mod tests {
         for (links, silent, slowdown) in [(50, 9, 1), (99, 1, 1), (99, 4, 8)] {
             let mut clock = Clock::new(Time::START);
             clock.observe(links, silent);
-            let wake = clock.ask(Some(Time::START + SECOND)).unwrap();
+            let wake = clock.schedule_wake(Some(Time::START + SECOND)).unwrap();
             assert_eq!(wake, Time::START + slowdown * SECOND);
             assert_eq!((clock.advance(wake), clock.late()), (Time::START + SECOND, 0));
         }
@@ -136,44 +136,44 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_by_as_long_as_wakes_come_when_asked() {
+    fn clock_follows_real_time_while_wakes_are_punctual() {
         let mut clock = Clock::new(at(5_000));
-        assert_eq!(clock.ask(Some(Time::START + SECOND)), Some(at(6_000)));
+        assert_eq!(clock.schedule_wake(Some(Time::START + SECOND)), Some(at(6_000)));
         assert_eq!(clock.advance(at(5_400)), at(400), "something came before");
-        clock.ask(Some(Time::START + SECOND));
+        clock.schedule_wake(Some(Time::START + SECOND));
         assert_eq!(clock.advance(at(6_050)), at(1_050), "a little late is on time");
-        assert!(clock.looks());
-        assert_eq!((clock.patience(), clock.late()), (1, 0));
+        assert!(clock.may_check());
+        assert_eq!((clock.timeout_factor(), clock.late()), (1, 0));
     }
 
     #[test]
-    fn a_stopped_node_believes_little_of_the_time_and_looks_later() {
+    fn stopped_node_discounts_the_pause_and_delays_its_checks() {
         let mut clock = Clock::new(at(0));
-        clock.ask(Some(at(500)));
+        clock.schedule_wake(Some(at(500)));
         assert_eq!(clock.advance(at(10_000)), at(600), "what was meant, and a little");
-        assert!(!clock.looks(), "first what has arrived");
-        assert_eq!(clock.ask(Some(at(500))), Some(at(10_100)));
-        assert_eq!(clock.patience(), 8);
+        assert!(!clock.may_check(), "first what has arrived");
+        assert_eq!(clock.schedule_wake(Some(at(500))), Some(at(10_100)));
+        assert_eq!(clock.timeout_factor(), 8);
         assert_eq!(clock.advance(at(10_100)), at(700));
-        assert!(clock.looks());
+        assert!(clock.may_check());
     }
 
     #[test]
-    fn a_node_that_is_always_late_looks_every_second_time_and_calms_down_after() {
+    fn always_late_node_checks_every_second_wake_and_recovers() {
         let mut clock = Clock::new(at(0));
-        let mut world = at(0);
-        let mut looks = Vec::new();
+        let mut real = at(0);
+        let mut may_check = Vec::new();
         for _ in 0..4 {
-            world = clock.ask(Some(at(0))).unwrap() + SECOND;
-            clock.advance(world);
-            looks.push(clock.looks());
+            real = clock.schedule_wake(Some(at(0))).unwrap() + SECOND;
+            clock.advance(real);
+            may_check.push(clock.may_check());
         }
-        assert_eq!(looks, [false, true, false, true]);
+        assert_eq!(may_check, [false, true, false, true]);
         for _ in 0..10 {
-            world = world + SECOND;
-            clock.ask(None);
-            clock.advance(world);
+            real = real + SECOND;
+            clock.schedule_wake(None);
+            clock.advance(real);
         }
-        assert_eq!(clock.patience(), 1);
+        assert_eq!(clock.timeout_factor(), 1);
     }
 }

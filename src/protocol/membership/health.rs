@@ -4,7 +4,7 @@
 //! While a node's Wi-Fi stalls, every peer looks dead to it. So if one peer does not answer and no other sends
 //! anything, the node pings its other peers too, in a *roll call*. One answer shows that its own link works, long
 //! before the silent peer would be declared down. If two or more peers miss the roll call, the node waits
-//! [`SELF_DOUBT`] longer before it declares a peer down.
+//! [`TIMEOUT_EXTENSION`] longer before it declares a peer down.
 //!
 //! Limitation: a node with one peer cannot tell whose link has failed, and does not wait longer.
 
@@ -12,66 +12,69 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::peer::{Peer, PeerState};
-use super::{ASK_INTERVAL, CONFIRM_AFTER, SUSPECT_AFTER};
+use super::{CONFIRM_AFTER, PING_INTERVAL, SUSPECT_AFTER};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
 /// How much longer a node that receives nothing waits before it declares a peer down. It then tolerates a stall of 2 s.
-const SELF_DOUBT: Duration = Duration::from_millis(1_500);
+const TIMEOUT_EXTENSION: Duration = Duration::from_millis(1_500);
 /// A roll call begins only if no peer has sent anything for this long. A packet that was in flight when the link failed
 /// does not delay the roll call.
-const QUIET: Duration = Duration::from_millis(300);
+const ROLL_CALL_AFTER: Duration = Duration::from_millis(300);
 /// The most peers that a roll call pings, besides the silent ones.
-const ASKED_MAX: usize = 8;
+const ROLL_CALL_PEERS_MAX: usize = 8;
 
 /// The health of this node's own link. Times are on the failure detector's local clock.
 #[derive(Debug, Default)]
 pub(super) struct LocalHealth {
     /// The start of the current roll call, until any peer answers.
-    began: Option<Time>,
+    roll_call_start: Option<Time>,
     /// When the roll call's pings are repeated.
-    ask_at: Option<Time>,
+    ping_at: Option<Time>,
     /// Timeouts are extended until this time. The extension outlasts the first answer, because the other peers need
     /// time to answer or to reconnect.
-    doubts_until: Time,
+    extended_until: Time,
 }
 
 impl LocalHealth {
     /// Starts, evaluates or ends a roll call. Returns the peers to ping now.
     pub(super) fn check(&mut self, peers: &BTreeMap<NodeId, Peer>, now: Time) -> Vec<NodeId> {
-        let heard = peers.values().map(|peer| peer.heard).max().unwrap_or(now);
-        self.began.take_if(|began| heard >= *began);
+        let last_seen = peers.values().map(|peer| peer.last_seen).max().unwrap_or(now);
+        self.roll_call_start.take_if(|began| last_seen >= *began);
         // Skip peers that have long been silent, such as those that only other nodes reach. They say nothing about the
         // current state of this node's link.
-        let present = peers.iter().filter(|(_, peer)| {
-            peer.state != PeerState::Down && peer.silent_for(now) <= CONFIRM_AFTER + SELF_DOUBT
+        let recent_peers = peers.iter().filter(|(_, peer)| {
+            peer.state != PeerState::Down
+                && peer.silent_for(now) <= CONFIRM_AFTER + TIMEOUT_EXTENSION
         });
         let has_missed = |(_, peer): &(_, &Peer)| {
-            self.began.is_some_and(|began| now.since(began) >= SUSPECT_AFTER + peer.slack)
+            self.roll_call_start.is_some_and(|began| now.since(began) >= SUSPECT_AFTER + peer.slack)
         };
-        if present.clone().filter(has_missed).count() >= 2 {
-            self.doubts_until = now + SELF_DOUBT;
+        if recent_peers.clone().filter(has_missed).count() >= 2 {
+            self.extended_until = now + TIMEOUT_EXTENSION;
         }
-        let mut silences = present.clone().filter_map(|(_, peer)| peer.silent_since);
-        if now.since(heard) < QUIET || !silences.any(|since| now.since(since) >= SUSPECT_AFTER) {
-            self.ask_at = None;
+        let mut silences = recent_peers.clone().filter_map(|(_, peer)| peer.silent_since);
+        if now.since(last_seen) < ROLL_CALL_AFTER
+            || !silences.any(|since| now.since(since) >= SUSPECT_AFTER)
+        {
+            self.ping_at = None;
             return Vec::new();
-        } else if self.ask_at.is_some_and(|at| now < at) {
+        } else if self.ping_at.is_some_and(|at| now < at) {
             return Vec::new();
         }
-        self.began.get_or_insert(now);
-        self.ask_at = Some(now + ASK_INTERVAL);
-        let others = present.filter(|(_, peer)| peer.linked && peer.silent_since.is_none());
-        others.map(|(node, _)| *node).take(ASKED_MAX).collect()
+        self.roll_call_start.get_or_insert(now);
+        self.ping_at = Some(now + PING_INTERVAL);
+        let others = recent_peers.filter(|(_, peer)| peer.linked && peer.silent_since.is_none());
+        others.map(|(node, _)| *node).take(ROLL_CALL_PEERS_MAX).collect()
     }
 
     /// Returns when [`Self::check`] must next repeat the pings.
     pub(super) fn due(&self) -> Option<Time> {
-        self.ask_at
+        self.ping_at
     }
 
     /// How much longer than usual a peer may be silent at `now`.
-    pub(super) fn allowance(&self, now: Time) -> Duration {
-        if now < self.doubts_until { SELF_DOUBT } else { Duration::ZERO }
+    pub(super) fn timeout_extension(&self, now: Time) -> Duration {
+        if now < self.extended_until { TIMEOUT_EXTENSION } else { Duration::ZERO }
     }
 }

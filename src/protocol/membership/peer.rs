@@ -23,12 +23,12 @@ pub enum PeerState {
 
 /// A peer's state in SWIM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct View {
+pub(super) struct SwimView {
     pub(super) state: State,
     pub(super) incarnation: u16,
 }
 
-impl View {
+impl SwimView {
     pub(super) fn is_active(self) -> bool {
         self.state != State::Down
     }
@@ -39,24 +39,24 @@ impl View {
 pub(super) struct Peer {
     pub(super) linked: bool,
     /// Whether the peer has been reported as up.
-    pub(super) told: bool,
+    pub(super) reported_up: bool,
     /// The renewal number of the peer's current SWIM identity, as reported by the peer itself.
     pub(super) renewal: Option<u64>,
     pub(super) state: PeerState,
     /// When the peer entered `state`, on the caller's clock.
     pub(super) since: Time,
     /// When a packet last arrived from the peer.
-    pub(super) heard: Time,
+    pub(super) last_seen: Time,
     /// When the first unanswered ping was sent, or the link was lost.
     pub(super) silent_since: Option<Time>,
     /// Extra time to answer, granted because the link is slow.
     pub(super) slack: Duration,
-    pub(super) ask_at: Time,
+    pub(super) ping_at: Time,
     /// The peer is not monitored before this time, because it has refuted this node's suspicion through other nodes.
-    pub(super) rest_until: Time,
+    pub(super) paused_until: Time,
     /// Whether this node raised the current suspicion.
-    pub(super) raised: bool,
-    pub(super) swim: Option<View>,
+    pub(super) raised_suspicion: bool,
+    pub(super) swim: Option<SwimView>,
     /// When SWIM began to suspect it.
     swim_suspects_since: Option<Time>,
 }
@@ -65,16 +65,16 @@ impl Peer {
     pub(super) fn new(now: Time, since: Time) -> Self {
         Self {
             linked: false,
-            told: false,
+            reported_up: false,
             renewal: None,
             state: PeerState::Up,
             since,
-            heard: now,
+            last_seen: now,
             silent_since: None,
             slack: Duration::ZERO,
-            ask_at: now,
-            rest_until: Time::START,
-            raised: false,
+            ping_at: now,
+            paused_until: Time::START,
+            raised_suspicion: false,
             swim: None,
             swim_suspects_since: None,
         }
@@ -83,10 +83,10 @@ impl Peer {
     /// Records a new link. The peer counts as just seen, and monitoring resumes at once.
     pub(super) fn link(&mut self, now: Time) {
         self.linked = true;
-        self.heard = now;
+        self.last_seen = now;
         self.silent_since = None;
-        self.rest_until = Time::START;
-        self.raised = false;
+        self.paused_until = Time::START;
+        self.raised_suspicion = false;
     }
 
     pub(super) fn unlink(&mut self, now: Time) {
@@ -96,9 +96,9 @@ impl Peer {
 
     /// Records a packet that arrived `ago` before `now`. Returns whether it is recent enough to show that the peer is
     /// alive.
-    pub(super) fn hear(&mut self, now: Time, ago: Duration) -> bool {
+    pub(super) fn on_packet(&mut self, now: Time, ago: Duration) -> bool {
         let at = Time::from_nanos(now.since(Time::START + ago).as_nanos() as u64);
-        self.heard = self.heard.max(at);
+        self.last_seen = self.last_seen.max(at);
         if self.silent_since.is_some_and(|since| since > at) {
             return false;
         }
@@ -106,34 +106,34 @@ impl Peer {
         if self.swim.is_some_and(|view| view.state == State::Suspect) {
             // The peer is alive but has not refuted the suspicion yet. Keep pinging it, so that it learns of the
             // suspicion.
-            self.doubt(now);
-            self.ask_at = now + super::ASK_INTERVAL;
+            self.start_pinging(now);
+            self.ping_at = now + super::PING_INTERVAL;
         }
         true
     }
 
     /// Starts pinging the peer, unless it already counts as silent.
-    pub(super) fn doubt(&mut self, now: Time) {
+    pub(super) fn start_pinging(&mut self, now: Time) {
         if self.silent_since.is_none() {
             self.silent_since = Some(now);
-            self.ask_at = now;
+            self.ping_at = now;
         }
     }
 
     /// Changes the slack. A lower slack does not apply to time that has already passed.
     pub(super) fn set_slack(&mut self, now: Time, slack: Duration) {
-        let withdrawn = std::mem::replace(&mut self.slack, slack).saturating_sub(slack);
-        self.silent_since = self.silent_since.map(|since| (since + withdrawn).min(now));
+        let reduction = std::mem::replace(&mut self.slack, slack).saturating_sub(slack);
+        self.silent_since = self.silent_since.map(|since| (since + reduction).min(now));
     }
 
     /// Returns how long pings have gone unanswered, beyond the grace period.
     pub(super) fn silent_for(&self, now: Time) -> Duration {
-        self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.excused()))
+        self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.grace_period()))
     }
 
     /// Returns the grace period for a slow link. It is longer without a link, because reconnecting takes several round
     /// trips.
-    pub(super) fn excused(&self) -> Duration {
+    pub(super) fn grace_period(&self) -> Duration {
         if self.linked { self.slack } else { 3 * self.slack }
     }
 
@@ -144,48 +144,54 @@ impl Peer {
     }
 
     /// Updates the peer from its state in SWIM. If the peer refutes this node's suspicion but is still silent here,
-    /// monitoring pauses for `rest`.
-    pub(super) fn learn(&mut self, renewal: u64, view: View, now: Time, rest: Duration) {
-        let fresh = self.swim != Some(view) || self.renewal != Some(renewal);
+    /// monitoring pauses for `pause`.
+    pub(super) fn update_from_swim(
+        &mut self,
+        renewal: u64,
+        view: SwimView,
+        now: Time,
+        pause: Duration,
+    ) {
+        let changed = self.swim != Some(view) || self.renewal != Some(renewal);
         self.renewal = Some(renewal);
         self.swim = Some(view);
-        if !fresh {
+        if !changed {
             return;
         }
         match view.state {
             State::Alive => {
-                if std::mem::take(&mut self.raised) && self.silent_since.is_some() {
-                    self.rest_until = now + rest;
+                if std::mem::take(&mut self.raised_suspicion) && self.silent_since.is_some() {
+                    self.paused_until = now + pause;
                 }
                 self.swim_suspects_since = None;
             }
             State::Suspect => {
                 self.swim_suspects_since = Some(now);
                 if self.linked {
-                    self.doubt(now);
+                    self.start_pinging(now);
                 }
             }
             State::Down => {
                 if self.linked {
-                    self.doubt(now);
+                    self.start_pinging(now);
                 }
             }
         }
     }
 
     /// Whether SWIM considers the peer down, or has suspected it for long enough that it could have refuted.
-    pub(super) fn is_given_up_by_swim(&self, now: Time, refutable: Duration) -> bool {
+    pub(super) fn is_down_in_swim(&self, now: Time, refute_timeout: Duration) -> bool {
         match self.swim.map(|view| view.state) {
             None | Some(State::Down) => true,
             Some(State::Suspect) => {
-                self.swim_suspects_since.is_some_and(|since| now.since(since) >= refutable)
+                self.swim_suspects_since.is_some_and(|since| now.since(since) >= refute_timeout)
             }
             Some(State::Alive) => false,
         }
     }
 
     /// Sets the state. Returns whether it changed.
-    pub(super) fn become_state(&mut self, state: PeerState, now: Time) -> bool {
+    pub(super) fn set_state(&mut self, state: PeerState, now: Time) -> bool {
         if self.state == state {
             return false;
         }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use foca::{Config, Foca, Member, NoCustomBroadcast, Notification, Runtime, State, Timer};
 
-use super::peer::View;
-use super::wire::{DATAGRAM_BYTES_MAX, ENDS_BYTES, Identity, Incarnation, Wire, to_wire};
+use super::peer::SwimView;
+use super::wire::{DATAGRAM_BYTES_MAX, Identity, Incarnation, NODE_IDS_BYTES, SwimCodec, to_wire};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
@@ -87,11 +87,11 @@ impl Runtime<Identity> for Actions {
 
 /// This node's SWIM instance.
 pub(super) struct Swim {
-    foca: Foca<Identity, Wire, SeededRng, NoCustomBroadcast>,
+    foca: Foca<Identity, SwimCodec, SeededRng, NoCustomBroadcast>,
     actions: Actions,
     /// Keyed by due time, kind and a sequence number. foca requires simultaneous timers to fire in order of kind.
     timers: BTreeMap<(Time, u8, u64), Timer<Identity>>,
-    timers_made: u64,
+    timer_seq: u64,
     gossip_at: Option<Time>,
     incarnation: u16,
     changed: bool,
@@ -103,10 +103,10 @@ pub(super) struct Swim {
 impl Swim {
     pub(super) fn new(me: Identity, seed: u64) -> Self {
         Self {
-            foca: Foca::new(me, config(1), SeededRng(fastrand::Rng::with_seed(seed)), Wire),
+            foca: Foca::new(me, config(1), SeededRng(fastrand::Rng::with_seed(seed)), SwimCodec),
             actions: Actions::default(),
             timers: BTreeMap::new(),
-            timers_made: 0,
+            timer_seq: 0,
             gossip_at: None,
             incarnation: 0,
             changed: false,
@@ -125,9 +125,9 @@ impl Swim {
     }
 
     /// Returns all members that SWIM knows, with their states.
-    pub(super) fn members(&self) -> impl Iterator<Item = (Identity, View)> {
+    pub(super) fn members(&self) -> impl Iterator<Item = (Identity, SwimView)> {
         self.foca.iter_membership_state().map(|member| {
-            let view = View { state: member.state(), incarnation: member.incarnation() };
+            let view = SwimView { state: member.state(), incarnation: member.incarnation() };
             (*member.id(), view)
         })
     }
@@ -141,14 +141,14 @@ impl Swim {
         std::mem::take(&mut self.actions.send)
     }
 
-    /// Returns when [`Swim::pass_time`] must next be called.
+    /// Returns when [`Swim::run_timers`] must next be called.
     pub(super) fn due(&self) -> Option<Time> {
         let timer = self.timers.keys().next().map(|(due, ..)| *due);
         timer.into_iter().chain(self.gossip_at).min()
     }
 
     /// Fires the timers that are due, and gossips if that is due.
-    pub(super) fn pass_time(&mut self, now: Time) {
+    pub(super) fn run_timers(&mut self, now: Time) {
         // Fire only the timers that are already due, so that a new timer of zero length cannot cause an endless loop.
         let later = self.timers.split_off(&(now, u8::MAX, u64::MAX));
         let due = std::mem::replace(&mut self.timers, later);
@@ -156,12 +156,12 @@ impl Swim {
             // An error concerns only foca's bookkeeping, such as a probe cycle whose timers fired out of order. foca
             // recovers by itself.
             let _ = self.foca.handle_timer(timer, &mut self.actions);
-            self.settle(now);
+            self.schedule_timers(now);
         }
         if self.gossip_at.is_some_and(|at| at <= now) {
             self.gossip_at = None;
             let _ = self.foca.gossip(&mut self.actions);
-            self.settle(now);
+            self.schedule_timers(now);
         }
     }
 
@@ -170,19 +170,19 @@ impl Swim {
         // A packet that foca rejects changes nothing. It addresses an earlier identity of this node, or is about this
         // node itself.
         let _ = self.foca.handle_data(packet, &mut self.actions);
-        self.settle(now);
+        self.schedule_timers(now);
     }
 
     /// Announces this node to a peer, so that each adds the other to its member list.
     pub(super) fn announce(&mut self, peer: Identity, now: Time) {
         let _ = self.foca.announce(peer, &mut self.actions);
-        self.settle(now);
+        self.schedule_timers(now);
     }
 
     /// Marks a member as suspect, because it does not answer.
     pub(super) fn suspect(&mut self, member: Identity, now: Time) {
         let known = self.members().find(|(identity, _)| *identity == member);
-        if let Some((_, View { state: State::Alive, incarnation })) = known {
+        if let Some((_, SwimView { state: State::Alive, incarnation })) = known {
             self.apply(Member::new(member, incarnation, State::Suspect), now);
         }
     }
@@ -196,30 +196,30 @@ impl Swim {
     }
 
     /// Marks a member as alive, with the incarnation that it reported itself.
-    pub(super) fn alive(&mut self, member: Identity, instance: Incarnation, now: Time) {
-        self.apply(Member::new(member, instance.incarnation, State::Alive), now);
+    pub(super) fn alive(&mut self, member: Identity, reported: Incarnation, now: Time) {
+        self.apply(Member::new(member, reported.incarnation, State::Alive), now);
     }
 
     /// Refutes a peer's suspicion of this node, unless it is already refuted.
-    pub(super) fn accused(&mut self, as_what: Incarnation, now: Time) {
-        let instance = self.incarnation();
-        if as_what.renewal == instance.renewal && as_what.incarnation >= instance.incarnation {
+    pub(super) fn refute(&mut self, suspected: Incarnation, now: Time) {
+        let current = self.incarnation();
+        if suspected.renewal == current.renewal && suspected.incarnation >= current.incarnation {
             // foca increments the incarnation, but shows that only in its next packet, and it may have no member to
             // send one to.
-            self.incarnation = as_what.incarnation.saturating_add(1);
+            self.incarnation = suspected.incarnation.saturating_add(1);
             let me = *self.foca.identity();
-            self.apply(Member::new(me, as_what.incarnation, State::Suspect), now);
+            self.apply(Member::new(me, suspected.incarnation, State::Suspect), now);
         }
     }
 
-    /// Rejoins with a renewal number above `theirs`, the number that other members have on record for this node.
-    pub(super) fn renew_above(&mut self, theirs: u64, now: Time) {
-        let me = Identity { renewal: theirs.saturating_add(1), ..*self.foca.identity() };
+    /// Rejoins with a renewal number above `known_renewal`, the number that other members have on record for this node.
+    pub(super) fn renew_above(&mut self, known_renewal: u64, now: Time) {
+        let me = Identity { renewal: known_renewal.saturating_add(1), ..*self.foca.identity() };
         if self.foca.change_identity(me, &mut self.actions).is_ok() {
             self.actions.renewals += 1;
             self.incarnation = 0;
         }
-        self.settle(now);
+        self.schedule_timers(now);
     }
 
     /// Scales the number of times that an update is retransmitted to the number of members.
@@ -248,11 +248,11 @@ impl Swim {
 
     fn apply(&mut self, member: Member<Identity>, now: Time) {
         let _ = self.foca.apply_many(std::iter::once(member), true, &mut self.actions);
-        self.settle(now);
+        self.schedule_timers(now);
     }
 
     /// Schedules the timers that foca requested, and a gossip round if updates are pending.
-    fn settle(&mut self, now: Time) {
+    fn schedule_timers(&mut self, now: Time) {
         self.changed = true;
         if let Some(incarnation) = self.actions.incarnation.take() {
             self.incarnation = incarnation;
@@ -264,8 +264,8 @@ impl Swim {
                 _ => 2,
             };
             let after = if awaits_answer(&timer) { after * self.stretch } else { after };
-            self.timers_made += 1;
-            self.timers.insert((now + after, kind, self.timers_made), timer);
+            self.timer_seq += 1;
+            self.timers.insert((now + after, kind, self.timer_seq), timer);
         }
         while self.timers.len() > TIMERS_MAX {
             self.timers.pop_last();
@@ -286,7 +286,7 @@ fn config(members: usize) -> Config {
     // al. 2002, section 4.1).
     let transmissions = 3 * (usize::BITS - members.leading_zeros()).max(2);
     let transmissions = u8::try_from(transmissions).ok().and_then(NonZeroU8::new);
-    let packet_bytes = NonZeroUsize::new(ENDS_BYTES + DATAGRAM_BYTES_MAX);
+    let packet_bytes = NonZeroUsize::new(NODE_IDS_BYTES + DATAGRAM_BYTES_MAX);
     Config {
         probe_period: PROBE_PERIOD,
         probe_rtt: PROBE_ROUND_TRIP,

@@ -1,9 +1,9 @@
 //! Encodes and decodes the failure detector's datagrams.
 //!
-//! A datagram is either foca's (SWIM's probes, acks and gossip) or one of our own two: a [`Talk::Question`], which
-//! checks that a peer is alive, and its [`Talk::Answer`]. All numbers are big-endian and of fixed length, so a SWIM
+//! A datagram is either foca's (SWIM's probes, acks and gossip) or one of our own two: a [`DecodedDatagram::Ping`], which
+//! checks that a peer is alive, and its [`DecodedDatagram::Pong`]. All numbers are big-endian and of fixed length, so a SWIM
 //! ping is 22 bytes. The sender's and receiver's ids are not sent, because the link has authenticated both. foca needs
-//! them in its packets, so [`admit`] prepends them and [`to_wire`] strips them.
+//! them in its packets, so [`decode_datagram`] prepends them and [`to_wire`] strips them.
 //!
 //! ```text
 //! foca  kind 0..=10 · renewal u64 · incarnation u16 · receiver's renewal u64 · by kind
@@ -24,9 +24,9 @@ use crate::protocol::model::id::NodeId;
 /// The longest datagram that is sent or accepted. It fits one packet on every path that QUIC uses.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 1_100;
 /// The size of the sender's and receiver's ids, which start each foca packet but are not sent.
-pub(super) const ENDS_BYTES: usize = 32;
-const QUESTION: u8 = 0x20;
-const ANSWER: u8 = 0x21;
+pub(super) const NODE_IDS_BYTES: usize = 32;
+const PING: u8 = 0x20;
+const PONG: u8 = 0x21;
 
 /// A member's identity in SWIM. A member that was declared down, rightly or not, rejoins with a greater `renewal`
 /// number.
@@ -61,12 +61,12 @@ pub(super) struct Incarnation {
 
 /// A decoded, well-formed datagram.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) enum Talk {
+pub(super) enum DecodedDatagram {
     /// The sender has received nothing from this node lately. If it suspects this node, it names the suspected
     /// incarnation.
-    Question(Option<Incarnation>),
+    Ping(Option<Incarnation>),
     /// The sender is alive, with this incarnation.
-    Answer(Incarnation),
+    Pong(Incarnation),
     /// A foca packet, with its sender, receiver and membership updates decoded.
     Swim {
         sender: Incarnation,
@@ -85,7 +85,7 @@ pub(super) struct Packet {
 
 /// Why a datagram is malformed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Rubbish {
+pub(super) enum MalformedDatagram {
     /// It ends too early.
     #[error("too short")]
     Short,
@@ -98,35 +98,43 @@ pub(super) enum Rubbish {
 }
 
 /// Decodes a datagram that `from` sent to `to`.
-pub(super) fn admit(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, Rubbish> {
+pub(super) fn decode_datagram(
+    from: NodeId,
+    to: NodeId,
+    datagram: &[u8],
+) -> Result<DecodedDatagram, MalformedDatagram> {
     if datagram.len() > DATAGRAM_BYTES_MAX {
-        return Err(Rubbish::Long);
+        return Err(MalformedDatagram::Long);
     }
     let mut rest = datagram;
     match take_u8(&mut rest)? {
-        QUESTION => {
+        PING => {
             let suspected = match take_u8(&mut rest)? {
                 0 => None,
                 1 => Some(take_incarnation(&mut rest)?),
-                other => return Err(Rubbish::Unknown(other)),
+                other => return Err(MalformedDatagram::Unknown(other)),
             };
-            ended(rest).map(|()| Talk::Question(suspected))
+            expect_end(rest).map(|()| DecodedDatagram::Ping(suspected))
         }
-        ANSWER => {
-            let instance = take_incarnation(&mut rest)?;
-            ended(rest).map(|()| Talk::Answer(instance))
+        PONG => {
+            let member_incarnation = take_incarnation(&mut rest)?;
+            expect_end(rest).map(|()| DecodedDatagram::Pong(member_incarnation))
         }
-        _ => admit_swim(from, to, datagram),
+        _ => decode_swim(from, to, datagram),
     }
 }
 
-fn admit_swim(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, Rubbish> {
-    let mut bytes = Vec::with_capacity(ENDS_BYTES + datagram.len());
+fn decode_swim(
+    from: NodeId,
+    to: NodeId,
+    datagram: &[u8],
+) -> Result<DecodedDatagram, MalformedDatagram> {
+    let mut bytes = Vec::with_capacity(NODE_IDS_BYTES + datagram.len());
     bytes.put_u128(from.0);
     bytes.put_u128(to.0);
     bytes.extend_from_slice(datagram);
     let mut rest = bytes.as_slice();
-    let header = Wire.decode_header(&mut rest)?;
+    let header = SwimCodec.decode_header(&mut rest)?;
     let header_bytes = bytes.len() - rest.len();
     let has_updates = !rest.is_empty();
     let mut updates = Vec::new();
@@ -134,12 +142,12 @@ fn admit_swim(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, Rubbish
         let count = take_u16(&mut rest)?;
         for _ in 0..count {
             // `count` is untrusted, so the vector grows only as updates are actually decoded.
-            updates.push(Wire.decode_member(&mut rest)?);
+            updates.push(SwimCodec.decode_member(&mut rest)?);
         }
-        ended(rest)?;
+        expect_end(rest)?;
     }
     bytes.truncate(header_bytes);
-    Ok(Talk::Swim {
+    Ok(DecodedDatagram::Swim {
         sender: Incarnation { renewal: header.src.renewal, incarnation: header.src_incarnation },
         receiver_renewal: header.dst.renewal,
         updates,
@@ -149,11 +157,14 @@ fn admit_swim(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, Rubbish
 
 impl Packet {
     /// Rebuilds the packet for foca, with only the given updates.
-    pub(super) fn with(mut self, updates: &[Member<Identity>]) -> Result<Vec<u8>, Rubbish> {
+    pub(super) fn with_updates(
+        mut self,
+        updates: &[Member<Identity>],
+    ) -> Result<Vec<u8>, MalformedDatagram> {
         if self.has_updates {
-            self.bytes.put_u16(u16::try_from(updates.len()).map_err(|_| Rubbish::Long)?);
+            self.bytes.put_u16(u16::try_from(updates.len()).map_err(|_| MalformedDatagram::Long)?);
             for update in updates {
-                Wire.encode_member(update, &mut self.bytes)?;
+                SwimCodec.encode_member(update, &mut self.bytes)?;
             }
         }
         Ok(self.bytes)
@@ -162,72 +173,72 @@ impl Packet {
 
 /// Converts a foca packet to a datagram. Also returns the sender's incarnation from its header.
 pub(super) fn to_wire(packet: &[u8]) -> Option<(Vec<u8>, u16)> {
-    let datagram = packet.get(ENDS_BYTES..)?;
+    let datagram = packet.get(NODE_IDS_BYTES..)?;
     let incarnation = datagram.get(9..11)?.try_into().ok()?;
     Some((datagram.to_vec(), u16::from_be_bytes(incarnation)))
 }
 
 /// Encodes a ping.
-pub(super) fn question(suspected: Option<Incarnation>) -> Vec<u8> {
-    let mut bytes = vec![QUESTION, u8::from(suspected.is_some())];
-    if let Some(instance) = suspected {
-        put_incarnation(&mut bytes, instance);
+pub(super) fn encode_ping(suspected: Option<Incarnation>) -> Vec<u8> {
+    let mut bytes = vec![PING, u8::from(suspected.is_some())];
+    if let Some(member_incarnation) = suspected {
+        put_incarnation(&mut bytes, member_incarnation);
     }
     bytes
 }
 
 /// Encodes a pong.
-pub(super) fn answer(instance: Incarnation) -> Vec<u8> {
-    let mut bytes = vec![ANSWER];
-    put_incarnation(&mut bytes, instance);
+pub(super) fn encode_pong(member_incarnation: Incarnation) -> Vec<u8> {
+    let mut bytes = vec![PONG];
+    put_incarnation(&mut bytes, member_incarnation);
     bytes
 }
 
-fn put_incarnation(bytes: &mut Vec<u8>, instance: Incarnation) {
-    bytes.put_u64(instance.renewal);
-    bytes.put_u16(instance.incarnation);
+fn put_incarnation(bytes: &mut Vec<u8>, member_incarnation: Incarnation) {
+    bytes.put_u64(member_incarnation.renewal);
+    bytes.put_u16(member_incarnation.incarnation);
 }
 
-fn take_incarnation(rest: &mut &[u8]) -> Result<Incarnation, Rubbish> {
+fn take_incarnation(rest: &mut &[u8]) -> Result<Incarnation, MalformedDatagram> {
     Ok(Incarnation { renewal: take_u64(rest)?, incarnation: take_u16(rest)? })
 }
 
-fn take_u8(rest: &mut impl Buf) -> Result<u8, Rubbish> {
-    rest.try_get_u8().map_err(|_| Rubbish::Short)
+fn take_u8(rest: &mut impl Buf) -> Result<u8, MalformedDatagram> {
+    rest.try_get_u8().map_err(|_| MalformedDatagram::Short)
 }
 
-fn take_u16(rest: &mut impl Buf) -> Result<u16, Rubbish> {
-    rest.try_get_u16().map_err(|_| Rubbish::Short)
+fn take_u16(rest: &mut impl Buf) -> Result<u16, MalformedDatagram> {
+    rest.try_get_u16().map_err(|_| MalformedDatagram::Short)
 }
 
-fn take_u64(rest: &mut impl Buf) -> Result<u64, Rubbish> {
-    rest.try_get_u64().map_err(|_| Rubbish::Short)
+fn take_u64(rest: &mut impl Buf) -> Result<u64, MalformedDatagram> {
+    rest.try_get_u64().map_err(|_| MalformedDatagram::Short)
 }
 
-fn take_node(rest: &mut impl Buf) -> Result<NodeId, Rubbish> {
-    rest.try_get_u128().map(NodeId).map_err(|_| Rubbish::Short)
+fn take_node(rest: &mut impl Buf) -> Result<NodeId, MalformedDatagram> {
+    rest.try_get_u128().map(NodeId).map_err(|_| MalformedDatagram::Short)
 }
 
-fn take_identity(rest: &mut impl Buf) -> Result<Identity, Rubbish> {
+fn take_identity(rest: &mut impl Buf) -> Result<Identity, MalformedDatagram> {
     Ok(Identity { node: take_node(rest)?, renewal: take_u64(rest)? })
 }
 
-fn ended(rest: &[u8]) -> Result<(), Rubbish> {
-    if rest.is_empty() { Ok(()) } else { Err(Rubbish::Long) }
+fn expect_end(rest: &[u8]) -> Result<(), MalformedDatagram> {
+    if rest.is_empty() { Ok(()) } else { Err(MalformedDatagram::Long) }
 }
 
 /// The codec of foca's packets. The module documentation has the layout.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wire;
+pub(super) struct SwimCodec;
 
-impl Codec<Identity> for Wire {
-    type Error = Rubbish;
+impl Codec<Identity> for SwimCodec {
+    type Error = MalformedDatagram;
 
     fn encode_header(
         &mut self,
         header: &Header<Identity>,
         mut buf: impl BufMut,
-    ) -> Result<(), Rubbish> {
+    ) -> Result<(), MalformedDatagram> {
         let (kind, probe_number, third) = match &header.message {
             Message::Ping(number) => (0, Some(*number), None),
             Message::Ack(number) => (1, Some(*number), None),
@@ -248,7 +259,7 @@ impl Codec<Identity> for Wire {
         // 51 bytes for the kind and both identities, 1 for the probe number, and 24 for the third member of an indirect
         // probe.
         if buf.remaining_mut() < 76 {
-            return Err(Rubbish::Long);
+            return Err(MalformedDatagram::Long);
         }
         buf.put_u128(header.src.node.0);
         buf.put_u128(header.dst.node.0);
@@ -266,7 +277,7 @@ impl Codec<Identity> for Wire {
         Ok(())
     }
 
-    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Identity>, Rubbish> {
+    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Identity>, MalformedDatagram> {
         let (src, dst) = (take_node(&mut buf)?, take_node(&mut buf)?);
         let kind = take_u8(&mut buf)?;
         let src = Identity { node: src, renewal: take_u64(&mut buf)? };
@@ -285,7 +296,7 @@ impl Codec<Identity> for Wire {
             8 => Message::Gossip,
             10 => Message::TurnUndead,
             // 9 would be foca's custom broadcasts, which we do not use.
-            other => return Err(Rubbish::Unknown(other)),
+            other => return Err(MalformedDatagram::Unknown(other)),
         };
         Ok(Header { src, src_incarnation, dst, message })
     }
@@ -294,9 +305,9 @@ impl Codec<Identity> for Wire {
         &mut self,
         member: &Member<Identity>,
         mut buf: impl BufMut,
-    ) -> Result<(), Rubbish> {
+    ) -> Result<(), MalformedDatagram> {
         if buf.remaining_mut() < 27 {
-            return Err(Rubbish::Long);
+            return Err(MalformedDatagram::Long);
         }
         buf.put_u128(member.id().node.0);
         buf.put_u64(member.id().renewal);
@@ -309,14 +320,14 @@ impl Codec<Identity> for Wire {
         Ok(())
     }
 
-    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Identity>, Rubbish> {
+    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Identity>, MalformedDatagram> {
         let identity = take_identity(&mut buf)?;
         let incarnation = take_u16(&mut buf)?;
         let state = match take_u8(&mut buf)? {
             0 => State::Alive,
             1 => State::Suspect,
             2 => State::Down,
-            other => return Err(Rubbish::Unknown(other)),
+            other => return Err(MalformedDatagram::Unknown(other)),
         };
         Ok(Member::new(identity, incarnation, state))
     }
@@ -366,10 +377,10 @@ mod tests {
                 let dst = Identity { node: TO, renewal: theirs };
                 let header = Header { src, src_incarnation: incarnation, dst, message };
                 let mut bytes = Vec::new();
-                Wire.encode_header(&header, &mut bytes).unwrap();
+                SwimCodec.encode_header(&header, &mut bytes).unwrap();
                 bytes.put_u16(members.len() as u16);
                 for member in &members {
-                    Wire.encode_member(member, &mut bytes).unwrap();
+                    SwimCodec.encode_member(member, &mut bytes).unwrap();
                 }
                 (bytes, members)
             },
@@ -378,41 +389,41 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_foca_made_arrives_as_it_was((made, members) in packet()) {
-            let (datagram, _) = to_wire(&made).unwrap();
-            let Ok(Talk::Swim { updates, packet, .. }) = admit(FROM, TO, &datagram) else {
+        fn foca_packets_round_trip((encoded, members) in packet()) {
+            let (datagram, _) = to_wire(&encoded).unwrap();
+            let Ok(DecodedDatagram::Swim { updates, packet, .. }) = decode_datagram(FROM, TO, &datagram) else {
                 panic!("{datagram:?}");
             };
             prop_assert_eq!(&updates, &members);
-            prop_assert_eq!(packet.with(&updates).unwrap(), made);
+            prop_assert_eq!(packet.with_updates(&updates).unwrap(), encoded);
         }
 
         #[test]
-        fn a_datagram_cut_or_drawn_out_is_rubbish((made, _) in packet(), at in any::<usize>()) {
-            let (datagram, _) = to_wire(&made).unwrap();
+        fn truncated_or_padded_datagrams_are_rejected((encoded, _) in packet(), at in any::<usize>()) {
+            let (datagram, _) = to_wire(&encoded).unwrap();
             for bytes in [&datagram[..at % datagram.len()], &[&datagram[..], &[0]].concat()] {
                 // Only one truncation is still valid: a header without any updates.
-                let whole = admit(FROM, TO, bytes);
-                let bare = matches!(&whole, Ok(Talk::Swim { packet, .. }) if !packet.has_updates);
-                prop_assert!(whole.is_err() || bare, "{whole:?}");
+                let decoded = decode_datagram(FROM, TO, bytes);
+                let is_header_only = matches!(&decoded, Ok(DecodedDatagram::Swim { packet, .. }) if !packet.has_updates);
+                prop_assert!(decoded.is_err() || is_header_only, "{decoded:?}");
             }
         }
 
         #[test]
-        fn any_bytes_are_judged(bytes in prop::collection::vec(any::<u8>(), 0..1_200)) {
-            if let Ok(Talk::Swim { updates, .. }) = admit(FROM, TO, &bytes) {
+        fn arbitrary_bytes_decode_to_a_bounded_result(bytes in prop::collection::vec(any::<u8>(), 0..1_200)) {
+            if let Ok(DecodedDatagram::Swim { updates, .. }) = decode_datagram(FROM, TO, &bytes) {
                 prop_assert!(updates.len() <= DATAGRAM_BYTES_MAX / 27);
             }
         }
 
         #[test]
-        fn questions_and_answers_arrive(renewal in any::<u64>(), incarnation in any::<u16>()) {
-            let instance = Incarnation { renewal, incarnation };
-            for suspected in [None, Some(instance)] {
-                let talk = admit(FROM, TO, &question(suspected));
-                prop_assert_eq!(talk, Ok(Talk::Question(suspected)));
+        fn pings_and_pongs_round_trip(renewal in any::<u64>(), incarnation in any::<u16>()) {
+            let member_incarnation = Incarnation { renewal, incarnation };
+            for suspected in [None, Some(member_incarnation)] {
+                let decoded = decode_datagram(FROM, TO, &encode_ping(suspected));
+                prop_assert_eq!(decoded, Ok(DecodedDatagram::Ping(suspected)));
             }
-            prop_assert_eq!(admit(FROM, TO, &answer(instance)), Ok(Talk::Answer(instance)));
+            prop_assert_eq!(decode_datagram(FROM, TO, &encode_pong(member_incarnation)), Ok(DecodedDatagram::Pong(member_incarnation)));
         }
     }
 }

@@ -114,7 +114,7 @@ impl Detector {
             (from, Time::from_nanos(u64::try_from(at).unwrap_or(u64::MAX)))
         });
         let Slot { membership, output, .. } = &mut *slot;
-        membership.hear_all(now, heard, output);
+        membership.on_traffic_from_all(now, heard, output);
         membership.set_round_trips(round_trips);
         self.take(&mut slot, net, now, MembershipInput::Wake);
     }
