@@ -215,7 +215,7 @@ impl Recorder {
         vector: &VersionVector,
         at: Duration,
     ) {
-        self.receipts[node].lock().note(shard, vector, at);
+        self.receipts[node].lock().record(shard, vector, at);
     }
 
     /// Records that `node` has the dot of write number `write` from `at` on.

@@ -24,7 +24,7 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
-use crate::protocol::model::silence::Silence;
+use crate::protocol::model::silence::HedgeDelay;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::{doubt, slack};
@@ -114,7 +114,7 @@ pub(crate) struct Route<T> {
     /// This node's term in the shard; `None` below level 28.
     term: Option<Term>,
     level: u8,
-    silence: Silence,
+    silence: HedgeDelay,
     transfers: ShardTransfers,
     /// Whether, at the last tick, a batch had waited for half the time after which it is hedged.
     hedges_soon: bool,
@@ -265,7 +265,7 @@ impl<T> Route<T> {
             tickets: Issuer::default(),
             term: None,
             level: 0,
-            silence: Silence::default(),
+            silence: HedgeDelay::default(),
             transfers: ShardTransfers::new(transfers, shard),
             hedges_soon: false,
             next_id: u64::from(first_id) << 31,

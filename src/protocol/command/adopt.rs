@@ -117,7 +117,8 @@ impl<'a> MergedOrphans<'a> {
         let mut live: Vec<_> = orphans
             .iter()
             .filter(|(stamp, field, content)| {
-                role_of(field) != Role::End && Some(floor(role_of(field), *stamp, content)) >= whole
+                role_of(field) != Role::EndMarker
+                    && Some(floor(role_of(field), *stamp, content)) >= whole
             })
             .collect();
         // Later entries win. A set member that still has an add stays, whatever the stamps.
@@ -314,7 +315,7 @@ fn kind_of(field: &Field) -> Option<Kind> {
         Role::List => Some(Kind::List),
         Role::Sorted => Some(Kind::Sorted),
         Role::Other => Some(Kind::Other),
-        Role::Deadline | Role::End => None,
+        Role::Deadline | Role::EndMarker => None,
     }
 }
 

@@ -103,7 +103,7 @@ impl Change {
             (_, Role::List, false) => ("lrem", 'l'),
             (_, Role::Sorted, true) => ("zadd", 'z'),
             (_, Role::Sorted, false) => ("zrem", 'z'),
-            (_, Role::Count, false) | (_, Role::End | Role::Other, _) => return None,
+            (_, Role::Count, false) | (_, Role::EndMarker | Role::Other, _) => return None,
         };
         Some(Self { name, class })
     }
@@ -129,14 +129,14 @@ impl Told {
         let name = match role {
             Role::Hash | Role::Sorted => Some(role::name(bytes)),
             Role::Set => role::member(bytes).map(|(member, _)| member),
-            Role::Deadline | Role::End | Role::Count | Role::List | Role::Other => None,
+            Role::Deadline | Role::EndMarker | Role::Count | Role::List | Role::Other => None,
         };
         let value = content.value().and_then(|value| match role {
             Role::Set => None,
             Role::Deadline => Some(role::deadline(value).to_string().into_bytes()),
             Role::Count => Some(role::count_sum(value).to_string().into_bytes()),
             Role::Sorted => Some(role::score(value).to_string().into_bytes()),
-            Role::End | Role::Hash | Role::List | Role::Other => Some(value.to_vec()),
+            Role::EndMarker | Role::Hash | Role::List | Role::Other => Some(value.to_vec()),
         });
         let change = Change::of(field, content).map_or("none", |change| change.name);
         Self { change, name: name.map(<[u8]>::to_vec), value }
@@ -160,7 +160,7 @@ mod tests {
         };
         let some = |text: &str| Some(text.to_owned());
         let origin = Origin(7);
-        let place = role::Place { number: 1, origin, index: 0 };
+        let place = role::ListPosition { number: 1, origin, index: 0 };
         let counts = role::count_value(-3, None);
         let count = counts.value().unwrap();
         assert_eq!(decode(Field::whole_key(), Some(b"v")), ("set", None, some("v")));

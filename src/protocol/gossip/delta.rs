@@ -664,7 +664,7 @@ mod tests {
         let (round, id) = (RoundId(1), ExchangeId(1));
         let ours = Captured { vector: ours, lamport: Lamport(9), horizon: None };
         let new = Outgoing::new(round, id, ours, &VersionVector::default(), Time::START);
-        let end = merge(&mut store, 2, role::end_field(WallTime(5)), Content::Tombstone);
+        let end = merge(&mut store, 2, role::end_marker_field(WallTime(5)), Content::Tombstone);
         let chunk = new.unwrap().next_chunk(&store, 1).unwrap();
         assert_eq!(chunk.writes.iter().map(Write::dot).collect::<Vec<_>>(), [end, old]);
         let deleted = |write: &Write| write.cells[0].content == Content::Tombstone;

@@ -150,7 +150,10 @@ impl Expiry {
         if let Some((_, stamp, _, own)) = claims.iter().find(|it| it.0 == state.config().node) {
             return Self { own: own.clone(), stamp: Some(*stamp), ..Self::default() };
         }
-        let valid = claims.into_iter().map(|it| it.3).filter(|it| state.vector().spans(&it.held));
+        let valid = claims
+            .into_iter()
+            .map(|it| it.3)
+            .filter(|it| state.vector().covers_across_folds(&it.held));
         let own = valid.max_by_key(|it| (it.purgeable.until, it.agreed.until)).unwrap_or_default();
         Self { own, ..Self::default() }
     }
@@ -415,8 +418,9 @@ impl Expiry {
     ) -> Option<Claim> {
         let claims = state.store().claims().into_iter();
         // A claim from an earlier incarnation of the donor may list dots that were lost with that incarnation.
-        let mut of_donor = claims
-            .filter(|(node, .., claim)| Some(*node) == donor && state.vector().spans(&claim.held));
+        let mut of_donor = claims.filter(|(node, .., claim)| {
+            Some(*node) == donor && state.vector().covers_across_folds(&claim.held)
+        });
         let taken = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
         // Other members may rely on this node's claim.
         if is_relied_on && taken.purgeable.until <= self.own.purgeable.until {

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use super::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Content, Field, RESERVED_PREFIX};
-use crate::protocol::model::fold::{FOLD_KEY, Fold, Terms, marker};
+use crate::protocol::model::fold::{FOLD_KEY, Fold, FoldParameters, marker};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::role;
@@ -153,7 +153,7 @@ impl Folding {
                 _ => 1,
             };
             let is_provisional = state.fold().is_some_and(|last| {
-                last.terms.dropped.len() > RECORD_ORIGINS_MAX
+                last.parameters.dropped.len() > RECORD_ORIGINS_MAX
                     || !last.merges_cells() && !state.epoch().is_strong()
             });
             // Fold after each retirement. Otherwise members that are retired one by one would add up to look like the
@@ -233,7 +233,7 @@ impl Folding {
 
 /// Whether applying `fold` here gives the same result as at its leader.
 pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
-    let (held, terms) = (state.vector(), &fold.terms);
+    let (held, terms) = (state.vector(), &fold.parameters);
     let is_same = |(origin, dots)| held.origin(origin) == Some(dots);
     // A write below the floor may supersede some of the counts to be merged, and a reapplied orphan may itself be such
     // a count.
@@ -268,7 +268,7 @@ fn terms(
     marker: Dot,
     dropped: VersionVector,
     retained: &BTreeSet<NodeId>,
-) -> Terms {
+) -> FoldParameters {
     let previous = state.vector().marker();
     let mut cut = state.vector().without(&dropped);
     previous.into_iter().for_each(|it| cut.forget(it.origin));
@@ -280,9 +280,9 @@ fn terms(
     let mut kept: Vec<_> =
         cells.filter(|(.., cell)| is_retained(&cell.field)).map(|(_, dot, _)| dot).collect();
     kept.sort_unstable();
-    let number = state.fold().map_or(1, |last| last.terms.number + 1);
+    let number = state.fold().map_or(1, |last| last.parameters.number + 1);
     let level = state.level().recorded();
-    Terms { marker, previous, number, epoch: state.epoch(), cut, dropped, kept, level }
+    FoldParameters { marker, previous, number, epoch: state.epoch(), cut, dropped, kept, level }
 }
 
 fn cell(state: &Replicated, field: &[u8], value: Vec<u8>) -> CellWrite {

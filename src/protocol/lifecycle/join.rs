@@ -194,7 +194,7 @@ impl FullCopy {
         let mut records =
             self.cells.get(&Key::from(FOLD_KEY)).into_iter().flatten().filter_map(decode);
         records
-            .find(|it| it.terms.marker == marker)
+            .find(|it| it.parameters.marker == marker)
             .or_else(|| state.store().fold_record(Some(marker)))
     }
 }
@@ -209,7 +209,7 @@ fn holds(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
 
 /// Whether this replica has seen every dot that a peer has collected or folded.
 fn has_seen_collected(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
-    let Some(Fold { terms, .. }) = fold else { return ours.covers(horizon) };
+    let Some(Fold { parameters: terms, .. }) = fold else { return ours.covers(horizon) };
     let mut collected = horizon.clone();
     collected.forget(terms.marker.origin);
     ours.covers(&collected)
@@ -233,7 +233,7 @@ pub(crate) fn plan(
     let fold = peer.fold(state)?;
     let Peer { node, mut copy, vector, horizon } = peer;
     let theirs = Context { vector, fold: fold.as_ref() };
-    let unshared_fold = state.fold().filter(|own| !theirs.has_applied(own.terms.marker));
+    let unshared_fold = state.fold().filter(|own| !theirs.has_applied(own.parameters.marker));
     let purgeable = copy.claim(state, node).unwrap_or_default().purgeable;
     let mut cells = std::mem::take(&mut copy.cells);
     for count in copy.shared_counts.drain(..).filter(|it| state.store().stamp(it.1).is_none()) {

@@ -245,7 +245,10 @@ impl Resync {
         // A left-out member needs a peer that holds the switch's base, because only the base shows which of its writes
         // the cluster had. Other members must not go back to an earlier fold.
         let is_behind = match left_out {
-            Some(ledger) => ledger.opened.as_ref().is_some_and(|it| !peer.vector.spans(&it.base.0)),
+            Some(ledger) => ledger
+                .opened
+                .as_ref()
+                .is_some_and(|it| !peer.vector.covers_across_folds(&it.base.0)),
             None => {
                 !trust.never_had_peer
                     && !is_damaged

@@ -219,7 +219,7 @@ pub(crate) fn missing(
         }
     }
     // The cells are sorted by stamp, so a whole-key cell comes first.
-    let has_whole_key_write = missing.iter().any(|kept| role::begins(&kept.cell.field));
+    let has_whole_key_write = missing.iter().any(|kept| role::covers_older_cells(&kept.cell.field));
     let deadline = role::deadline_field();
     let backup_has_ttl = missing.iter().any(|kept| kept.cell.field == deadline);
     let reset = match missing.first() {
@@ -229,7 +229,7 @@ pub(crate) fn missing(
         _ => Vec::new(),
     };
     if has_whole_key_write || !reset.is_empty() {
-        missing.iter_mut().for_each(|kept| role::count_from_now(&mut kept.cell));
+        missing.iter_mut().for_each(|kept| role::restart_count(&mut kept.cell));
     }
     (reset, missing)
 }

@@ -363,7 +363,7 @@ impl Roster {
             collected: state
                 .horizon()
                 .dots()
-                .saturating_add(state.fold().map_or(0, |it| it.terms.number << 44)),
+                .saturating_add(state.fold().map_or(0, |it| it.parameters.number << 44)),
             horizon: DigestHash::of(state.horizon()),
         }
     }

@@ -69,15 +69,15 @@ pub struct Field(Name);
 
 /// The longest inline name: with its length it fits the space of a heap-allocated name. A list element's field takes 21
 /// bytes.
-const SHORT_BYTES: usize = 22;
+const INLINE_BYTES_MAX: usize = 22;
 
 #[derive(Clone)]
 enum Name {
     Short {
         length: u8,
-        bytes: [u8; SHORT_BYTES],
+        bytes: [u8; INLINE_BYTES_MAX],
     },
-    /// A name longer than [`SHORT_BYTES`].
+    /// A name longer than [`INLINE_BYTES_MAX`].
     Long(Arc<[u8]>),
 }
 
@@ -121,10 +121,10 @@ pub type Cells = SmallVec<[CellWrite; 1]>;
 
 /// Deserializes the cells of a write, growing the vector as they are decoded. smallvec's own implementation would
 /// preallocate for an untrusted length.
-fn deserialize_few<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Cells, D::Error> {
-    struct Few;
+fn deserialize_cells<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Cells, D::Error> {
+    struct CellsVisitor;
 
-    impl<'a> Visitor<'a> for Few {
+    impl<'a> Visitor<'a> for CellsVisitor {
         type Value = Cells;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -132,15 +132,15 @@ fn deserialize_few<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Cells, D:
         }
 
         fn visit_seq<A: SeqAccess<'a>>(self, mut sequence: A) -> Result<Self::Value, A::Error> {
-            let mut all = Cells::new();
-            while let Some(one) = sequence.next_element()? {
-                all.push(one);
+            let mut cells = Cells::new();
+            while let Some(cell) = sequence.next_element()? {
+                cells.push(cell);
             }
-            Ok(all)
+            Ok(cells)
         }
     }
 
-    deserializer.deserialize_seq(Few)
+    deserializer.deserialize_seq(CellsVisitor)
 }
 
 /// One write: a stamp and the cells that it changes atomically. Each cell has its own dot.
@@ -155,7 +155,7 @@ pub struct Write {
     /// consecutively.
     pub seq: u64,
     /// The cells, each (key, field) at most once.
-    #[serde(deserialize_with = "deserialize_few")]
+    #[serde(deserialize_with = "deserialize_cells")]
     pub cells: Cells,
     /// How many dots directly before `seq` were writes to the same cell, which this write replaces. They need not be
     /// sent: a node that holds this write also holds those dots.
@@ -191,10 +191,10 @@ impl Write {
             }
             _ => false,
         };
-        let together = self.covers.checked_add(earlier.covers).and_then(|sum| sum.checked_add(1));
-        match together {
-            Some(together) if covers && together <= COVERS_MAX => {
-                self.covers = together;
+        let total = self.covers.checked_add(earlier.covers).and_then(|sum| sum.checked_add(1));
+        match total {
+            Some(total) if covers && total <= COVERS_MAX => {
+                self.covers = total;
                 true
             }
             _ => false,
@@ -202,7 +202,7 @@ impl Write {
     }
 
     /// Returns the number of client requests that this write stands for.
-    pub(crate) fn requests(&self) -> usize {
+    pub(crate) fn request_count(&self) -> usize {
         if self.apart { self.cells.len() } else { 1 }
     }
 
@@ -213,8 +213,8 @@ impl Write {
 
     /// Returns the dot of the last cell. It saturates on overflow, which no correct peer causes.
     pub fn last_dot(&self) -> Dot {
-        let more = self.cells.len().saturating_sub(1) as u64;
-        Dot { origin: self.stamp.origin, seq: self.seq.saturating_add(more) }
+        let extra_cells = self.cells.len().saturating_sub(1) as u64;
+        Dot { origin: self.stamp.origin, seq: self.seq.saturating_add(extra_cells) }
     }
 
     /// Returns the sequence number that follows the last cell's, or `None` on overflow.
@@ -240,14 +240,15 @@ impl Write {
             names.sort_unstable();
             names.windows(2).all(|pair| pair[0] != pair[1])
         };
-        let more = (self.cells.len() as u64).checked_sub(1);
-        let last = more.and_then(|more| self.seq.checked_add(more));
-        let covers_well = self.covers == 0 || (self.cells.len() == 1 && self.covers <= COVERS_MAX);
+        let extra_cells = (self.cells.len() as u64).checked_sub(1);
+        let last = extra_cells.and_then(|extra_cells| self.seq.checked_add(extra_cells));
+        let covers_is_valid =
+            self.covers == 0 || (self.cells.len() == 1 && self.covers <= COVERS_MAX);
         self.seq > u64::from(self.covers)
             && self.stamp.origin != CLOCK
-            && covers_well
+            && covers_is_valid
             && last.is_some_and(|last| last <= self.stamp.lamport.0)
-            && self.cells.iter().all(CellWrite::fits)
+            && self.cells.iter().all(CellWrite::is_within_limits)
             && self.bytes() <= WRITE_BYTES_MAX
             && (self.cells.len() == 1 || distinct())
     }
@@ -261,11 +262,11 @@ impl CellWrite {
 
     /// Whether the key, field, value and expiry time are within the limits that members accept.
     #[inline]
-    pub(crate) fn fits(&self) -> bool {
+    pub(crate) fn is_within_limits(&self) -> bool {
         self.key.len() <= KEY_BYTES_MAX
             && self.field.as_bytes().len() <= KEY_BYTES_MAX
             && self.content.bytes().len() <= VALUE_BYTES_MAX
-            && self.seen.ends() < ENDS_MAX
+            && self.seen.expired_until() < EXPIRED_UNTIL_MAX
     }
 
     /// About how many bytes the cell takes in a message.
@@ -301,10 +302,10 @@ impl Field {
     /// The field named `bytes`; empty bytes name the whole key.
     #[inline]
     pub fn new(bytes: &[u8]) -> Self {
-        let mut short = [0; SHORT_BYTES];
+        let mut short = [0; INLINE_BYTES_MAX];
         Self(match short.get_mut(..bytes.len()) {
-            Some(own) => {
-                own.copy_from_slice(bytes);
+            Some(prefix) => {
+                prefix.copy_from_slice(bytes);
                 Name::Short { length: bytes.len() as u8, bytes: short }
             }
             None => Name::Long(bytes.into()),
@@ -341,7 +342,7 @@ impl Content {
 }
 
 /// The upper bound on the expiry time in a `Seen`, so that a later time always exists.
-pub(crate) const ENDS_MAX: WallTime = WallTime(1 << 62);
+pub(crate) const EXPIRED_UNTIL_MAX: WallTime = WallTime(1 << 62);
 
 /// The reserved origin of the entry in a `Seen` that holds the expiry time. No writer has this origin.
 const CLOCK: Origin = Origin(u64::MAX);
@@ -367,11 +368,11 @@ impl Seen {
     }
 
     /// Builds a context from its entries. Returns `None` if they are unsorted or too many.
-    pub(crate) fn of(entries: Vec<Dot>) -> Option<Self> {
+    pub(crate) fn from_entries(entries: Vec<Dot>) -> Option<Self> {
         let sorted = entries.windows(2).all(|pair| pair[0].origin < pair[1].origin);
         let dots = entries.iter().filter(|entry| entry.origin != CLOCK).count();
-        let fits = sorted && dots <= SEEN_DOTS_MAX;
-        fits.then(|| Self((!entries.is_empty()).then(|| Box::new(entries))))
+        let is_within_limits = sorted && dots <= SEEN_DOTS_MAX;
+        is_within_limits.then(|| Self((!entries.is_empty()).then(|| Box::new(entries))))
     }
 
     /// Returns the raw entries: the dots, followed by the expiry time, if any, as a dot of the origin `CLOCK`.
@@ -391,13 +392,13 @@ impl Seen {
 
     /// Returns the time up to which the writer knew of the key's expirations, or zero if it knew of none. See
     /// [`crate::protocol::lifecycle::expiry`].
-    pub(crate) fn ends(&self) -> WallTime {
+    pub(crate) fn expired_until(&self) -> WallTime {
         let until = self.entries().last().filter(|entry| entry.origin == CLOCK);
         WallTime(until.map_or(0, |until| until.seq))
     }
 
     /// Records that the writer knew of the key's expirations up to `until`.
-    pub(crate) fn insert_ends(&mut self, until: WallTime) {
+    pub(crate) fn insert_expired_until(&mut self, until: WallTime) {
         if until > WallTime(0) {
             self.insert(Dot { origin: CLOCK, seq: until.0 });
         }
@@ -434,7 +435,9 @@ impl Seen {
     pub(crate) fn without(&self, is_dropped: impl Fn(Origin) -> bool) -> Option<Self> {
         let stays = |entry: &&Dot| entry.origin >= EVENT || !is_dropped(entry.origin);
         let has_any = !self.entries().iter().all(|entry| stays(&entry));
-        has_any.then(|| Self::of(self.entries().iter().filter(stays).copied().collect())).flatten()
+        has_any
+            .then(|| Self::from_entries(self.entries().iter().filter(stays).copied().collect()))
+            .flatten()
     }
 
     /// Removes the entries that a write with this `dot` and context `seen` already implies: its origin's earlier
@@ -630,7 +633,7 @@ impl Serialize for Seen {
 impl<'de> Deserialize<'de> for Seen {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let dots = Vec::<Dot>::deserialize(deserializer)?;
-        Self::of(dots)
+        Self::from_entries(dots)
             .ok_or_else(|| serde::de::Error::custom("seen dots out of order, or too many"))
     }
 }
@@ -665,7 +668,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_survives_the_wire() {
+    fn a_write_round_trips() {
         let mut write = write();
         write.cells[0].seen.insert(dot(4, 2));
         write.cells.push(CellWrite { content: Content::Tombstone, ..write.cells[0].clone() });
@@ -674,7 +677,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_correct_peer_sends_is_not_well_formed() {
+    fn malformed_writes_are_detected() {
         assert!(write().is_well_formed());
         let mutations: [fn(&mut Write); 10] = [
             |write| (write.seq, write.stamp.lamport.0, write.covers) = (9, 9, COVERS_MAX + 1),
@@ -709,7 +712,7 @@ mod tests {
         /// Within its bound, a `Seen` holds the greatest sequence number per origin, in any order of inserts and
         /// merges.
         #[test]
-        fn seen_is_a_map_to_the_greatest_number(ours in dots(), theirs in dots(), by in dots()) {
+        fn seen_is_a_map_to_the_greatest_number(ours in dots(), theirs in dots(), implied in dots()) {
             let mut model = BTreeMap::new();
             for (origin, seq) in ours.iter().chain(&theirs) {
                 let greatest = model.entry(*origin).or_insert(0);
@@ -731,10 +734,10 @@ mod tests {
                 let held = model.get(&origin).is_some_and(|greatest| *greatest >= seq);
                 prop_assert_eq!(one.contains(dot(origin, seq)), held);
             }
-            let by = seen_of(&by);
-            one.forget(dot(2, 1), &by);
+            let implied = seen_of(&implied);
+            one.forget(dot(2, 1), &implied);
             let left = model.into_iter().map(|(origin, seq)| dot(origin, seq));
-            let left = left.filter(|dot| dot.origin != Origin(2) && !by.contains(*dot));
+            let left = left.filter(|dot| dot.origin != Origin(2) && !implied.contains(*dot));
             prop_assert_eq!(one.iter().collect::<Vec<_>>(), left.collect::<Vec<_>>());
         }
     }

@@ -27,7 +27,7 @@ pub(crate) const BYTES_MAX: usize = 16 << 20;
 const SHARE: Share = Share { divisor: 64, bytes_min: 1 << 20 };
 
 /// The length to which a value is truncated when space runs out.
-pub(crate) const START_BYTES: usize = 256;
+pub(crate) const TRUNCATED_BYTES: usize = 256;
 
 /// Two concurrent writes to one key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -130,8 +130,8 @@ impl Record {
     /// Whether `other` shows that this record's loser, which this node never stored, was overwritten by its own writer
     /// before it could lose.
     fn is_outdated_by(&self, other: &Self) -> bool {
-        let is_successor = |own: &Side, rival: &Side| {
-            rival.dot() == self.winner.dot()
+        let is_successor = |own: &Side, concurrent: &Side| {
+            concurrent.dot() == self.winner.dot()
                 && own.stamp.origin == self.loser.stamp.origin
                 && own.stamp > self.loser.stamp
                 && (own.field.is_whole_key() || own.field == self.loser.field)
@@ -149,14 +149,14 @@ impl Record {
 
 impl ConflictRecords {
     /// Records a TTL that lost a conflict. It applies to the key's lost values with lower stamps, from any writer.
-    pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, end: WallTime) {
+    pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, expires_at: WallTime) {
         let losers = self.by_key.get_mut(key).into_iter().flatten().map(|it| &mut it.loser);
         for loser in losers.filter(|it| it.stamp <= stamp) {
-            loser.expires = earlier(loser.expires, Some(end));
+            loser.expires = earlier(loser.expires, Some(expires_at));
         }
-        self.next_expiry = earlier(self.next_expiry, Some(end));
+        self.next_expiry = earlier(self.next_expiry, Some(expires_at));
         self.lost_ttls.truncate(KEYS_MAX - 1);
-        self.lost_ttls.push_front((XxHash3_64::oneshot(key), stamp, end));
+        self.lost_ttls.push_front((XxHash3_64::oneshot(key), stamp, expires_at));
     }
 
     /// Adds a record as the newest, and stays within the bounds for this `memory_limit`.
@@ -176,12 +176,13 @@ impl ConflictRecords {
         let (stamp, deadline) = (record.loser.stamp, record.loser.deadline());
         let hash = XxHash3_64::oneshot(&record.key);
         let ttls = self.lost_ttls.iter().filter(|(of, at, _)| *of == hash && *at >= stamp);
-        record.loser.expires = earlier(record.loser.expires, ttls.map(|(.., end)| *end).min());
+        record.loser.expires =
+            earlier(record.loser.expires, ttls.map(|(.., expires_at)| *expires_at).min());
         // If one write set both a value and a TTL, only the value gets a record.
-        let is_twin = |it: &Record| {
+        let is_same_write = |it: &Record| {
             it.loser.stamp == stamp && it.loser.deadline().is_some() != deadline.is_some()
         };
-        match records.iter().position(is_twin) {
+        match records.iter().position(is_same_write) {
             Some(_) if deadline.is_some() => return,
             Some(at) => {
                 self.bytes -= records.remove(at).map_or(0, |it| it.bytes());
@@ -241,18 +242,21 @@ impl ConflictRecords {
 
     /// Applies the keys' current TTLs to their records, except to a losing string, which had its own TTL. Returns
     /// whether any record changed.
-    pub(crate) fn follow_ttls(&mut self, deadline: impl Fn(&Key) -> Option<WallTime>) -> bool {
+    pub(crate) fn apply_current_ttls(
+        &mut self,
+        deadline: impl Fn(&Key) -> Option<WallTime>,
+    ) -> bool {
         let mut is_changed = false;
         for (key, records) in &mut self.by_key {
-            let Some(end) = deadline(key) else { continue };
+            let Some(expires_at) = deadline(key) else { continue };
             for Record { winner, loser, .. } in records {
                 let sides = [Some(winner), Some(loser).filter(|it| !it.field.is_whole_key())];
                 for side in sides
                     .into_iter()
                     .flatten()
-                    .filter(|it| it.has_data() && it.expires.is_none_or(|at| at > end))
+                    .filter(|it| it.has_data() && it.expires.is_none_or(|at| at > expires_at))
                 {
-                    (side.expires, is_changed) = (Some(end), true);
+                    (side.expires, is_changed) = (Some(expires_at), true);
                     self.next_expiry = earlier(self.next_expiry, side.expires);
                 }
             }
@@ -266,8 +270,8 @@ impl ConflictRecords {
             return false;
         }
         for side in self.by_key.values_mut().flatten().flat_map(Record::sides_mut) {
-            let has_ended = side.expires.take_if(|at| *at <= now).is_some();
-            if has_ended && side.has_data() {
+            let has_expired = side.expires.take_if(|at| *at <= now).is_some();
+            if has_expired && side.has_data() {
                 self.bytes -= side.bytes();
                 // The name of a field can be the value, as in a set.
                 (side.field, side.content) = (Field::whole_key(), Content::Tombstone);
@@ -302,7 +306,8 @@ impl ConflictRecords {
             && let Some((before, _, key)) = keys.pop()
             && let Some(records) = self.by_key.get_mut(&key)
         {
-            if !records.iter_mut().flat_map(Record::sides_mut).any(|it| it.shorten(START_BYTES)) {
+            if !records.iter_mut().flat_map(Record::sides_mut).any(|it| it.shorten(TRUNCATED_BYTES))
+            {
                 records.pop_front();
                 self.dropped += 1;
             }
@@ -365,9 +370,10 @@ mod tests {
 
     #[test]
     fn a_write_that_its_own_writer_had_overwritten_has_not_lost() {
-        let rival = record("k", 2, 1).winner;
-        let first = Record { winner: rival.clone(), was_held: false, ..record("k", 1, 1) };
-        let second = Record { winner: record("k", 3, 1).loser, loser: rival, ..record("k", 0, 1) };
+        let concurrent = record("k", 2, 1).winner;
+        let first = Record { winner: concurrent.clone(), was_held: false, ..record("k", 1, 1) };
+        let second =
+            Record { winner: record("k", 3, 1).loser, loser: concurrent, ..record("k", 0, 1) };
         let held = Record { was_held: true, ..first.clone() };
         for (added, count) in
             [([&first, &second], 1), ([&second, &first], 1), ([&held, &second], 2)]
@@ -388,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_goes_with_the_ttl_of_its_write() {
+    fn a_lost_value_expires_with_the_ttl_of_its_write() {
         let string = record("k", 1, 3);
         let mut ttl = string.clone();
         (ttl.loser.seq, ttl.loser.field) = (2, role::deadline_field());
@@ -397,7 +403,10 @@ mod tests {
             let mut records = ConflictRecords::default();
             for record in order {
                 let Record { key, loser, .. } = record;
-                loser.deadline().into_iter().for_each(|end| records.add_ttl(key, loser.stamp, end));
+                loser
+                    .deadline()
+                    .into_iter()
+                    .for_each(|expires_at| records.add_ttl(key, loser.stamp, expires_at));
                 records.add(record.clone(), None);
             }
             assert!(!records.expire(WallTime(49)));
@@ -410,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_goes_with_a_ttl_that_another_node_gave_it() {
+    fn a_lost_value_expires_with_a_ttl_from_another_node() {
         let (value, later) = (record("k", 1, 3), record("k", 5, 3));
         let stamp = Stamp { lamport: Lamport(2), origin: Origin(3), ..value.loser.stamp };
         for ttl_at in 0..3 {

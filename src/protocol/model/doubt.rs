@@ -14,13 +14,14 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time until a write is answered with `UNKNOWN`. It leaves time for the next poll, and for the reply to reach the
 /// client.
-const DOUBT_TIME: Duration = Duration::from_millis(4_500);
+const IN_DOUBT_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 /// The least time for a write that has waited in a queue until about its deadline.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
 
-/// The deadline of a write that arrived at `asked` and is in doubt since `sent`. `None` if it was held for so long, as
+/// The deadline of a write that arrived at `received` and is in doubt since `sent`. `None` if it was held for so long, as
 /// during a mode switch, that its client evidently has a longer timeout.
-pub(crate) fn deadline(asked: Time, sent: Time) -> Option<Time> {
-    (sent < asked + CLIENT_TIMEOUT).then(|| (asked + DOUBT_TIME).max(sent + ATTEMPT_TIME_MIN))
+pub(crate) fn deadline(received: Time, sent: Time) -> Option<Time> {
+    (sent < received + CLIENT_TIMEOUT)
+        .then(|| (received + IN_DOUBT_TIMEOUT).max(sent + ATTEMPT_TIME_MIN))
 }

@@ -29,7 +29,7 @@ const SAMPLES: usize = 5;
 const BUSY_PACKETS: u64 = 8;
 
 /// How long a link counts as new. During that time it may carry catch-up traffic.
-const NEW_TIME: Duration = Duration::from_secs(2);
+const NEW_LINK_TIME: Duration = Duration::from_secs(2);
 
 /// The number of echoes that make an estimate exact.
 const ECHOES: u8 = 3;
@@ -99,11 +99,11 @@ pub(crate) struct Estimate {
     /// Pending echoes that are sent only if `refine` is called, because only a voter needs that precision.
     echoes_optional: u8,
     /// An upper sample of the link's current round trip. Jitter does not change it.
-    usual: Duration,
+    typical_high: Duration,
     /// The readings in a row without a reply.
-    silences: u8,
+    silent_readings: u8,
     /// When the link stops being new. Its first reading sets this.
-    old_from: Option<Time>,
+    new_until: Option<Time>,
     /// The long samples in a row that were ignored because of load.
     ignored: u8,
     /// The sent and the lost packets, weighted by their age.
@@ -111,7 +111,7 @@ pub(crate) struct Estimate {
     /// The suspect packets, each with the weight of its reading.
     suspects: f32,
     has_new_loss: bool,
-    told_loss: f32,
+    reported_loss: f32,
     peers_loss: Option<f32>,
     read_at: Time,
     /// The bytes per second that arrived during the last reading.
@@ -156,7 +156,7 @@ impl Estimate {
     /// Initializes the estimate with the handshake's round trip, unless it already has one.
     pub(crate) fn begin(&mut self, round_trip: Duration) {
         if self.round_trip.is_none() {
-            (self.round_trip, self.settled, self.usual) =
+            (self.round_trip, self.settled, self.typical_high) =
                 (Some(round_trip), round_trip, round_trip);
             self.bounds.push_back((Duration::ZERO, round_trip));
         }
@@ -173,17 +173,17 @@ impl Estimate {
     }
 
     /// Whether the link seems slower than its estimate, but the samples were ignored because of load.
-    pub(crate) fn is_in_doubt(&self) -> bool {
+    pub(crate) fn has_unconfirmed_rise(&self) -> bool {
         self.ignored >= 2
     }
 
     pub(crate) fn is_new(&self, now: Time) -> bool {
-        self.old_from.is_none_or(|it| now < it)
+        self.new_until.is_none_or(|it| now < it)
     }
 
     #[cfg(any(test, feature = "cli"))]
     pub(crate) fn assume_old(&mut self) {
-        self.old_from = Some(Time::START);
+        self.new_until = Some(Time::START);
     }
 
     pub(crate) fn incoming(&self) -> f32 {
@@ -199,30 +199,30 @@ impl Estimate {
     /// that timeouts must adapt to it.
     pub(crate) fn read(&mut self, now: Time, reading: Reading, is_loaded: bool) {
         let elapsed = now.since(std::mem::replace(&mut self.read_at, now));
-        let kept = 1.0 / (1.0 + std::f32::consts::LN_2 * elapsed.div_duration_f32(LOSS_HALF_LIFE));
+        let decay = 1.0 / (1.0 + std::f32::consts::LN_2 * elapsed.div_duration_f32(LOSS_HALF_LIFE));
         let (sent, lost) = (reading.sent_packets as f32, reading.lost_packets as f32);
         let suspects = reading.suspect_packets as f32;
         // An outage is not loss, and QUIC counts its packets only when it ends.
         let packets = sent.max(lost + suspects).max(LOSS_PACKETS);
-        let weight = if self.silences >= 2 { 0.0 } else { LOSS_PACKETS / packets };
+        let weight = if self.silent_readings >= 2 { 0.0 } else { LOSS_PACKETS / packets };
         let confirmed =
             reading.lost_share.map_or(0.0, |it| it * std::mem::take(&mut self.suspects));
         self.suspects += suspects * weight;
-        self.silences = match reading {
+        self.silent_readings = match reading {
             Reading { sample: None, received_bytes: 0, .. } => {
-                self.silences.saturating_add((sent > 0.0).into())
+                self.silent_readings.saturating_add((sent > 0.0).into())
             }
             _ => 0,
         };
-        self.old_from.get_or_insert(now + NEW_TIME);
-        (self.told_loss, self.peers_loss) =
-            (self.told_loss * kept, self.peers_loss.map(|it| it * kept));
+        self.new_until.get_or_insert(now + NEW_LINK_TIME);
+        (self.reported_loss, self.peers_loss) =
+            (self.reported_loss * decay, self.peers_loss.map(|it| it * decay));
         self.has_new_loss = reading.lost_packets > 0 || confirmed > 0.0;
         // Stop the decay on a quiet link, so that enough packets remain to estimate its loss.
-        let kept = if self.packets.0 > 2.0 * LOSS_PACKETS { kept } else { 1.0 };
+        let decay = if self.packets.0 > 2.0 * LOSS_PACKETS { decay } else { 1.0 };
         self.packets = (
-            self.packets.0 * kept + sent * weight,
-            self.packets.1 * kept + lost * weight + confirmed,
+            self.packets.0 * decay + sent * weight,
+            self.packets.1 * decay + lost * weight + confirmed,
         );
         self.incoming = reading.received_bytes as f32 / elapsed.as_secs_f32().max(1e-3);
         if let (Some(watched), at) = &mut self.watched
@@ -275,12 +275,13 @@ impl Estimate {
     /// Returns the loss to report to the peer, which cannot observe it. A report decays at both ends, so only new
     /// losses cause another.
     pub(crate) fn take_loss(&mut self) -> Option<f32> {
-        self.told_loss =
-            self.own_loss().filter(|it| self.has_new_loss && it - self.told_loss >= LOSS_STEP)?;
-        Some(self.told_loss)
+        self.reported_loss = self
+            .own_loss()
+            .filter(|it| self.has_new_loss && it - self.reported_loss >= LOSS_STEP)?;
+        Some(self.reported_loss)
     }
 
-    pub(crate) fn hear_loss(&mut self, loss: f32) {
+    pub(crate) fn on_loss_report(&mut self, loss: f32) {
         self.peers_loss = (0.0..=1.0).contains(&loss).then_some(loss);
     }
 
@@ -323,11 +324,11 @@ impl Estimate {
             self.echoes_optional = self.echoes_optional.max(1);
         }
         let highest = self.bounds.iter().map(|it| it.1).fold(most, Duration::max);
-        if is_clearly_longer(round_trip, self.usual) {
-            (self.usual, self.echoes_due) = (highest, ECHOES);
-        } else if is_clearly_longer(self.usual, highest) {
-            self.usual = highest;
-        } else if is_clearly_longer(least, self.usual) && differs(least, self.usual) {
+        if is_clearly_longer(round_trip, self.typical_high) {
+            (self.typical_high, self.echoes_due) = (highest, ECHOES);
+        } else if is_clearly_longer(self.typical_high, highest) {
+            self.typical_high = highest;
+        } else if is_clearly_longer(least, self.typical_high) && differs(least, self.typical_high) {
             // A quiet link would take long to confirm the rise.
             self.echoes_due = self.echoes_due.max(1);
         }
@@ -341,14 +342,14 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// Reads a quiet link ten times, as a voter does. Returns the estimate and the number of echoes.
-    fn follow(estimate: &mut Estimate, truth: Duration, is_loaded: bool) -> (Duration, usize) {
+    fn follow(estimate: &mut Estimate, actual: Duration, is_loaded: bool) -> (Duration, usize) {
         let mut echoes = 0;
         for _ in 0..10 {
-            let reading = Reading { sample: Some(truth + ACK_DELAY_MAX), ..Reading::default() };
+            let reading = Reading { sample: Some(actual + ACK_DELAY_MAX), ..Reading::default() };
             estimate.read(Time::START, reading, is_loaded);
             estimate.refine(true);
             if estimate.take_echo() {
-                estimate.echo(truth, is_loaded);
+                estimate.echo(actual, is_loaded);
                 echoes += 1;
             }
         }
@@ -363,9 +364,9 @@ mod tests {
         estimate.echo(4_000 * MS, false);
         assert_eq!(estimate.round_trip(), Some(MS));
         assert_eq!(follow(&mut estimate, 80 * MS, true).0, MS);
-        for truth in [MS, 20 * MS, 40 * MS, MS / 4, 8 * MS, 4_000 * MS, MS] {
-            assert_eq!(follow(&mut estimate, truth, false).0, truth);
-            assert_eq!(follow(&mut estimate, truth, false), (truth, 0));
+        for actual in [MS, 20 * MS, 40 * MS, MS / 4, 8 * MS, 4_000 * MS, MS] {
+            assert_eq!(follow(&mut estimate, actual, false).0, actual);
+            assert_eq!(follow(&mut estimate, actual, false), (actual, 0));
         }
         assert!(follow(&mut estimate, 4_000 * MS, true).0 > 3_990 * MS);
     }
@@ -436,7 +437,7 @@ mod tests {
                     Reading { sent_packets: 20, received_bytes: 99, ..Reading::default() },
                     false,
                 );
-                sender.take_loss().into_iter().for_each(|it| receiver.hear_loss(it));
+                sender.take_loss().into_iter().for_each(|it| receiver.on_loss_report(it));
             }
             for loss in [&sender, &receiver].map(|it| it.quality().unwrap().loss.unwrap()) {
                 assert!(expected.contains(&loss), "{loss}");

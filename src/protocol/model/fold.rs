@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use super::id::Origin;
-use super::packed::{Packed, Packer};
+use super::packed::{Packer, Unpacker};
 use super::stamp::{Dot, Epoch, Lamport, Stamp};
 use super::version::{Intervals, VersionVector};
 use crate::msgpack;
@@ -42,7 +42,7 @@ pub(crate) fn marker(floor: Lamport, random: u32) -> Dot {
 
 /// The parameters of one fold.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Terms {
+pub(crate) struct FoldParameters {
     pub(crate) marker: Dot,
     /// The marker that it replaces.
     pub(crate) previous: Option<Dot>,
@@ -67,7 +67,7 @@ pub(crate) struct Terms {
 ///    sequence number. Others are twice the number of ranges plus one, followed by both ends of each range.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
-    pub(crate) terms: Terms,
+    pub(crate) parameters: FoldParameters,
     /// The value of the record's cell, and where its tags are.
     bytes: Arc<[u8]>,
     tags: std::ops::Range<usize>,
@@ -92,15 +92,15 @@ fn encode_dots(dots: &Intervals) -> Vec<u8> {
 
 const DENSE_MAX: u64 = u64::MAX / 2;
 
-/// Decodes the dots of one origin, and calls `found` with each range.
-fn read_dots(rest: &mut Packed<'_>, mut found: impl FnMut(u64, u64)) -> Option<()> {
+/// Decodes the dots of one origin, and calls `on_range` with each range.
+fn read_dots(rest: &mut Unpacker<'_>, mut on_range: impl FnMut(u64, u64)) -> Option<()> {
     let number = rest.number()?;
     if number.is_multiple_of(2) {
-        found(1, number / 2);
+        on_range(1, number / 2);
         return Some(());
     }
     (0..number / 2).try_for_each(|_| {
-        found(rest.number()?, rest.number()?);
+        on_range(rest.number()?, rest.number()?);
         Some(())
     })
 }
@@ -142,9 +142,10 @@ impl Context<'_> {
 
 impl Fold {
     /// Encodes the record of the fold that follows `last`.
-    pub(crate) fn encode(terms: &Terms, last: Option<&Self>) -> Vec<u8> {
-        let new = terms.dropped.iter().map(|(origin, dots)| (tag(origin), encode_dots(dots)));
-        let new: Vec<_> = new.chain(terms.previous.map(|it| (tag(it.origin), vec![0]))).collect();
+    pub(crate) fn encode(parameters: &FoldParameters, last: Option<&Self>) -> Vec<u8> {
+        let new = parameters.dropped.iter().map(|(origin, dots)| (tag(origin), encode_dots(dots)));
+        let new: Vec<_> =
+            new.chain(parameters.previous.map(|it| (tag(it.origin), vec![0]))).collect();
         let old = last
             .into_iter()
             .flat_map(|last| (0..).zip(last.tags()).map(|(at, tag)| (*tag, last.dots(at))));
@@ -152,7 +153,7 @@ impl Fold {
         let mut all: Vec<_> = new.iter().map(|(tag, dots)| (*tag, &dots[..])).chain(old).collect();
         all.sort_by_key(|(tag, _)| *tag);
         all.dedup_by_key(|(tag, _)| *tag);
-        let mut bytes = msgpack::encode(&(terms, all.len()));
+        let mut bytes = msgpack::encode(&(parameters, all.len()));
         bytes.extend(all.iter().flat_map(|(tag, _)| tag));
         bytes.extend(all.iter().flat_map(|(_, dots)| *dots));
         bytes
@@ -160,13 +161,13 @@ impl Fold {
 
     pub(crate) fn decode(bytes: &Arc<[u8]>) -> Option<Self> {
         let mut rest = &bytes[..];
-        let (terms, count): (Terms, usize) = msgpack::take(&mut rest).ok()?;
+        let (parameters, count): (FoldParameters, usize) = msgpack::take(&mut rest).ok()?;
         let from = bytes.len() - rest.len();
         let tags = from..count.checked_mul(TAG_BYTES)?.checked_add(from)?;
-        let is_valid = MARKERS.contains(&terms.marker.origin)
-            && terms.marker.seq > terms.previous.map_or(0, |it| it.seq)
+        let is_valid = MARKERS.contains(&parameters.marker.origin)
+            && parameters.marker.seq > parameters.previous.map_or(0, |it| it.seq)
             && bytes.len().checked_sub(tags.end)? >= count;
-        is_valid.then(|| Self { terms, bytes: bytes.clone(), tags, starts: OnceLock::new() })
+        is_valid.then(|| Self { parameters, bytes: bytes.clone(), tags, starts: OnceLock::new() })
     }
 
     fn tags(&self) -> &[Tag] {
@@ -176,7 +177,7 @@ impl Fold {
     /// The encoded dots of the tag at this position.
     fn dots(&self, at: usize) -> &[u8] {
         let starts = self.starts.get_or_init(|| {
-            let mut rest = Packed::new(&self.bytes[self.tags.end..]);
+            let mut rest = Unpacker::new(&self.bytes[self.tags.end..]);
             let ends = self.tags().iter().map(|_| {
                 read_dots(&mut rest, |_, _| ());
                 self.bytes.len() - rest.len()
@@ -204,12 +205,13 @@ impl Fold {
         held
     }
 
-    fn each_range(&self, origin: Origin, found: impl FnMut(u64, u64)) {
-        self.position(origin).and_then(|at| read_dots(&mut Packed::new(self.dots(at)), found));
+    fn each_range(&self, origin: Origin, on_range: impl FnMut(u64, u64)) {
+        self.position(origin).and_then(|at| read_dots(&mut Unpacker::new(self.dots(at)), on_range));
     }
 
     fn position(&self, origin: Origin) -> Option<usize> {
-        let stays = origin == self.terms.marker.origin || self.terms.cut.origin(origin).is_some();
+        let stays =
+            origin == self.parameters.marker.origin || self.parameters.cut.origin(origin).is_some();
         if stays { None } else { self.tags().binary_search(&tag(origin)).ok() }
     }
 
@@ -221,7 +223,7 @@ impl Fold {
     }
 
     pub(crate) fn floor(&self) -> Lamport {
-        Lamport(self.terms.marker.seq)
+        Lamport(self.parameters.marker.seq)
     }
 
     /// Whether this fold or an earlier one dropped an origin or a marker.
@@ -231,8 +233,8 @@ impl Fold {
 
     /// Whether this fold is later than `held` in the same cluster's history. That includes a vector with an abandoned
     /// fold, which only its leader applied before it became unreachable.
-    pub(crate) fn succeeds(&self, held: &VersionVector) -> bool {
-        let is_known = |origin| self.drops(origin) || self.terms.cut.origin(origin).is_some();
+    pub(crate) fn is_successor_of(&self, held: &VersionVector) -> bool {
+        let is_known = |origin| self.drops(origin) || self.parameters.cut.origin(origin).is_some();
         held.floor() < self.floor().0 && held.iter().any(|(origin, _)| is_known(origin))
     }
 
@@ -253,7 +255,7 @@ impl Fold {
     /// Whether the fold merges the dropped origins' counter cells and set additions. In strong mode it does not,
     /// because the voters must not differ.
     pub(crate) fn merges_cells(&self) -> bool {
-        !self.terms.epoch.is_strong()
+        !self.parameters.epoch.is_strong()
     }
 }
 
@@ -277,7 +279,7 @@ impl VersionVector {
     }
 
     /// Like [`Self::covers`], but a vector with a later fold covers any with an earlier one.
-    pub(crate) fn spans(&self, other: &Self) -> bool {
+    pub(crate) fn covers_across_folds(&self, other: &Self) -> bool {
         self.floor() > other.floor() || self.covers(other)
     }
 
@@ -313,21 +315,21 @@ mod tests {
     fn record(number: u64, last: Option<&Fold>) -> Vec<u8> {
         let mut dropped = vector(1_000 * number..1_000 * (number + 1));
         dropped.insert_all(Origin(1_000 * number), 7, 9);
-        let terms = Terms {
+        let parameters = FoldParameters {
             level: None,
             marker: marker(Lamport(10 * number), number as u32),
-            previous: last.map(|it| it.terms.marker),
+            previous: last.map(|it| it.parameters.marker),
             number,
             epoch: Epoch(0),
             cut: vector(0..3),
             dropped,
             kept: Vec::new(),
         };
-        Fold::encode(&terms, last)
+        Fold::encode(&parameters, last)
     }
 
     #[test]
-    fn a_record_knows_all_that_was_dropped_and_nothing_else() {
+    fn a_record_contains_exactly_the_dropped_origins() {
         let first = Fold::decode(&record(1, None).into()).unwrap();
         let second = Fold::decode(&record(2, Some(&first)).into()).unwrap();
         assert!((0..100_000).all(|it| second.drops(Origin(it)) == (1_000..3_000).contains(&it)));
@@ -337,13 +339,13 @@ mod tests {
         );
         assert_eq!([3, 4, 9, 10].map(|seq| held(1_000, seq)), [true, false, true, false]);
         let mut held = vector(5..9);
-        assert!(!second.succeeds(&held) && second.succeeds(&vector(5..1_001)));
-        assert!(second.succeeds(&vector(0..1)), "it left before the dropped origins began");
-        held.insert(first.terms.marker);
-        assert!(second.succeeds(&held) && !first.succeeds(&held));
+        assert!(!second.is_successor_of(&held) && second.is_successor_of(&vector(5..1_001)));
+        assert!(second.is_successor_of(&vector(0..1)), "it left before the dropped origins began");
+        held.insert(first.parameters.marker);
+        assert!(second.is_successor_of(&held) && !first.is_successor_of(&held));
         let mut abandoned = vector(0..1);
         abandoned.insert(marker(Lamport(15), 99));
-        assert!(second.succeeds(&abandoned) && !first.succeeds(&abandoned));
+        assert!(second.is_successor_of(&abandoned) && !first.is_successor_of(&abandoned));
     }
 
     #[test]
@@ -354,8 +356,9 @@ mod tests {
         first.strip(&mut held);
         assert_eq!((held.len(), held.dots()), (1, 4));
         let marker = marker(Lamport(20), 2);
-        let terms = Terms { marker, dropped: held.clone(), ..first.terms.clone() };
-        let second = Fold::decode(&Fold::encode(&terms, Some(&first)).into()).unwrap();
+        let parameters =
+            FoldParameters { marker, dropped: held.clone(), ..first.parameters.clone() };
+        let second = Fold::decode(&Fold::encode(&parameters, Some(&first)).into()).unwrap();
         second.strip(&mut held);
         assert!(held.is_empty() && second.holds(late) && !first.holds(late));
     }

@@ -11,27 +11,27 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     // The pattern and text after the last star. On a mismatch, matching resumes there, one byte further into the text.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
-        if let [b'*', behind @ ..] = pattern {
-            if behind.is_empty() {
+        if let [b'*', tail @ ..] = pattern {
+            if tail.is_empty() {
                 return true;
             }
-            pattern = behind;
-            retry = Some((behind, text));
+            pattern = tail;
+            retry = Some((tail, text));
             continue;
         }
         let step = match text {
             [] if pattern.is_empty() => return true,
             // The text is exhausted. Backtracking would leave even less of it.
             [] => return false,
-            [byte, text_behind @ ..] => {
-                one(pattern, *byte).map(|pattern_behind| (pattern_behind, text_behind))
+            [byte, text_tail @ ..] => {
+                match_element(pattern, *byte).map(|pattern_tail| (pattern_tail, text_tail))
             }
         };
         (pattern, text) = match (step, retry) {
-            (Some(further), _) => further,
-            (None, Some((behind, [_, later @ ..]))) => {
-                retry = Some((behind, later));
-                (behind, later)
+            (Some(advanced), _) => advanced,
+            (None, Some((tail, [_, later @ ..]))) => {
+                retry = Some((tail, later));
+                (tail, later)
             }
             (None, _) => return false,
         };
@@ -39,15 +39,15 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Returns the rest of `pattern` if its first element, which is not a star, matches `byte`.
-fn one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
-    let (matched, behind) = match pattern {
+fn match_element(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+    let (matched, tail) = match pattern {
         [] => return None,
-        [b'?', behind @ ..] => (true, behind),
+        [b'?', tail @ ..] => (true, tail),
         [b'[', class @ ..] => self::class(class, byte),
-        [b'\\', escaped, behind @ ..] => (*escaped == byte, behind),
-        [literal, behind @ ..] => (*literal == byte, behind),
+        [b'\\', escaped, tail @ ..] => (*escaped == byte, tail),
+        [literal, tail @ ..] => (*literal == byte, tail),
     };
-    matched.then_some(behind)
+    matched.then_some(tail)
 }
 
 /// Returns whether a character class matches `byte`, and the pattern after the class. `class` starts after the opening
@@ -57,20 +57,20 @@ fn class(class: &[u8], byte: u8) -> (bool, &[u8]) {
         [b'^', rest @ ..] => (true, rest),
         rest => (false, rest),
     };
-    let mut held = false;
+    let mut matched = false;
     loop {
-        let (hit, behind) = match rest {
-            [] => return (held != negated, rest),
-            [b'\\', escaped, behind @ ..] => (*escaped == byte, behind),
-            [b']', behind @ ..] => return (held != negated, behind),
-            [first, b'-', last, behind @ ..] => {
+        let (hit, tail) = match rest {
+            [] => return (matched != negated, rest),
+            [b'\\', escaped, tail @ ..] => (*escaped == byte, tail),
+            [b']', tail @ ..] => return (matched != negated, tail),
+            [first, b'-', last, tail @ ..] => {
                 let (low, high) = (first.min(last), first.max(last));
-                ((*low..=*high).contains(&byte), behind)
+                ((*low..=*high).contains(&byte), tail)
             }
-            [literal, behind @ ..] => (*literal == byte, behind),
+            [literal, tail @ ..] => (*literal == byte, tail),
         };
-        held |= hit;
-        rest = behind;
+        matched |= hit;
+        rest = tail;
     }
 }
 
@@ -84,11 +84,11 @@ mod tests {
     fn matches_by_recursion(pattern: &[u8], text: &[u8]) -> bool {
         match pattern {
             [] => text.is_empty(),
-            [b'*', behind @ ..] => {
-                (0..=text.len()).any(|taken| matches_by_recursion(behind, &text[taken..]))
+            [b'*', tail @ ..] => {
+                (0..=text.len()).any(|taken| matches_by_recursion(tail, &text[taken..]))
             }
             _ => text.split_first().is_some_and(|(byte, text)| {
-                one(pattern, *byte).is_some_and(|behind| matches_by_recursion(behind, text))
+                match_element(pattern, *byte).is_some_and(|tail| matches_by_recursion(tail, text))
             }),
         }
     }

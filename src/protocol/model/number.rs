@@ -16,7 +16,7 @@ const HEXADECIMAL_BYTES_MAX: usize = 64;
 
 /// Why two numbers cannot be added.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum NoSum {
+pub(crate) enum FloatSumError {
     /// An operand is not a valid float.
     NotFloat,
     /// The sum is not finite.
@@ -26,25 +26,25 @@ pub(crate) enum NoSum {
 /// Parses an integer as strictly as Redis does: no spaces, plus sign or leading zeros.
 pub fn integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
-    let plain = match digits {
+    let is_canonical = match digits {
         [b'0'] => bytes.len() == 1,
         [b'1'..=b'9', rest @ ..] => digits.len() <= 19 && rest.iter().all(u8::is_ascii_digit),
         _ => false,
     };
-    if !plain { None } else { std::str::from_utf8(bytes).ok()?.parse().ok() }
+    if !is_canonical { None } else { std::str::from_utf8(bytes).ok()?.parse().ok() }
 }
 
 /// Returns the value that clients see for a counter whose increments from all nodes total `sum`. It saturates at 64
 /// bits.
-pub(crate) fn count_shown(sum: i128) -> i64 {
+pub(crate) fn clamp_counter(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
 /// Parses a float, including a literal infinity. Rejects NaN and numbers that overflow.
 pub fn float(bytes: &[u8]) -> Option<f64> {
-    let number = nearest(bytes)?;
-    let too_great = number.is_infinite() && bytes.iter().any(u8::is_ascii_digit);
-    (!too_great).then_some(number)
+    let number = parse_nearest_float(bytes)?;
+    let overflows = number.is_infinite() && bytes.iter().any(u8::is_ascii_digit);
+    (!overflows).then_some(number)
 }
 
 /// Parses the score of a sorted set member. Like `float`, but also rejects a number that would underflow to zero.
@@ -56,17 +56,17 @@ pub fn exact_score(bytes: &[u8]) -> Option<f64> {
 
 /// Parses a bound of a score range. Overflow gives infinity, and underflow or an empty string gives zero.
 pub fn range_end(bytes: &[u8]) -> Option<f64> {
-    if bytes.is_empty() { Some(0.0) } else { nearest(bytes.trim_ascii_start()) }
+    if bytes.is_empty() { Some(0.0) } else { parse_nearest_float(bytes.trim_ascii_start()) }
 }
 
-fn nearest(bytes: &[u8]) -> Option<f64> {
+fn parse_nearest_float(bytes: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(bytes).ok()?;
-    let number = text.parse().ok().or_else(|| hexadecimal(text))?;
+    let number = text.parse().ok().or_else(|| parse_hexadecimal(text))?;
     (!number.is_nan()).then_some(number)
 }
 
 /// Parses a hexadecimal float in C syntax: `-0x1.8p3` is -12. Rejects one longer than `HEXADECIMAL_BYTES_MAX`.
-fn hexadecimal(text: &str) -> Option<f64> {
+fn parse_hexadecimal(text: &str) -> Option<f64> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -93,17 +93,17 @@ fn hexadecimal(text: &str) -> Option<f64> {
 
 /// Adds two numbers given as text. If both fit the fixed-point format, the sum is exact in decimal, as users expect and
 /// as a Redis with 128-bit floats computes it.
-pub(crate) fn sum(one: &[u8], other: &[u8]) -> Result<String, NoSum> {
+pub(crate) fn sum(one: &[u8], other: &[u8]) -> Result<String, FloatSumError> {
     let (first, second) = (float(one), float(other));
-    let (Some(first), Some(second)) = (first, second) else { return Err(NoSum::NotFloat) };
-    if let (Some(one), Some(other)) = (decimal(one), decimal(other)) {
+    let (Some(first), Some(second)) = (first, second) else { return Err(FloatSumError::NotFloat) };
+    if let (Some(one), Some(other)) = (parse_fixed_point(one), parse_fixed_point(other)) {
         let sum = one + other;
         let (sign, sum) = (if sum < 0 { "-" } else { "" }, sum.abs());
         let text = format!("{sign}{}.{:0FRACTION_DIGITS$}", sum / ONE, sum % ONE);
         return Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned());
     }
     let sum = first + second;
-    if sum.is_finite() { Ok(sum.to_string()) } else { Err(NoSum::NotFinite) }
+    if sum.is_finite() { Ok(sum.to_string()) } else { Err(FloatSumError::NotFinite) }
 }
 
 /// Formats a score as Redis does.
@@ -126,7 +126,7 @@ pub fn score(number: f64) -> String {
 
 /// Parses a decimal number into fixed point, rounded to `FRACTION_DIGITS`. Returns `None` if it has more than
 /// `WHOLE_DIGITS` before the point.
-fn decimal(bytes: &[u8]) -> Option<i128> {
+fn parse_fixed_point(bytes: &[u8]) -> Option<i128> {
     let (negative, bytes) = match bytes {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
@@ -138,11 +138,11 @@ fn decimal(bytes: &[u8]) -> Option<i128> {
     let mut parts = digits.splitn(2, |byte| *byte == b'.');
     let (whole, fraction) = (parts.next()?, parts.next().unwrap_or_default());
     // The power of ten of the first digit, in fixed-point units.
-    let first = i64::try_from(whole.len() + FRACTION_DIGITS).ok()? + i64::from(exponent) - 1;
+    let first_power = i64::try_from(whole.len() + FRACTION_DIGITS).ok()? + i64::from(exponent) - 1;
     let mut sum = 0;
     for (at, byte) in (0..).zip(whole.iter().chain(fraction)) {
         let digit = byte.checked_sub(b'0').filter(|digit| *digit <= 9)?;
-        sum += match first - at {
+        sum += match first_power - at {
             -1 => i128::from(digit >= 5),
             power if power < 0 || digit == 0 => 0,
             power if power < (WHOLE_DIGITS + FRACTION_DIGITS) as i64 => {
@@ -179,7 +179,7 @@ mod tests {
 
     /// Sums of short decimals are exact, others as exact as a float.
     #[test]
-    fn sums_are_what_people_expect() {
+    fn decimal_sums_are_exact() {
         let sum = |one: &str, other: &str| sum(one.as_bytes(), other.as_bytes());
         assert_eq!(sum("0.1", "0.2").unwrap(), "0.3");
         assert_eq!(sum("10.50", "0.1").unwrap(), "10.6");
@@ -190,9 +190,9 @@ mod tests {
         assert_eq!(sum("0", "1e-18").unwrap(), "0");
         assert_eq!(sum("1.5E+2", "-.5").unwrap(), "149.5");
         assert_eq!(sum("1e20", "1").unwrap(), "100000000000000000000");
-        assert_eq!(sum("x", "1"), Err(NoSum::NotFloat));
-        assert_eq!(sum("inf", "1"), Err(NoSum::NotFinite));
-        assert_eq!(sum("nan", "1"), Err(NoSum::NotFloat));
+        assert_eq!(sum("x", "1"), Err(FloatSumError::NotFloat));
+        assert_eq!(sum("inf", "1"), Err(FloatSumError::NotFinite));
+        assert_eq!(sum("nan", "1"), Err(FloatSumError::NotFloat));
     }
 
     /// Only a literal infinity parses as infinite. Overflow is an error.
@@ -210,15 +210,15 @@ mod tests {
             (Some(0.0), Some(1.0), None)
         );
         assert_eq!((float(b"0x0p2000"), float(b"0x1p-1074")), (Some(0.0), Some(5e-324)));
-        let sixteens = ["0x10", "-0x1.8p3", "+0X.8P-1", "0x", "0x1.", "0x1p", "0xg"];
-        let read = sixteens.map(|text| float(text.as_bytes()));
+        let hexadecimals = ["0x10", "-0x1.8p3", "+0X.8P-1", "0x", "0x1.", "0x1p", "0xg"];
+        let read = hexadecimals.map(|text| float(text.as_bytes()));
         let numbers = [Some(16.0), Some(-12.0), Some(0.25), None, Some(1.0), None, None];
         assert_eq!(read, numbers);
         assert_eq!((exact_score(b"0e5"), exact_score(b"1e-400")), (Some(0.0), None));
     }
 
     #[test]
-    fn ranges_are_cut() {
+    fn ranges_are_clamped_to_the_length() {
         assert_eq!(span(0, -1, 3), Some(0..3));
         assert_eq!(span(-100, 100, 3), Some(0..3));
         assert_eq!(span(1, 0, 3), None);

@@ -33,7 +33,7 @@ use super::id::Origin;
 use super::stamp::{Dot, Epoch, Lamport, Stamp};
 
 /// The most writes to preallocate for on the basis of the untrusted count: 60 KiB.
-const CLAIMED_MAX: usize = 512;
+const PREALLOCATED_WRITES_MAX: usize = 512;
 
 /// The most bytes that one message may decode to, as counted by [`Write::bytes`]. It is twice the longest write, and a
 /// delta chunk is not much longer than one such write. Without the limit, a small message could repeat a long key a
@@ -91,7 +91,7 @@ pub(crate) fn serialize<S: Serializer>(writes: &[Write], serializer: S) -> Resul
 pub(crate) fn deserialize<'a, D: Deserializer<'a>>(
     deserializer: D,
 ) -> Result<Vec<Write>, D::Error> {
-    let mut packed = Packed::new(<&Bytes>::deserialize(deserializer)?);
+    let mut packed = Unpacker::new(<&Bytes>::deserialize(deserializer)?);
     packed.writes().ok_or_else(|| D::Error::custom("invalid packed writes"))
 }
 
@@ -127,32 +127,32 @@ impl Packer {
         }
     }
 
-    fn write<'a>(&mut self, write: &'a Write, expected: Expected, last: &mut Option<&'a Key>) {
+    fn write<'a>(&mut self, write: &'a Write, expected: Expected, last_key: &mut Option<&'a Key>) {
         let Stamp { epoch, lamport, origin } = write.stamp;
         let writer = (epoch, origin);
-        let names = expected.writer != Some(writer);
-        let known = if names { Expected::first(epoch, origin) } else { expected };
+        let is_new = expected.writer != Some(writer);
+        let base = if is_new { Expected::first(epoch, origin) } else { expected };
         let covers = write.covers > 0;
-        let many = write.cells.len() != 1;
+        let has_count = write.cells.len() != 1;
         let apart = flag(APART, write.apart);
-        self.0.push(flag(WRITER, names) | flag(COVERS, covers) | flag(COUNT, many) | apart);
-        if names {
+        self.0.push(flag(WRITER, is_new) | flag(COVERS, covers) | flag(COUNT, has_count) | apart);
+        if is_new {
             self.number(epoch.0.into());
             self.0.extend(origin.0.to_le_bytes());
         }
-        self.number(lamport.0.wrapping_sub(known.lamport));
-        self.number(write.seq.wrapping_sub(known.seq));
+        self.number(lamport.0.wrapping_sub(base.lamport));
+        self.number(write.seq.wrapping_sub(base.seq));
         if covers {
             self.number(write.covers.into());
         }
-        if many {
+        if has_count {
             self.number(write.cells.len() as u64);
         }
         for CellWrite { key, field, content, seen } in &write.cells {
-            let (names, value) = (last.replace(key) != Some(key), content.value());
+            let (is_new, value) = (last_key.replace(key) != Some(key), content.value());
             let has_seen = !seen.entries().is_empty();
-            self.0.push(flag(KEY, names) | flag(VALUE, value.is_some()) | flag(SEEN, has_seen));
-            if names {
+            self.0.push(flag(KEY, is_new) | flag(VALUE, value.is_some()) | flag(SEEN, has_seen));
+            if is_new {
                 self.string(key);
             }
             self.string(field.as_bytes());
@@ -167,15 +167,15 @@ impl Packer {
 }
 
 /// A decoder: the remaining input, and how many more bytes of writes it may decode to.
-pub(in crate::protocol) struct Packed<'a> {
+pub(in crate::protocol) struct Unpacker<'a> {
     rest: &'a [u8],
-    left: usize,
+    budget: usize,
 }
 
-impl<'a> Packed<'a> {
+impl<'a> Unpacker<'a> {
     #[inline]
     pub(in crate::protocol) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, left: UNPACKED_BYTES_MAX }
+        Self { rest: bytes, budget: UNPACKED_BYTES_MAX }
     }
 
     /// How many bytes are left.
@@ -234,13 +234,14 @@ impl<'a> Packed<'a> {
         for _ in 0..self.number()? {
             dots.push(Dot { origin: self.origin()?, seq: self.number()? });
         }
-        Seen::of(dots)
+        Seen::from_entries(dots)
     }
 
     /// Decodes all writes. Returns `None` if the input is malformed.
     fn writes(&mut self) -> Option<Vec<Write>> {
         let count = self.number()?;
-        let mut writes = Vec::with_capacity(CLAIMED_MAX.min(usize::try_from(count).ok()?));
+        let mut writes =
+            Vec::with_capacity(PREALLOCATED_WRITES_MAX.min(usize::try_from(count).ok()?));
         let (mut expected, mut key) = (Expected::default(), None);
         for _ in 0..count {
             let write = self.write(expected, &mut key)?;
@@ -251,37 +252,37 @@ impl<'a> Packed<'a> {
     }
 
     fn write(&mut self, mut expected: Expected, key: &mut Option<Key>) -> Option<Write> {
-        self.left = self.left.checked_sub(WRITE_OVERHEAD_BYTES)?;
-        let told = self.byte()?;
-        if told & WRITER != 0 {
+        self.budget = self.budget.checked_sub(WRITE_OVERHEAD_BYTES)?;
+        let flags = self.byte()?;
+        if flags & WRITER != 0 {
             let epoch = Epoch(self.number()?.try_into().ok()?);
             expected = Expected::first(epoch, self.origin()?);
         }
         let (epoch, origin) = expected.writer?;
         let lamport = Lamport(expected.lamport.wrapping_add(self.number()?));
         let seq = expected.seq.wrapping_add(self.number()?);
-        let covers = if told & COVERS == 0 { 0 } else { self.number()?.try_into().ok()? };
-        let count = if told & COUNT == 0 { 1 } else { self.number()? };
+        let covers = if flags & COVERS == 0 { 0 } else { self.number()?.try_into().ok()? };
+        let count = if flags & COUNT == 0 { 1 } else { self.number()? };
         let cells = match count {
             1 => Cells::from_buf([self.cell(key)?]),
             _ => (0..count).map(|_| self.cell(key)).collect::<Option<_>>()?,
         };
-        let apart = told & APART != 0;
+        let apart = flags & APART != 0;
         Some(Write { stamp: Stamp { epoch, lamport, origin }, seq, cells, covers, apart })
     }
 
     #[inline(always)]
-    fn cell(&mut self, last: &mut Option<Key>) -> Option<CellWrite> {
-        let told = self.byte()?;
-        if told & KEY != 0 {
-            *last = Some(self.string()?.into());
+    fn cell(&mut self, last_key: &mut Option<Key>) -> Option<CellWrite> {
+        let flags = self.byte()?;
+        if flags & KEY != 0 {
+            *last_key = Some(self.string()?.into());
         }
-        let (key, field) = (last.clone()?, Field::new(self.string()?));
+        let (key, field) = (last_key.clone()?, Field::new(self.string()?));
         let content =
-            if told & VALUE == 0 { Content::Tombstone } else { Content::from(self.string()?) };
-        let seen = if told & SEEN == 0 { Seen::default() } else { self.seen()? };
+            if flags & VALUE == 0 { Content::Tombstone } else { Content::from(self.string()?) };
+        let seen = if flags & SEEN == 0 { Seen::default() } else { self.seen()? };
         let cell = CellWrite { key, field, content, seen };
-        self.left = self.left.checked_sub(cell.bytes())?;
+        self.budget = self.budget.checked_sub(cell.bytes())?;
         Some(cell)
     }
 }
@@ -312,7 +313,7 @@ mod tests {
 
     /// Each of consecutive writes to one key takes 6 bytes, besides its field, its value and any count of covered dots.
     #[test]
-    fn what_follows_is_not_said_again() {
+    fn consecutive_writes_omit_repeated_parts() {
         let origin = u64::MAX / 3;
         let row = |count: u64| {
             (0..count).map(|n| write(0, (1 << 22) + n, origin, 3 * (1 << 20) + 3 * n, vec![cell()]))
@@ -348,7 +349,7 @@ mod tests {
     proptest! {
         /// Any writes round-trip, whatever their counters.
         #[test]
-        fn writes_come_back(writes in proptest::collection::vec((
+        fn writes_round_trip(writes in proptest::collection::vec((
             0u32..2, number(), 0u64..3, number(), proptest::collection::vec(any_cell(), 0..3),
         ), 0..12)) {
             let writes = writes.into_iter().map(|(epoch, lamport, origin, seq, cells)| {
@@ -361,7 +362,7 @@ mod tests {
 
         /// Arbitrary bytes decode to writes or to an error, without a panic.
         #[test]
-        fn noise_is_survived(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let bytes = rmp_serde::to_vec(Bytes::new(&bytes)).unwrap();
             if let Ok(Message(writes)) = rmp_serde::from_slice::<Message>(&bytes) {
                 prop_assert!(writes.len() <= bytes.len());
@@ -369,7 +370,7 @@ mod tests {
         }
 
         #[test]
-        fn half_of_them_is_refused(cells in proptest::collection::vec(any_cell(), 1..3), at: u16) {
+        fn truncated_or_padded_input_is_refused(cells in proptest::collection::vec(any_cell(), 1..3), at: u16) {
             let mut packer = Packer(Vec::new());
             packer.number(2);
             let (first, mut key) = (write(1, 7, 2, 5, cells), None);
@@ -377,17 +378,17 @@ mod tests {
             packer.write(&first, Expected::after(&first), &mut key);
             let whole = &packer.0;
             let cut = usize::from(at) % whole.len();
-            prop_assert_eq!(Packed::new(whole).writes().map(|writes| writes.len()), Some(2));
-            prop_assert_eq!(Packed::new(&whole[..cut]).writes(), None);
-            prop_assert_eq!(Packed::new(&[whole, &[0][..]].concat()).writes(), None);
+            prop_assert_eq!(Unpacker::new(whole).writes().map(|writes| writes.len()), Some(2));
+            prop_assert_eq!(Unpacker::new(&whole[..cut]).writes(), None);
+            prop_assert_eq!(Unpacker::new(&[whole, &[0][..]].concat()).writes(), None);
         }
     }
 
     /// Rejects a reference to a previous writer or key where there is none, a huge count of writes, and an overlong
     /// number.
     #[test]
-    fn what_cannot_be_is_refused() {
-        let refused = |bytes: &[u8]| Packed::new(bytes).writes().is_none();
+    fn malformed_input_is_refused() {
+        let refused = |bytes: &[u8]| Unpacker::new(bytes).writes().is_none();
         let writer = [WRITER, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
         assert!(!refused(&[&[1], &writer[..], &[KEY, 1, b'k', 0]].concat()));
         assert!(refused(&[&[1], &writer[..], &[0, 0]].concat()));
@@ -398,7 +399,7 @@ mod tests {
 
     /// A long key that is sent once must not fill memory through writes that repeat it.
     #[test]
-    fn what_would_come_to_too_much_is_refused() {
+    fn input_that_expands_beyond_the_limit_is_refused() {
         let key = Key::from(&vec![7; 64 * 1024][..]);
         let tombstone = CellWrite { key, content: Content::Tombstone, ..cell() };
         let writes = |count| vec![write(0, 9, 1, 3, vec![tombstone.clone()]); count];

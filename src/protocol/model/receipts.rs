@@ -43,7 +43,7 @@ impl Receipts {
     }
 
     /// Records the dots that a shard's vector has gained since the last call.
-    pub(crate) fn note(&mut self, shard: ShardId, vector: &VersionVector, at: Duration) {
+    pub(crate) fn record(&mut self, shard: ShardId, vector: &VersionVector, at: Duration) {
         for (origin, ranges) in vector.minus(self.known.entry(shard).or_default()) {
             for (first, last) in ranges {
                 self.push(Entry { shard, origin, first, last, at });
@@ -76,7 +76,7 @@ impl Receipts {
         known.insert_all(entry.origin, entry.first, entry.last);
         if self.entries.len() == self.entries_max {
             while self.resolution < RESOLUTION_MAX {
-                self.join();
+                self.coalesce();
                 if self.entries.len() <= self.entries_max / 2 {
                     break;
                 }
@@ -89,16 +89,16 @@ impl Receipts {
     }
 
     /// Merges adjacent ranges that arrived in the same interval of the resolution.
-    fn join(&mut self) {
+    fn coalesce(&mut self) {
         self.sort();
         let resolution = self.resolution.as_nanos();
         let group = |it: &Entry| (it.shard, it.origin, it.at.as_nanos() / resolution);
         self.entries.dedup_by(|next, kept| {
-            let joins = group(next) == group(kept) && next.first - 1 == kept.last;
-            if joins {
+            let merges = group(next) == group(kept) && next.first - 1 == kept.last;
+            if merges {
                 (kept.last, kept.at) = (next.last, kept.at.max(next.at));
             }
-            joins
+            merges
         });
     }
 
@@ -122,10 +122,10 @@ mod tests {
     fn a_dot_has_the_time_at_which_the_vector_first_contained_it() {
         let (mut receipts, mut vector) = (Receipts::new(100), VersionVector::default());
         vector.insert(dot(3));
-        receipts.note(SHARD, &vector, Duration::from_secs(1));
-        receipts.note(SHARD, &VersionVector::default(), Duration::from_secs(2));
+        receipts.record(SHARD, &vector, Duration::from_secs(1));
+        receipts.record(SHARD, &VersionVector::default(), Duration::from_secs(2));
         vector.insert_all(Origin(1), 1, 4);
-        receipts.note(SHARD, &vector, Duration::from_secs(3));
+        receipts.record(SHARD, &vector, Duration::from_secs(3));
         receipts.add(ShardId(1), dot(2), Duration::from_secs(4));
         receipts.add(ShardId(1), dot(2), Duration::from_secs(5));
         let time = receipts.times();

@@ -73,7 +73,7 @@ pub(crate) enum Gap {
     #[error("its data directory was damaged, and no member has repaired it yet")]
     Damaged,
     #[error("it is empty, and has not synced with any of its peers")]
-    Unmet,
+    NeverSynced,
 }
 
 /// What a request needs of the data.

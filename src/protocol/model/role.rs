@@ -32,13 +32,13 @@
 //!
 //! Journals and messages contain these bytes, so a change to the table needs new versions of both.
 
-use super::cell::{CellWrite, Content, ENDS_MAX, Field, KEY_BYTES_MAX, Key};
+use super::cell::{CellWrite, Content, EXPIRED_UNTIL_MAX, Field, KEY_BYTES_MAX, Key};
 use super::id::Origin;
 use super::stamp::{Epoch, Lamport, Stamp};
 use super::time::WallTime;
 
 const DEADLINE: u8 = b'd';
-const END: u8 = b'e';
+const END_MARKER: u8 = b'e';
 const COUNT: u8 = b'c';
 const HASH: u8 = b'h';
 const SET: u8 = b's';
@@ -60,7 +60,7 @@ pub(crate) enum Role {
     /// Holds the key's deadline.
     Deadline,
     /// Marks that the key expired at a deadline. It never has a value.
-    End,
+    EndMarker,
     /// Holds one origin's increments to the number in the string.
     Count,
     /// Is a field of a hash.
@@ -80,7 +80,7 @@ pub(crate) const ROLES: usize = 8;
 
 /// The position of a list element.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Place {
+pub(crate) struct ListPosition {
     /// Orders successive pushes.
     pub(crate) number: i64,
     /// The origin that pushed the element. It orders concurrent pushes.
@@ -95,7 +95,9 @@ impl Role {
     pub(crate) fn of(field: &[u8]) -> Self {
         match (field.first(), field.len()) {
             (Some(&DEADLINE), 1) => Self::Deadline,
-            (Some(&END), 9) if end(field) <= ENDS_MAX => Self::End,
+            (Some(&END_MARKER), 9) if end_marker_deadline(field) <= EXPIRED_UNTIL_MAX => {
+                Self::EndMarker
+            }
             (Some(&COUNT), 9) => Self::Count,
             (Some(&HASH), _) => Self::Hash,
             (Some(&SET), _) if member(field).is_some() => Self::Set,
@@ -111,10 +113,10 @@ impl Role {
     }
 
     /// Returns the first byte of this role's fields.
-    fn first(self) -> u8 {
+    fn prefix_byte(self) -> u8 {
         match self {
             Self::Deadline => DEADLINE,
-            Self::End => END,
+            Self::EndMarker => END_MARKER,
             Self::Count => COUNT,
             Self::Hash => HASH,
             Self::Set => SET,
@@ -126,7 +128,7 @@ impl Role {
 
     /// Returns the inclusive lower and exclusive upper bound of this role's fields.
     pub(crate) fn range(self) -> ([u8; 1], [u8; 1]) {
-        ([self.first()], [self.first() + 1])
+        ([self.prefix_byte()], [self.prefix_byte() + 1])
     }
 }
 
@@ -134,22 +136,22 @@ impl Role {
 const SHORT_BYTES: usize = 64;
 
 /// A field name built for a lookup, which avoids allocating a `Field`.
-pub(crate) struct Sought {
+pub(crate) struct FieldNameBuf {
     short: [u8; SHORT_BYTES],
     bytes: usize,
     long: Vec<u8>,
 }
 
-impl Sought {
+impl FieldNameBuf {
     #[inline(always)]
     fn joined<const N: usize>(role: u8, parts: [&[u8]; N]) -> Self {
         let bytes = 1 + parts.iter().map(|part| part.len()).sum::<usize>();
-        let mut sought = Self { short: [0; SHORT_BYTES], bytes, long: Vec::new() };
-        let name = match sought.short.get_mut(..bytes) {
+        let mut buffer = Self { short: [0; SHORT_BYTES], bytes, long: Vec::new() };
+        let name = match buffer.short.get_mut(..bytes) {
             Some(name) => name,
             None => {
-                sought.long.resize(bytes, 0);
-                &mut sought.long[..]
+                buffer.long.resize(bytes, 0);
+                &mut buffer.long[..]
             }
         };
         name[0] = role;
@@ -158,7 +160,7 @@ impl Sought {
             name[at..at + part.len()].copy_from_slice(part);
             at += part.len();
         }
-        sought
+        buffer
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {
@@ -171,7 +173,7 @@ impl Sought {
 }
 
 fn joined<const N: usize>(role: u8, parts: [&[u8]; N]) -> Field {
-    Sought::joined(role, parts).field()
+    FieldNameBuf::joined(role, parts).field()
 }
 
 /// The name of the field with the deadline.
@@ -183,25 +185,26 @@ pub(crate) fn deadline_field() -> Field {
 }
 
 /// The deadline of a *blank* end marker, which covers nothing. It only records when its key was recreated.
-pub(crate) const BLANK_END: WallTime = WallTime(0);
+pub(crate) const BLANK_END_DEADLINE: WallTime = WallTime(0);
 
 /// Whether a write to this field of a client's key removes all the key's cells that its writer held.
-pub(crate) fn empties(field: &Field) -> bool {
-    field.is_whole_key() || Role::of(field.as_bytes()) == Role::End
+pub(crate) fn clears_held_cells(field: &Field) -> bool {
+    field.is_whole_key() || Role::of(field.as_bytes()) == Role::EndMarker
 }
 
 /// Whether a write to this field clears the key, including older cells that its writer did not hold.
-pub(crate) fn begins(field: &Field) -> bool {
-    field.is_whole_key() || empties(field) && end(field) != BLANK_END
+pub(crate) fn covers_older_cells(field: &Field) -> bool {
+    field.is_whole_key()
+        || clears_held_cells(field) && end_marker_deadline(field) != BLANK_END_DEADLINE
 }
 
 /// Returns the field of the end marker for this deadline.
-pub(crate) fn end_field(at: WallTime) -> Field {
-    joined(END, [&at.0.to_be_bytes()])
+pub(crate) fn end_marker_field(at: WallTime) -> Field {
+    joined(END_MARKER, [&at.0.to_be_bytes()])
 }
 
 /// Returns the deadline in an end marker's field.
-pub(crate) fn end(field: &[u8]) -> WallTime {
+pub(crate) fn end_marker_deadline(field: &[u8]) -> WallTime {
     let at = field.get(1..).and_then(|at| at.try_into().ok());
     WallTime(at.map_or(0, u64::from_be_bytes))
 }
@@ -239,8 +242,8 @@ pub(crate) fn hash_field(name: &[u8]) -> Field {
 }
 
 /// Like `hash_field`, for a lookup.
-pub(crate) fn hash_name(name: &[u8]) -> Sought {
-    Sought::joined(HASH, [name])
+pub(crate) fn hash_name(name: &[u8]) -> FieldNameBuf {
+    FieldNameBuf::joined(HASH, [name])
 }
 
 /// Returns the field of a sorted set's member.
@@ -249,8 +252,8 @@ pub(crate) fn sorted_field(member: &[u8]) -> Field {
 }
 
 /// Like `sorted_field`, for a lookup.
-pub(crate) fn sorted_name(member: &[u8]) -> Sought {
-    Sought::joined(SORTED, [member])
+pub(crate) fn sorted_name(member: &[u8]) -> FieldNameBuf {
+    FieldNameBuf::joined(SORTED, [member])
 }
 
 /// The name in a field of a hash or a sorted set.
@@ -264,9 +267,9 @@ pub(crate) fn set_field(member: &[u8], origin: Origin) -> Field {
 }
 
 /// Like `set_field`, for a lookup.
-pub(crate) fn set_name(member: &[u8], origin: Origin) -> Sought {
+pub(crate) fn set_name(member: &[u8], origin: Origin) -> FieldNameBuf {
     let length = u16::try_from(member.len()).unwrap_or(u16::MAX);
-    Sought::joined(SET, [&length.to_be_bytes(), member, &origin.0.to_be_bytes()])
+    FieldNameBuf::joined(SET, [&length.to_be_bytes(), member, &origin.0.to_be_bytes()])
 }
 
 /// Returns the common prefix of a set member's fields. Each field is this prefix followed by an origin.
@@ -301,17 +304,17 @@ pub(crate) fn member(field: &[u8]) -> Option<(&[u8], Origin)> {
 }
 
 /// The field of an element of a list.
-pub(crate) fn list_field(place: Place) -> Field {
+pub(crate) fn list_field(place: ListPosition) -> Field {
     let number = (place.number as u64) ^ (1 << 63);
-    let Place { origin, index, .. } = place;
+    let ListPosition { origin, index, .. } = place;
     joined(LIST, [&number.to_be_bytes(), &origin.0.to_be_bytes(), &index.to_be_bytes()])
 }
 
 /// Decodes the position from a list element's field.
-pub(crate) fn place(field: &[u8]) -> Option<Place> {
+pub(crate) fn place(field: &[u8]) -> Option<ListPosition> {
     let (number, rest) = field.get(1..)?.split_first_chunk::<8>()?;
     let (origin, rest) = rest.split_first_chunk::<ORIGIN_BYTES>()?;
-    Some(Place {
+    Some(ListPosition {
         number: (u64::from_be_bytes(*number) ^ (1 << 63)) as i64,
         origin: Origin(u64::from_be_bytes(*origin)),
         index: u32::from_be_bytes(rest.try_into().ok()?),
@@ -329,14 +332,14 @@ pub(crate) fn deadline(value: &[u8]) -> u64 {
 }
 
 /// The size of a count's start stamp.
-const FROM_BYTES: usize = 20;
+const START_STAMP_BYTES: usize = 20;
 
 /// Encodes a count's sum and start stamp. Without a start stamp, the count starts at its cell's stamp.
 pub(crate) fn count_value(sum: i64, from: Option<Stamp>) -> Content {
-    let mut bytes = [0; 8 + FROM_BYTES];
-    let (own, rest) = bytes.split_at_mut(8);
-    own.copy_from_slice(&sum.to_be_bytes());
-    let Some(from) = from else { return Content::from(&*own) };
+    let mut bytes = [0; 8 + START_STAMP_BYTES];
+    let (sum_bytes, rest) = bytes.split_at_mut(8);
+    sum_bytes.copy_from_slice(&sum.to_be_bytes());
+    let Some(from) = from else { return Content::from(&*sum_bytes) };
     rest[..4].copy_from_slice(&from.epoch.0.to_be_bytes());
     rest[4..12].copy_from_slice(&from.lamport.0.to_be_bytes());
     rest[12..].copy_from_slice(&from.origin.0.to_be_bytes());
@@ -361,14 +364,14 @@ pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
 #[inline]
 pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
     match (role, content) {
-        (Role::Count, Content::Value(value)) => count_from(value, stamp),
+        (Role::Count, Content::Value(value)) => count_start(value, stamp),
         _ => stamp,
     }
 }
 
-/// Returns a count's start stamp, which is at most `own`, the stamp of its cell.
-pub(crate) fn count_from(value: &[u8], own: Stamp) -> Stamp {
-    let from = value.get(8..).filter(|rest| rest.len() == FROM_BYTES).and_then(|rest| {
+/// Returns a count's start stamp, which is at most `cell_stamp`, the stamp of its cell.
+pub(crate) fn count_start(value: &[u8], cell_stamp: Stamp) -> Stamp {
+    let from = value.get(8..).filter(|rest| rest.len() == START_STAMP_BYTES).and_then(|rest| {
         let (epoch, rest) = rest.split_first_chunk::<4>()?;
         let (lamport, rest) = rest.split_first_chunk::<8>()?;
         Some(Stamp {
@@ -377,11 +380,11 @@ pub(crate) fn count_from(value: &[u8], own: Stamp) -> Stamp {
             origin: Origin(u64::from_be_bytes(rest.try_into().ok()?)),
         })
     });
-    from.map_or(own, |from| from.min(own))
+    from.map_or(cell_stamp, |from| from.min(cell_stamp))
 }
 
 /// Makes a count start at the stamp of the write that carries it.
-pub(crate) fn count_from_now(cell: &mut CellWrite) {
+pub(crate) fn restart_count(cell: &mut CellWrite) {
     if let Some(value) = cell.content.value().filter(|_| is_count(cell)) {
         cell.content = count_value(count_sum(value), None);
     }
@@ -422,10 +425,10 @@ fn merged_stamp(content: &Content) -> Option<Stamp> {
     (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin: Origin((packed as u64) << 32) })
 }
 
-/// Returns the stamp of the last client increment to a count whose cell has the stamp `own`. A fold raises the cell's
+/// Returns the stamp of the last client increment to a count whose cell has the stamp `cell_stamp`. A fold raises the cell's
 /// stamp, but must not change which type of a key is visible.
-pub(crate) fn counted_at(content: &Content, own: Stamp) -> Stamp {
-    merged_stamp(content).filter(|it| it.lamport > Lamport(0)).unwrap_or(own)
+pub(crate) fn counted_at(content: &Content, cell_stamp: Stamp) -> Stamp {
+    merged_stamp(content).filter(|it| it.lamport > Lamport(0)).unwrap_or(cell_stamp)
 }
 
 /// Whether a value is a merged count, which holds the increments of several origins.
@@ -455,8 +458,8 @@ mod tests {
 
     /// Fields decode to what was encoded, and list fields sort numerically.
     #[test]
-    fn fields_say_what_they_are() {
-        let place = |number, index| Place { number, origin: Origin(7), index };
+    fn fields_round_trip_and_sort_numerically() {
+        let place = |number, index| ListPosition { number, origin: Origin(7), index };
         let numbers = [i64::MIN, -3, -1, 0, 1, 500, i64::MAX];
         let fields = numbers.map(|number| list_field(place(number, 2)));
         assert!(fields.is_sorted());
@@ -472,19 +475,19 @@ mod tests {
         assert_eq!(Role::of(hash_field(b"").as_bytes()), Role::Hash);
         assert_eq!(Role::of(deadline_field().as_bytes()), Role::Deadline);
         assert_eq!(Role::of(count_field(Origin(1)).as_bytes()), Role::Count);
-        let field = end_field(WallTime(1_700_000_000_000));
-        assert_eq!(Role::of(field.as_bytes()), Role::End);
-        assert_eq!(end(field.as_bytes()), WallTime(1_700_000_000_000));
+        let field = end_marker_field(WallTime(1_700_000_000_000));
+        assert_eq!(Role::of(field.as_bytes()), Role::EndMarker);
+        assert_eq!(end_marker_deadline(field.as_bytes()), WallTime(1_700_000_000_000));
     }
 
     #[test]
-    fn a_count_says_from_where_it_counts() {
+    fn a_counts_start_stamp_never_exceeds_its_cells_stamp() {
         let stamp =
             |lamport| Stamp { epoch: Epoch(1), lamport: Lamport(lamport), origin: Origin(2) };
         let count = count_value(-5, Some(stamp(8)));
         let value = count.value().unwrap();
-        assert_eq!((count_sum(value), count_from(value, stamp(9))), (-5, stamp(8)));
-        assert_eq!(count_from(value, stamp(7)), stamp(7));
-        assert_eq!(count_from(count_value(1, None).value().unwrap(), stamp(7)), stamp(7));
+        assert_eq!((count_sum(value), count_start(value, stamp(9))), (-5, stamp(8)));
+        assert_eq!(count_start(value, stamp(7)), stamp(7));
+        assert_eq!(count_start(count_value(1, None).value().unwrap(), stamp(7)), stamp(7));
     }
 }

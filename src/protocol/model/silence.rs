@@ -4,22 +4,22 @@
 use std::time::Duration;
 
 /// The shortest delay, which is twice a backup's shortest wait for the primary.
-pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(50);
+pub(crate) const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// Slow replies raise the wait up to this, a quarter of a request's timeout.
-const SILENCE_MAX: Duration = Duration::from_millis(1_250);
+const HEDGE_DELAY_MAX: Duration = Duration::from_millis(1_250);
 
 /// How long replies have recently taken. It rises at once and falls slowly.
 #[derive(Debug, Default)]
-pub(crate) struct Silence(Duration);
+pub(crate) struct HedgeDelay(Duration);
 
-impl Silence {
+impl HedgeDelay {
     pub(crate) fn observe(&mut self, waited: Duration) {
         self.0 = waited.max(self.0 * 7 / 8);
     }
 
     /// Returns the delay for a link with this round trip.
     pub(crate) fn limit(&self, round_trip: Duration) -> Duration {
-        (SILENCE_MIN + 4 * round_trip).max((2 * self.0).min(SILENCE_MAX))
+        (HEDGE_DELAY_MIN + 4 * round_trip).max((2 * self.0).min(HEDGE_DELAY_MAX))
     }
 }

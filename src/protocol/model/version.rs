@@ -388,30 +388,30 @@ impl VersionVector {
         copy
     }
 
-    /// Splits the dots into vectors of at most `ranges_max` ranges, and calls `take` with each.
-    pub(crate) fn pieces(&self, ranges_max: usize, mut take: impl FnMut(&Self)) {
+    /// Splits the dots into vectors of at most `ranges_max` ranges, and calls `on_piece` with each.
+    pub(crate) fn for_each_piece(&self, ranges_max: usize, mut on_piece: impl FnMut(&Self)) {
         let mut piece = Self::default();
         for (origin, held) in &self.origins {
             let mut rest = held.ranges();
             while !rest.is_empty() {
                 let room = (ranges_max - piece.ranges).min(rest.len());
-                let (now, later) = rest.split_at(room);
-                piece.ranges += now.len();
-                piece.origins.insert(*origin, Intervals { ranges: now.to_vec().into() });
-                rest = later;
+                let (head, tail) = rest.split_at(room);
+                piece.ranges += head.len();
+                piece.origins.insert(*origin, Intervals { ranges: head.to_vec().into() });
+                rest = tail;
                 if piece.ranges == ranges_max {
-                    take(&std::mem::take(&mut piece));
+                    on_piece(&std::mem::take(&mut piece));
                 }
             }
         }
         if !piece.is_empty() {
-            take(&piece);
+            on_piece(&piece);
         }
     }
 
     /// How many origins there would be after merging `other`.
     pub fn len_with(&self, other: &Self) -> usize {
-        self.len() + other.beside(self).filter(|(_, _, ours)| ours.is_empty()).count()
+        self.len() + other.zip_by_origin(self).filter(|(_, _, ours)| ours.is_empty()).count()
     }
 
     /// Adds everything in `other`, in one pass over both.
@@ -437,8 +437,9 @@ impl VersionVector {
 
     /// The dots in both.
     pub fn intersection(&self, other: &Self) -> Self {
-        let both =
-            self.beside(other).map(|(origin, ours, theirs)| (origin, ours.intersection(theirs)));
+        let both = self
+            .zip_by_origin(other)
+            .map(|(origin, ours, theirs)| (origin, ours.intersection(theirs)));
         let origins: BTreeMap<_, _> = both.filter(|(_, both)| !both.is_empty()).collect();
         let ranges = origins.values().map(|both| both.ranges.len()).sum();
         Self { origins, ranges }
@@ -446,12 +447,13 @@ impl VersionVector {
 
     /// Whether every dot of `other` is held here.
     pub fn covers(&self, other: &Self) -> bool {
-        other.beside(self).all(|(_, theirs, ours)| theirs.minus(ours).is_empty())
+        other.zip_by_origin(self).all(|(_, theirs, ours)| theirs.minus(ours).is_empty())
     }
 
     /// The dots of `self` that `other` lacks, as ranges per origin, in ascending order.
     pub fn minus(&self, other: &Self) -> Vec<(Origin, Vec<(u64, u64)>)> {
-        let lacking = self.beside(other).map(|(origin, ours, theirs)| (origin, ours.minus(theirs)));
+        let lacking =
+            self.zip_by_origin(other).map(|(origin, ours, theirs)| (origin, ours.minus(theirs)));
         lacking.filter(|(_, ranges)| !ranges.is_empty()).collect()
     }
 
@@ -467,16 +469,16 @@ impl VersionVector {
 
     /// Iterates over this vector's origins, with the intervals that `self` and `other` hold of each, in one pass over
     /// both.
-    fn beside<'a>(
+    fn zip_by_origin<'a>(
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (Origin, &'a Intervals, &'a Intervals)> {
-        static NOTHING: Intervals = Intervals { ranges: Ranges::Many(Vec::new()) };
+        static EMPTY: Intervals = Intervals { ranges: Ranges::Many(Vec::new()) };
         let mut others = other.origins.iter().peekable();
         self.origins.iter().map(move |(origin, ours)| {
             while others.next_if(|(other, _)| *other < origin).is_some() {}
             let theirs = others.next_if(|(other, _)| *other == origin);
-            (*origin, ours, theirs.map_or(&NOTHING, |(_, theirs)| theirs))
+            (*origin, ours, theirs.map_or(&EMPTY, |(_, theirs)| theirs))
         })
     }
 }
@@ -618,12 +620,12 @@ mod tests {
 
         /// A single range is stored inline, whichever operation produced the vector.
         #[test]
-        fn one_range_is_kept_in_place(ours in dots(), theirs in dots()) {
+        fn a_single_range_is_stored_inline(ours in dots(), theirs in dots()) {
             let (ours, theirs) = (vector(&ours), vector(&theirs));
             let mut merged = ours.clone();
             merged.merge(&theirs);
             let mut all = vec![ours.intersection(&theirs), ours.without(&theirs), merged];
-            ours.pieces(2, |piece| all.push(piece.clone()));
+            ours.for_each_piece(2, |piece| all.push(piece.clone()));
             let bytes = rmp_serde::to_vec(&ours).unwrap();
             all.extend([rmp_serde::from_slice(&bytes).unwrap(), ours]);
             for held in all.iter().flat_map(|vector| vector.origins.values()) {
@@ -657,7 +659,7 @@ mod tests {
             let whole = vector(&dots);
             let mut merged = VersionVector::default();
             let mut count = 0;
-            whole.pieces(ranges_max, |piece| {
+            whole.for_each_piece(ranges_max, |piece| {
                 assert!((1..=ranges_max).contains(&piece.ranges()));
                 let ranges = piece.iter().map(|(_, held)| held.ranges().len());
                 assert_eq!(piece.ranges(), ranges.sum::<usize>());
@@ -670,7 +672,7 @@ mod tests {
         }
 
         #[test]
-        fn a_vector_survives_the_wire(ours in numbers(), theirs in numbers()) {
+        fn a_vector_round_trips(ours in numbers(), theirs in numbers()) {
             let mut vector = VersionVector::default();
             for (origin, held) in [(1, &ours), (u64::MAX, &theirs)] {
                 for seq in held {

@@ -90,7 +90,8 @@ impl Shard {
         if !self.strong.generations().is_same(peer) {
             self.gossip.close(&mut self.state, peer, output);
             // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
-            let is_stale = self.state.fold().is_some_and(|it| it.succeeds(&handshake.digest.0));
+            let is_stale =
+                self.state.fold().is_some_and(|it| it.is_successor_of(&handshake.digest.0));
             if self.gossip.suspend(&mut self.state, peer, is_stale, output) || handshake.asks {
                 self.handshake(now, peer, false, output);
             }
@@ -196,7 +197,7 @@ impl Shard {
             let opened = self.ledger().opened.as_ref().map(|it| it.epoch);
             let fold = self.state.store().fold_record(handshake.digest.0.marker());
             if let Some(fold) =
-                fold.filter(|it| Some(it.terms.epoch) >= opened && can_apply(&self.state, it))
+                fold.filter(|it| Some(it.parameters.epoch) >= opened && can_apply(&self.state, it))
             {
                 self.apply_fold(now, fold, Some(peer), output);
                 handshake.asks = true;

@@ -211,7 +211,10 @@ impl Shard {
         self.wire_level() >= LEVEL_0_3
             && self.roster.awaited().all(|(node, _)| node >= own && self.is_open_to(node))
             && !self.peers().any(|peer| has_left(peer) || self.fills_itself(peer))
-            && ledger.opened.as_ref().is_none_or(|it| self.state.vector().spans(&it.base.0))
+            && ledger
+                .opened
+                .as_ref()
+                .is_none_or(|it| self.state.vector().covers_across_folds(&it.base.0))
             && ledger.is_ready(self.state.vector())
             && self.state.may(Duty::Upkeep)
             && !(self.roster.is_leaving() || self.gossip.source().is_some())

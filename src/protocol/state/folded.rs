@@ -68,7 +68,7 @@ impl Replicated {
         #[cfg(test)]
         let keeps_records = keeps_records && !self.is_careless(super::Careless::LosesMerges);
         let mut marker = VersionVector::default();
-        marker.insert(fold.terms.marker);
+        marker.insert(fold.parameters.marker);
         output.append.hold();
         if fold.merges_cells() {
             self.store.merge_dropped(&fold, |stamp, seq, cell| {
@@ -79,7 +79,7 @@ impl Replicated {
             });
         }
         self.hold_exactly(&marker, output);
-        marker.merge(&fold.terms.cut);
+        marker.merge(&fold.parameters.cut);
         self.advance_horizon(&marker, output);
         output.append.release();
         self.nothing_is_durable();

@@ -31,7 +31,7 @@ impl Replicated {
             self.reserve_stamps(output);
             output.append.awaited = true;
         }
-        self.counters.writes_local += write.requests() as u64;
+        self.counters.writes_local += write.request_count() as u64;
     }
 
     /// The dot of this origin's latest cell; its number is 0 before the first.

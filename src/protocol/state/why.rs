@@ -105,12 +105,14 @@ pub struct Why {
 /// cells match except the deadline and the end markers.
 fn is_named(field: &Field, name: Option<&[u8]>) -> bool {
     let bytes = field.as_bytes();
-    let Some(name) = name else { return !matches!(Role::of(bytes), Role::Deadline | Role::End) };
+    let Some(name) = name else {
+        return !matches!(Role::of(bytes), Role::Deadline | Role::EndMarker);
+    };
     field.is_whole_key()
         || match Role::of(bytes) {
             Role::Hash | Role::Sorted => role::name(bytes) == name,
             Role::Set => role::member(bytes).is_some_and(|(member, _)| member == name),
-            Role::Deadline | Role::End | Role::Count | Role::List | Role::Other => false,
+            Role::Deadline | Role::EndMarker | Role::Count | Role::List | Role::Other => false,
         }
 }
 

@@ -70,7 +70,7 @@ impl Claim {
     /// Whether every watermark of this claim is at least as far as in `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.judged >= other.judged
-            && self.held.spans(&other.held)
+            && self.held.covers_across_folds(&other.held)
             && self.purgeable.covers(&other.purgeable)
             && self.agreed.covers(&other.agreed)
     }
@@ -93,7 +93,7 @@ impl Purgeable {
 
     /// Whether this set includes all keys of `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        self.until >= other.until && self.dots.spans(&other.dots)
+        self.until >= other.until && self.dots.covers_across_folds(&other.dots)
     }
 
     /// Extends this set by `other`, unless `other` has a much earlier time. That means that a clock was set back, so

@@ -3,7 +3,7 @@
 //! The first write to an expired key includes an end marker, whose field holds the deadline (`role`). Several peers may
 //! recreate the key concurrently, and all their writes must survive. So a marker covers older cells, as a deletion of
 //! the whole key does, but spares writes that were made after the key was recreated. To tell them apart, each write
-//! carries the time of the last recreation that its writer had seen ([`Seen::ends`]).
+//! carries the time of the last recreation that its writer had seen ([`Seen::expired_until`]).
 //!
 //! Invariant: the surviving cells do not depend on the order of arrival. A cell may therefore be dropped only in favor
 //! of a cell that covers at least as much.
@@ -23,7 +23,7 @@
 //! Markers are collected like tombstones. They are no longer needed then, because all further writes have greater
 //! stamps.
 //!
-//! [`Seen::ends`]: crate::protocol::model::cell::Seen::ends
+//! [`Seen::expired_until`]: crate::protocol::model::cell::Seen::ends
 
 use std::ops::Bound;
 
@@ -44,17 +44,17 @@ fn covers((end, stamp): (WallTime, Stamp), of_role: Role, field: &[u8], old: &Ce
 
 /// Whether a covered cell of this role must remain as a tombstone, because it may have beaten other writers' versions.
 pub(super) fn stays_as_deletion(of_role: Role) -> bool {
-    !matches!(of_role, Role::End | Role::Count | Role::Set | Role::List)
+    !matches!(of_role, Role::EndMarker | Role::Count | Role::Set | Role::List)
 }
 
 impl Fields {
     /// Iterates over the key's end markers, as (deadline, field, cell).
     pub(super) fn ends(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
-        let (from, to) = Role::End.range();
+        let (from, to) = Role::EndMarker.range();
         let range = || self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
-        let cells = (self.live(Role::End) > 0).then(range).unwrap_or_default();
-        let ends = cells.filter(|(field, _)| Role::of(field) == Role::End);
-        ends.map(|(field, cell)| (role::end(field), field, cell))
+        let cells = (self.live(Role::EndMarker) > 0).then(range).unwrap_or_default();
+        let ends = cells.filter(|(field, _)| Role::of(field) == Role::EndMarker);
+        ends.map(|(field, cell)| (role::end_marker_deadline(field), field, cell))
     }
 
     /// Turns a cell into a tombstone with the same stamp and dot.
@@ -72,8 +72,8 @@ impl Cell {
     /// Returns the time up to which this version's writer knew of the key's expiries.
     pub(super) fn knows_ends(&self, of_role: Role, field: &[u8]) -> WallTime {
         match of_role {
-            Role::End => role::end(field),
-            _ => self.seen().ends(),
+            Role::EndMarker => role::end_marker_deadline(field),
+            _ => self.seen().expired_until(),
         }
     }
 }
@@ -82,7 +82,7 @@ impl Entry {
     /// Whether the key has an end marker, which is rare.
     #[inline]
     pub(super) fn has_ends(&self) -> bool {
-        self.fields.as_ref().is_some_and(|fields| fields.live(Role::End) > 0)
+        self.fields.as_ref().is_some_and(|fields| fields.live(Role::EndMarker) > 0)
     }
 
     /// Iterates over the key's end markers.
@@ -122,12 +122,13 @@ impl Entry {
     /// Merges an end marker that no other cell covers. It competes with the stored version of its field, and if it
     /// wins, drops or tombstones the cells that it covers.
     pub(super) fn merge_end(&mut self, field: &Field, mut winner: Winner<'_>) -> Merged {
-        let end = (role::end(field), winner.new.stamp());
+        let end = (role::end_marker_deadline(field), winner.new.stamp());
         // No correct peer sends a value.
         winner.new.content = Content::Tombstone;
         let fields = self.fields.get_or_insert_default();
         if let Some(own) = fields.cells.get_mut(field)
-            && let Some(stays) = own.stays(&winner.new, Role::End, field, &winner.books.witness)
+            && let Some(stays) =
+                own.stays(&winner.new, Role::EndMarker, field, &winner.books.witness)
         {
             return stays;
         }
@@ -186,7 +187,7 @@ mod tests {
     use super::*;
     use crate::protocol::model::cell::{CellWrite, Seen};
     use crate::protocol::model::id::Origin;
-    use crate::protocol::model::role::Place;
+    use crate::protocol::model::role::ListPosition;
     use crate::protocol::model::stamp::{Epoch, Lamport};
     use crate::protocol::store::Store;
     use crate::protocol::store::tests::{filled, from_scratch};
@@ -206,13 +207,13 @@ mod tests {
             let (seq, lamport, knows) = last.entry(origin).or_default();
             (*seq, *lamport, *knows) = (*seq + 1, *lamport + 1 + jump, (*knows).max(*known));
             let field = match kind {
-                0 | 1 => role::end_field(WallTime((*knows).max(1))),
+                0 | 1 => role::end_marker_field(WallTime((*knows).max(1))),
                 2 => Field::whole_key(),
                 3 => role::deadline_field(),
                 4 => role::count_field(origin),
                 5 => role::set_field(&[*name], if *shows { origin } else { owner }),
                 6 => {
-                    let place = Place { number: *seq as i64, origin, index: 0 };
+                    let place = ListPosition { number: *seq as i64, origin, index: 0 };
                     role::list_field(place)
                 }
                 _ => role::hash_field(&[*name]),
@@ -222,7 +223,7 @@ mod tests {
                 seen.insert(Dot { origin: owner, seq: added.0 });
                 (*lamport, *knows) = ((*lamport).max(added.1 + 1), (*knows).max(added.2));
             }
-            seen.insert_ends(WallTime(*knows));
+            seen.insert_expired_until(WallTime(*knows));
             let content = match kind {
                 0 | 1 => Content::Tombstone,
                 4 => role::count_value(1, None),

@@ -4,7 +4,7 @@
 //! whole-key cell and the end markers of past expiries.
 //!
 //! Invariant: which of two competing cells survives depends only on those two cells. `role` lists the roles that have
-//! special rules, and `ends` explains end markers.
+//! special rules, and `expired_until` explains end markers.
 
 use foldhash::fast::FixedState;
 
@@ -98,7 +98,7 @@ impl Fields {
     /// Returns the number of cells that have a value.
     #[inline]
     pub(super) fn shown(&self) -> usize {
-        self.live.iter().sum::<u32>() as usize - self.live(Role::End)
+        self.live.iter().sum::<u32>() as usize - self.live(Role::EndMarker)
     }
 
     /// How many members a set has.
@@ -116,7 +116,7 @@ impl Fields {
 
     /// Whether a cell is included in the per-role counts.
     fn counts(field: &[u8], cell: &Cell) -> bool {
-        cell.shows() || Role::of(field) == Role::End
+        cell.shows() || Role::of(field) == Role::EndMarker
     }
 
     /// Updates the per-role counts when the cell at `field` starts or stops being counted.
@@ -267,7 +267,7 @@ impl Entry {
                 };
             }
         }
-        if of_role == Role::End {
+        if of_role == Role::EndMarker {
             return self.merge_end(field, winner);
         }
         let new = &winner.new;
@@ -326,7 +326,7 @@ impl Entry {
             winner.replaces(field, old);
         }
         let shows = winner.new.shows();
-        let end = self.end_over(winner.new.seen().ends(), stamp).filter(|_| shows);
+        let end = self.end_over(winner.new.seen().expired_until(), stamp).filter(|_| shows);
         let ended = end.map(|end| end.absorb_loser(&winner.new, &winner.books.witness));
         if ended.is_some() {
             winner.new.content = Content::Tombstone;
@@ -348,7 +348,7 @@ impl Entry {
     pub(super) fn covers(&self, key: &Key, field: &[u8], new: &Cell, dot: Dot) -> bool {
         let is_it = |other| other == dot;
         self.beats_by(key, field, new, is_it)
-            || field.is_empty() && self.has_end_over(new.seen().ends(), new.stamp(), is_it)
+            || field.is_empty() && self.has_end_over(new.seen().expired_until(), new.stamp(), is_it)
     }
 
     /// Whether `new` would lose to one of the stored cells whose dots `counts` accepts.

@@ -28,7 +28,7 @@ impl Store {
             Content::Value(bytes) => Fold::decode(bytes),
             Content::Tombstone => None,
         };
-        entry.unpacked().cells().filter_map(decode).find(|fold| fold.terms.marker == marker)
+        entry.unpacked().cells().filter_map(decode).find(|fold| fold.parameters.marker == marker)
     }
 
     /// Every dot of the origins that have cells here and are not in `vector`.
@@ -82,7 +82,7 @@ impl Store {
             let _several = (!groups.is_empty()).then(|| self.reader.several());
             for (stamp, dot, cell) in groups.into_iter().flat_map(|it| merged(it, fold)) {
                 // This stamp is above the old versions, and below every future write.
-                let stamp = Stamp { epoch: fold.terms.epoch, lamport: fold.floor(), ..stamp };
+                let stamp = Stamp { epoch: fold.parameters.epoch, lamport: fold.floor(), ..stamp };
                 record(stamp, dot.seq, &cell);
                 self.merge(stamp, dot.seq, cell);
                 self.collect(dot);
@@ -107,7 +107,7 @@ impl Store {
         for (field, cell) in entry.cells() {
             let is_dropped = |owner| fold.drops(owner) && fold.drops(cell.dot().origin);
             if cell.shows() && role::owner(key, field).is_some_and(is_dropped) {
-                let group = (role::set_prefix_of(field), cell.seen().ends());
+                let group = (role::set_prefix_of(field), cell.seen().expired_until());
                 groups.entry(group).or_default().push((field, cell));
             }
         }
@@ -126,8 +126,8 @@ impl Store {
     /// Removes the roster entries and expiry claims of former members, and the records of earlier folds.
     pub(in crate::protocol) fn drop_past(&mut self, fold: &Fold) {
         let is_past = |dot: &Dot| {
-            (fold.terms.cut.contains(*dot) || fold.holds(*dot))
-                && fold.terms.kept.binary_search(dot).is_err()
+            (fold.parameters.cut.contains(*dot) || fold.holds(*dot))
+                && fold.parameters.kept.binary_search(dot).is_err()
         };
         for key in [RESERVED_PREFIX, CLAIMS_KEY, FOLD_KEY] {
             for (_, _, cell) in self.cells_of(key).into_iter().filter(|(_, dot, _)| is_past(dot)) {
@@ -155,7 +155,7 @@ impl Store {
             let Some(guard) = self.entry_in(slot).filter(remembers) else { continue };
             let entry = guard.unpacked();
             let (key, provenances) = (entry.key.clone(), &mut Provenances::default());
-            let is_held = |dot| fold.terms.cut.contains(dot) || fold.holds(dot);
+            let is_held = |dot| fold.parameters.cut.contains(dot) || fold.holds(dot);
             let pruned = entry
                 .cells()
                 .filter(|(_, cell)| cell.shows() && is_held(cell.dot()))
@@ -225,7 +225,7 @@ fn merged(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
         let Ok(sum) = i64::try_from(sum) else { return Vec::new() };
         let stamps =
             group.iter().chain([&latest]).map(|(own, _, it)| role::counted_at(&it.content, *own));
-        latest.2.content = role::merged_count(sum, fold.terms.level.and(stamps.max()));
+        latest.2.content = role::merged_count(sum, fold.parameters.level.and(stamps.max()));
     }
     group.iter_mut().for_each(|(.., cell)| cell.content = Content::Tombstone);
     group.extend(is_count.then_some(latest));

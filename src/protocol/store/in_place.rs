@@ -137,7 +137,7 @@ impl Books {
                 || record.items().all(|it| it.brief().stamp <= new.stamp)
         };
         self.late.is_none()
-            && of_role != Role::End
+            && of_role != Role::EndMarker
             && record.controls().all(is_older)
             && (of_role != Role::Deadline || is_newest())
     }
@@ -160,7 +160,7 @@ impl Books {
         let of_role = Role::of(field);
         let is_steady = matches!(of_role, Role::Hash | Role::Set | Role::Sorted)
             && fields.cells.are_many()
-            && fields.live(Role::Deadline) + fields.live(Role::End) == 0
+            && fields.live(Role::Deadline) + fields.live(Role::EndMarker) == 0
             && !may_be_hidden
             && whole.as_ref().is_none_or(|it| it.stamp() <= new.stamp);
         let Some(at) = is_steady.then(|| fields.cells.place(field)).flatten() else { return false };

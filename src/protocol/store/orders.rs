@@ -194,7 +194,7 @@ fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -
 fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
     let (name, of_role) = (field, Role::of(field));
     if by == Order::Name {
-        return (of_role == Role::End || cell.shows() && of_role != Role::List)
+        return (of_role == Role::EndMarker || cell.shows() && of_role != Role::List)
             .then(|| Field::new(field));
     }
     let value = cell.content.value()?;

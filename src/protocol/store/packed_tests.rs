@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::partition::Stored;
 use super::*;
-use crate::protocol::model::role::{self, Place};
+use crate::protocol::model::role::{self, ListPosition};
 use crate::protocol::model::stamp::{Epoch, Lamport};
 
 const KINDS: [Kind; 6] = [Kind::Text, Kind::Hash, Kind::Set, Kind::List, Kind::Sorted, Kind::Other];
@@ -15,13 +15,13 @@ fn field(random: &mut Rng, kind: Kind, names: usize) -> Field {
     match (random.u8(..40), kind) {
         (0..3, _) => Field::whole_key(),
         (3..6, _) => role::deadline_field(),
-        (6, _) => role::end_field(WallTime(random.u64(..3))),
+        (6, _) => role::end_marker_field(WallTime(random.u64(..3))),
         (7, _) => role::hash_field(name),
         (_, Kind::Text) if names < 3 => Field::whole_key(),
         (_, Kind::Text) => role::count_field(origin),
         (_, Kind::Hash) => role::hash_field(name),
         (_, Kind::Set) => role::set_field(name, origin),
-        (_, Kind::List) => role::list_field(Place {
+        (_, Kind::List) => role::list_field(ListPosition {
             number: name.len() as i64 - 1,
             origin,
             index: random.u32(255..257),
@@ -116,7 +116,7 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             let (field, content) = (field(random, kind, names), content(random, stamp));
             let seen =
                 if random.bool() { packed.seen(&key, &field, origin) } else { Seen::default() };
-            let known = Seen::of(Vec::from_iter(
+            let known = Seen::from_entries(Vec::from_iter(
                 (random.u8(..9) == 0).then_some(Dot { origin: Origin(7), seq }),
             ))
             .unwrap();

@@ -229,7 +229,7 @@ impl Reader {
         let mut seen = entry.seen(field, writer);
         let ended = |deadline| deadline <= now.0;
         if entry.deadline().is_some_and(ended) {
-            seen.insert_ends(now);
+            seen.insert_expired_until(now);
         }
         (entry.owned_key(), seen)
     }

@@ -157,7 +157,7 @@ impl Reading<'_> {
         let is_of_type = kind.map(Kind::role) == Some(of_role);
         let held = entry.cell(field).and_then(|it| it.value());
         match (of_role, value) {
-            (Role::End, _) => true,
+            (Role::EndMarker, _) => true,
             (Role::Deadline, _) => {
                 let ends = held
                     .zip(value)

@@ -42,7 +42,7 @@ impl Store {
         if let Some(old) = entry.take(&field, &mut self.books.index) {
             self.books.strike(&key, &field, old.brief());
             self.books.marks.recount(newer, &entry.view(), entry.slot);
-            if field.is_empty() || role_of(&key, &field) == Role::End {
+            if field.is_empty() || role_of(&key, &field) == Role::EndMarker {
                 beaten.merge(old.seen());
                 beaten.merge(old.known());
             }

@@ -91,7 +91,10 @@ fn acts_on((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) 
         _ if field.is_empty() => true,
         Role::Deadline => true,
         // Writers that recreate a key at the same time lose nothing.
-        Role::End => other_role != Role::End && other.seen().ends() < role::end(field),
+        Role::EndMarker => {
+            other_role != Role::EndMarker
+                && other.seen().expired_until() < role::end_marker_deadline(field)
+        }
         _ => of_role != other_role && cell.shows() && other.shows(),
     }
 }
@@ -111,7 +114,7 @@ impl Entry {
         };
         let of_role = Role::of(field);
         let acts_on_all = field.is_empty()
-            || matches!(of_role, Role::Deadline | Role::End)
+            || matches!(of_role, Role::Deadline | Role::EndMarker)
             || fields.is_new_type(of_role);
         if !acts_on_all {
             let named = [&[][..], &role::DEADLINE_NAME].into_iter();

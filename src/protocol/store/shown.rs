@@ -17,7 +17,7 @@ use super::version::Cell;
 use super::view::{CellView, View};
 use crate::protocol::model::cell::Field;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::role::{Place, Role};
+use crate::protocol::model::role::{ListPosition, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::{number, role};
@@ -163,7 +163,8 @@ impl<'a> Shown<'a> {
     /// their clocks may have been ahead. Tombstones do not count, as replicas collect them at different times.
     pub(in crate::protocol) fn end(&self) -> WallTime {
         let cells = self.left.into_iter().flat_map(View::cells).filter(CellView::shows);
-        let known = cells.map(|cell| cell.context().0.ends()).max().filter(|known| known.0 > 0);
+        let known =
+            cells.map(|cell| cell.context().0.expired_until()).max().filter(|known| known.0 > 0);
         let after = known.map(|known| WallTime(known.0.saturating_add(1)));
         after.max(self.left_deadline()).unwrap_or_default()
     }
@@ -241,7 +242,7 @@ impl<'a> Shown<'a> {
     /// Returns the string or, for a counter, the total of the base string and all counts.
     pub(in crate::protocol) fn text(&self) -> Option<Cow<'a, [u8]>> {
         match self.sum() {
-            Some(sum) => Some(Cow::Owned(number::count_shown(sum).to_string().into_bytes())),
+            Some(sum) => Some(Cow::Owned(number::clamp_counter(sum).to_string().into_bytes())),
             None => self.entry?.string().map(Cow::Borrowed),
         }
     }
@@ -261,7 +262,7 @@ impl<'a> Shown<'a> {
     /// Returns the sum of an origin's increments, and the stamp from which it counts.
     pub(in crate::protocol) fn count(&self, origin: Origin) -> Option<(i64, Stamp)> {
         let (value, stamp) = self.cell(&role::count_name(origin))?;
-        Some((role::count_sum(value), role::count_from(value, stamp)))
+        Some((role::count_sum(value), role::count_start(value, stamp)))
     }
 
     /// The value of a field of a hash, or the bytes of a score.
@@ -393,7 +394,7 @@ impl<'a> Shown<'a> {
     /// Iterates over the list's elements in order. Skipping from either end is cheap.
     pub(in crate::protocol) fn elements(
         &self,
-    ) -> impl DoubleEndedIterator<Item = (Place, &'a [u8])> + use<'a> {
+    ) -> impl DoubleEndedIterator<Item = (ListPosition, &'a [u8])> + use<'a> {
         if let Some(View::Packed(record)) = self.entry {
             let element = |it: Item<'a>| (it.name().place(), it.value.unwrap_or_default());
             return Left(Left(Decoded(record.live(Role::List), element)));
@@ -413,7 +414,7 @@ impl<'a> Shown<'a> {
 /// Like [`Iterator::map`], but it does not decode what it skips.
 struct Decoded<I, F>(I, F);
 
-fn element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(Place, &'a [u8])> {
+fn element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(ListPosition, &'a [u8])> {
     let value = cell.content.value()?;
     let is_element = Role::of(field) == Role::List;
     Some((role::place(field).filter(|_| is_element)?, value))

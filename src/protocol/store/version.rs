@@ -245,7 +245,7 @@ impl Cell {
         }
         self.prevails(new, of_role, field).then(|| {
             let concurrent_with = self.absorb_loser(new, witness);
-            let is_loss = !matches!(of_role, Role::Set | Role::End);
+            let is_loss = !matches!(of_role, Role::Set | Role::EndMarker);
             Merged::Lost { concurrent_with: concurrent_with.filter(|_| is_loss) }
         })
     }

@@ -213,8 +213,8 @@ impl<'a> View<'a> {
     pub(super) fn ends(&self) -> impl Iterator<Item = (WallTime, CellView<'a>)> {
         match self {
             Self::Packed(record) => {
-                let ends = record.controls().filter(|it| Role::of(it.stem) == Role::End);
-                Left(ends.map(|it| (role::end(it.stem), CellView::Packed(it))))
+                let ends = record.controls().filter(|it| Role::of(it.stem) == Role::EndMarker);
+                Left(ends.map(|it| (role::end_marker_deadline(it.stem), CellView::Packed(it))))
             }
             Self::Unpacked(_) => {
                 let ends = self.fields().into_iter().flat_map(Fields::ends);
@@ -226,7 +226,7 @@ impl<'a> View<'a> {
     #[inline]
     pub(super) fn has_ends(&self) -> bool {
         match self {
-            Self::Packed(record) => record.control(Role::End).is_some(),
+            Self::Packed(record) => record.control(Role::EndMarker).is_some(),
             Self::Unpacked(entry) => entry.has_ends(),
         }
     }
@@ -243,7 +243,7 @@ impl<'a> View<'a> {
     /// or is covered by.
     pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
         let mut seen = Seen::default();
-        if role::begins(field) {
+        if role::covers_older_cells(field) {
             self.cells().for_each(|cell| cell.add_to(&mut seen, origin));
         } else {
             self.whole().inspect(|cell| cell.add_to(&mut seen, origin));
@@ -254,7 +254,9 @@ impl<'a> View<'a> {
             // end marker has been collected.
             for (end, cell) in self.ends() {
                 let (of_writer, known) = cell.context();
-                seen.insert_ends(end.max(of_writer.ends()).max(known.ends()));
+                seen.insert_expired_until(
+                    end.max(of_writer.expired_until()).max(known.expired_until()),
+                );
             }
         }
         // The origin's own earlier writes are implied.

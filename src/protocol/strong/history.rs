@@ -66,7 +66,7 @@ impl<'a> History<'a> {
             group: view.standing.initial_config.as_ref(),
             ledger: view.standing.has_group().then_some(&view.standing.ledger),
             held: view.state.vector(),
-            has_folded_other: view.state.fold().is_some_and(|it| it.succeeds(held)),
+            has_folded_other: view.state.fold().is_some_and(|it| it.is_successor_of(held)),
         };
         let theirs = Self {
             node: peer,

@@ -83,9 +83,9 @@ pub(crate) fn find(state: &Replicated, standing: &mut Standing) {
 pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
     if !cx.standing.left_out
         && let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.standing.ledger.opened)
-        && fold.terms.epoch < opened.epoch
+        && fold.parameters.epoch < opened.epoch
         && opened.base.0.floor() <= fold.floor().0
-        && !opened.base.0.contains(fold.terms.marker)
+        && !opened.base.0.contains(fold.parameters.marker)
     {
         resync(cx);
     }
@@ -256,7 +256,7 @@ fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> boo
 
 /// Whether a peer holds all that the last strong epoch began with.
 fn has_base(cx: &Context<'_>, theirs: &VersionVector) -> bool {
-    cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.spans(&it.base.0))
+    cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.covers_across_folds(&it.base.0))
 }
 
 fn takes_from(cx: &Context<'_>, peer: NodeId) -> bool {

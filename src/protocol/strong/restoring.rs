@@ -59,10 +59,10 @@ impl Batch {
             taken += of_key.clone().count();
             for BackedUp(kept) in of_key.filter(|_| !key.is_internal()) {
                 let mut cell = CellWrite { seen: Seen::default(), ..kept.cell.clone() };
-                role::count_from_now(&mut cell);
+                role::restart_count(&mut cell);
                 match cell.content.value() {
                     None => counts.deleted += 1,
-                    Some(value) if value.len() > value_bytes_max || !cell.fits() => {
+                    Some(value) if value.len() > value_bytes_max || !cell.is_within_limits() => {
                         return Err(RestoreRefused::TooLarge { key: key.clone() });
                     }
                     Some(_) => live.push((Dot { origin: kept.stamp.origin, seq: kept.seq }, cell)),
@@ -141,7 +141,7 @@ impl Batch {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let batch: Self = msgpack::decode(bytes.strip_prefix(&[TAG])?).ok()?;
         let cells = batch.cells.iter().map(|(_, cell)| cell);
-        let is_valid = cells.clone().all(|cell| cell.fits() && !cell.key.is_reserved())
+        let is_valid = cells.clone().all(|cell| cell.is_within_limits() && !cell.key.is_reserved())
             && cells.map(|cell| (&cell.key, &cell.field)).is_sorted_by(|a, b| a < b);
         is_valid.then_some(batch)
     }

@@ -38,7 +38,7 @@ impl Transfers {
             && !is_measuring
             && !queue.was_busy(now, 4 * TICK)
             && let Some((peer, link)) =
-                links.iter_mut().find(|(_, it)| it.estimate.is_in_doubt() && it.measures())
+                links.iter_mut().find(|(_, it)| it.estimate.has_unconfirmed_rise() && it.measures())
         {
             actions.say(
                 *peer,
@@ -46,7 +46,9 @@ impl Transfers {
             );
         }
         for (peer, link) in links.iter_mut().filter(|(_, it)| it.knows_stripes()) {
-            if link.estimate.take_echo() || queue.is_gap(now) && link.estimate.is_in_doubt() {
+            if link.estimate.take_echo()
+                || queue.is_gap(now) && link.estimate.has_unconfirmed_rise()
+            {
                 actions.say(*peer, &Frame::Ping(now.as_nanos()));
             }
             if link.measures()

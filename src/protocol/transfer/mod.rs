@@ -250,7 +250,7 @@ impl Transfers {
                 let is_busy = *is_loaded || queue.was_busy(now, sample);
                 link.estimate.echo(sample, is_busy && !queue.is_gap(Time::from_nanos(sent)));
             }
-            Frame::Loss(loss) => link.estimate.hear_loss(loss),
+            Frame::Loss(loss) => link.estimate.on_loss_report(loss),
             Frame::WantPadding(request, budget) => link.padding.owe(now, request, budget),
             Frame::Padding { request, mark, is_last, bytes } => {
                 queue.observe(now, QUEUE_TIME);

@@ -362,7 +362,7 @@ impl Ledger {
             return true;
         }
         let log = held.origin(opened.origin).map_or(0, |log| log.dense());
-        log >= opened.count && held.spans(&opened.base.0)
+        log >= opened.count && held.covers_across_folds(&opened.base.0)
     }
 
     /// Returns a node's voter id, if it votes.

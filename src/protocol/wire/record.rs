@@ -344,7 +344,7 @@ impl Append {
         if vector.ranges() <= RECORD_RANGES_MAX {
             return self.add(kind, vector);
         }
-        vector.pieces(RECORD_RANGES_MAX, |piece| self.add(kind, piece));
+        vector.for_each_piece(RECORD_RANGES_MAX, |piece| self.add(kind, piece));
     }
 
     pub(crate) fn emptied(&mut self) {

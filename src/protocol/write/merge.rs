@@ -185,7 +185,7 @@ impl WritePath<'_> {
             }
             let Some(write) = writes.next() else { break };
             self.state.reach(write.stamp.lamport);
-            let requests = write.requests() as u64;
+            let requests = write.request_count() as u64;
             let merge = self.merge(write, output);
             match merge {
                 Merge::Stands | Merge::Missing => {

@@ -13,7 +13,7 @@ use crate::lock::Mutex;
 use crate::msgpack;
 use crate::net::tick;
 use crate::protocol::cell::Key;
-use crate::protocol::model::conflict::{BYTES_MAX, Record, START_BYTES};
+use crate::protocol::model::conflict::{BYTES_MAX, Record, TRUNCATED_BYTES};
 use crate::protocol::model::database::Database;
 use crate::protocol::time::WallTime;
 use crate::server::host::{Host, wall};
@@ -181,7 +181,7 @@ fn settle(replicas: &Replicas, age: Duration) {
 fn expire(replicas: &Replicas) {
     let conflicts = &mut *replicas.home.host.conflicts.lock();
     let has_new_ttls =
-        conflicts.records.follow_ttls(|key| replicas.of_key(key)?.reader.deadline(key));
+        conflicts.records.apply_current_ttls(|key| replicas.of_key(key)?.reader.deadline(key));
     conflicts.is_changed |= conflicts.records.expire(wall()) || has_new_ttls;
 }
 
@@ -199,7 +199,7 @@ pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
         && let Some(mut record) = rest.next().cloned()
     {
         if query.shortens {
-            record.sides_mut().into_iter().for_each(|side| _ = side.shorten(START_BYTES));
+            record.sides_mut().into_iter().for_each(|side| _ = side.shorten(TRUNCATED_BYTES));
         }
         bytes += record.bytes();
         records.push(record);

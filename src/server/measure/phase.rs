@@ -308,7 +308,7 @@ impl Recording for Phase {
     }
 
     fn vector(&self, now: Time, shard: ShardId, vector: &VersionVector) {
-        self.receipts.lock().note(shard, vector, now.since(Time::START));
+        self.receipts.lock().record(shard, vector, now.since(Time::START));
     }
 }
 

@@ -241,12 +241,14 @@ impl Oracle {
                 let write = new.entry((it.stamp, key)).or_default();
                 write.dots.push(dot);
                 write.covered.merge(&it.cell.seen);
-                let has_expired =
-                    Role::of(&it.cell.field) == Role::End || it.cell.seen.ends() > WallTime(0);
-                write.replaces |=
-                    role::begins(&it.cell.field) && has_expired && !purged.contains(&it.cell.key);
-                write.starts |= role::empties(&it.cell.field) || role::is_filler(&it.cell);
-                write.ends |= Role::of(&it.cell.field) == Role::End;
+                let has_expired = Role::of(&it.cell.field) == Role::EndMarker
+                    || it.cell.seen.expired_until() > WallTime(0);
+                write.replaces |= role::covers_older_cells(&it.cell.field)
+                    && has_expired
+                    && !purged.contains(&it.cell.key);
+                write.starts |=
+                    role::clears_held_cells(&it.cell.field) || role::is_filler(&it.cell);
+                write.ends |= Role::of(&it.cell.field) == Role::EndMarker;
                 write.has_value |= it.cell.content.value().is_some();
             }
         }

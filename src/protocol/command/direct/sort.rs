@@ -7,7 +7,7 @@ use crate::protocol::command::operation::{
 use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::model::cell::Content;
-use crate::protocol::model::role::{self, Place};
+use crate::protocol::model::role::{self, ListPosition};
 use crate::protocol::store::{Kind, Order};
 
 #[derive(Default)]
@@ -159,7 +159,7 @@ pub(in crate::protocol::command) fn sort(
     cx.set_events("sortstore", REPLACED);
     cx.clear(&key, !values.is_empty());
     for (index, value) in (0..).zip(values) {
-        let field = role::list_field(Place { number: 0, origin: cx.origin(), index });
+        let field = role::list_field(ListPosition { number: 0, origin: cx.origin(), index });
         cx.put(
             &key,
             field,

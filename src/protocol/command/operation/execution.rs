@@ -438,8 +438,8 @@ impl<'a> Execution<'a> {
     #[inline]
     fn prepare(&self, key: &[u8], field: &Field, content: &Content, end: WallTime) -> (Key, Seen) {
         let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
-        if seen.ends() > WallTime(0) {
-            seen.insert_ends(end);
+        if seen.expired_until() > WallTime(0) {
+            seen.insert_expired_until(end);
         }
         (key, seen)
     }
@@ -493,7 +493,7 @@ impl<'a> Execution<'a> {
                 let is_agreed = self.store.is_some_and(|store| store.is_agreed(&stored));
                 return self.put_quietly(
                     key,
-                    role::end_field(if is_agreed { role::BLANK_END } else { end }),
+                    role::end_marker_field(if is_agreed { role::BLANK_END_DEADLINE } else { end }),
                 );
             }
             None => {}

@@ -6,7 +6,7 @@ use super::execution::{Execution, check_names};
 use super::part::Part;
 use super::{Answer, Argument, Refused, Why, part};
 use crate::protocol::model::cell::Content;
-use crate::protocol::model::number::{NoSum, integer};
+use crate::protocol::model::number::{FloatSumError, integer};
 use crate::protocol::model::{number, role};
 use crate::protocol::store::{Kind, Order, Shown};
 
@@ -137,8 +137,8 @@ impl<'a> Hash<'a> {
             Self::AddFloat(_, name, by) => {
                 let before = field(cx, &key, name)?.unwrap_or_else(|| b"0".to_vec());
                 let after = number::sum(&before, by).map_err(|error| match error {
-                    NoSum::NotFloat => Refused::HashNotFloat,
-                    NoSum::NotFinite => Refused::NotFinite,
+                    FloatSumError::NotFloat => Refused::HashNotFloat,
+                    FloatSumError::NotFinite => Refused::NotFinite,
                 })?;
                 set(cx, &key, &[(*name, Argument(after.as_bytes()))])?;
                 Ok(Answer::bulk(after))

@@ -19,7 +19,7 @@ use crate::protocol::model::cell::Content;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::number::span;
 use crate::protocol::model::role;
-use crate::protocol::model::role::Place;
+use crate::protocol::model::role::ListPosition;
 use crate::protocol::store::Store;
 use crate::protocol::store::{Kind, Shown};
 
@@ -193,7 +193,7 @@ impl<'a> Lists<'a> {
                 let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
                 let wanted = if *count == 0 { usize::MAX } else { wanted };
                 let (found, len) = cx.read_as(key, Kind::List, |view| {
-                    let equal = |it: &(Place, &[u8])| it.1 == &**element;
+                    let equal = |it: &(ListPosition, &[u8])| it.1 == &**element;
                     let elements = view.kind().map(|_| view.elements());
                     let elements = elements.into_iter().flatten();
                     let places: Vec<_> = match *count < 0 {
@@ -231,7 +231,7 @@ fn length(view: Shown<'_>) -> usize {
     view.kind().map_or(0, |_| view.count_of(Kind::List))
 }
 
-fn at(view: Shown<'_>, index: i64) -> Option<(Place, &[u8])> {
+fn at(view: Shown<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
     let length = length(view);
     let span = span(index, index, length).filter(|_| index >= -(length as i64))?;
     match span.start < length / 2 {
@@ -286,7 +286,8 @@ fn push(
     let first = first_index(cx) as usize;
     for (at, element) in elements.iter().enumerate() {
         let at = if end == End::Left { last - at } else { at };
-        let place = Place { number, origin, index: u32::try_from(first + at).unwrap_or(u32::MAX) };
+        let place =
+            ListPosition { number, origin, index: u32::try_from(first + at).unwrap_or(u32::MAX) };
         cx.put(key, role::list_field(place), Content::from(&**element));
     }
     Ok(before + elements.len())
@@ -306,7 +307,7 @@ fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], fr
         if index >= COPY_RUN_ELEMENTS_MAX || bytes >= COPY_RUN_BYTES_MAX {
             (number, index, bytes) = (step_towards(number, End::Right), 0, 0);
         }
-        let place = Place { number, origin: COPY_ORIGIN, index };
+        let place = ListPosition { number, origin: COPY_ORIGIN, index };
         cx.put(key, role::list_field(place), Content::from(&**element));
         (index, bytes) = (index + 1, bytes + element.len());
     }
@@ -324,7 +325,7 @@ fn first_index(cx: &Execution<'_>) -> u32 {
 }
 
 /// Removes the elements at `places`, given the list's current length.
-fn remove_places(cx: &mut Execution<'_>, key: &[u8], places: &[Place], len: usize) {
+fn remove_places(cx: &mut Execution<'_>, key: &[u8], places: &[ListPosition], len: usize) {
     for place in places {
         cx.put(key, role::list_field(*place), Content::Tombstone);
     }
@@ -337,7 +338,7 @@ fn pop(cx: &mut Execution<'_>, key: &[u8], end: End, count: u64) -> Result<Vec<V
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let (popped, len) = cx.read_as(key, Kind::List, |view| {
         let len = length(view);
-        let to_owned = |(place, element): (Place, &[u8])| (place, element.to_vec());
+        let to_owned = |(place, element): (ListPosition, &[u8])| (place, element.to_vec());
         let count = count.min(len);
         let popped: Vec<_> = match end {
             End::Left => view.elements().take(count).collect(),
@@ -417,7 +418,7 @@ fn insert(
     let (origin, index, mut number) = (cx.origin(), first_index(cx), left);
     for element in std::iter::once(element.to_vec()).chain(elements) {
         number = number.saturating_add(step);
-        places.insert(Place { number, origin, index }, element.into());
+        places.insert(ListPosition { number, origin, index }, element.into());
     }
     for (place, content) in places {
         cx.put(key, role::list_field(place), content);
@@ -439,7 +440,7 @@ fn position(
     };
     let skipped = usize::try_from(rank.unsigned_abs()).unwrap_or(usize::MAX).saturating_sub(1);
     let wanted = count.map_or(1, bound);
-    let equal = |it: &(usize, (Place, &[u8]))| it.1.1 == element;
+    let equal = |it: &(usize, (ListPosition, &[u8]))| it.1.1 == element;
     let compared = bound(compared_max);
     let elements = view.elements().take(len);
     let found: Vec<_> = match rank < 0 {

@@ -73,7 +73,7 @@ impl<'a> Staging<'a> {
         let (origin, pinned, CellWrite { key, field, content, .. }) =
             (self.origin, self.pinned, cell);
         let staged = self.entry_for(key, now);
-        if role::empties(field) && staged.view.get().is_some() {
+        if role::clears_held_cells(field) && staged.view.get().is_some() {
             staged.view = OnceCell::from(View::Copy(Draft::default()));
         }
         match staged.view.get_mut() {
@@ -104,7 +104,7 @@ impl<'a> Staging<'a> {
     }
 
     fn view(&self, key: &[u8], staged: &Staged<'a>, cells: &[CellWrite]) -> View<'a> {
-        let is_new = staged.cells.keys().any(role::empties);
+        let is_new = staged.cells.keys().any(role::clears_held_cells);
         // The cells are ordered by field, so the whole-key cell comes first.
         let staged =
             staged.cells.iter().map(|(field, at)| (field.clone(), cells[*at].content.clone()));

@@ -13,7 +13,7 @@ use super::keys::Ends;
 use super::{Answer, Argument, Mode, Refused, TEXT_BYTES_MAX, Why};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::level::LEVEL_0_4;
-use crate::protocol::model::number::{NoSum, count_shown, integer};
+use crate::protocol::model::number::{FloatSumError, clamp_counter, integer};
 use crate::protocol::model::{number, role};
 use crate::protocol::store::Kind;
 
@@ -392,7 +392,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
             // Concurrent increments may have pushed the exact sum beyond the clamped visible value. Continue from the
             // exact sum.
             (Some(sum), Mode::Eventual) => Some(sum),
-            (Some(sum), Mode::Strong) => Some(count_shown(sum).into()),
+            (Some(sum), Mode::Strong) => Some(clamp_counter(sum).into()),
             (None, _) => view.text().map_or(Some(0), |text| integer(&text)).map(i128::from),
         };
         let before = before.ok_or(Refused::NotInteger);
@@ -401,7 +401,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         (before, view.count(cx.origin()).filter(|_| !is_absent), is_absent, sum_fits)
     })?;
     let sum = before? + i128::from(by);
-    let after = count_shown(sum);
+    let after = clamp_counter(sum);
     if sum != after.into() && sum.signum() == i128::from(by).signum() {
         return Err(Refused::Overflow);
     }
@@ -428,8 +428,8 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
 fn add_float(cx: &mut Execution<'_>, key: &[u8], by: &[u8]) -> Result<Answer, Refused> {
     let before = bytes(cx, key)?.unwrap_or_else(|| b"0".to_vec());
     let after = number::sum(&before, by).map_err(|error| match error {
-        NoSum::NotFloat => Refused::NotFloat,
-        NoSum::NotFinite => Refused::NotFinite,
+        FloatSumError::NotFloat => Refused::NotFloat,
+        FloatSumError::NotFinite => Refused::NotFinite,
     })?;
     write(cx, key, after.as_bytes(), Expiry::Keep);
     Ok(Answer::bulk(after))

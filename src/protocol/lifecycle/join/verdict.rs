@@ -141,8 +141,10 @@ impl<'a> Sides<'a> {
             CellDisposition::Orphan
         };
         all.extend(self.collected_deletes().map(|it| (it, for_collected_delete)));
-        let has_whole_key_write =
-            |wanted| all.iter().any(|((.., cell), it)| role::begins(&cell.field) && *it == wanted);
+        let has_whole_key_write = |wanted| {
+            all.iter()
+                .any(|((.., cell), it)| role::covers_older_cells(&cell.field) && *it == wanted)
+        };
         if has_whole_key_write(CellDisposition::Orphan) {
             // Later cells depend on the write to the whole key, so they become orphans with it.
             let staying = all.iter_mut().filter(|(_, it)| *it == CellDisposition::Keep);
@@ -169,8 +171,8 @@ impl<'a> Sides<'a> {
             foreign.filter(|it| role::is_merged(cell) && it.is_known_to(theirs.vector, theirs.fold))
         {
             // The peer has the parts of this sum, or some of them.
-            let has_previous = fold.terms.previous.is_none_or(|it| theirs.has_applied(it));
-            return if has_previous && theirs.covers(&fold.terms.dropped) {
+            let has_previous = fold.parameters.previous.is_none_or(|it| theirs.has_applied(it));
+            return if has_previous && theirs.covers(&fold.parameters.dropped) {
                 CellDisposition::Redundant
             } else {
                 CellDisposition::Orphan
@@ -191,13 +193,13 @@ impl<'a> Sides<'a> {
         let is_replaced = || {
             self.theirs().any(|(their_stamp, _, it)| it.field.is_whole_key() && their_stamp > stamp)
         };
-        let leaves_partial_value = role::begins(&cell.field)
+        let leaves_partial_value = role::covers_older_cells(&cell.field)
             && (self.merged > Some(*stamp) && self.has_unseen_cells
                 || self.stream > Some(*stamp) && !is_replaced());
         let refuses = |ledger: &Ledger| {
             self.join.has_missed(ledger, version) && !ledger.can_merge(*stamp, cell)
         };
-        let is_lone_expiry_marker = Role::of(&cell.field) == Role::End
+        let is_lone_expiry_marker = Role::of(&cell.field) == Role::EndMarker
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
         if leaves_partial_value && is_lone_expiry_marker {
             // A lone end marker only removes data that has expired here, so there is nothing to set aside.
@@ -219,7 +221,7 @@ impl<'a> Sides<'a> {
             |cell: &&CellWrite| role::is_count(cell) && others().all(|it| it.field != cell.field);
         let parts = self.only_theirs.iter().map(|(.., it)| it).filter(is_part).map(amount);
         !self.has_unseen_cells
-            && !others().any(|it| role::begins(&it.field))
+            && !others().any(|it| role::covers_older_cells(&it.field))
             && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
 
@@ -235,9 +237,9 @@ impl<'a> Sides<'a> {
         let owner = role::owner(&cell.key, &cell.field);
         let is_dropped = owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
         let floor = role::floor(Role::Count, *stamp, &cell.content);
-        let is_covered = self
-            .theirs()
-            .any(|(their_stamp, _, it)| role::begins(&it.field) && *their_stamp > floor);
+        let is_covered = self.theirs().any(|(their_stamp, _, it)| {
+            role::covers_older_cells(&it.field) && *their_stamp > floor
+        });
         let may_be_deleted =
             owner == Some(dot.origin) && !is_covered && self.join.has_unseen_deletes;
         (is_dropped && self.merged.is_some() || may_be_deleted) && !self.join.is_new_count(version)
@@ -260,7 +262,7 @@ impl<'a> Sides<'a> {
                 && !self
                     .only_ours
                     .iter()
-                    .any(|(.., it)| role::begins(&it.field) || it.field == cell.field)
+                    .any(|(.., it)| role::covers_older_cells(&it.field) || it.field == cell.field)
                 && !self.may_be_folded(cell)
         };
         let deleted = self.only_theirs.iter().filter(is_deleted);

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::item::{Context, Item, Name, Writer};
 use super::{Header, INTACT, LIVE, Line, Raw, Record, is_live, offset, tag};
-use crate::protocol::model::packed::{Packed, Packer};
+use crate::protocol::model::packed::{Packer, Unpacker};
 use crate::protocol::model::role::Role;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::store::entry::Entry;
@@ -139,7 +139,7 @@ impl<'a> Editor<'a> {
         bytes: &'a mut Vec<u8>,
         scratch: &'a mut Packer,
     ) -> Self {
-        let mut rest = Packed::new(bytes);
+        let mut rest = Unpacker::new(bytes);
         let header = Header::read(rest.string().and(rest.array()).expect(INTACT));
         let start = bytes.len() - rest.rest().len() + header.sum_bytes();
         let table = Self { bytes, scratch, header, start };

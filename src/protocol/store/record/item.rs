@@ -10,8 +10,8 @@ use std::cmp::Ordering;
 use super::INTACT;
 use crate::protocol::model::cell::{Content, Field, Seen};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::packed::{Packed, Packer, flag};
-use crate::protocol::model::role::{self, Place, Role};
+use crate::protocol::model::packed::{Packer, Unpacker, flag};
+use crate::protocol::model::role::{self, ListPosition, Role};
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::store::version::{Brief, Cell};
 
@@ -36,7 +36,7 @@ pub(in crate::protocol::store) struct Name<'a> {
     pub(in crate::protocol::store) stem: &'a [u8],
     /// The origin in the name of a count, a set member or a list element.
     owner: Option<Origin>,
-    /// [`Place::index`].
+    /// [`ListPosition::index`].
     index: u32,
 }
 
@@ -74,7 +74,7 @@ impl<'a> Name<'a> {
                 let index = field.last_chunk().map_or(0, |it| u32::from_be_bytes(*it));
                 (&field[1..9], origin(field[9..].first_chunk()), index)
             }
-            Role::Deadline | Role::End | Role::Other => (field, None, 0),
+            Role::Deadline | Role::EndMarker | Role::Other => (field, None, 0),
         };
         Self { role, stem, owner, index }
     }
@@ -88,7 +88,7 @@ impl<'a> Name<'a> {
     #[inline]
     pub(in crate::protocol::store) fn is_element(&self) -> bool {
         match self.role {
-            Role::Deadline | Role::End => false,
+            Role::Deadline | Role::EndMarker => false,
             Role::Other => !self.stem.is_empty(),
             _ => true,
         }
@@ -102,15 +102,15 @@ impl<'a> Name<'a> {
             Role::Count => role::count_field(owner),
             Role::Set => role::set_field(self.stem, owner),
             Role::List => role::list_field(self.place()),
-            Role::Deadline | Role::End | Role::Other => Field::new(self.stem),
+            Role::Deadline | Role::EndMarker | Role::Other => Field::new(self.stem),
         }
     }
 
     /// The position of a list element.
     #[inline]
-    pub(in crate::protocol::store) fn place(&self) -> Place {
+    pub(in crate::protocol::store) fn place(&self) -> ListPosition {
         let number = self.stem.first_chunk().map_or(0, |it| i64::from_be_bytes(*it) ^ i64::MIN);
-        Place { number, origin: self.owner.unwrap_or(Origin(0)), index: self.index }
+        ListPosition { number, origin: self.owner.unwrap_or(Origin(0)), index: self.index }
     }
 }
 
@@ -123,13 +123,13 @@ impl Writer {
     /// Finds the entry with the origin and epoch of `stamp`.
     #[inline]
     pub(super) fn find(writers: &[u8], stamp: Stamp) -> Option<Self> {
-        let mut rest = Packed::new(writers);
+        let mut rest = Unpacker::new(writers);
         std::iter::from_fn(|| Self::read(writers.len() - rest.rest().len(), &mut rest))
             .find(|it| (it.stamp.origin, it.stamp.epoch) == (stamp.origin, stamp.epoch))
     }
 
     #[inline(always)]
-    fn read(offset: usize, rest: &mut Packed<'_>) -> Option<Self> {
+    fn read(offset: usize, rest: &mut Unpacker<'_>) -> Option<Self> {
         let (origin, epoch) = (rest.origin()?, Epoch(rest.number()? as u32));
         let stamp = Stamp { epoch, lamport: Lamport(rest.number()?), origin };
         Some(Self { offset, stamp, seq: rest.number()? })
@@ -148,7 +148,7 @@ impl<'a> Item<'a> {
     /// Decodes the cell at the start of `bytes`.
     #[inline(always)]
     pub(super) fn new(bytes: &'a [u8], role: Role, writers: &'a [u8]) -> Self {
-        let mut rest = Packed::new(bytes);
+        let mut rest = Unpacker::new(bytes);
         let flags = rest.byte().expect(INTACT);
         let stem = if flags & NAME == 0 { &[] } else { rest.string().expect(INTACT) };
         let value = if flags & VALUE == 0 { &[] } else { rest.string().expect(INTACT) };
@@ -216,12 +216,12 @@ impl<'a> Item<'a> {
 
     #[inline(always)]
     pub(in crate::protocol::store) fn name(&self) -> Name<'a> {
-        self.read_name(&mut Packed::new(self.rest)).expect(INTACT).0
+        self.read_name(&mut Unpacker::new(self.rest)).expect(INTACT).0
     }
 
     #[inline(always)]
     pub(in crate::protocol::store) fn brief(&self) -> Brief<'a> {
-        self.read_brief(&mut Packed::new(self.rest)).expect(INTACT)
+        self.read_brief(&mut Unpacker::new(self.rest)).expect(INTACT)
     }
 
     #[inline]
@@ -235,7 +235,7 @@ impl<'a> Item<'a> {
         if !self.has_context() {
             return Default::default();
         }
-        let rest = &mut Packed::new(self.rest);
+        let rest = &mut Unpacker::new(self.rest);
         self.read_brief(rest).and_then(|_| rest.seen().zip(rest.seen())).expect(INTACT)
     }
 
@@ -250,7 +250,7 @@ impl<'a> Item<'a> {
     /// How many bytes follow the cell.
     #[inline]
     pub(super) fn bytes_after(&self) -> usize {
-        let rest = &mut Packed::new(self.rest);
+        let rest = &mut Unpacker::new(self.rest);
         self.read_brief(rest).expect(INTACT);
         if self.has_context() {
             rest.seen().and(rest.seen()).expect(INTACT);
@@ -259,18 +259,18 @@ impl<'a> Item<'a> {
     }
 
     #[inline(always)]
-    fn number_if(&self, flag: u8, rest: &mut Packed<'_>) -> Option<u64> {
+    fn number_if(&self, flag: u8, rest: &mut Unpacker<'_>) -> Option<u64> {
         if self.flags & flag == 0 { Some(0) } else { rest.number() }
     }
 
     /// The name, and the offset of the writer.
     #[inline(always)]
-    fn read_name(&self, rest: &mut Packed<'_>) -> Option<(Name<'a>, usize)> {
+    fn read_name(&self, rest: &mut Unpacker<'_>) -> Option<(Name<'a>, usize)> {
         let writer = self.number_if(WRITER, rest)? as usize;
         let owner = match self.role {
             _ if self.flags & OWNER != 0 => rest.origin(),
             Role::Count | Role::Set | Role::List => {
-                Packed::new(self.writers.get(writer..)?).origin()
+                Unpacker::new(self.writers.get(writer..)?).origin()
             }
             _ => None,
         };
@@ -279,9 +279,9 @@ impl<'a> Item<'a> {
     }
 
     #[inline(always)]
-    fn read_brief(&self, rest: &mut Packed<'_>) -> Option<Brief<'a>> {
+    fn read_brief(&self, rest: &mut Unpacker<'_>) -> Option<Brief<'a>> {
         let (_, offset) = self.read_name(rest)?;
-        let writer = Writer::read(offset, &mut Packed::new(self.writers.get(offset..)?))?;
+        let writer = Writer::read(offset, &mut Unpacker::new(self.writers.get(offset..)?))?;
         let lamport = Lamport(after(writer.stamp.lamport.0, self.number_if(LAMPORT, rest)?));
         let seq = after(writer.seq, self.number_if(SEQ, rest)?);
         Some(Brief { stamp: Stamp { lamport, ..writer.stamp }, seq, value: self.value })

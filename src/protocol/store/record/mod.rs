@@ -25,7 +25,7 @@ use super::version::Brief;
 use super::{Fingerprint, hash_cell};
 use crate::protocol::model::cell::{Field, Key};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::packed::{Packed, flag};
+use crate::protocol::model::packed::{Unpacker, flag};
 use crate::protocol::model::role::{ROLES, Role};
 use crate::protocol::model::stamp::Dot;
 
@@ -37,8 +37,8 @@ const LISTED: u8 = 1 << 6;
 const SUM: u8 = 1 << 5;
 /// The roles by their [index](Role::index).
 const BY_INDEX: [Role; ROLES] = {
-    use Role::{Count, Deadline, End, Hash, List, Other, Set, Sorted};
-    [Deadline, End, Count, Hash, Set, List, Sorted, Other]
+    use Role::{Count, Deadline, EndMarker, Hash, List, Other, Set, Sorted};
+    [Deadline, EndMarker, Count, Hash, Set, List, Sorted, Other]
 };
 
 /// A directory entry: 15 bits for the cell's offset, one bit that says whether it is live, and the [`tag`] of its dot.
@@ -141,13 +141,13 @@ impl Header {
 impl<'a> Raw<'a> {
     #[inline]
     pub(super) fn key(self) -> &'a [u8] {
-        Packed::new(self.0).string().unwrap_or_default()
+        Unpacker::new(self.0).string().unwrap_or_default()
     }
 
     /// The only cell, unless the record is a table.
     #[inline(always)]
     pub(super) fn single(self) -> Option<Item<'a>> {
-        let mut rest = Packed::new(self.0);
+        let mut rest = Unpacker::new(self.0);
         let length = rest.string().and(rest.byte()).filter(|it| it & TABLE == 0)?;
         let (writer, cell) = rest.rest().split_at(length.into());
         Some(Item::new(cell, Role::Other, writer))
@@ -176,7 +176,7 @@ impl<'a> Raw<'a> {
 
     #[inline(always)]
     pub(super) fn open(self) -> Record<'a> {
-        let mut rest = Packed::new(self.0);
+        let mut rest = Unpacker::new(self.0);
         let (key, rest) = (rest.string().expect(INTACT), rest.rest());
         if rest[0] & TABLE == 0 {
             let (writers, cells) = rest[1..].split_at(rest[0].into());

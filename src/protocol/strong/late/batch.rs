@@ -121,7 +121,7 @@ impl LateBatch {
         let gone = dots.without(&stored);
         let mut vector = gone.clone();
         if let Some(fold) = state.fold() {
-            vector.insert(fold.terms.marker);
+            vector.insert(fold.parameters.marker);
             gone.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
         }
         self.superseded = Some(Captured { vector: vector.to_send(), ..state.capture(false) });
@@ -185,6 +185,6 @@ pub(super) fn is_late(ledger: &Ledger, stamp: Stamp, cell: &CellWrite) -> bool {
 
 /// Whether a cell would delete a stream's older entries and leave its newer ones.
 pub(super) fn tears_stream(store: &Store, wall: WallTime, stamp: Stamp, cell: &CellWrite) -> bool {
-    role::begins(&cell.field)
+    role::covers_older_cells(&cell.field)
         && store.reader().look(&cell.key, wall, |it| it.has_stream_after(stamp))
 }

@@ -54,7 +54,7 @@ fn end_of(
         return None;
     }
     let last = store.dots_at(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;
-    let field = role::end_field(store.reader().look(&key, now, |shown| shown.end()));
+    let field = role::end_marker_field(store.reader().look(&key, now, |shown| shown.end()));
     let content = Content::Tombstone;
     let (key, seen) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
     let end = CellWrite { key, field, content, seen };

@@ -153,7 +153,9 @@ impl Log {
         if task.step.is_write() {
             self.applier.slot_bytes += usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
         }
-        if let Some(cell) = cells.iter().find(|it| it.bytes() > VALUE_BYTES_MAX || !it.fits()) {
+        if let Some(cell) =
+            cells.iter().find(|it| it.bytes() > VALUE_BYTES_MAX || !it.is_within_limits())
+        {
             let is_named_too_long = cell.key.len() > KEY_BYTES_MAX;
             let refused = if is_named_too_long { Refused::KeyTooLong } else { Refused::TooLong };
             return (Outcome::answered(refused.into()), Cells::new());

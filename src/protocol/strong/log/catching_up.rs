@@ -186,7 +186,9 @@ impl Log {
             let held = log.map_or((0, 0), |log| (log.dense(), log.last()));
             // Slot 0 means that the ledger's position was forgotten.
             let is_known = *slot > 0;
-            is_known && held == (opened.count, opened.count) && state.vector().spans(&opened.base.0)
+            is_known
+                && held == (opened.count, opened.count)
+                && state.vector().covers_across_folds(&opened.base.0)
         });
         // A joining voter has its ledger from a handshake. Its log may know none of the current voters, and would
         // ignore them.

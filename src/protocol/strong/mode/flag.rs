@@ -14,7 +14,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::Declaration;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
-use crate::protocol::model::majority::STAYING_MIN;
+use crate::protocol::model::majority::RUNNING_MIN;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::voters::{Voters, needs_quorum};
 use crate::protocol::wire::declaration::ModeRequest;
@@ -258,8 +258,8 @@ impl Switch {
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     let here = view.members_without(absent).len();
     match view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
-        true => here > absent.len() || here >= STAYING_MIN,
-        false => here > absent.len() && absent.len() < STAYING_MIN,
+        true => here > absent.len() || here >= RUNNING_MIN,
+        false => here > absent.len() && absent.len() < RUNNING_MIN,
     }
 }
 
@@ -271,7 +271,7 @@ pub(crate) fn split_caution(view: View<'_>) -> Option<&'static str> {
     let is_minority = match absent.is_empty() {
         // A few nodes may be a minority that has retired the rest of its cluster. A larger group is assumed to have
         // retired only short-lived members.
-        true => here.len() < STAYING_MIN && view.roster.backlogged().len() > here.len(),
+        true => here.len() < RUNNING_MIN && view.roster.backlogged().len() > here.len(),
         false => !may_leave_out(view, &absent),
     };
     (is_minority && !view.standing.has_log()).then_some(

@@ -15,7 +15,7 @@ use super::queue::size;
 use super::{Asker, PATIENCE, ROUND_TRIPS_MAX, RequestContext, writes};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_10};
-use crate::protocol::model::silence::{SILENCE_MIN, Silence};
+use crate::protocol::model::silence::{HEDGE_DELAY_MIN, HedgeDelay};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::transfer::LARGE_BYTES;
@@ -34,7 +34,7 @@ pub(super) struct InFlight {
     tickets: Issuer,
     /// The voter that was asked last, and since when it has been silent.
     target: Option<(NodeId, Time)>,
-    silence: Silence,
+    silence: HedgeDelay,
 }
 
 #[derive(Debug)]
@@ -348,9 +348,9 @@ impl InFlight {
         }
     }
 
-    /// Whether the oldest request has waited [`SILENCE_MIN`] at an earlier voter. `silent_at` watches only the target.
+    /// Whether the oldest request has waited [`HEDGE_DELAY_MIN`] at an earlier voter. `silent_at` watches only the target.
     pub(super) fn has_left_behind(&self, cx: &RequestContext<'_>) -> bool {
-        let oldest = self.requests.values().next().filter(|it| it.sent + SILENCE_MIN <= cx.now);
+        let oldest = self.requests.values().next().filter(|it| it.sent + HEDGE_DELAY_MIN <= cx.now);
         oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(cx, target))
     }
 

@@ -130,7 +130,7 @@ impl Collector {
             wanted.join(&replica.held);
         }
         loop {
-            let is_fit = |it: &Described| it.is_serving && it.held.spans(&wanted);
+            let is_fit = |it: &Described| it.is_serving && it.held.covers_across_folds(&wanted);
             match replicas.iter().find(|(_, replica)| is_fit(replica)) {
                 Some((peer, replica)) if *peer == self.admin.host.id => {
                     return Some(Source::Local(self.admin.replicas.get(shard)?, replica.store));

@@ -39,7 +39,7 @@ pub(super) fn judge(
     if is_unmet && is_damaged {
         gaps.push(Gap::Damaged);
     } else if is_unmet && admin.replicas.home.lock().shard().store().keys_live() == 0 {
-        gaps.push(Gap::Unmet);
+        gaps.push(Gap::NeverSynced);
     }
     if let Some(gap) = gaps.iter().find(|gap| !is_local || **gap == Gap::Syncing) {
         return Err(Partial(*gap));
