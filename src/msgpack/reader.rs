@@ -77,7 +77,7 @@ impl<'de> Reader<'de> {
     }
 
     /// Reads the bytes of a 128-bit integer, which `rmp_serde` writes as a byte string.
-    fn wide(&mut self) -> Result<[u8; 16]> {
+    fn int128_bytes(&mut self) -> Result<[u8; 16]> {
         self.bytes()?.try_into().map_err(|_| fail(Cause::OutOfRange))
     }
 
@@ -161,11 +161,11 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_u128(u128::from_be_bytes(self.wide()?))
+        visitor.visit_u128(u128::from_be_bytes(self.int128_bytes()?))
     }
 
     fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_i128(i128::from_be_bytes(self.wide()?))
+        visitor.visit_i128(i128::from_be_bytes(self.int128_bytes()?))
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {

@@ -14,7 +14,7 @@ type Numbers = (u8, u16, u32, u64, i8, i16, i32, i64, i128);
 type Others = (bool, char, String, (), [u8; 3], Duration, Result<u8, String>);
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-struct Nothing;
+struct UnitStruct;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct Id(u128);
@@ -25,7 +25,7 @@ enum Shape {
     Numbers(Numbers),
     Floats(f32, f64),
     Others(Others),
-    Address(SocketAddr, Id, Nothing),
+    Address(SocketAddr, Id, UnitStruct),
     Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
     Grown {
         list: Vec<Shape>,
@@ -44,7 +44,7 @@ fn shapes() -> impl Strategy<Value = Shape> {
         any::<(([u8; 4], u16), u128)>().prop_map(|(at, id)| Shape::Address(
             at.into(),
             Id(id),
-            Nothing
+            UnitStruct
         )),
         vec(any::<u8>(), 0..300).prop_map(Shape::Bytes),
     ];
@@ -59,7 +59,7 @@ fn shapes() -> impl Strategy<Value = Shape> {
 
 proptest! {
     #[test]
-    fn reads_what_the_library_writes_and_no_part_of_it(shape in shapes(), cut: prop::sample::Index) {
+    fn decodes_rmp_serde_output_and_rejects_truncated_input(shape in shapes(), cut: prop::sample::Index) {
         let mut bytes = rmp_serde::to_vec(&shape).unwrap();
         prop_assert_eq!(&encode(&shape), &bytes);
         prop_assert!(decode::<Shape>(&bytes[..cut.index(bytes.len())]).is_err());
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bytes_never_mean_something_else_than_to_the_library(shape in shapes(), at: prop::sample::Index, byte: u8) {
+    fn corrupted_input_decodes_as_in_rmp_serde(shape in shapes(), at: prop::sample::Index, byte: u8) {
         let mut bytes = encode(&shape);
         *at.get_mut(&mut bytes) = byte;
         if let (Ok(ours), Ok(theirs)) = (decode::<Shape>(&bytes), rmp_serde::from_slice::<Shape>(&bytes)) {
@@ -104,6 +104,6 @@ fn nested_variants_are_limited() {
     for refused in [decode::<Chain>(&deep), decode_named::<Chain>(&deep)] {
         assert!(matches!(refused, Err(Error::DepthLimitExceeded)));
     }
-    let side_by_side = [vec![0xdc, 1, 0], nested(2).repeat(256)].concat();
-    assert!(decode::<Vec<Chain>>(&side_by_side).is_ok());
+    let siblings = [vec![0xdc, 1, 0], nested(2).repeat(256)].concat();
+    assert!(decode::<Vec<Chain>>(&siblings).is_ok());
 }
