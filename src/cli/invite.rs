@@ -24,7 +24,7 @@ use super::stored::JoinFiles;
 use crate::api::http::HttpListener;
 use crate::embed::joined::{CODE_LIFETIME_MAX, InvitationPayload};
 use crate::net::Secret;
-use crate::net::invitation::{Code, End, GUESSES_MAX, Invitation};
+use crate::net::invitation::{Code, GUESSES_MAX, Invitation, InvitationEnd};
 use crate::server::Node;
 use crate::task;
 use crate::text::{counted, printable};
@@ -201,11 +201,11 @@ async fn serve(
             None => eprintln!("a wrong code from {}", address.ip()),
         });
     let end = match served.await {
-        End::UsedUp => None,
-        End::Guessed => {
+        InvitationEnd::UsedUp => None,
+        InvitationEnd::TooManyGuesses => {
             Some((Exit::Refused, format!("the code is void after {GUESSES_MAX} wrong guesses")))
         }
-        End::Expired => Some((Exit::Failed, "the code has expired".to_owned())),
+        InvitationEnd::Expired => Some((Exit::Failed, "the code has expired".to_owned())),
     };
     Ok((admitted, end))
 }

@@ -7,7 +7,7 @@ use async_lock::{Mutex, MutexGuard};
 use super::error::Error;
 use super::joined::{CODE_LIFETIME_MAX, InvitationPayload};
 use super::replica::Replica;
-use crate::net::invitation::{Code, End, GUESSES_MAX, Invitation};
+use crate::net::invitation::{Code, GUESSES_MAX, Invitation, InvitationEnd};
 use crate::task::{self, JoinHandle};
 
 /// Runs a node's invitations. Only one can be open at a time, because it occupies the TCP port.
@@ -53,7 +53,7 @@ impl Inviter {
                 Some(name) => log::info!("admitted {name:?} at {}", address.ip()),
                 None => log::warn!("a wrong code from {}", address.ip()),
             });
-            if served.await == End::Guessed {
+            if served.await == InvitationEnd::TooManyGuesses {
                 log::warn!("the code is void after {GUESSES_MAX} wrong guesses");
             }
         }));

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::net::Secret;
 use crate::net::discovery::is_lan_denied;
-use crate::net::invitation::{self, Code, Miss, Misses, Refused};
+use crate::net::invitation::{self, Code, InviterFailure, InviterFailures, RedeemError};
 use crate::server::Layout;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::host::addresses::is_link_local;
@@ -51,7 +51,7 @@ pub(crate) enum JoinError {
     #[error("cannot read the invitation; run the same version of Quorumor as the inviter")]
     Unreadable,
     #[error("{}", .0.explain("`Db::invite` or `quorumor invite`", "`peer`"))]
-    NoInviter(Misses),
+    NoInviter(InviterFailures),
     #[error("found no invitation: {DENIED}. To fix: {PERMIT}.")]
     Denied,
 }
@@ -113,22 +113,22 @@ pub(crate) async fn redeem(
     lan: Option<SocketAddr>,
 ) -> Result<Admission, JoinError> {
     let mut searches = lan.into_iter().cycle().take(SEARCHES);
-    let mut failures = Misses::default();
+    let mut failures = InviterFailures::default();
     let (inviter, payload) = loop {
         let tried = [std::mem::take(&mut likely_addresses), addresses.clone()].concat();
         match invitation::redeem(code, name, &tried).await {
             Ok(redeemed) => break redeemed,
-            Err(Refused::WrongCode) => return Err(JoinError::WrongCode),
-            Err(Refused::NoInviter(Misses(mut more))) => {
+            Err(RedeemError::WrongCode) => return Err(JoinError::WrongCode),
+            Err(RedeemError::NoInviter(InviterFailures(mut more))) => {
                 more.retain(|address, failure| {
-                    addresses.contains(address) || failure.is_of_inviter()
+                    addresses.contains(address) || failure.reached_inviter()
                 });
                 failures.0.extend(more);
             }
         }
         let Some(listen) = searches.next() else {
-            let is_denied =
-                !failures.0.values().any(Miss::is_of_inviter) && lan.is_some_and(is_lan_denied);
+            let is_denied = !failures.0.values().any(InviterFailure::reached_inviter)
+                && lan.is_some_and(is_lan_denied);
             return Err(if is_denied { JoinError::Denied } else { JoinError::NoInviter(failures) });
         };
         addresses = invitation::browse(listen).await;

@@ -9,7 +9,7 @@
 //! An *empty* node links with any peer, and adopts the original cluster ID of the first one that is not empty. It can
 //! therefore join a cluster whose secret has changed, but cannot connect two clusters afterwards.
 //!
-//! Both ends decide from the same two [`Claim`]s, which are appended to the hellos. The check guards against mistakes,
+//! Both ends decide from the same two [`ClusterInfo`]s, which are appended to the hellos. The check guards against mistakes,
 //! not against an attacker who holds the secret.
 
 use std::collections::BTreeSet;
@@ -17,22 +17,22 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use super::hello::{Claim, Farewell, FarewellCode, Hello, Home};
+use super::hello::{CloseCode, CloseReason, ClusterInfo, Hello, OriginalClusterId};
 use super::{Net, Secret};
 use crate::protocol::id::NodeId;
 
 /// The prefix of the refusal message. The refusal shares its close code with other cluster mismatches, so that 0.2.0
 /// can print it.
-pub(super) const FOREIGN: &str = "foreign data directory";
+pub(super) const FOREIGN_DATA_PREFIX: &str = "foreign data directory";
 
-/// The maximum number of member ids in a `Claim`. Both ends send their lowest ids, so that similar rosters overlap.
-const CLAIMED_MAX: usize = 16;
+/// The maximum number of member ids in a `ClusterInfo`. Both ends send their lowest ids, so that similar rosters overlap.
+const LISTED_MEMBERS_MAX: usize = 16;
 
 /// The cluster membership recorded in a node's data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Membership {
     /// The original cluster ID. `None` stands for the ID of the current secret and name.
-    pub(crate) home: Option<Home>,
+    pub(crate) home: Option<OriginalClusterId>,
     pub(crate) has_data: bool,
     /// The other members, including those that were retired or have left.
     pub(crate) members: BTreeSet<NodeId>,
@@ -47,11 +47,11 @@ impl Membership {
 
 /// This node's state for the cluster ID check.
 #[derive(Debug)]
-pub(super) struct Affiliation {
+pub(super) struct ClusterIdCheck {
     id: NodeId,
     /// The configured cluster IDs, one per secret.
-    current: Vec<Home>,
-    home: Home,
+    configured_ids: Vec<OriginalClusterId>,
+    original_id: OriginalClusterId,
     is_empty: bool,
     merges: bool,
     roster: BTreeSet<NodeId>,
@@ -59,7 +59,7 @@ pub(super) struct Affiliation {
     inherited: BTreeSet<NodeId>,
 }
 
-impl Affiliation {
+impl ClusterIdCheck {
     /// Creates the state from the `stored` membership. If the node is empty or `merges` is set, its original cluster ID
     /// is derived from `secret` and `cluster` instead.
     pub(super) fn new(
@@ -70,15 +70,18 @@ impl Affiliation {
         stored: Membership,
         merges: bool,
     ) -> Self {
-        let home_of = |secret: &Secret| Home {
+        let cluster_id_of = |secret: &Secret| OriginalClusterId {
             tag: secret.discovery_tag(cluster),
             is_public: *secret == Secret::public(),
         };
         let is_empty = !stored.has_data && stored.members.is_empty();
         Self {
             id,
-            current: second_secret.into_iter().chain([secret]).map(home_of).collect(),
-            home: stored.home.filter(|_| !is_empty && !merges).unwrap_or_else(|| home_of(secret)),
+            configured_ids: second_secret.into_iter().chain([secret]).map(cluster_id_of).collect(),
+            original_id: stored
+                .home
+                .filter(|_| !is_empty && !merges)
+                .unwrap_or_else(|| cluster_id_of(secret)),
             is_empty,
             merges,
             roster: stored.members,
@@ -86,47 +89,47 @@ impl Affiliation {
         }
     }
 
-    pub(super) fn claim(&self) -> Claim {
-        Claim {
-            home: Some(self.home),
-            changed: !self.current.contains(&self.home),
+    pub(super) fn cluster_info(&self) -> ClusterInfo {
+        ClusterInfo {
+            home: Some(self.original_id),
+            changed: !self.configured_ids.contains(&self.original_id),
             empty: self.is_empty,
             merges: self.merges,
-            members: self.members().take(CLAIMED_MAX).collect(),
+            members: self.members().take(LISTED_MEMBERS_MAX).collect(),
         }
     }
 
     /// Refuses a peer whose data belongs to another cluster. The message names both nodes, so either end can log it.
-    pub(super) fn check(&self, name: &str, peer: NodeId, hello: &Hello) -> Result<(), Farewell> {
-        let (ours, theirs) = (self.claim(), hello.claim.clone().unwrap_or_default());
+    pub(super) fn check(&self, name: &str, peer: NodeId, hello: &Hello) -> Result<(), CloseReason> {
+        let (ours, theirs) = (self.cluster_info(), hello.cluster_info.clone().unwrap_or_default());
         let is_ours = |id: &NodeId| *id == self.id || ours.members.contains(id);
-        let is_related = (theirs.home == Some(self.home) && !self.home.is_public)
+        let is_related = (theirs.home == Some(self.original_id) && !self.original_id.is_public)
             || theirs.members.iter().chain([&peer]).any(is_ours);
-        let is_open = [&ours, &theirs].iter().any(|claim| claim.empty || claim.merges);
+        let accepts_any_cluster = [&ours, &theirs].iter().any(|info| info.empty || info.merges);
         let (moved, other) = match (ours.changed, theirs.changed) {
-            _ if is_related || is_open => return Ok(()),
+            _ if is_related || accepts_any_cluster => return Ok(()),
             (false, false) => return Ok(()),
             (_, true) => (hello.name.as_str(), name),
             (true, false) => (name, hello.name.as_str()),
         };
         let reason = format!(
-            "{FOREIGN}: '{moved}' holds data from another secret or cluster name, and has no member \
+            "{FOREIGN_DATA_PREFIX}: '{moved}' holds data from another secret or cluster name, and has no member \
              in common with '{other}'"
         );
-        Err(Farewell::new(FarewellCode::Cluster, reason))
+        Err(CloseReason::new(CloseCode::Cluster, reason))
     }
 
     /// Joins the cluster of an accepted peer, if this node is empty and the peer is not. Returns whether the original
     /// cluster ID changed.
-    fn adopt(&mut self, peer: NodeId, theirs: &Claim) -> bool {
+    fn adopt(&mut self, peer: NodeId, theirs: &ClusterInfo) -> bool {
         if !self.is_empty || theirs.empty {
             return false;
         }
         self.is_empty = false;
-        let members = theirs.members.iter().take(CLAIMED_MAX).copied().chain([peer]);
+        let members = theirs.members.iter().take(LISTED_MEMBERS_MAX).copied().chain([peer]);
         self.inherited = members.filter(|id| *id != self.id).collect();
-        let home = theirs.home.unwrap_or(self.home);
-        std::mem::replace(&mut self.home, home) != home
+        let original_id = theirs.home.unwrap_or(self.original_id);
+        std::mem::replace(&mut self.original_id, original_id) != original_id
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> {
@@ -137,42 +140,42 @@ impl Affiliation {
 impl Net {
     /// Takes the other members from the roster, and returns what the data directory should record.
     pub(crate) fn update_membership(&self, roster: BTreeSet<NodeId>, has_data: bool) -> Membership {
-        let mut ours = self.inner.affiliation.lock();
+        let mut ours = self.inner.cluster_check.lock();
         ours.roster = roster;
         ours.is_empty &= !has_data;
-        Membership { home: Some(ours.home), has_data, members: ours.members().collect() }
+        Membership { home: Some(ours.original_id), has_data, members: ours.members().collect() }
     }
 
     /// Marks the node as no longer empty if `has_data` returns true, so that it stops linking with arbitrary clusters.
     /// Calls after that cost one atomic load.
     #[inline]
-    pub(crate) fn note_data(&self, has_data: impl FnOnce() -> bool) {
+    pub(crate) fn record_has_data(&self, has_data: impl FnOnce() -> bool) {
         if !self.inner.had_data.load(Ordering::Relaxed) && has_data() {
-            self.inner.affiliation.lock().is_empty = false;
+            self.inner.cluster_check.lock().is_empty = false;
             self.inner.had_data.store(true, Ordering::Relaxed);
         }
     }
 
     /// Whether this node would still link with any cluster that has its secret and name.
     pub(crate) fn is_empty(&self) -> bool {
-        self.inner.affiliation.lock().is_empty
+        self.inner.cluster_check.lock().is_empty
     }
 
     pub(super) fn is_member(&self, peer: NodeId) -> bool {
-        self.inner.affiliation.lock().members().any(|member| member == peer)
+        self.inner.cluster_check.lock().members().any(|member| member == peer)
     }
 
     /// Runs the cluster ID check on a peer that is about to be admitted. An empty node adopts the peer's ID.
-    pub(super) fn affiliate(&self, peer: NodeId, hello: &Hello) -> Result<(), Farewell> {
-        let mut ours = self.inner.affiliation.lock();
+    pub(super) fn check_cluster_id(&self, peer: NodeId, hello: &Hello) -> Result<(), CloseReason> {
+        let mut ours = self.inner.cluster_check.lock();
         ours.check(self.name(), peer, hello)?;
-        let has_moved = ours.adopt(peer, &hello.claim.clone().unwrap_or_default());
+        let id_changed = ours.adopt(peer, &hello.cluster_info.clone().unwrap_or_default());
         drop(ours);
-        if has_moved {
+        if id_changed {
             // The other peers are empty too, and adopt the new cluster ID in their next handshake.
             for link in self.links() {
-                link.close(&Farewell::new(
-                    FarewellCode::Replaced,
+                link.close(&CloseReason::new(
+                    CloseCode::Replaced,
                     "joined a cluster; reconnecting",
                 ));
             }

@@ -26,23 +26,23 @@ const ANNOUNCEMENT_POLL: Duration = Duration::from_micros(100);
 
 /// The announcements of one link.
 #[derive(Default)]
-pub(super) struct Announced {
-    added: Mutex<Added>,
+pub(super) struct AnnouncedDelays {
+    added: Mutex<FaultDelays>,
 }
 
 /// The delays that faults at each end add to the round trip, each with the time of its last announcement.
 #[derive(Default)]
-struct Added {
-    here: Option<(Duration, Instant)>,
+struct FaultDelays {
+    local: Option<(Duration, Instant)>,
     by_peer: Option<(Duration, Instant)>,
 }
 
-impl Announced {
+impl AnnouncedDelays {
     /// Returns the total delay that faults at both ends add to the round trip.
     pub(super) fn delay(&self, now: Instant) -> Duration {
-        let Added { here, by_peer } = *self.added.lock();
+        let FaultDelays { local, by_peer } = *self.added.lock();
         let by_peer = by_peer.filter(|(_, at)| now < *at + ANNOUNCEMENT_LIFETIME);
-        here.into_iter().chain(by_peer).map(|(delay, _)| delay).sum()
+        local.into_iter().chain(by_peer).map(|(delay, _)| delay).sum()
     }
 
     /// Handles a one-byte datagram, which may be an announcement.
@@ -68,7 +68,7 @@ impl Announced {
 
     /// Announces the delay in effect if that is due: periodically, and on a new link.
     pub(super) fn announce_again(&self, connection: &Connection, delay: Duration) {
-        let is_due = match self.added.lock().here {
+        let is_due = match self.added.lock().local {
             Some((_, at)) => at.elapsed() >= ANNOUNCEMENT_INTERVAL / 2,
             None => !delay.is_zero(),
         };
@@ -78,7 +78,7 @@ impl Announced {
     }
 
     fn announce(&self, connection: &Connection, delay: Duration) {
-        self.added.lock().here = (!delay.is_zero()).then(|| (delay, Instant::now()));
+        self.added.lock().local = (!delay.is_zero()).then(|| (delay, Instant::now()));
         // It fails only on a closed connection.
         connection.send_datagram(Bytes::from(vec![announcement(delay)])).ok();
     }
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn an_announcement_holds_until_it_is_withdrawn_or_expires() {
-        let (now, announced) = (Instant::now(), Announced::default());
+        let (now, announced) = (Instant::now(), AnnouncedDelays::default());
         announced.receive(now, announcement(SLOW));
         announced.receive(now, b'?');
         assert_eq!(announced.delay(now), SLOW);

@@ -24,18 +24,18 @@ use crate::protocol::id::NodeId;
 /// The maximum number of seeds. Each has a task of about 2 kB.
 const SEEDS_MAX: usize = 1024;
 /// The maximum number of addresses reported by members: as many as one of their messages may hold.
-const TOLD_MAX: usize = 1024;
+const REPORTED_MAX: usize = 1024;
 /// The maximum number of addresses discovered on the LAN: 64 nodes with 4 addresses each. In a larger cluster, the
 /// first linked members report the rest.
-const HEARD_MAX: usize = 256;
+const DISCOVERED_MAX: usize = 256;
 /// The maximum number of discovered addresses from one sender: enough for one machine's interfaces, in IPv4 and IPv6.
-const HEARD_PER_SOURCE_MAX: usize = 16;
+const DISCOVERED_PER_SENDER_MAX: usize = 16;
 /// How long an unconfirmed hint is dialled. It may be added again after it has expired.
 pub(super) const HINT_LIFETIME: Duration = Duration::from_secs(120);
 /// How long a confirmed hint is redialled after its link was lost.
-const MET_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+const CONFIRMED_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// How many confirmed addresses are kept even after their lifetime.
-const MET_KEPT: usize = 8;
+const CONFIRMED_KEPT: usize = 8;
 /// The shortest time between two dials of a hint.
 pub(super) const HINT_DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The dial rate of all unconfirmed hints together. Each dial is a packet of 1,200 bytes, and the rate is too low to
@@ -48,10 +48,10 @@ pub(super) enum Source {
     /// Configured by the operator.
     Seed,
     /// Reported by a member.
-    Told,
+    Reported,
     /// Discovered on the LAN, in a packet from this sender.
-    Heard(IpAddr),
-    /// Stored in the data directory as this member's address. Shares the quota of [`Self::Told`].
+    Discovered(IpAddr),
+    /// Stored in the data directory as this member's address. Shares the quota of [`Self::Reported`].
     Remembered(NodeId),
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Ticket(u64);
 
 /// The result of adding an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Added {
+pub(super) enum AddOutcome {
     /// The caller must spawn a dial task with this ticket.
     New(Ticket),
     /// The address was already in the table.
@@ -82,13 +82,13 @@ pub(super) enum Added {
 
 /// The next action of an address's dial task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Turn {
+pub(super) enum DialAction {
     /// Dial now.
     Dial,
     /// Wait until this instant, and then check again.
-    At(Instant),
+    WaitUntil(Instant),
     /// Stop: the address has expired, or another task owns it.
-    Gone,
+    Stop,
 }
 
 #[derive(Debug)]
@@ -97,9 +97,9 @@ struct Candidate {
     source: Source,
     /// When the address was added or last linked.
     since: Instant,
-    dialled: Option<Instant>,
+    last_dial: Option<Instant>,
     /// The peer that answered at this address, if any has.
-    met: Option<NodeId>,
+    confirmed_peer: Option<NodeId>,
     /// The node that was reported to be running at this address and has not linked since, and the time of the report.
     announced: Option<(NodeId, Instant)>,
     /// The seed's reference count, since several host names may resolve to one address.
@@ -108,9 +108,9 @@ struct Candidate {
 
 impl Candidate {
     fn expires(&self) -> Option<Instant> {
-        let lifetime = match (self.source, self.met) {
+        let lifetime = match (self.source, self.confirmed_peer) {
             (Source::Seed, _) => return None,
-            (_, Some(_)) => MET_LIFETIME,
+            (_, Some(_)) => CONFIRMED_LIFETIME,
             (_, None) => HINT_LIFETIME,
         };
         Some(self.since + lifetime)
@@ -121,31 +121,31 @@ impl Candidate {
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     entries: HashMap<SocketAddr, Candidate>,
-    tickets: u64,
+    last_ticket: u64,
     /// The start of the current 1 s rate-limit window, and the number of hints dialled in it.
     window: Option<(Instant, u32)>,
 }
 
 impl Candidates {
     /// Adds an address. An existing entry keeps the more trusted of the two sources.
-    pub(super) fn add(&mut self, address: SocketAddr, source: Source, now: Instant) -> Added {
+    pub(super) fn add(&mut self, address: SocketAddr, source: Source, now: Instant) -> AddOutcome {
         if let Some(known) = self.entries.get(&address) {
-            let better = match (known.source, source) {
+            let is_more_trusted = match (known.source, source) {
                 (Source::Seed, _) | (_, Source::Remembered(_)) => false,
                 (Source::Remembered(_), _) => true,
-                (_, Source::Heard(_)) | (Source::Told, Source::Told) => false,
-                (_, Source::Seed | Source::Told) => true,
+                (_, Source::Discovered(_)) | (Source::Reported, Source::Reported) => false,
+                (_, Source::Seed | Source::Reported) => true,
             };
-            let mut added = Added::Known;
-            if better
+            let mut added = AddOutcome::Known;
+            if is_more_trusted
                 && self.has_room(source, now)
                 && let Some(known) = self.entries.get_mut(&address)
                 && let Source::Remembered(_) = std::mem::replace(&mut known.source, source)
             {
                 // The dial task of a remembered address accepts only members, so a new task replaces it.
-                self.tickets += 1;
-                known.ticket = Ticket(self.tickets);
-                added = Added::New(known.ticket);
+                self.last_ticket += 1;
+                known.ticket = Ticket(self.last_ticket);
+                added = AddOutcome::New(known.ticket);
             }
             if source == Source::Seed && self.is_seed(address) {
                 self.entries.entry(address).and_modify(|known| known.pins += 1);
@@ -153,16 +153,23 @@ impl Candidates {
             return added;
         }
         if !self.has_room(source, now) {
-            return Added::Full;
+            return AddOutcome::Full;
         }
-        self.tickets += 1;
-        let ticket = Ticket(self.tickets);
+        self.last_ticket += 1;
+        let ticket = Ticket(self.last_ticket);
         let pins = usize::from(source == Source::Seed);
-        let met = source.remembered();
-        let candidate =
-            Candidate { ticket, source, since: now, dialled: None, met, announced: None, pins };
+        let confirmed_peer = source.remembered();
+        let candidate = Candidate {
+            ticket,
+            source,
+            since: now,
+            last_dial: None,
+            confirmed_peer,
+            announced: None,
+            pins,
+        };
         self.entries.insert(address, candidate);
-        Added::New(ticket)
+        AddOutcome::New(ticket)
     }
 
     /// Adds a seed that a host name now resolves to; `None` if the table is full. A known address
@@ -170,19 +177,19 @@ impl Candidates {
     pub(super) fn pin(&mut self, address: SocketAddr, now: Instant) -> Option<Ticket> {
         self.add(address, Source::Seed, now);
         let seed = self.entries.get_mut(&address).filter(|it| it.source == Source::Seed)?;
-        self.tickets += 1;
-        seed.ticket = Ticket(self.tickets);
+        self.last_ticket += 1;
+        seed.ticket = Ticket(self.last_ticket);
         Some(seed.ticket)
     }
 
     /// Undoes one [`Self::pin`]. After the last, the address is dropped, or becomes a hint if a
     /// member is still linked there.
     pub(super) fn unpin(&mut self, address: SocketAddr, is_linked: bool, now: Instant) {
-        let becomes_hint = is_linked && self.has_room(Source::Told, now);
+        let becomes_hint = is_linked && self.has_room(Source::Reported, now);
         let Some(seed) = self.entries.get_mut(&address) else { return };
         seed.pins = seed.pins.saturating_sub(1);
         match seed.pins {
-            0 if becomes_hint => seed.source = Source::Told,
+            0 if becomes_hint => seed.source = Source::Reported,
             0 => drop(self.entries.remove(&address)),
             _ => {}
         }
@@ -195,67 +202,79 @@ impl Candidates {
         }
         // A full table is swept at most once per expired entry. The sweep is linear, and the table is small.
         let expired = |it: &Candidate| it.expires().is_some_and(|at| at <= now);
-        if self.entries.values().any(|it| it.met.is_none() && expired(it)) {
-            self.entries.retain(|_, it| it.met.is_some() || !expired(it));
+        if self.entries.values().any(|it| it.confirmed_peer.is_none() && expired(it)) {
+            self.entries.retain(|_, it| it.confirmed_peer.is_some() || !expired(it));
         }
         self.fits(source)
     }
 
     fn fits(&self, source: Source) -> bool {
-        let count = |like: &dyn Fn(&Source) -> bool| {
-            self.entries.values().filter(|it| like(&it.source)).count()
+        let count = |predicate: &dyn Fn(&Source) -> bool| {
+            self.entries.values().filter(|it| predicate(&it.source)).count()
         };
         match source {
             Source::Seed => count(&|it| *it == Source::Seed) < SEEDS_MAX,
-            Source::Told | Source::Remembered(_) => {
-                count(&|it| matches!(it, Source::Told | Source::Remembered(_))) < TOLD_MAX
+            Source::Reported | Source::Remembered(_) => {
+                count(&|it| matches!(it, Source::Reported | Source::Remembered(_))) < REPORTED_MAX
             }
-            Source::Heard(_) => {
-                count(&|it| matches!(it, Source::Heard(_))) < HEARD_MAX
-                    && count(&|it| *it == source) < HEARD_PER_SOURCE_MAX
+            Source::Discovered(_) => {
+                count(&|it| matches!(it, Source::Discovered(_))) < DISCOVERED_MAX
+                    && count(&|it| *it == source) < DISCOVERED_PER_SENDER_MAX
             }
         }
     }
 
     /// Returns the next action for an address. If that is to dial, counts the dial against the rate limits.
-    pub(super) fn turn(&mut self, address: SocketAddr, ticket: Ticket, now: Instant) -> Turn {
+    pub(super) fn next_action(
+        &mut self,
+        address: SocketAddr,
+        ticket: Ticket,
+        now: Instant,
+    ) -> DialAction {
         let Some(candidate) = self.entries.get(&address).filter(|it| it.ticket == ticket) else {
-            return Turn::Gone;
+            return DialAction::Stop;
         };
-        if self.is_over(candidate, now) {
+        if self.should_remove(candidate, now) {
             self.entries.remove(&address);
-            return Turn::Gone;
+            return DialAction::Stop;
         }
-        if candidate.source != Source::Seed && candidate.met.is_none() {
-            let next = candidate.dialled.map(|last| last + HINT_DIAL_INTERVAL);
+        if candidate.source != Source::Seed && candidate.confirmed_peer.is_none() {
+            let next = candidate.last_dial.map(|last| last + HINT_DIAL_INTERVAL);
             if let Some(next) = next.filter(|next| *next > now) {
-                return Turn::At(next);
+                return DialAction::WaitUntil(next);
             }
             let (began, dials) = match self.window {
                 Some((began, dials)) if now < began + Duration::from_secs(1) => (began, dials),
                 _ => (now, 0),
             };
             if dials >= HINT_DIALS_PER_SECOND {
-                return Turn::At(began + Duration::from_secs(1));
+                return DialAction::WaitUntil(began + Duration::from_secs(1));
             }
             self.window = Some((began, dials + 1));
         }
-        self.entries.entry(address).and_modify(|it| it.dialled = Some(now));
-        Turn::Dial
+        self.entries.entry(address).and_modify(|it| it.last_dial = Some(now));
+        DialAction::Dial
     }
 
-    fn is_over(&self, candidate: &Candidate, now: Instant) -> bool {
+    fn should_remove(&self, candidate: &Candidate, now: Instant) -> bool {
         if candidate.expires().is_none_or(|at| at > now) {
             return false;
         }
-        candidate.met.is_none()
-            || self.entries.values().filter(|it| it.met.is_some()).count() > MET_KEPT
+        candidate.confirmed_peer.is_none()
+            || self.entries.values().filter(|it| it.confirmed_peer.is_some()).count()
+                > CONFIRMED_KEPT
     }
 
     /// Confirms an address: records that `peer` answered there, and restarts its lifetime.
-    pub(super) fn met(&mut self, address: SocketAddr, ticket: Ticket, peer: NodeId, now: Instant) {
+    pub(super) fn confirm(
+        &mut self,
+        address: SocketAddr,
+        ticket: Ticket,
+        peer: NodeId,
+        now: Instant,
+    ) {
         if let Some(candidate) = self.entries.get_mut(&address).filter(|it| it.ticket == ticket) {
-            candidate.met = Some(peer);
+            candidate.confirmed_peer = Some(peer);
             candidate.since = now;
         }
     }
@@ -285,13 +304,13 @@ impl Candidates {
 
     /// Drops an address, unless it has got a new ticket.
     pub(super) fn forget(&mut self, address: SocketAddr, ticket: Ticket) {
-        if self.holds(address, ticket) {
+        if self.is_current(address, ticket) {
             self.entries.remove(&address);
         }
     }
 
     /// Whether `ticket` is still the current ticket of `address`.
-    pub(super) fn holds(&self, address: SocketAddr, ticket: Ticket) -> bool {
+    pub(super) fn is_current(&self, address: SocketAddr, ticket: Ticket) -> bool {
         self.entries.get(&address).is_some_and(|it| it.ticket == ticket)
     }
 
@@ -302,7 +321,7 @@ impl Candidates {
 
     /// Whether the address is in the table.
     #[cfg(test)]
-    pub(super) fn knows(&self, address: SocketAddr) -> bool {
+    pub(super) fn contains(&self, address: SocketAddr) -> bool {
         self.entries.contains_key(&address)
     }
 
@@ -318,15 +337,15 @@ mod tests {
 
     use super::*;
 
-    const LIAR: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 9, 9, 9));
+    const FLOODER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 9, 9, 9));
 
     fn address(number: u32) -> SocketAddr {
         (Ipv4Addr::from(0x0a00_0000 + number), 7400).into()
     }
 
-    fn new(added: Added) -> Ticket {
+    fn new(added: AddOutcome) -> Ticket {
         match added {
-            Added::New(ticket) => ticket,
+            AddOutcome::New(ticket) => ticket,
             other => panic!("{other:?}"),
         }
     }
@@ -343,7 +362,7 @@ mod tests {
         for step in 0..seconds * 100 {
             let now = from + Duration::from_millis(10) * step;
             for (address, ticket) in tickets {
-                if table.turn(*address, *ticket, now) == Turn::Dial {
+                if table.next_action(*address, *ticket, now) == DialAction::Dial {
                     dials.entry(*address).or_default().push(now);
                 }
             }
@@ -361,15 +380,15 @@ mod tests {
             let seed = (address(1), new(table.add(address(1), Source::Seed, began)));
             let mut taken = Vec::new();
             for number in 0..100_000 {
-                let liar = Ipv4Addr::from(0x0b00_0000 + number).into();
-                let source = Source::Heard(if many_sources { liar } else { LIAR });
+                let flooder = Ipv4Addr::from(0x0b00_0000 + number).into();
+                let source = Source::Discovered(if many_sources { flooder } else { FLOODER });
                 match table.add(address(1000 + number), source, began) {
-                    Added::New(ticket) => taken.push((address(1000 + number), ticket)),
-                    added => assert_eq!(added, Added::Full),
+                    AddOutcome::New(ticket) => taken.push((address(1000 + number), ticket)),
+                    added => assert_eq!(added, AddOutcome::Full),
                 }
             }
-            let most = if many_sources { HEARD_MAX } else { HEARD_PER_SOURCE_MAX };
-            assert_eq!((taken.len(), table.hints()), (most, most));
+            let limit = if many_sources { DISCOVERED_MAX } else { DISCOVERED_PER_SENDER_MAX };
+            assert_eq!((taken.len(), table.hints()), (limit, limit));
             let seconds = 20;
             let dials = dial_all(&mut table, &taken, began, seconds);
             let all: usize = dials.values().map(Vec::len).sum();
@@ -378,12 +397,20 @@ mod tests {
             for times in dials.values() {
                 assert!(times.windows(2).all(|two| two[1] - two[0] >= HINT_DIAL_INTERVAL));
             }
-            assert_eq!(table.turn(seed.0, seed.1, began), Turn::Dial, "the seed is not held up");
+            assert_eq!(
+                table.next_action(seed.0, seed.1, began),
+                DialAction::Dial,
+                "the seed is not held up"
+            );
             let late = began + HINT_LIFETIME;
-            let honest = new(table.add(address(2), Source::Heard(LIAR), late));
-            assert_eq!(table.turn(address(2), honest, late), Turn::Dial);
+            let honest = new(table.add(address(2), Source::Discovered(FLOODER), late));
+            assert_eq!(table.next_action(address(2), honest, late), DialAction::Dial);
             assert_eq!(table.hints(), 1, "the flood is forgotten");
-            assert_eq!(table.turn(seed.0, seed.1, late), Turn::Dial, "a seed is kept for ever");
+            assert_eq!(
+                table.next_action(seed.0, seed.1, late),
+                DialAction::Dial,
+                "a seed is kept for ever"
+            );
         }
     }
 
@@ -394,54 +421,60 @@ mod tests {
         let began = Instant::now();
         let mut table = Candidates::default();
         let seed = new(table.add(address(1), Source::Seed, began));
-        let hint = new(table.add(address(2), Source::Told, began));
+        let hint = new(table.add(address(2), Source::Reported, began));
         let just_before = began + HINT_LIFETIME - Duration::from_millis(1);
-        assert_eq!(table.add(address(2), Source::Told, just_before), Added::Known);
-        assert_eq!(table.turn(address(2), hint, just_before), Turn::Dial);
-        assert_eq!(table.turn(address(2), hint, began + HINT_LIFETIME), Turn::Gone);
-        assert!(!table.holds(address(2), hint));
+        assert_eq!(table.add(address(2), Source::Reported, just_before), AddOutcome::Known);
+        assert_eq!(table.next_action(address(2), hint, just_before), DialAction::Dial);
+        assert_eq!(table.next_action(address(2), hint, began + HINT_LIFETIME), DialAction::Stop);
+        assert!(!table.is_current(address(2), hint));
 
-        let met: Vec<_> = (10..20)
+        let confirmed: Vec<_> = (10..20)
             .map(|number| {
-                let ticket = new(table.add(address(number), Source::Told, began));
-                table.met(address(number), ticket, NodeId(number.into()), began);
+                let ticket = new(table.add(address(number), Source::Reported, began));
+                table.confirm(address(number), ticket, NodeId(number.into()), began);
                 (address(number), ticket)
             })
             .collect();
         let year = began + Duration::from_secs(365 * 24 * 60 * 60);
-        for (address, ticket) in &met {
-            assert_eq!(table.turn(*address, *ticket, began + HINT_LIFETIME), Turn::Dial);
+        for (address, ticket) in &confirmed {
+            assert_eq!(
+                table.next_action(*address, *ticket, began + HINT_LIFETIME),
+                DialAction::Dial
+            );
         }
-        let left = met
-            .iter()
-            .filter(|(address, ticket)| table.turn(*address, *ticket, year) == Turn::Dial);
-        assert_eq!(left.count(), MET_KEPT);
-        assert_eq!(table.turn(address(1), seed, year), Turn::Dial);
+        let left = confirmed.iter().filter(|(address, ticket)| {
+            table.next_action(*address, *ticket, year) == DialAction::Dial
+        });
+        assert_eq!(left.count(), CONFIRMED_KEPT);
+        assert_eq!(table.next_action(address(1), seed, year), DialAction::Dial);
     }
 
     /// Hints never use the seeds' quota, whichever came first, and an address is upgraded to the more trusted source.
     #[test]
-    fn each_source_has_its_own_room() {
+    fn each_source_has_its_own_quota() {
         let now = Instant::now();
         let mut table = Candidates::default();
-        let told = u32::try_from(TOLD_MAX).unwrap();
+        let reported = u32::try_from(REPORTED_MAX).unwrap();
         let seeds = u32::try_from(SEEDS_MAX).unwrap();
-        for number in 0..told {
-            new(table.add(address(number), Source::Told, now));
+        for number in 0..reported {
+            new(table.add(address(number), Source::Reported, now));
         }
-        assert_eq!(table.add(address(told), Source::Told, now), Added::Full);
+        assert_eq!(table.add(address(reported), Source::Reported, now), AddOutcome::Full);
         for number in 0..seeds {
             new(table.add(address(100_000 + number), Source::Seed, now));
         }
-        assert_eq!(table.add(address(200_000), Source::Seed, now), Added::Full);
-        let heard = new(table.add(address(300_000), Source::Heard(LIAR), now));
-        assert_eq!(table.add(address(300_000), Source::Told, now), Added::Known);
-        assert_eq!(table.turn(address(300_000), heard, now + HINT_LIFETIME), Turn::Gone);
+        assert_eq!(table.add(address(200_000), Source::Seed, now), AddOutcome::Full);
+        let discovered = new(table.add(address(300_000), Source::Discovered(FLOODER), now));
+        assert_eq!(table.add(address(300_000), Source::Reported, now), AddOutcome::Known);
+        assert_eq!(
+            table.next_action(address(300_000), discovered, now + HINT_LIFETIME),
+            DialAction::Stop
+        );
 
         let mut table = Candidates::default();
-        let ticket = new(table.add(address(1), Source::Heard(LIAR), now));
-        assert_eq!(table.add(address(1), Source::Seed, now), Added::Known);
-        assert_eq!(table.turn(address(1), ticket, now + HINT_LIFETIME), Turn::Dial);
+        let ticket = new(table.add(address(1), Source::Discovered(FLOODER), now));
+        assert_eq!(table.add(address(1), Source::Seed, now), AddOutcome::Known);
+        assert_eq!(table.next_action(address(1), ticket, now + HINT_LIFETIME), DialAction::Dial);
         assert_eq!(table.hints(), 0);
     }
 
@@ -455,22 +488,22 @@ mod tests {
         for number in 0..5_000 {
             let ticket = table.pin(address(number), now).unwrap();
             table.unpin(address(number), number == 3, now);
-            assert_eq!(table.holds(address(number), ticket), (1..=3).contains(&number));
+            assert_eq!(table.is_current(address(number), ticket), (1..=3).contains(&number));
         }
         assert_eq!((table.entries.len(), table.hints()), (3, 1));
     }
 
     /// If an address expires and is added again, its old task does not dial alongside the new one.
     #[test]
-    fn an_old_ticket_is_worth_nothing() {
+    fn a_stale_ticket_stops_its_dial_task() {
         let began = Instant::now();
         let mut table = Candidates::default();
-        let old = new(table.add(address(1), Source::Told, began));
+        let old = new(table.add(address(1), Source::Reported, began));
         let late = began + HINT_LIFETIME;
-        assert_eq!(table.turn(address(1), old, late), Turn::Gone);
-        let fresh = new(table.add(address(1), Source::Told, late));
-        assert_eq!(table.turn(address(1), old, late), Turn::Gone);
-        assert_eq!(table.turn(address(1), fresh, late), Turn::Dial);
-        assert!(table.holds(address(1), fresh) && !table.holds(address(1), old));
+        assert_eq!(table.next_action(address(1), old, late), DialAction::Stop);
+        let fresh = new(table.add(address(1), Source::Reported, late));
+        assert_eq!(table.next_action(address(1), old, late), DialAction::Stop);
+        assert_eq!(table.next_action(address(1), fresh, late), DialAction::Dial);
+        assert!(table.is_current(address(1), fresh) && !table.is_current(address(1), old));
     }
 }

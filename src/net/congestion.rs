@@ -22,10 +22,10 @@ use event_listener::Event;
 use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
-use super::outage::PULSE;
+use super::outage::OUTAGE_POLL_INTERVAL;
 
 /// The initial window. It is sized for a switch's buffer, instead of the internet's 14 kB.
-const WINDOW_BYTES_FIRST: u64 = 128 << 10;
+const WINDOW_BYTES_INITIAL: u64 = 128 << 10;
 /// The minimum window in bytes: about 20 Ethernet packets, or 250 ms of a 1 Mbit/s link.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
 /// The minimum window in packets, which applies where packets are larger: twice the number that a peer acknowledges at
@@ -37,51 +37,51 @@ const QUEUE_DELAY: Duration = Duration::from_millis(20);
 const QUEUED_PACKETS_MIN: u64 = 4;
 
 /// How many packets each probe of a silent link adds to the window.
-const GRACE_PACKETS_PER_PROBE: u64 = 2;
+const EXTRA_PACKETS_PER_PROBE: u64 = 2;
 
-/// Makes a [`Patient`] for each connection.
-pub(super) struct PatientFactory;
+/// Makes a [`CutTolerantCubic`] for each connection.
+pub(super) struct CutTolerantCubicFactory;
 
-impl ControllerFactory for PatientFactory {
+impl ControllerFactory for CutTolerantCubicFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let mut config = CubicConfig::default();
-        config.initial_window(WINDOW_BYTES_FIRST);
-        Box::new(Patient {
+        config.initial_window(WINDOW_BYTES_INITIAL);
+        Box::new(CutTolerantCubic {
             cubic: Cubic::new(Arc::new(config), now, current_mtu),
             packet_bytes: u64::from(current_mtu),
-            watch: Arc::default(),
-            next_look: now,
-            is_queued: false,
+            monitor: Arc::default(),
+            next_notify_at: now,
+            is_queueing: false,
         })
     }
 }
 
 /// Cubic with a minimum window and a probe allowance.
 #[derive(Clone, Debug)]
-struct Patient {
+struct CutTolerantCubic {
     cubic: Cubic,
     packet_bytes: u64,
-    watch: Arc<Watch>,
-    next_look: Instant,
-    is_queued: bool,
+    monitor: Arc<CongestionMonitor>,
+    next_notify_at: Instant,
+    is_queueing: bool,
 }
 
 /// The state that a connection's congestion controller shares with the tasks that monitor the link.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct CongestionMonitor {
     /// How many probes a silent link may send beyond its window.
-    grace: AtomicU64,
+    probe_allowance: AtomicU64,
     /// The smallest round-trip sample since the last `take_sample`; quinn reports samples only to the controller.
     /// Stored as the bitwise complement of the microseconds, so that 0 means no sample.
     sample: AtomicU64,
-    /// Notified when the connection sends, at most once per [`PULSE`].
+    /// Notified when the connection sends, at most once per [`OUTAGE_POLL_INTERVAL`].
     pub(super) sent: Event,
 }
 
-impl Watch {
+impl CongestionMonitor {
     pub(super) fn of(connection: &quinn::Connection) -> Arc<Self> {
-        let patient = connection.congestion_state().into_any().downcast::<Patient>();
-        patient.map(|patient| patient.watch).unwrap_or_default()
+        let wrapper = connection.congestion_state().into_any().downcast::<CutTolerantCubic>();
+        wrapper.map(|wrapper| wrapper.monitor).unwrap_or_default()
     }
 
     pub(super) fn take_sample(&self) -> Option<Duration> {
@@ -91,21 +91,21 @@ impl Watch {
     }
 
     /// Enlarges the window so that the next probe can be sent even if the window is full.
-    pub(super) fn extend_grace(&self) {
-        self.grace.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn allow_probe(&self) {
+        self.probe_allowance.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn end_grace(&self) {
-        self.grace.store(0, Ordering::Relaxed);
+    pub(super) fn reset_probe_allowance(&self) {
+        self.probe_allowance.store(0, Ordering::Relaxed);
     }
 }
 
-impl Controller for Patient {
+impl Controller for CutTolerantCubic {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.cubic.on_sent(now, bytes, last_packet_number);
-        if now >= self.next_look {
-            self.next_look = now + PULSE;
-            self.watch.sent.notify(1);
+        if now >= self.next_notify_at {
+            self.next_notify_at = now + OUTAGE_POLL_INTERVAL;
+            self.monitor.sent.notify(1);
         }
     }
 
@@ -118,8 +118,8 @@ impl Controller for Patient {
         rtt: &RttEstimator,
     ) {
         let micros = now.saturating_duration_since(sent).as_micros() as u64;
-        self.watch.sample.fetch_max(!micros, Ordering::Relaxed);
-        self.is_queued = rtt.get() > 2 * rtt.min() + QUEUE_DELAY;
+        self.monitor.sample.fetch_max(!micros, Ordering::Relaxed);
+        self.is_queueing = rtt.get() > 2 * rtt.min() + QUEUE_DELAY;
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -149,12 +149,12 @@ impl Controller for Patient {
     }
 
     fn window(&self) -> u64 {
-        let least = match self.is_queued {
+        let window_min = match self.is_queueing {
             true => QUEUED_PACKETS_MIN * self.packet_bytes,
             false => WINDOW_BYTES_MIN.max(WINDOW_PACKETS_MIN * self.packet_bytes),
         };
-        let probes = self.watch.grace.load(Ordering::Relaxed);
-        self.cubic.window().max(least) + probes * GRACE_PACKETS_PER_PROBE * self.packet_bytes
+        let probes = self.monitor.probe_allowance.load(Ordering::Relaxed);
+        self.cubic.window().max(window_min) + probes * EXTRA_PACKETS_PER_PROBE * self.packet_bytes
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -177,22 +177,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_shrinks_with_losses_but_not_to_nothing_and_grace_comes_on_top() {
+    fn losses_shrink_the_window_to_its_minimum_and_probes_extend_it() {
         let start = Instant::now();
-        let mut controller = Arc::new(PatientFactory).build(start, 1200);
-        assert_eq!(controller.window(), WINDOW_BYTES_FIRST);
+        let mut controller = Arc::new(CutTolerantCubicFactory).build(start, 1200);
+        assert_eq!(controller.window(), WINDOW_BYTES_INITIAL);
         let later = |n: u32| start + n * Duration::from_secs(1);
         controller.on_congestion_event(later(2), later(1), true, 1200);
         let after_one = controller.window();
-        assert!(after_one < WINDOW_BYTES_FIRST && after_one > WINDOW_BYTES_FIRST / 2);
+        assert!(after_one < WINDOW_BYTES_INITIAL && after_one > WINDOW_BYTES_INITIAL / 2);
         for n in 2..50 {
             controller.on_congestion_event(later(2 * n), later(2 * n - 1), true, 1200);
         }
         assert_eq!(controller.window(), WINDOW_BYTES_MIN);
-        let patient = controller.clone_box().into_any().downcast::<Patient>().unwrap();
-        patient.watch.extend_grace();
-        assert_eq!(controller.window(), WINDOW_BYTES_MIN + GRACE_PACKETS_PER_PROBE * 1200);
-        patient.watch.end_grace();
+        let wrapper = controller.clone_box().into_any().downcast::<CutTolerantCubic>().unwrap();
+        wrapper.monitor.allow_probe();
+        assert_eq!(controller.window(), WINDOW_BYTES_MIN + EXTRA_PACKETS_PER_PROBE * 1200);
+        wrapper.monitor.reset_probe_allowance();
         assert_eq!(controller.window(), WINDOW_BYTES_MIN);
         controller.on_mtu_update(6_500);
         assert_eq!(controller.window(), WINDOW_PACKETS_MIN * 6_500);

@@ -17,14 +17,14 @@ use futures_lite::future;
 use quinn::ConnectionError;
 
 use super::Net;
-use super::candidates::{Ticket, Turn};
+use super::candidates::{DialAction, Ticket};
 use super::driver::tick;
 use super::emulation::canonical;
-use super::hello::FarewellCode;
+use super::hello::CloseCode;
 use super::identity::SERVER_NAME;
 use super::link::Link;
-use super::listener::{Met, peer_of};
-use super::obstacle::Obstacle;
+use super::listener::{ConnectOutcome, peer_of};
+use super::obstacle::LinkFailure;
 use super::paths::PROBE_INTERVAL;
 use super::wait::{unless, until};
 use crate::protocol::id::NodeId;
@@ -32,40 +32,40 @@ use crate::protocol::model::slack;
 
 /// The timeout from the first packet to the end of the TLS handshake. A new attempt detects a healed network sooner
 /// than QUIC's retransmissions, whose interval doubles.
-const CONNECT_MAX: Duration = Duration::from_millis(2500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The initial backoff after a failed attempt. It doubles with each further failure.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// The maximum backoff for a peer that does not answer.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The backoff range after either end refused the other. It is long because another attempt can succeed only after an
 /// operator has changed something.
-const REFUSED_PAUSE_FIRST: Duration = Duration::from_secs(5);
-const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(60);
+const REFUSED_BACKOFF_MIN: Duration = Duration::from_secs(5);
+const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Exponential backoff between dial attempts.
-struct Pauses {
+struct DialBackoff {
     next: Duration,
 }
 
-impl Pauses {
+impl DialBackoff {
     fn new() -> Self {
-        Self { next: PAUSE_FIRST }
+        Self { next: BACKOFF_MIN }
     }
 
-    /// Returns how long an attempt stays open beyond [`CONNECT_MAX`]. That is the backoff that would follow it or, once
+    /// Returns how long an attempt stays open beyond [`CONNECT_TIMEOUT`]. That is the backoff that would follow it or, once
     /// the backoff is at its maximum, enough time for the slowest supported link.
     fn grace(&self) -> Duration {
-        if self.next < PAUSE_MAX { self.next.mul_f64(0.75) } else { 2 * PAUSE_MAX }
+        if self.next < BACKOFF_MAX { self.next.mul_f64(0.75) } else { 2 * BACKOFF_MAX }
     }
 
     /// Returns the current backoff with ±25% jitter, and doubles it for the next call.
     fn next(&mut self, refused: bool) -> Duration {
-        let (first, most) = match refused {
-            true => (REFUSED_PAUSE_FIRST, REFUSED_PAUSE_MAX),
-            false => (PAUSE_FIRST, PAUSE_MAX),
+        let (min, max) = match refused {
+            true => (REFUSED_BACKOFF_MIN, REFUSED_BACKOFF_MAX),
+            false => (BACKOFF_MIN, BACKOFF_MAX),
         };
-        let pause = self.next.clamp(first, most);
-        self.next = (pause * 2).min(most);
+        let pause = self.next.clamp(min, max);
+        self.next = (pause * 2).min(max);
         pause.mul_f64(0.75 + fastrand::f64() / 2.0)
     }
 }
@@ -74,95 +74,107 @@ impl Net {
     /// Keeps dialling `address` until the node closes, the candidate is removed, or the address turns out to be this
     /// node.
     pub(super) async fn keep_dialled(self, address: SocketAddr, ticket: Ticket) {
-        let mut pauses = Pauses::new();
-        let mut known = self.inner.candidates.lock().remembered(address);
-        let (members_only, mut was_dialled) = (known.is_some(), false);
+        let mut backoff = DialBackoff::new();
+        let mut known_peer = self.inner.candidates.lock().remembered(address);
+        let (members_only, mut was_dialled) = (known_peer.is_some(), false);
         while self.is_candidate(address, ticket) {
             // An incoming link from this address also confirms the candidate.
-            known = known.or_else(|| self.linked_at(address));
-            if self.link_for(address, known).is_some() {
-                self.met_at(address, ticket, known);
-                let (since, is_better) = (self.now(), self.rest(address, ticket, known).await);
-                self.met_at(address, ticket, known);
+            known_peer = known_peer.or_else(|| self.linked_at(address));
+            if self.link_for(address, known_peer).is_some() {
+                self.record_peer_at(address, ticket, known_peer);
+                let (since, is_better) =
+                    (self.now(), self.wait_while_linked(address, ticket, known_peer).await);
+                self.record_peer_at(address, ticket, known_peer);
                 if !is_better {
                     // Reset the backoff, unless this task dialled the link and it broke right away.
-                    if since.elapsed() > PAUSE_MAX || !was_dialled {
-                        pauses = Pauses::new();
+                    if since.elapsed() > BACKOFF_MAX || !was_dialled {
+                        backoff = DialBackoff::new();
                     }
-                    self.pause(pauses.next(false)).await;
+                    self.pause(backoff.next(false)).await;
                     was_dialled = false;
                     continue;
                 }
             }
-            match self.turn(address, ticket) {
-                Turn::Dial => {}
-                Turn::At(instant) => {
+            match self.next_dial_action(address, ticket) {
+                DialAction::Dial => {}
+                DialAction::WaitUntil(instant) => {
                     self.pause(instant.saturating_duration_since(self.now())).await;
                     continue;
                 }
-                Turn::Gone => {
+                DialAction::Stop => {
                     log::debug!("nobody answers at {address}; forgotten");
                     return;
                 }
             }
-            let mut healed = pin!(self.healing(address));
+            let mut healed = pin!(self.wait_for_heal(address));
             // An unanswered attempt stays open during the backoff that follows it, because the link may just be slow.
-            let (began, grace) = (self.now(), pauses.grace());
-            let Some(met) = self.connect(address, members_only, grace, healed.as_mut()).await
+            let (began, grace) = (self.now(), backoff.grace());
+            let Some(outcome) = self.connect(address, members_only, grace, healed.as_mut()).await
             else {
-                pauses = Pauses::new();
+                backoff = DialBackoff::new();
                 continue;
             };
-            log::debug!("dialled {address}: {met:?}");
-            if matches!(met, Met::Linked(_) | Met::Known(_) | Met::Myself) {
+            log::debug!("dialled {address}: {outcome:?}");
+            if matches!(
+                outcome,
+                ConnectOutcome::Linked(_)
+                    | ConnectOutcome::AlreadyLinked(_)
+                    | ConnectOutcome::SelfConnection
+            ) {
                 self.inner.unlinked.clear(address, None);
             }
-            let refused = matches!(met, Met::Refused);
-            let paused = match met {
-                Met::Lost(_) | Met::Unanswered => began.elapsed().saturating_sub(CONNECT_MAX),
+            let refused = matches!(outcome, ConnectOutcome::Refused);
+            let already_waited = match outcome {
+                ConnectOutcome::Lost(_) | ConnectOutcome::Unanswered => {
+                    began.elapsed().saturating_sub(CONNECT_TIMEOUT)
+                }
                 _ => Duration::ZERO,
             };
-            match met {
-                Met::Linked(peer) if self.is_linked(peer) => {
-                    (known, was_dialled) = (Some(peer), true);
+            match outcome {
+                ConnectOutcome::Linked(peer) if self.is_linked(peer) => {
+                    (known_peer, was_dialled) = (Some(peer), true);
                     continue;
                 }
-                Met::Linked(peer) | Met::Known(peer) => {
-                    known = Some(peer);
-                    self.met_at(address, ticket, known);
+                ConnectOutcome::Linked(peer) | ConnectOutcome::AlreadyLinked(peer) => {
+                    known_peer = Some(peer);
+                    self.record_peer_at(address, ticket, known_peer);
                 }
-                Met::Myself => {
+                ConnectOutcome::SelfConnection => {
                     log::debug!("{address} is this node itself and is dialled no more");
                     return;
                 }
-                Met::Stranger => return self.inner.candidates.lock().forget(address, ticket),
-                Met::Unanswered => self.unanswered(address, known),
-                Met::Refused => {}
-                Met::Lost(why) => log::debug!("the handshake with {address} broke off: {why}"),
+                ConnectOutcome::NotAMember => {
+                    return self.inner.candidates.lock().forget(address, ticket);
+                }
+                ConnectOutcome::Unanswered => self.report_unanswered(address, known_peer),
+                ConnectOutcome::Refused => {}
+                ConnectOutcome::Lost(reason) => {
+                    log::debug!("the handshake with {address} broke off: {reason}")
+                }
             }
-            let pause = pauses.next(refused).saturating_sub(paused);
+            let pause = backoff.next(refused).saturating_sub(already_waited);
             if unless(healed, self.pause(pause)).await.is_none() {
-                pauses = Pauses::new();
+                backoff = DialBackoff::new();
             }
         }
     }
 
     /// Reports an unanswered dial if a node is expected at `address`: it is a seed that never linked, or was announced
     /// recently. A silent member is merely down, and is reported only if this machine refuses to send to it.
-    fn unanswered(&self, address: SocketAddr, known: Option<NodeId>) {
+    fn report_unanswered(&self, address: SocketAddr, known_peer: Option<NodeId>) {
         let announced = self.inner.candidates.lock().announced(address, self.now());
-        let is_expected = announced.is_some() || (known.is_none() && self.is_seed(address));
+        let is_expected = announced.is_some() || (known_peer.is_none() && self.is_seed(address));
         if is_expected && self.linked_at(address).is_none() {
             self.report_silence(address, announced);
-        } else if known.is_some_and(|peer| !self.is_linked(peer))
-            && let Some(denial) = Obstacle::denial(self.local_address().ip(), address)
+        } else if known_peer.is_some_and(|peer| !self.is_linked(peer))
+            && let Some(denial) = LinkFailure::denial(self.local_address().ip(), address)
         {
-            self.report(log::Level::Warn, address, known, &denial);
+            self.report(log::Level::Warn, address, known_peer, &denial);
         }
     }
 
     /// Completes when a fault that drops all packets to `address` is lifted after this call.
-    fn healing(&self, address: SocketAddr) -> impl Future<Output = ()> {
+    fn wait_for_heal(&self, address: SocketAddr) -> impl Future<Output = ()> {
         let listener = self.inner.faults.as_ref().map(|faults| faults.listen_for_healing(address));
         async move {
             match listener {
@@ -173,22 +185,29 @@ impl Net {
     }
 
     /// The direct link at `address`, or else any link to the peer that was found there.
-    fn link_for(&self, address: SocketAddr, known: Option<NodeId>) -> Option<Arc<Link>> {
-        self.direct_link_at(canonical(address)).or_else(|| self.link(known?))
+    fn link_for(&self, address: SocketAddr, known_peer: Option<NodeId>) -> Option<Arc<Link>> {
+        self.direct_link_at(canonical(address)).or_else(|| self.link(known_peer?))
     }
 
     /// Waits while the candidate's peer is linked. Returns true as soon as `address` should replace that link.
-    async fn rest(&self, address: SocketAddr, ticket: Ticket, known: Option<NodeId>) -> bool {
+    async fn wait_while_linked(
+        &self,
+        address: SocketAddr,
+        ticket: Ticket,
+        known_peer: Option<NodeId>,
+    ) -> bool {
         let current =
-            || self.link_for(address, known).filter(|_| self.is_candidate(address, ticket));
+            || self.link_for(address, known_peer).filter(|_| self.is_candidate(address, ticket));
         while let Some(link) = current() {
-            let is_other = link.hops() > 1 || link.address != canonical(address);
-            let has_failed = || is_other && link.outage.is_stalled();
+            let is_other_path = link.hops() > 1 || link.address != canonical(address);
+            let has_failed = || is_other_path && link.outage.is_stalled();
             let is_gone = || current().is_none_or(|it| !Arc::ptr_eq(&it, &link));
             let better = async {
                 loop {
-                    until(&self.inner.links_changed, || is_other && link.path().can_be_beaten())
-                        .await;
+                    until(&self.inner.links_changed, || {
+                        is_other_path && link.path().can_be_beaten()
+                    })
+                    .await;
                     let next = tick(PROBE_INTERVAL);
                     if self.is_better_at(address, &link).await {
                         return;
@@ -197,7 +216,7 @@ impl Net {
                 }
             };
             let changed = until(&self.inner.links_changed, || is_gone() || has_failed());
-            let changed = future::or(changed, self.healing(address));
+            let changed = future::or(changed, self.wait_for_heal(address));
             if unless(changed, better).await.is_some() || !is_gone() && has_failed() {
                 return true;
             }
@@ -213,32 +232,32 @@ impl Net {
         members_only: bool,
         grace: Duration,
         healed: impl Future<Output = ()>,
-    ) -> Option<Met> {
+    ) -> Option<ConnectOutcome> {
         let Some(endpoint) = self.endpoint() else {
-            return Some(Met::Lost("shutting down".to_owned()));
+            return Some(ConnectOutcome::Lost("shutting down".to_owned()));
         };
-        let config = self.end(address).client.clone();
+        let config = self.connection_config(address).client.clone();
         let connecting = match endpoint.connect_with(config, address, SERVER_NAME) {
             Ok(connecting) => connecting,
             Err(error) => {
                 if self.is_seed(address) && !self.is_closing() {
-                    self.report(log::Level::Warn, address, None, &Obstacle::bad_address(&error));
+                    self.report(log::Level::Warn, address, None, &LinkFailure::bad_address(&error));
                 }
-                return Some(Met::Lost(error.to_string()));
+                return Some(ConnectOutcome::Lost(error.to_string()));
             }
         };
-        let limit = CONNECT_MAX + grace + 2 * slack::of(self.emulated_round_trip(address));
+        let limit = CONNECT_TIMEOUT + grace + 2 * slack::of(self.emulated_round_trip(address));
         let connected = unless(healed, unless(self.pause(limit), connecting)).await?;
         Some(match connected {
             Some(Ok(connection))
                 if members_only && !peer_of(&connection).is_ok_and(|it| self.is_member(it)) =>
             {
-                connection.close(FarewellCode::Unanswered.number(), b"another node was expected");
-                Met::Stranger
+                connection.close(CloseCode::Unanswered.number(), b"another node was expected");
+                ConnectOutcome::NotAMember
             }
             Some(Ok(connection)) => self.handshake(connection, true).await,
-            None | Some(Err(ConnectionError::TimedOut)) => Met::Unanswered,
-            Some(Err(error)) => self.ended(address, None, &error),
+            None | Some(Err(ConnectionError::TimedOut)) => ConnectOutcome::Unanswered,
+            Some(Err(error)) => self.on_connect_error(address, None, &error),
         })
     }
 }
@@ -248,15 +267,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_their_limit_and_vary() {
-        let mut pauses = Pauses::new();
-        let mut expected = PAUSE_FIRST;
+    fn backoff_grows_to_its_limit_with_jitter() {
+        let mut backoff = DialBackoff::new();
+        let mut expected = BACKOFF_MIN;
         for _ in 0..20 {
-            let pause = pauses.next(false);
+            let pause = backoff.next(false);
             assert!(pause >= expected.mul_f64(0.75) && pause <= expected.mul_f64(1.25));
-            expected = (expected * 2).min(PAUSE_MAX);
+            expected = (expected * 2).min(BACKOFF_MAX);
         }
-        assert!(pauses.next(true) >= REFUSED_PAUSE_FIRST.mul_f64(0.75));
-        assert!(pauses.next(true) >= REFUSED_PAUSE_FIRST.mul_f64(1.5));
+        assert!(backoff.next(true) >= REFUSED_BACKOFF_MIN.mul_f64(0.75));
+        assert!(backoff.next(true) >= REFUSED_BACKOFF_MIN.mul_f64(1.5));
     }
 }

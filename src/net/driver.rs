@@ -45,13 +45,13 @@ use crate::system;
 const EVENTS_MAX: usize = 64;
 
 /// The maximum number of passes over the ready queue before sockets and timers are polled again.
-const ROUNDS_MAX: usize = 16;
+const PASSES_MAX: usize = 16;
 
 /// For how many passes a wake-up may be deferred: one for a stream's writer task and one for its connection's task.
-const DEFERRED_ROUNDS_MAX: usize = 2;
+const DEFERRED_PASSES_MAX: usize = 2;
 
 /// The maximum number of tasks that another thread runs inline: a writer and a connection for each of 8 other voters.
-const STAND_IN_TASKS_MAX: usize = 16;
+const INLINE_TASKS_MAX: usize = 16;
 
 /// A postponed timer keeps its registration only if that is early by less than this. Registering again costs far less
 /// than a needless wake-up.
@@ -62,7 +62,7 @@ const EARLY_MAX: Duration = Duration::from_millis(1);
 const STALL_TIME: Duration = Duration::from_secs(2);
 
 /// The poll token of a wake-up from another thread. A socket's token is its number.
-const WOKEN: Token = Token(usize::MAX);
+const WAKER_TOKEN: Token = Token(usize::MAX);
 
 static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
 
@@ -91,7 +91,7 @@ impl Cork {
     }
 
     /// Calls `waker` after this thread's sends have been flushed, or at once if the thread holds no cork.
-    pub(crate) fn wake_afterwards(waker: &Waker) {
+    pub(crate) fn defer_wake(waker: &Waker) {
         if CORKS.get() == 0 {
             return waker.wake_by_ref();
         }
@@ -105,17 +105,17 @@ impl Cork {
 
 impl Drop for Cork {
     fn drop(&mut self) {
-        let others = CORKS.get() - 1;
+        let remaining = CORKS.get() - 1;
         // Run tasks before decrementing the count, so that they wake each other without waking the QUIC thread.
-        if others == 0
+        if remaining == 0
             && HAS_ENQUEUED.get()
             && let Ok(driver) = driver()
         {
-            driver.stand_in();
+            driver.run_inline();
             HAS_ENQUEUED.set(false);
         }
-        CORKS.set(others);
-        if others == 0 {
+        CORKS.set(remaining);
+        if remaining == 0 {
             wake_deferred();
         }
     }
@@ -135,7 +135,7 @@ struct Driver {
     ready: Mutex<Vec<Arc<Task>>>,
     jobs: Mutex<VecDeque<Box<dyn FnOnce() + Send>>>,
     watchdog: Watchdog,
-    asleep: AtomicBool,
+    is_parked: AtomicBool,
     waker: mio::Waker,
     registry: Registry,
     sockets: Mutex<HashMap<usize, Weak<Readiness>>>,
@@ -157,8 +157,8 @@ fn driver() -> io::Result<&'static Driver> {
                 ready: Mutex::default(),
                 jobs: Mutex::default(),
                 watchdog: Watchdog::default(),
-                asleep: AtomicBool::new(false),
-                waker: mio::Waker::new(poll.registry(), WOKEN)?,
+                is_parked: AtomicBool::new(false),
+                waker: mio::Waker::new(poll.registry(), WAKER_TOKEN)?,
                 registry: poll.registry().try_clone()?,
                 sockets: Mutex::default(),
                 next_socket: AtomicUsize::new(0),
@@ -271,18 +271,18 @@ impl Driver {
 
     fn notify(&self) {
         match CORKS.get() {
-            0 => self.rouse(),
+            0 => self.unpark(),
             _ => HAS_ENQUEUED.set(true),
         }
     }
 
     /// Runs portable tasks on the calling thread while the QUIC thread is parked, and unparks it for any remaining
     /// work.
-    fn stand_in(&self) {
-        for _ in 0..STAND_IN_TASKS_MAX {
+    fn run_inline(&self) {
+        for _ in 0..INLINE_TASKS_MAX {
             let mut ready = self.ready.lock();
             if ready.is_empty() && self.jobs.lock().is_empty()
-                || !self.asleep.load(Ordering::SeqCst)
+                || !self.is_parked.load(Ordering::SeqCst)
             {
                 return;
             }
@@ -291,11 +291,11 @@ impl Driver {
             drop(ready);
             task.run();
         }
-        self.rouse();
+        self.unpark();
     }
 
-    fn rouse(&self) {
-        if self.asleep.swap(false, Ordering::SeqCst)
+    fn unpark(&self) {
+        if self.is_parked.swap(false, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
             log::error!("cannot wake the QUIC thread: {error}");
@@ -310,12 +310,12 @@ impl Driver {
         // This thread stays corked, because it checks the ready queue itself.
         let _cork = Cork::new();
         loop {
-            let timeout = self.doze();
+            let timeout = self.prepare_to_park();
             // A thread woken here sees the QUIC thread as parked, and may run its tasks inline.
             HAS_ENQUEUED.set(false);
             wake_deferred();
             if HAS_ENQUEUED.get() {
-                self.rouse();
+                self.unpark();
             }
             if let Err(error) = self.poll.lock().poll(&mut events, timeout)
                 && error.kind() != ErrorKind::Interrupted
@@ -323,16 +323,16 @@ impl Driver {
                 log::error!("the QUIC event loop failed: {error}; restart the node");
                 return;
             }
-            self.asleep.store(false, Ordering::SeqCst);
-            for event in events.iter().filter(|event| event.token() != WOKEN) {
+            self.is_parked.store(false, Ordering::SeqCst);
+            for event in events.iter().filter(|event| event.token() != WAKER_TOKEN) {
                 let socket = self.sockets.lock().get(&event.token().0).and_then(Weak::upgrade);
                 if let Some(socket) = socket {
-                    socket.stir();
+                    socket.on_readable();
                 }
             }
-            self.fire();
-            let mut deferred_rounds = 0;
-            for _ in 0..ROUNDS_MAX {
+            self.fire_timers();
+            let mut deferred_passes = 0;
+            for _ in 0..PASSES_MAX {
                 if !self.run_jobs() {
                     return;
                 }
@@ -340,9 +340,9 @@ impl Driver {
                 if ready.is_empty() {
                     break;
                 }
-                deferred_rounds += usize::from(DEFERRED.with_borrow(|it| !it.is_empty()));
-                if deferred_rounds > DEFERRED_ROUNDS_MAX {
-                    deferred_rounds = 0;
+                deferred_passes += usize::from(DEFERRED.with_borrow(|it| !it.is_empty()));
+                if deferred_passes > DEFERRED_PASSES_MAX {
+                    deferred_passes = 0;
                     wake_deferred();
                 }
                 ready.drain(..).for_each(Task::run);
@@ -368,10 +368,10 @@ impl Driver {
     }
 
     /// Marks the thread as parked unless work is queued, and returns the poll timeout. `None` means no timeout.
-    fn doze(&self) -> Option<Duration> {
-        self.asleep.store(true, Ordering::SeqCst);
+    fn prepare_to_park(&self) -> Option<Duration> {
+        self.is_parked.store(true, Ordering::SeqCst);
         if !self.ready.lock().is_empty() || !self.jobs.lock().is_empty() {
-            self.asleep.store(false, Ordering::SeqCst);
+            self.is_parked.store(false, Ordering::SeqCst);
             return Some(Duration::ZERO);
         }
         let next = self.timers.lock().first_key_value().map(|((at, _), _)| *at);
@@ -379,7 +379,7 @@ impl Driver {
     }
 
     /// Wakes the tasks whose timers are due.
-    fn fire(&self) {
+    fn fire_timers(&self) {
         let mut due = Vec::new();
         let mut timers = self.timers.lock();
         if timers.is_empty() {
@@ -422,7 +422,7 @@ impl Readiness {
         Ok(readiness)
     }
 
-    fn stir(&self) {
+    fn on_readable(&self) {
         self.readable.store(true, Ordering::SeqCst);
         let reader = self.reader.lock().take();
         if let Some(reader) = reader {
@@ -445,12 +445,12 @@ impl Readiness {
     }
 
     /// Clears the readable flag. Call it before draining the socket, so that any later packet sets the flag again.
-    pub(super) fn reading(&self) {
+    pub(super) fn clear_readable(&self) {
         self.readable.store(false, Ordering::SeqCst);
     }
 
     /// Sets the readable flag again after a read that may have left packets in the socket.
-    pub(super) fn has_more(&self) {
+    pub(super) fn set_readable(&self) {
         self.readable.store(true, Ordering::SeqCst);
     }
 }
@@ -489,7 +489,7 @@ impl Alarm {
     }
 
     /// Changes the deadline. The timer must be polled again afterwards.
-    pub(super) fn move_to(&mut self, at: Instant) {
+    pub(super) fn set_deadline(&mut self, at: Instant) {
         self.at = at;
     }
 
@@ -511,12 +511,12 @@ impl Future for Alarm {
             return Poll::Ready(());
         }
         let at = self.at;
-        let is_good = self.armed.as_ref().is_some_and(|((armed, _), waker)| {
+        let can_keep_registration = self.armed.as_ref().is_some_and(|((armed, _), waker)| {
             *armed > now
                 && (*armed..*armed + EARLY_MAX).contains(&at)
                 && waker.will_wake(cx.waker())
         });
-        if !is_good {
+        if !can_keep_registration {
             self.disarm(driver);
             let key = (at, driver.next_timer.fetch_add(1, Ordering::Relaxed));
             let waker = cx.waker().clone();
@@ -526,7 +526,7 @@ impl Future for Alarm {
             drop(timers);
             self.armed = Some((key, waker));
             if is_first {
-                driver.rouse();
+                driver.unpark();
             }
         }
         Poll::Pending
@@ -560,13 +560,13 @@ mod tests {
             })
             .await;
             for millis in [40, 20, 60, 30] {
-                alarm.move_to(at(millis));
+                alarm.set_deadline(at(millis));
             }
             (&mut alarm).await;
             assert!(Instant::now() >= at(30));
             // The timer can be reused after it has fired.
             for millis in [35, 50] {
-                alarm.move_to(at(millis));
+                alarm.set_deadline(at(millis));
                 (&mut alarm).await;
                 assert!(Instant::now() >= at(millis));
             }
@@ -577,18 +577,18 @@ mod tests {
     #[test]
     fn the_event_loop_goes_on_while_jobs_block() {
         let (done, finished) = std::sync::mpsc::channel();
-        let gate = Arc::new(std::sync::Barrier::new(4));
+        let barrier = Arc::new(std::sync::Barrier::new(4));
         for _ in 0..3 {
-            let (gate, done) = (Arc::clone(&gate), done.clone());
+            let (barrier, done) = (Arc::clone(&barrier), done.clone());
             spawn_job(move || {
-                gate.wait();
+                barrier.wait();
                 done.send(is_event_loop()).unwrap();
             });
         }
         spawn(async move {
             Alarm::new(Instant::now() + Duration::from_millis(10)).await;
             assert!(is_event_loop());
-            spawn_job(move || _ = gate.wait());
+            spawn_job(move || _ = barrier.wait());
         });
         for _ in 0..3 {
             assert_eq!(finished.recv_timeout(Duration::from_secs(20)), Ok(false));
@@ -598,9 +598,9 @@ mod tests {
     /// Every task spawned under a cork runs, and a non-portable one only on the QUIC thread.
     #[test]
     fn a_cork_loses_no_task() {
-        let (ran, heard) = std::sync::mpsc::channel();
+        let (ran, received) = std::sync::mpsc::channel();
         for round in 0..2_000 {
-            let count = 1 + round % (2 * STAND_IN_TASKS_MAX);
+            let count = 1 + round % (2 * INLINE_TASKS_MAX);
             let cork = Cork::new();
             for number in 0..count {
                 let (ran, is_portable) = (ran.clone(), number != round % 50);
@@ -612,7 +612,7 @@ mod tests {
             }
             drop(cork);
             for _ in 0..count {
-                assert_eq!(heard.recv_timeout(Duration::from_secs(20)), Ok(true));
+                assert_eq!(received.recv_timeout(Duration::from_secs(20)), Ok(true));
             }
         }
     }
@@ -621,24 +621,24 @@ mod tests {
     /// thread.
     #[test]
     fn the_last_cork_wakes_once() {
-        struct Bell(std::sync::mpsc::Sender<()>);
-        impl Wake for Bell {
+        struct ChannelWaker(std::sync::mpsc::Sender<()>);
+        impl Wake for ChannelWaker {
             fn wake(self: Arc<Self>) {
                 self.0.send(()).unwrap();
             }
         }
-        let (bell, rung) = std::sync::mpsc::channel();
-        let waker = Waker::from(Arc::new(Bell(bell)));
+        let (sender, wakes) = std::sync::mpsc::channel();
+        let waker = Waker::from(Arc::new(ChannelWaker(sender)));
         let (outer, inner) = (Cork::new(), Cork::new());
-        (0..3).for_each(|_| Cork::wake_afterwards(&waker));
+        (0..3).for_each(|_| Cork::defer_wake(&waker));
         drop(inner);
-        assert_eq!(rung.try_iter().count(), 0);
+        assert_eq!(wakes.try_iter().count(), 0);
         drop(outer);
-        assert_eq!(rung.try_iter().count(), 1);
-        Cork::wake_afterwards(&waker);
-        assert_eq!(rung.try_iter().count(), 1);
-        spawn(async move { Cork::wake_afterwards(&waker) });
-        assert_eq!(rung.recv_timeout(Duration::from_secs(20)), Ok(()));
+        assert_eq!(wakes.try_iter().count(), 1);
+        Cork::defer_wake(&waker);
+        assert_eq!(wakes.try_iter().count(), 1);
+        spawn(async move { Cork::defer_wake(&waker) });
+        assert_eq!(wakes.recv_timeout(Duration::from_secs(20)), Ok(()));
     }
 
     /// Tasks on the QUIC thread and an outside thread wake each other many times without losing a wake-up. A panicking
@@ -658,8 +658,9 @@ mod tests {
         async_std::task::block_on(async {
             for number in 0..5_000 {
                 to_task.send(number).await.unwrap();
-                let heard = async_std::future::timeout(Duration::from_secs(20), from_task.recv());
-                assert_eq!(heard.await.expect("a wake was lost"), Ok(number + 1));
+                let received =
+                    async_std::future::timeout(Duration::from_secs(20), from_task.recv());
+                assert_eq!(received.await.expect("a wake was lost"), Ok(number + 1));
             }
         });
     }

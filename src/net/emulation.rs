@@ -12,7 +12,7 @@
 //! - Packets that are due at the same time leave in the order in which they were sent.
 //! - Without a profile, or with one that has no effect, packets bypass this module.
 //!
-//! Timers fire about 50 to 100 µs late. Packets are released [`LEAD`] early to compensate, so that the mean delay is
+//! Timers fire about 50 to 100 µs late. Packets are released [`TIMER_LEAD`] early to compensate, so that the mean delay is
 //! right and links of 1 ms can be emulated. [`Emulation::delays`] shows the remaining error.
 //!
 //! Not implemented: emulation at the receiver, and a medium shared by several processes.
@@ -33,7 +33,7 @@ use quinn::udp::Transmit;
 
 use super::NetError;
 use super::faults::delay::Packet;
-use super::socket::{FULL_PAUSE, Socket, pause};
+use super::socket::{BUFFER_FULL_PAUSE, Socket, pause};
 use crate::lock::Mutex;
 use crate::protocol::profile::{DropReason, Fate, Junction, LinkState, Profile};
 use crate::text;
@@ -45,7 +45,7 @@ const LINKS_MAX: usize = 4096;
 /// Enough for a generated profile with the maximum number of tables and addresses.
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
 /// How early packets are released, to compensate for timers that fire late.
-const LEAD: Duration = Duration::from_micros(60);
+const TIMER_LEAD: Duration = Duration::from_micros(60);
 /// How many packets are timed: enough for a steady median.
 const DELAYS_MAX: usize = 1_000;
 
@@ -89,17 +89,17 @@ struct State {
     /// This node's number in the profile.
     me: usize,
     rng: fastrand::Rng,
-    places: HashMap<SocketAddr, usize>,
+    node_numbers: HashMap<SocketAddr, usize>,
     links: HashMap<SocketAddr, LinkState>,
     /// The link state shared by all addresses beyond [`LINKS_MAX`].
-    strangers: LinkState,
+    overflow_link: LinkState,
     /// Delayed packets, keyed by due time and sequence number, each with the time at which it was sent.
     held: BTreeMap<(Instant, u64), (Instant, Packet)>,
     held_bytes: usize,
     /// The last sequence number. It keeps packets with equal due times in order.
-    next: u64,
+    last_sequence: u64,
     /// The waker of the delivery task.
-    deliverer: Option<Waker>,
+    delivery_waker: Option<Waker>,
     count: EmulationCount,
     delays: Vec<(Duration, Duration)>,
 }
@@ -109,7 +109,8 @@ impl Emulation {
     /// schedule starts now, unless [`begin`](Self::begin) sets another time. Nodes whose addresses are listed in the
     /// profile need not be [placed](Self::place).
     pub fn new(profile: Profile, me: usize, seed: u64) -> Self {
-        let places = profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
+        let node_numbers =
+            profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
         let state = State {
             port: profile.port(me),
             medium: Arc::new(Medium {
@@ -119,13 +120,13 @@ impl Emulation {
             start: Instant::now(),
             me,
             rng: fastrand::Rng::with_seed(seed),
-            places: places.take(LINKS_MAX).collect(),
+            node_numbers: node_numbers.take(LINKS_MAX).collect(),
             links: HashMap::new(),
-            strangers: LinkState::new(profile.default_link()),
+            overflow_link: LinkState::new(profile.default_link()),
             held: BTreeMap::new(),
             held_bytes: 0,
-            next: 0,
-            deliverer: None,
+            last_sequence: 0,
+            delivery_waker: None,
             count: EmulationCount::default(),
             delays: Vec::new(),
         };
@@ -133,7 +134,7 @@ impl Emulation {
     }
 
     /// Sends over the same medium as another node's emulation, if there is one.
-    pub(crate) fn beside(self, other: Option<&Self>) -> Self {
+    pub(crate) fn sharing_medium_with(self, other: Option<&Self>) -> Self {
         if let Some(medium) = other.map(|it| it.0.state.lock().medium.clone()) {
             self.0.state.lock().medium = medium;
         }
@@ -149,8 +150,8 @@ impl Emulation {
     pub fn place(&self, address: SocketAddr, node: usize) {
         let address = canonical(address);
         let mut state = self.0.state.lock();
-        if state.places.len() < LINKS_MAX || state.places.contains_key(&address) {
-            state.places.insert(address, node);
+        if state.node_numbers.len() < LINKS_MAX || state.node_numbers.contains_key(&address) {
+            state.node_numbers.insert(address, node);
             state.links.remove(&address);
         }
     }
@@ -169,7 +170,7 @@ impl Emulation {
         state.delays.clear();
         // Link states hold times relative to the old origin.
         state.links.clear();
-        state.strangers = LinkState::new(self.0.profile.default_link());
+        state.overflow_link = LinkState::new(self.0.profile.default_link());
     }
 
     /// Returns the packet counters.
@@ -185,7 +186,7 @@ impl Emulation {
     /// The profile's latency to `address` and back.
     pub(super) fn round_trip(&self, address: SocketAddr) -> Duration {
         let (state, profile) = (self.0.state.lock(), &self.0.profile);
-        match state.places.get(&canonical(address)) {
+        match state.node_numbers.get(&canonical(address)) {
             Some(&node) => {
                 profile.link(state.me, node).latency + profile.link(node, state.me).latency
             }
@@ -210,7 +211,7 @@ impl Emulation {
         let wake = match (due_before, state.held.keys().next().map(|(due, _)| *due)) {
             (Some(before), Some(after)) if after >= before => None,
             (_, None) => None,
-            _ => state.deliverer.take(),
+            _ => state.delivery_waker.take(),
         };
         let due = state.take_due(now);
         drop(state);
@@ -233,7 +234,7 @@ impl Emulation {
                 let Some(socket) = socket.upgrade() else { return };
                 for packet in &due {
                     while socket.send_now(&packet.transmit()).is_err() {
-                        pause(FULL_PAUSE).await;
+                        pause(BUFFER_FULL_PAUSE).await;
                     }
                 }
                 drop(socket);
@@ -244,7 +245,7 @@ impl Emulation {
 
     /// Wakes the delivery task, so that it notices if its socket has been dropped.
     pub(super) fn wake(&self) {
-        let waker = self.0.state.lock().deliverer.take();
+        let waker = self.0.state.lock().delivery_waker.take();
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -256,17 +257,17 @@ impl Emulation {
         let mut polled = false;
         poll_fn(|cx| {
             let mut state = self.0.state.lock();
-            if polled && state.deliverer.is_none() {
+            if polled && state.delivery_waker.is_none() {
                 return Poll::Ready(());
             }
             polled = true;
-            state.deliverer = Some(cx.waker().clone());
+            state.delivery_waker = Some(cx.waker().clone());
             let due = state.held.keys().next().map(|(due, _)| *due);
             drop(state);
             let Some(due) = due else { return Poll::Pending };
             if armed != Some(due) {
                 armed = Some(due);
-                timer.set_at(due.checked_sub(LEAD).unwrap_or(due));
+                timer.set_at(due.checked_sub(TIMER_LEAD).unwrap_or(due));
             }
             Pin::new(&mut *timer).poll(cx).map(|_| ())
         })
@@ -279,22 +280,23 @@ impl State {
     fn offer(&mut self, shared: &Shared, now: Instant, transmit: &Transmit<'_>, contents: &[u8]) {
         let since = now.saturating_duration_since(self.start);
         let address = canonical(transmit.destination);
-        let known = self.links.len() < LINKS_MAX || self.links.contains_key(&address);
-        let place = self.places.get(&address).copied();
-        let link = if known {
+        let has_own_link = self.links.len() < LINKS_MAX || self.links.contains_key(&address);
+        let node_number = self.node_numbers.get(&address).copied();
+        let link = if has_own_link {
             self.links.entry(address).or_insert_with(|| {
-                LinkState::new(match place {
+                LinkState::new(match node_number {
                     Some(node) => shared.profile.link(self.me, node),
                     None => shared.profile.default_link(),
                 })
             })
         } else {
-            &mut self.strangers
+            &mut self.overflow_link
         };
         self.count.offered += 1;
         let fate = {
             let mut junction = self.medium.junction.lock();
-            let [medium, downlink] = junction.passages(self.me, place, self.medium.start.elapsed());
+            let [medium, downlink] =
+                junction.passages(self.me, node_number, self.medium.start.elapsed());
             let port = (self.port.as_mut(), now.saturating_duration_since(shared.created), 1);
             link.fate_behind([port, medium, downlink], since, contents.len(), &mut self.rng)
         };
@@ -318,18 +320,19 @@ impl State {
             return;
         }
         self.held_bytes += contents.len();
-        self.next += 1;
-        self.held.insert((now + delay, self.next), (now, Packet::outgoing(transmit, contents)));
+        self.last_sequence += 1;
+        self.held
+            .insert((now + delay, self.last_sequence), (now, Packet::outgoing(transmit, contents)));
     }
 
     /// Removes and returns the packets that are due by `now`, in order.
     fn take_due(&mut self, now: Instant) -> Vec<Packet> {
         let mut due = Vec::new();
         while let Some(first) = self.held.first_entry()
-            && first.key().0.saturating_duration_since(now) <= LEAD
+            && first.key().0.saturating_duration_since(now) <= TIMER_LEAD
         {
             let ((at, _), (sent, packet)) = first.remove_entry();
-            if self.delays.len() < DELAYS_MAX && at - sent > LEAD {
+            if self.delays.len() < DELAYS_MAX && at - sent > TIMER_LEAD {
                 self.delays.push((at - sent, now.saturating_duration_since(sent)));
             }
             self.held_bytes -= packet.bytes.len();
@@ -393,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_split_before_the_dice_are_thrown() {
+    fn loss_applies_to_each_packet_of_a_batch() {
         let lossy = emulation("[default]\nloss = '50%'");
         let sent = offer(&lossy, "127.0.0.1:1", &[0; 100 * 1000 + 1], Some(1000));
         let count = lossy.count();
@@ -429,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn the_timetable_counts_from_its_beginning() {
+    fn the_partition_schedule_starts_at_begin() {
         let split = emulation("[[partition]]\nfrom = 0\nto = 1\nstart = '2s'\nfor = '1h'");
         split.place("[::ffff:127.0.0.1]:1".parse().unwrap(), 1);
         assert_eq!(offer(&split, "127.0.0.1:1", &[1], None), 1);
@@ -440,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn who_lives_where_can_be_in_the_profile() {
+    fn a_profile_can_list_node_addresses() {
         let cut = "[addresses]\n0 = '127.0.0.1:9'\n1 = '127.0.0.1:1'\n[[partition]]\nfrom = 0\nto = 1\n\
                    start = '0s'\nfor = '1h'";
         let cut = emulation(cut);
@@ -449,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_back_is_bounded() {
+    fn delayed_packets_use_bounded_memory() {
         let late = emulation("[default]\nlatency = '60s'");
         let packet = vec![0; 60_000];
         for _ in 0..HELD_BYTES_MAX / packet.len() + 10 {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::driver;
 use super::link::Link;
-use super::outage::{PULSE, ping};
+use super::outage::{OUTAGE_POLL_INTERVAL, ping};
 use super::sideband::OVERHEAD_BYTES;
 use super::socket::pause;
 use super::wait::unless;
@@ -67,7 +67,7 @@ async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
                 ping(&link);
             }
             link.send_sideband(link.addresses, probe.packet());
-            pause(PULSE).await;
+            pause(OUTAGE_POLL_INTERVAL).await;
         }
         pause(2 * link.round_trip()).await;
     };

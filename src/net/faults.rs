@@ -77,7 +77,7 @@ impl Table {
         self.faults.get(self.peers.get(&canonical(address))?).copied()
     }
 
-    fn learn(&mut self, address: SocketAddr, peer: NodeId) {
+    fn record_address(&mut self, address: SocketAddr, peer: NodeId) {
         if self.peers.len() >= ADDRESSES_MAX {
             self.peers.retain(|_, peer| self.faults.contains_key(peer));
         }
@@ -94,9 +94,9 @@ impl Table {
 
 impl Faults {
     /// Records that a handshake found `peer` at `address`, and returns the peer's fault.
-    pub(super) fn learn(&self, address: SocketAddr, peer: NodeId) -> LinkFault {
+    pub(super) fn record_address(&self, address: SocketAddr, peer: NodeId) -> LinkFault {
         let table = &mut self.state.lock().table;
-        table.learn(canonical(address), peer);
+        table.record_address(canonical(address), peer);
         table.faults.get(&peer).copied().unwrap_or_default()
     }
 
@@ -188,7 +188,7 @@ impl Faults {
         let latest = Instant::now() + fault.latency;
         for queue in [outgoing, incoming] {
             queue.reschedule(|due, address| match table.peers.get(&canonical(address)) {
-                Some(its) if *its == peer => (!fault.cut).then_some(due.min(latest)),
+                Some(owner) if *owner == peer => (!fault.cut).then_some(due.min(latest)),
                 _ => Some(due),
             });
         }

@@ -13,9 +13,9 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The size of a frame's header.
-pub(super) const FRAME_HEAD_BYTES: usize = 4;
+pub(super) const FRAME_HEADER_BYTES: usize = 4;
 /// The header bit that marks the last frame of an exchange.
-const LAST: u32 = 1 << 31;
+const LAST_FRAME_BIT: u32 = 1 << 31;
 /// Frames up to this size are copied into a shared buffer, because a separate chunk would cost more than the copy.
 const COPY_BYTES_MAX: usize = 4096;
 
@@ -56,7 +56,7 @@ impl FrameReader {
     }
 
     /// Changes the maximum frame size, starting with the next frame.
-    pub(super) fn allow(&mut self, frame_bytes_max: usize) {
+    pub(super) fn set_frame_bytes_max(&mut self, frame_bytes_max: usize) {
         self.frame_bytes_max = frame_bytes_max;
     }
 
@@ -77,67 +77,67 @@ impl FrameReader {
     /// When a frame's declared length exceeds the limit. The stream cannot be read any further.
     pub(super) fn next(&mut self) -> Result<Option<Frame>, FrameTooLong> {
         if self.partial.is_empty() {
-            if let Some((length, last)) = self.head(&self.chunk)?
-                && self.chunk.len() - FRAME_HEAD_BYTES >= length
+            if let Some((length, last)) = self.header(&self.chunk)?
+                && self.chunk.len() - FRAME_HEADER_BYTES >= length
             {
-                self.chunk.advance(FRAME_HEAD_BYTES);
+                self.chunk.advance(FRAME_HEADER_BYTES);
                 return Ok(Some(Frame { bytes: self.chunk.split_to(length), last }));
             }
-            self.keep(self.chunk.len());
+            self.buffer(self.chunk.len());
             return Ok(None);
         }
         // Complete the header first, so that the length is checked before the payload is buffered.
-        self.keep(FRAME_HEAD_BYTES.saturating_sub(self.partial.len()));
-        let Some((length, last)) = self.head(&self.partial)? else { return Ok(None) };
-        self.keep(FRAME_HEAD_BYTES + length - self.partial.len());
-        if self.partial.len() < FRAME_HEAD_BYTES + length {
+        self.buffer(FRAME_HEADER_BYTES.saturating_sub(self.partial.len()));
+        let Some((length, last)) = self.header(&self.partial)? else { return Ok(None) };
+        self.buffer(FRAME_HEADER_BYTES + length - self.partial.len());
+        if self.partial.len() < FRAME_HEADER_BYTES + length {
             return Ok(None);
         }
         let mut bytes = std::mem::take(&mut self.partial).freeze();
-        bytes.advance(FRAME_HEAD_BYTES);
+        bytes.advance(FRAME_HEADER_BYTES);
         Ok(Some(Frame { bytes, last }))
     }
 
     /// Moves up to `count` bytes from the chunk to the partial frame.
-    fn keep(&mut self, count: usize) {
+    fn buffer(&mut self, count: usize) {
         let count = count.min(self.chunk.len());
         self.partial.extend_from_slice(&self.chunk.split_to(count));
     }
 
     /// Parses a frame's header into (length, is last). Returns `None` if the header is incomplete.
-    fn head(&self, bytes: &[u8]) -> Result<Option<(usize, bool)>, FrameTooLong> {
-        let Some(head) = bytes.first_chunk::<FRAME_HEAD_BYTES>() else { return Ok(None) };
-        let head = u32::from_be_bytes(*head);
-        let claimed = usize::try_from(head & !LAST).unwrap_or(usize::MAX);
+    fn header(&self, bytes: &[u8]) -> Result<Option<(usize, bool)>, FrameTooLong> {
+        let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
+        let header = u32::from_be_bytes(*header);
+        let claimed = usize::try_from(header & !LAST_FRAME_BIT).unwrap_or(usize::MAX);
         if claimed > self.frame_bytes_max {
             return Err(FrameTooLong { claimed, allowed: self.frame_bytes_max });
         }
-        Ok(Some((claimed, head & LAST != 0)))
+        Ok(Some((claimed, header & LAST_FRAME_BIT != 0)))
     }
 }
 
-/// Encodes `start` followed by `frames`, which it drains, and appends the result to `chunks` in write order.
-pub(super) fn lay_out(start: &[u8], frames: &mut Vec<Frame>, chunks: &mut Vec<Bytes>) {
+/// Encodes `prefix` followed by `frames`, which it drains, and appends the result to `chunks` in write order.
+pub(super) fn encode_frames(prefix: &[u8], frames: &mut Vec<Frame>, chunks: &mut Vec<Bytes>) {
     let copied = |frame: &Frame| match frame.bytes.len() {
-        length if length <= COPY_BYTES_MAX => FRAME_HEAD_BYTES + length,
-        _ => FRAME_HEAD_BYTES,
+        length if length <= COPY_BYTES_MAX => FRAME_HEADER_BYTES + length,
+        _ => FRAME_HEADER_BYTES,
     };
-    let mut together =
-        BytesMut::with_capacity(start.len() + frames.iter().map(copied).sum::<usize>());
-    together.extend_from_slice(start);
+    let mut buffer =
+        BytesMut::with_capacity(prefix.len() + frames.iter().map(copied).sum::<usize>());
+    buffer.extend_from_slice(prefix);
     for frame in frames.drain(..) {
         let length = u32::try_from(frame.bytes.len()).expect("frames are limited far below 2 GiB");
-        let head = if frame.last { length | LAST } else { length };
-        together.extend_from_slice(&head.to_be_bytes());
+        let header = if frame.last { length | LAST_FRAME_BIT } else { length };
+        buffer.extend_from_slice(&header.to_be_bytes());
         if frame.bytes.len() <= COPY_BYTES_MAX {
-            together.extend_from_slice(&frame.bytes);
+            buffer.extend_from_slice(&frame.bytes);
         } else {
-            chunks.push(together.split().freeze());
+            chunks.push(buffer.split().freeze());
             chunks.push(frame.bytes);
         }
     }
-    if !together.is_empty() {
-        chunks.push(together.freeze());
+    if !buffer.is_empty() {
+        chunks.push(buffer.freeze());
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
     proptest! {
         /// Encoded frames decode unchanged, however the stream is split into chunks.
         #[test]
-        fn frames_survive_any_cutting(
+        fn frames_round_trip_with_any_chunking(
             contents in proptest::collection::vec((proptest::collection::vec(any::<u8>(), 0..6000), any::<bool>()), 0..12),
             cuts in proptest::collection::vec(1usize..3000, 1..20),
         ) {
@@ -163,7 +163,7 @@ mod tests {
                 .map(|(bytes, last)| Frame { bytes: bytes.into(), last })
                 .collect();
             let mut chunks = Vec::new();
-            lay_out(&[], &mut frames.clone(), &mut chunks);
+            encode_frames(&[], &mut frames.clone(), &mut chunks);
             let mut stream = Bytes::from(chunks.concat());
             let mut reader = FrameReader::new(6000);
             let mut read = Vec::new();
@@ -180,7 +180,7 @@ mod tests {
 
         /// Random input yields frames within the limit or an error, and the reader never buffers more than it was fed.
         #[test]
-        fn noise_is_bounded(chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..50), 0..20)) {
+        fn random_input_uses_bounded_memory(chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..50), 0..20)) {
             let mut reader = FrameReader::new(64);
             let mut fed = 0;
             for chunk in chunks {
@@ -196,7 +196,7 @@ mod tests {
                         }
                     }
                 }
-                prop_assert!(reader.partial_bytes() <= fed.min(64 + FRAME_HEAD_BYTES));
+                prop_assert!(reader.partial_bytes() <= fed.min(64 + FRAME_HEADER_BYTES));
             }
         }
     }
@@ -209,7 +209,7 @@ mod tests {
         reader.feed(Bytes::from_static(&[0xff, 0xff, 1, 2, 3]));
         let error = reader.next().unwrap_err();
         assert_eq!(error, FrameTooLong { claimed: (1 << 31) - 1, allowed: 1 << 20 });
-        assert!(reader.partial_bytes() <= FRAME_HEAD_BYTES);
+        assert!(reader.partial_bytes() <= FRAME_HEADER_BYTES);
     }
 
     #[test]
@@ -218,7 +218,7 @@ mod tests {
         let mut chunks = Vec::new();
         let frame = |bytes: Bytes| Frame { bytes, last: false };
         let mut frames = vec![frame(large.clone()), frame(Bytes::from_static(b"small"))];
-        lay_out(&[9], &mut frames, &mut chunks);
+        encode_frames(&[9], &mut frames, &mut chunks);
         assert_eq!(chunks.len(), 3);
         assert_eq!(chunks[0][0], 9);
         assert_eq!(chunks[1].as_ptr(), large.as_ptr());

@@ -9,7 +9,7 @@
 //! **One link per pair.** The node with the larger id sends its hello first. The other node checks for an existing
 //! link, and answers only on the connection that it keeps. One side thus decides, and links do not flap. A connection
 //! becomes a link only with that answer. The deciding node keeps its existing link, unless the peer has restarted
-//! (another `run`), or reports no link although the existing one is older than a handshake takes. In both cases the
+//! (another `run_id`), or reports no link although the existing one is older than a handshake takes. In both cases the
 //! existing link is dead and is replaced. `paths.rs` has the other reasons for a replacement.
 //!
 //! **One process per identity.** `twins.rs` decides between two nodes with the same key. For that, the hello carries
@@ -47,7 +47,7 @@ pub(super) const HELLO_BYTES_MAX: usize = 8 << 10;
 pub(super) const HELLO_EXTRA_BYTES_MAX: usize = 4 << 10;
 /// The maximum length of a cluster or node name, in bytes: about one line of text.
 pub(super) const NAME_BYTES_MAX: usize = 128;
-/// The nesting limit for decoding. A `Hello` and a `Claim` nest two levels deep.
+/// The nesting limit for decoding. A `Hello` and a `ClusterInfo` nest two levels deep.
 const DEPTH_MAX: usize = 4;
 /// How much of a peer's reason is shown.
 const REASON_CHARS_MAX: usize = 300;
@@ -60,14 +60,14 @@ pub(super) struct Hello {
     /// The node's human-readable name.
     pub(super) name: String,
     /// A random number drawn at every start, by which peers detect a restart.
-    pub(super) run: u64,
+    pub(super) run_id: u64,
     /// Whether the sender already has a link to the receiver that has not stalled.
     pub(super) linked: bool,
     /// Opaque data of the layers above.
     #[serde(with = "serde_bytes")]
     pub(super) extra: Vec<u8>,
     /// The sender's uptime.
-    pub(super) age_ms: u64,
+    pub(super) uptime_ms: u64,
     /// The highest wire level that the sender supports; 0.1.0 sends none.
     #[serde(default)]
     pub(super) level_max: Option<u8>,
@@ -76,7 +76,7 @@ pub(super) struct Hello {
     pub(super) layout: Option<Layout>,
     /// Encoded as a separate value after the hello, because the hello's array cannot grow; 0.2.0 sends none.
     #[serde(skip)]
-    pub(super) claim: Option<Claim>,
+    pub(super) cluster_info: Option<ClusterInfo>,
 }
 
 /// Why this node refused a peer, or was refused. Refusals are counted by these categories.
@@ -104,22 +104,22 @@ pub enum RefusedReason {
 
 /// Why a node closes a connection or link: the code and text of QUIC's close frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Farewell {
-    pub(super) code: FarewellCode,
+pub(super) struct CloseReason {
+    pub(super) code: CloseCode,
     pub(super) reason: String,
 }
 
 /// The application error codes of QUIC's close frame. The discriminants are the wire values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FarewellCode {
+pub(super) enum CloseCode {
     /// The node shuts down.
     ShuttingDown = 1,
     /// There is a link already.
-    Duplicate = 2,
+    AlreadyLinked = 2,
     /// The node has dialled itself.
-    Myself = 3,
+    SelfConnection = 3,
     /// Another node has the sender's identity.
-    Clone = 4,
+    DuplicateIdentity = 4,
     /// No common wire level.
     Version = 5,
     /// The peer belongs to another cluster.
@@ -127,7 +127,7 @@ pub(super) enum FarewellCode {
     /// The peer speaks another protocol, or sent an invalid frame.
     Malformed = 7,
     /// The peer's hello did not arrive in time.
-    Silent = 8,
+    HelloTimeout = 8,
     /// The peer is temporarily banned.
     Quarantined = 9,
     /// Too many peers.
@@ -137,24 +137,24 @@ pub(super) enum FarewellCode {
     /// The peer has not answered for a while and is presumed dead. It may reconnect.
     Unanswered = 12,
     /// Another node has the receiver's identity and has been running longer, so the receiver must shut down.
-    Twin = 13,
+    YoungerDuplicate = 13,
 }
 
-impl FarewellCode {
+impl CloseCode {
     const ALL: [Self; 13] = [
         Self::ShuttingDown,
-        Self::Duplicate,
-        Self::Myself,
-        Self::Clone,
+        Self::AlreadyLinked,
+        Self::SelfConnection,
+        Self::DuplicateIdentity,
         Self::Version,
         Self::Cluster,
         Self::Malformed,
-        Self::Silent,
+        Self::HelloTimeout,
         Self::Quarantined,
         Self::Busy,
         Self::Replaced,
         Self::Unanswered,
-        Self::Twin,
+        Self::YoungerDuplicate,
     ];
 
     /// The number on the wire.
@@ -167,44 +167,44 @@ impl FarewellCode {
     }
 
     /// Returns the refusal category of this code, or `None` if it is not a refusal.
-    pub(super) fn refused(self) -> Option<RefusedReason> {
+    pub(super) fn refused_reason(self) -> Option<RefusedReason> {
         match self {
             Self::ShuttingDown
-            | Self::Duplicate
-            | Self::Myself
+            | Self::AlreadyLinked
+            | Self::SelfConnection
             | Self::Replaced
             | Self::Unanswered => None,
-            Self::Clone | Self::Twin => Some(RefusedReason::Clone),
+            Self::DuplicateIdentity | Self::YoungerDuplicate => Some(RefusedReason::Clone),
             Self::Version => Some(RefusedReason::Version),
             Self::Cluster => Some(RefusedReason::Cluster),
             Self::Malformed => Some(RefusedReason::Malformed),
-            Self::Silent => Some(RefusedReason::Silent),
+            Self::HelloTimeout => Some(RefusedReason::Silent),
             Self::Quarantined => Some(RefusedReason::Quarantined),
             Self::Busy => Some(RefusedReason::Busy),
         }
     }
 }
 
-impl Farewell {
-    pub(super) fn new(code: FarewellCode, reason: impl Into<String>) -> Self {
+impl CloseReason {
+    pub(super) fn new(code: CloseCode, reason: impl Into<String>) -> Self {
         Self { code, reason: reason.into() }
     }
 
     /// Returns the reason for closing a connection whose hello timed out.
     pub(super) fn no_hello() -> Self {
-        Self::new(FarewellCode::Silent, "timed out waiting for the peer's hello")
+        Self::new(CloseCode::HelloTimeout, "timed out waiting for the peer's hello")
     }
 
     /// Returns the reason for refusing a link that supports only level `reached` while `needed` is in use.
     pub(super) fn level_too_low(needed: u8, reached: u8) -> Self {
         let advice = if reached == LEVEL_0_1_0 { RESTART_ALL } else { UPGRADE_OLDER };
         let facts = format!("wire level {needed} is in use, but one end speaks at most {reached}");
-        Self::new(FarewellCode::Version, format!("{facts}; {advice}"))
+        Self::new(CloseCode::Version, format!("{facts}; {advice}"))
     }
 
     /// Whether this is a 0.1.0 peer's refusal of our wire level. That release's message has no upgrade advice.
     fn is_from_0_1_0(&self) -> bool {
-        self.code == FarewellCode::Version && self.reason.starts_with("wire version is 1.20 here")
+        self.code == CloseCode::Version && self.reason.starts_with("wire version is 1.20 here")
     }
 }
 
@@ -216,7 +216,9 @@ impl Hello {
         bytes.get_mut().put_slice(&[VERSION, level_min]);
         rmp_serde::encode::write(&mut bytes, self)
             .and_then(|()| {
-                self.claim.iter().try_for_each(|it| rmp_serde::encode::write_named(&mut bytes, it))
+                self.cluster_info
+                    .iter()
+                    .try_for_each(|it| rmp_serde::encode::write_named(&mut bytes, it))
             })
             .expect("writing numbers and texts to memory cannot fail");
         bytes.into_inner().freeze()
@@ -226,30 +228,31 @@ impl Hello {
     ///
     /// # Errors
     /// Returns the close reason to send if there is no common level or the hello is malformed.
-    pub(super) fn from_bytes(bytes: &[u8], ours: Levels) -> Result<(Self, u8), Farewell> {
+    pub(super) fn from_bytes(bytes: &[u8], ours: Levels) -> Result<(Self, u8), CloseReason> {
         let malformed =
-            |what: &str| Farewell::new(FarewellCode::Malformed, format!("invalid hello: {what}"));
+            |what: &str| CloseReason::new(CloseCode::Malformed, format!("invalid hello: {what}"));
         let (magic, rest) = bytes.split_first_chunk().ok_or_else(|| malformed("too short"))?;
         if *magic != MAGIC {
             return Err(malformed("unrecognized header"));
         }
         let (version, rest) = rest.split_first_chunk().ok_or_else(|| malformed("too short"))?;
-        let [links, min] = *version;
-        if links != VERSION {
-            let reason = format!("handshake version is {VERSION} here, peer speaks {links}");
-            return Err(Farewell::new(FarewellCode::Version, format!("{reason}: {UPGRADE_OLDER}")));
+        let [hello_version, min] = *version;
+        if hello_version != VERSION {
+            let reason =
+                format!("handshake version is {VERSION} here, peer speaks {hello_version}");
+            return Err(CloseReason::new(CloseCode::Version, format!("{reason}: {UPGRADE_OLDER}")));
         }
         // The rest of a much newer hello may be unreadable.
         if min > ours.max {
-            return Err(Farewell::level_too_low(min, ours.max));
+            return Err(CloseReason::level_too_low(min, ours.max));
         }
         let mut reader = rmp_serde::Deserializer::from_read_ref(rest);
         reader.set_max_depth(DEPTH_MAX);
         let mut hello = Self::deserialize(&mut reader)
             .map_err(|error| malformed(&printable(&error.to_string())))?;
-        hello.claim = Claim::deserialize(&mut reader).ok();
-        let name_fits = |name: &str| !name.is_empty() && check_name(name).is_ok();
-        if !name_fits(&hello.cluster) || !name_fits(&hello.name) {
+        hello.cluster_info = ClusterInfo::deserialize(&mut reader).ok();
+        let is_valid_name = |name: &str| !name.is_empty() && check_name(name).is_ok();
+        if !is_valid_name(&hello.cluster) || !is_valid_name(&hello.name) {
             return Err(malformed("a name is empty, too long or not printable"));
         }
         if hello.extra.len() > HELLO_EXTRA_BYTES_MAX {
@@ -258,28 +261,28 @@ impl Hello {
         let max = hello.level_max.unwrap_or(min);
         match ours.agree(Levels { min, max }) {
             Some(level) => Ok((hello, level)),
-            None => Err(Farewell::level_too_low(ours.min.max(min), ours.max.min(max))),
+            None => Err(CloseReason::level_too_low(ours.min.max(min), ours.max.min(max))),
         }
     }
 
     /// Returns the sender's uptime and run id.
-    pub(super) fn seniority(&self) -> Seniority {
-        Seniority { age: Duration::from_millis(self.age_ms), run: self.run }
+    pub(super) fn run_info(&self) -> RunInfo {
+        RunInfo { uptime: Duration::from_millis(self.uptime_ms), run_id: self.run_id }
     }
 
     /// Refuses a peer whose cluster name or layout differs from that of the local node, which is called `name`.
-    pub(super) fn check_fits(
+    pub(super) fn check_compatible(
         &self,
         cluster: &str,
         name: &str,
         layout: Option<Layout>,
-    ) -> Result<(), Farewell> {
+    ) -> Result<(), CloseReason> {
         self.check_cluster(cluster)?;
         self.check_layout(name, layout)
     }
 
     /// Refuses a peer with other numbers of shards or replicas, and names both nodes.
-    fn check_layout(&self, name: &str, ours: Option<Layout>) -> Result<(), Farewell> {
+    fn check_layout(&self, name: &str, ours: Option<Layout>) -> Result<(), CloseReason> {
         if self.layout == ours {
             return Ok(());
         }
@@ -291,16 +294,16 @@ impl Hello {
             self.name,
             flags(self.layout)
         );
-        Err(Farewell::new(FarewellCode::Cluster, reason))
+        Err(CloseReason::new(CloseCode::Cluster, reason))
     }
 
     /// Refuses a peer with another cluster name. The message has both names, so either end can log it.
-    fn check_cluster(&self, ours: &str) -> Result<(), Farewell> {
+    fn check_cluster(&self, ours: &str) -> Result<(), CloseReason> {
         if self.cluster == ours {
             return Ok(());
         }
-        Err(Farewell::new(
-            FarewellCode::Cluster,
+        Err(CloseReason::new(
+            CloseCode::Cluster,
             format!("cluster is '{ours}' here, peer says '{}'", self.cluster),
         ))
     }
@@ -327,33 +330,33 @@ fn printable(text: &str) -> String {
 
 /// How a connection ended, as far as this side can tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum ConnectionEnd {
     /// We closed it.
-    Ours,
+    ClosedLocally,
     /// The peer closed it with this reason.
-    Theirs(Farewell),
+    ClosedByPeer(CloseReason),
     /// One side refused the other's certificate or protocol.
     Refused(RefusedReason, String),
     /// The connection was lost, as by an idle timeout or because the peer no longer knows it.
     Lost(&'static str),
 }
 
-impl Ending {
+impl ConnectionEnd {
     /// Classifies a QUIC connection error.
     pub(super) fn of(error: &ConnectionError) -> Self {
         match error {
-            ConnectionError::LocallyClosed => Self::Ours,
+            ConnectionError::LocallyClosed => Self::ClosedLocally,
             ConnectionError::TimedOut => Self::Lost("idle timeout"),
             ConnectionError::Reset => Self::Lost("the peer has restarted"),
             ConnectionError::CidsExhausted => Self::Lost("too many connections"),
             ConnectionError::VersionMismatch => {
-                let words = "the peer speaks another version of QUIC";
-                Self::Refused(RefusedReason::Version, words.to_owned())
+                let message = "the peer speaks another version of QUIC";
+                Self::Refused(RefusedReason::Version, message.to_owned())
             }
             ConnectionError::ApplicationClosed(close) => {
                 let reason = printable(&String::from_utf8_lossy(&close.reason));
-                match FarewellCode::from_number(close.error_code) {
-                    Some(code) => Self::Theirs(Farewell::new(code, reason)),
+                match CloseCode::from_number(close.error_code) {
+                    Some(code) => Self::ClosedByPeer(CloseReason::new(code, reason)),
                     // A connection that is just dropped closes with code 0 and an empty reason.
                     None => Self::Lost("closed by the peer without a reason"),
                 }
@@ -385,8 +388,8 @@ impl Ending {
             let ours = "the peer presented no certificate";
             (RefusedReason::NoCertificate, ours, "the peer says that we presented no certificate")
         } else if OTHER_PROTOCOL.iter().any(is) {
-            let words = "the peer does not speak this version of Quorumor's protocol";
-            (RefusedReason::Version, words, words)
+            let message = "the peer does not speak this version of Quorumor's protocol";
+            (RefusedReason::Version, message, message)
         } else if code == TransportErrorCode::APPLICATION_ERROR {
             return Some(Self::Lost("the handshake was abandoned"));
         } else if code == TransportErrorCode::CONNECTION_REFUSED {
@@ -399,25 +402,25 @@ impl Ending {
     }
 
     /// Returns the refusal category, if this is a refusal.
-    pub(super) fn refused(&self) -> Option<RefusedReason> {
+    pub(super) fn refused_reason(&self) -> Option<RefusedReason> {
         match self {
-            Self::Ours | Self::Lost(_) => None,
-            Self::Theirs(farewell) => farewell.code.refused(),
+            Self::ClosedLocally | Self::Lost(_) => None,
+            Self::ClosedByPeer(close_reason) => close_reason.code.refused_reason(),
             Self::Refused(reason, _) => Some(*reason),
         }
     }
 }
 
-impl fmt::Display for Ending {
+impl fmt::Display for ConnectionEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Ours => f.write_str("closed by this node"),
-            Self::Theirs(farewell) if farewell.is_from_0_1_0() => {
-                write!(f, "the peer said: {}; {RESTART_ALL}", farewell.reason)
+            Self::ClosedLocally => f.write_str("closed by this node"),
+            Self::ClosedByPeer(close_reason) if close_reason.is_from_0_1_0() => {
+                write!(f, "the peer said: {}; {RESTART_ALL}", close_reason.reason)
             }
-            Self::Theirs(farewell) => write!(f, "the peer said: {}", farewell.reason),
-            Self::Refused(_, words) => f.write_str(words),
-            Self::Lost(words) => f.write_str(words),
+            Self::ClosedByPeer(close_reason) => write!(f, "the peer said: {}", close_reason.reason),
+            Self::Refused(_, message) => f.write_str(message),
+            Self::Lost(message) => f.write_str(message),
         }
     }
 }
@@ -441,9 +444,9 @@ impl fmt::Display for RefusedReason {
 /// A node's input to the cluster ID check, sent in the handshake. Encoded with field names, so that it can grow.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Claim {
+pub(super) struct ClusterInfo {
     /// The node's original cluster ID.
-    pub(super) home: Option<Home>,
+    pub(super) home: Option<OriginalClusterId>,
     /// Whether the node now runs with another secret or cluster name than its data was first stored under.
     pub(super) changed: bool,
     /// Whether the node has no data and has not joined a cluster yet.
@@ -455,19 +458,19 @@ pub(super) struct Claim {
 
 /// The values that decide which of two nodes with the same key keeps running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seniority {
+pub(super) struct RunInfo {
     /// How long the node has been running.
-    pub(super) age: Duration,
+    pub(super) uptime: Duration,
     /// The node's random run id, which breaks ties.
-    pub(super) run: u64,
+    pub(super) run_id: u64,
 }
 
-impl Seniority {
+impl RunInfo {
     /// Whether this node must shut down in favour of `other`.
-    pub(super) fn gives_way_to(self, other: Self) -> bool {
-        match self.age.abs_diff(other.age) < CLOSE_CALL {
-            true => self.run > other.run,
-            false => self.age < other.age,
+    pub(super) fn yields_to(self, other: Self) -> bool {
+        match self.uptime.abs_diff(other.uptime) < UPTIME_TOLERANCE {
+            true => self.run_id > other.run_id,
+            false => self.uptime < other.uptime,
         }
     }
 }
@@ -484,7 +487,7 @@ pub(super) struct PeerHello {
 /// A cluster ID: the discovery tag of a secret and a cluster name. A node keeps the one under which its data was first
 /// stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Home {
+pub(crate) struct OriginalClusterId {
     #[serde(with = "serde_bytes")]
     pub(super) tag: [u8; 8],
     /// There was no secret, so unrelated clusters have the same tag.
@@ -492,7 +495,7 @@ pub(crate) struct Home {
 }
 
 /// Uptimes that differ by less than this count as equal. It is far more than the latencies of two links differ.
-pub(super) const CLOSE_CALL: Duration = Duration::from_secs(1);
+pub(super) const UPTIME_TOLERANCE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -506,30 +509,30 @@ mod tests {
         Hello {
             cluster: "blue".into(),
             name: "alpha".into(),
-            run: 7,
+            run_id: 7,
             linked: false,
             extra: vec![1, 2, 3],
             layout: None,
-            claim: Some(Claim::default()),
-            age_ms: 70_000,
+            cluster_info: Some(ClusterInfo::default()),
+            uptime_ms: 70_000,
             level_max: Some(7),
         }
     }
 
     #[test]
-    fn a_hello_comes_back_as_it_went() {
+    fn a_hello_round_trips() {
         assert_eq!(Hello::from_bytes(&hello().to_bytes(7), SEVEN).unwrap(), (hello(), 7));
     }
 
     #[test]
-    fn another_version_and_another_cluster_are_told_in_words() {
+    fn version_and_cluster_mismatches_have_readable_reasons() {
         let mut bytes = hello().to_bytes(7).to_vec();
         bytes[5] = 9;
-        let farewell = Hello::from_bytes(&bytes, SEVEN).unwrap_err();
-        assert_eq!(farewell.code, FarewellCode::Version);
-        assert_eq!(farewell, Farewell::level_too_low(9, 7));
-        let farewell = hello().check_cluster("red").unwrap_err();
-        assert_eq!(farewell.reason, "cluster is 'red' here, peer says 'blue'");
+        let close_reason = Hello::from_bytes(&bytes, SEVEN).unwrap_err();
+        assert_eq!(close_reason.code, CloseCode::Version);
+        assert_eq!(close_reason, CloseReason::level_too_low(9, 7));
+        let close_reason = hello().check_cluster("red").unwrap_err();
+        assert_eq!(close_reason.reason, "cluster is 'red' here, peer says 'blue'");
     }
 
     #[test]
@@ -537,8 +540,8 @@ mod tests {
         let bytes = Hello { level_max: Some(23), ..hello() }.to_bytes(22);
         let agreed = |min, max| Hello::from_bytes(&bytes, Levels { min, max }).map(|it| it.1);
         assert_eq!((agreed(21, 22), agreed(23, 24), agreed(21, 25)), (Ok(22), Ok(23), Ok(23)));
-        assert_eq!(agreed(21, 21), Err(Farewell::level_too_low(22, 21)));
-        assert_eq!(agreed(24, 25), Err(Farewell::level_too_low(24, 23)));
+        assert_eq!(agreed(21, 21), Err(CloseReason::level_too_low(22, 21)));
+        assert_eq!(agreed(24, 25), Err(CloseReason::level_too_low(24, 23)));
     }
 
     /// The advice is logged whichever end sends its hello first.
@@ -548,7 +551,7 @@ mod tests {
         assert_eq!(Hello::from_bytes(theirs, Levels { min: 20, max: 21 }).unwrap().1, 20);
         let ours = Hello::from_bytes(theirs, Levels::BUILD).unwrap_err();
         let theirs = "wire version is 1.20 here, peer speaks 1.21";
-        let theirs = Ending::Theirs(Farewell::new(FarewellCode::Version, theirs));
+        let theirs = ConnectionEnd::ClosedByPeer(CloseReason::new(CloseCode::Version, theirs));
         for text in [ours.reason, theirs.to_string()] {
             assert!(text.ends_with("stop all nodes, upgrade, start them again"), "{text}");
         }
@@ -558,31 +561,31 @@ mod tests {
     fn names_that_would_garble_a_terminal_are_refused() {
         for name in ["\u{1b}[2J", "", &"x".repeat(NAME_BYTES_MAX + 1)] {
             let bytes = Hello { name: name.to_owned(), ..hello() }.to_bytes(7);
-            assert_eq!(Hello::from_bytes(&bytes, SEVEN).unwrap_err().code, FarewellCode::Malformed);
+            assert_eq!(Hello::from_bytes(&bytes, SEVEN).unwrap_err().code, CloseCode::Malformed);
         }
     }
 
     #[test]
     fn codes_have_distinct_numbers_that_read_back() {
-        for code in FarewellCode::ALL {
-            assert_eq!(FarewellCode::from_number(code.number()), Some(code));
+        for code in CloseCode::ALL {
+            assert_eq!(CloseCode::from_number(code.number()), Some(code));
         }
     }
 
     proptest! {
         /// A hello with any byte changed is decoded or refused, and never causes a panic.
         #[test]
-        fn changed_hellos_are_survived(at in 0usize..40, byte in any::<u8>()) {
+        fn corrupted_hellos_do_not_panic(at in 0usize..40, byte in any::<u8>()) {
             let mut bytes = hello().to_bytes(7).to_vec();
             let at = at % bytes.len();
             bytes[at] = byte;
-            if let Err(farewell) = Hello::from_bytes(&bytes, SEVEN) {
-                prop_assert!(farewell.code.refused().is_some());
+            if let Err(close_reason) = Hello::from_bytes(&bytes, SEVEN) {
+                prop_assert!(close_reason.code.refused_reason().is_some());
             }
         }
 
         #[test]
-        fn noise_is_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn random_bytes_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(Hello::from_bytes(&bytes, SEVEN).is_err());
         }
     }

@@ -49,7 +49,7 @@ const ALPN: &[u8] = b"quorumor/1";
 /// The prefix of a secret's text form, which names the format and its version.
 const SECRET_PREFIX: &str = "quorumor-secret-1:";
 /// The HKDF label for a node's key pair.
-const NODE_KEY: &[u8] = b"quorumor node key, version 1";
+const NODE_KEY_LABEL: &[u8] = b"quorumor node key, version 1";
 /// The length of the checksum in a secret's text form. It misses one typing error in 4 billion.
 const CHECKSUM_BYTES: usize = 4;
 
@@ -209,7 +209,7 @@ impl Secret {
             .push(rcgen::DnType::CommonName, format!("quorumor cluster {fingerprint}"));
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(1));
         params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
-        for_ever(&mut params);
+        set_unlimited_validity(&mut params);
         Ok(Authority::self_signed(params, key)?)
     }
 }
@@ -243,7 +243,7 @@ impl NodeIdentity {
     /// # Errors
     /// [`IdentityError::Certificate`] if the key cannot be created, which does not happen with 32 bytes.
     pub fn from_seed(seed: [u8; 32]) -> Result<Self, IdentityError> {
-        let key = ed25519_key(&derive(&seed, NODE_KEY))?;
+        let key = ed25519_key(&derive(&seed, NODE_KEY_LABEL))?;
         let node_id = node_id_of_key(&rcgen::PublicKeyData::subject_public_key_info(&key));
         Ok(Self { seed, node_id })
     }
@@ -259,7 +259,7 @@ impl NodeIdentity {
     }
 
     /// Derives a node-specific key for `purpose`, which stays the same across restarts.
-    pub(super) fn derived(&self, purpose: &[u8]) -> [u8; 32] {
+    pub(super) fn derive_key(&self, purpose: &[u8]) -> [u8; 32] {
         derive(&self.seed, purpose)
     }
 }
@@ -291,7 +291,7 @@ pub(super) fn tls_configs(
     let tls = |error: &dyn fmt::Display| IdentityError::Tls(error.to_string());
     let authorities = std::iter::once(secret).chain(second).map(Secret::authority);
     let authorities = authorities.collect::<Result<Vec<_>, _>>()?;
-    let key = ed25519_key(&identity.derived(NODE_KEY))?;
+    let key = ed25519_key(&identity.derive_key(NODE_KEY_LABEL))?;
     let chain = chain(&authorities, &key)?;
     let private_key =
         || PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialized_der().to_vec()));
@@ -336,7 +336,7 @@ pub(super) fn tls_configs(
 
 /// Returns a client configuration that trusts the cluster's root but presents no certificate.
 #[cfg(test)]
-pub(super) fn tls_of_a_stranger(secret: &Secret) -> rustls::ClientConfig {
+pub(super) fn tls_without_certificate(secret: &Secret) -> rustls::ClientConfig {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(secret.authority().unwrap().der().clone()).unwrap();
     let mut client = rustls::ClientConfig::builder_with_provider(crypto(true))
@@ -391,7 +391,7 @@ fn chain(
     params.distinguished_name.push(rcgen::DnType::CommonName, "quorumor rotation");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
     params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
-    for_ever(&mut params);
+    set_unlimited_validity(&mut params);
     let intermediate = Authority::self_signed(params.clone(), ed25519_key(&random()?)?)?;
     let mut chain = vec![leaf(&intermediate, key)?];
     for authority in authorities {
@@ -412,12 +412,12 @@ fn leaf(
         rcgen::ExtendedKeyUsagePurpose::ServerAuth,
         rcgen::ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    for_ever(&mut params);
+    set_unlimited_validity(&mut params);
     Ok(params.signed_by(key, authority)?.der().clone())
 }
 
 /// Sets the validity from the start of 1970 to the end of 9999, which RFC 5280 (4.1.2.5) defines as "no expiry".
-fn for_ever(params: &mut rcgen::CertificateParams) {
+fn set_unlimited_validity(params: &mut rcgen::CertificateParams) {
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.not_after = rcgen::date_time_ymd(9999, 12, 31);
 }
@@ -509,7 +509,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_survives_its_text_form_and_its_file() {
+    fn a_secret_round_trips_through_text_and_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cluster.secret");
         let secret = Secret::generate().unwrap();
@@ -554,16 +554,16 @@ mod tests {
             (format!("{good}00"), "length"),
             (flipped, "checksum"),
         ];
-        for (text, word) in cases {
+        for (text, expected) in cases {
             let error = text.parse::<Secret>().unwrap_err().to_string();
-            assert!(error.contains(word), "{word}: {error}");
+            assert!(error.contains(expected), "{expected}: {error}");
             assert!(!error.contains("0707") && !error.contains("horse"), "{error}");
         }
         assert_eq!(format!("{:?}", Secret([7; 32])), "Secret(hidden)");
     }
 
     #[test]
-    fn a_missing_file_and_a_file_of_two_secrets_are_named() {
+    fn a_missing_file_and_a_second_secret_are_reported() {
         let directory = tempfile::tempdir().unwrap();
         let missing = Secret::read(&directory.path().join("nothing")).unwrap_err().to_string();
         assert!(missing.contains("nothing") && missing.contains("cannot read"), "{missing}");
@@ -576,12 +576,12 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_follows_from_its_seed_and_its_id_from_its_certificate() {
+    fn the_seed_determines_the_id_and_the_certificate_carries_it() {
         let identity = NodeIdentity::from_seed([3; 32]).unwrap();
         assert_eq!(NodeIdentity::from_seed([3; 32]).unwrap().node_id(), identity.node_id());
         assert_ne!(NodeIdentity::from_seed([4; 32]).unwrap().node_id(), identity.node_id());
         let authority = Secret([1; 32]).authority().unwrap();
-        let key = ed25519_key(&identity.derived(NODE_KEY)).unwrap();
+        let key = ed25519_key(&identity.derive_key(NODE_KEY_LABEL)).unwrap();
         let certificate = leaf(&authority, &key).unwrap();
         assert_eq!(node_id_of_certificate(&certificate).unwrap(), identity.node_id());
         assert!(!format!("{identity:?}").contains("3, 3"));
@@ -599,15 +599,18 @@ mod tests {
         use rustls::CipherSuite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256};
         let (secret, identity) = (Secret::generate().unwrap(), NodeIdentity::fresh().unwrap());
         let configs = |has_aes| tls_configs(&secret, None, &identity, has_aes).unwrap();
-        for (dials, accepts) in [(true, true), (true, false), (false, true), (false, false)] {
+        for (client_has_aes, server_has_aes) in
+            [(true, true), (true, false), (false, true), (false, false)]
+        {
             let name = SERVER_NAME.try_into().unwrap();
-            let client = rustls::ClientConnection::new(configs(dials).client.into(), name);
+            let client = rustls::ClientConnection::new(configs(client_has_aes).client.into(), name);
             let mut hello = Vec::new();
             client.unwrap().write_tls(&mut hello).unwrap();
-            let mut server = rustls::ServerConnection::new(configs(accepts).server.into()).unwrap();
+            let mut server =
+                rustls::ServerConnection::new(configs(server_has_aes).server.into()).unwrap();
             server.read_tls(&mut hello.as_slice()).unwrap();
             server.process_new_packets().unwrap();
-            let expected = match dials && accepts {
+            let expected = match client_has_aes && server_has_aes {
                 true => TLS13_AES_128_GCM_SHA256,
                 false => TLS13_CHACHA20_POLY1305_SHA256,
             };

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - For each link the handler receives `Up` once, then frames, then `Down` once, in this order and never concurrently
-//!   ([`Gate`]).
+//!   ([`LinkPhase`]).
 //! - A full queue refuses the newest frame. A slow peer blocks only its own writer tasks.
 //! - One-byte datagrams belong to `outage.rs` or `announcement.rs`. Longer ones are frames, or the counts of `loss.rs`.
 //! - A peer's input is bounded before it is buffered: each frame by its size limit, and all incomplete frames together
@@ -25,19 +25,19 @@ use bytes::Bytes;
 use futures_lite::future;
 use quinn::{Connection, ReadError, RecvStream, SendStream};
 
-use super::announcement::{ANNOUNCEMENT_INTERVAL, Announced};
-use super::congestion::Watch;
+use super::announcement::{ANNOUNCEMENT_INTERVAL, AnnouncedDelays};
+use super::congestion::CongestionMonitor;
 use super::driver::{self, Alarm};
 use super::fallback::Fallback;
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
-use super::hello::{Ending, Farewell, FarewellCode, PeerHello, Seniority};
+use super::hello::{CloseCode, CloseReason, ConnectionEnd, PeerHello, RunInfo};
 use super::loss::{Count, Suspects};
 use super::outage::Outage;
 use super::paths::Path;
 use super::probes::Probes;
 use super::sideband::{Addresses, Keys, Packet};
 use super::socket::Socket;
-use super::tuning::{EXCHANGES_MAX, STANDING_EXCHANGES};
+use super::tuning::{EXCHANGES_MAX, LONG_LIVED_EXCHANGE_COUNT};
 use super::tunnels::Route;
 use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
@@ -55,7 +55,7 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Chunks read from a stream at a time.
 const CHUNKS_PER_READ: usize = 32;
 /// After reading this much without a pause, a reader lets other tasks run.
-const READ_BYTES_PER_TURN: usize = 1 << 20;
+const READ_BYTES_PER_YIELD: usize = 1 << 20;
 /// An exchange that sends nothing for this long counts as abandoned, and its stream is finished.
 const EXCHANGE_IDLE_MAX: Duration = Duration::from_secs(30);
 /// The shortest datagram that is a frame.
@@ -65,31 +65,32 @@ const PUSH_PRIORITY: i32 = 1;
 /// The frames that a client's write waits for have the highest priority.
 const URGENT_PRIORITY: i32 = 2;
 /// Pub/sub messages have the lowest priority.
-const TALK_PRIORITY: i32 = -1;
+const PUBSUB_PRIORITY: i32 = -1;
 /// The id of the exchange that carries [`Lane::Talk`]. Other ids are random, and never have this value.
-const TALK: u64 = u64::MAX;
+const PUBSUB_EXCHANGE: u64 = u64::MAX;
 
 /// The id of the exchange that `relay` uses, from wire level 23.
-const RELAY: u64 = URGENT_EXCHANGE - 3;
+const RELAY_EXCHANGE: u64 = URGENT_EXCHANGE - 3;
 /// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. Relayed connections treat a dropped packet as
 /// congestion.
 const RELAY_BYTES_MAX: usize = 512 << 10;
 
 /// The exchanges whose streams open with the link and never idle out. Opening one later could wait until bulk transfers
 /// return their stream credit.
-const STANDING: [u64; STANDING_EXCHANGES] = [URGENT_EXCHANGE, RELAY, PIECES.0];
+const LONG_LIVED_EXCHANGES: [u64; LONG_LIVED_EXCHANGE_COUNT] =
+    [URGENT_EXCHANGE, RELAY_EXCHANGE, PIECES.0];
 
 /// One connection to one peer.
 pub(super) struct Link {
     pub(super) peer: NodeId,
     pub(super) name: String,
     /// The peer's run id, which changes when it restarts.
-    pub(super) run: u64,
+    pub(super) run_id: u64,
     /// The wire level agreed in the handshake.
     pub(super) level: u8,
     pub(super) since: Instant,
     /// The peer's uptime at the handshake.
-    age: Duration,
+    uptime: Duration,
     pub(super) connection: Connection,
     pub(super) address: SocketAddr,
     /// `None` for a direct link.
@@ -102,7 +103,7 @@ pub(super) struct Link {
     pub(super) fallback: Fallback,
     socket: Weak<Socket>,
     handler: Handler,
-    gate: Mutex<Gate>,
+    phase: Mutex<LinkPhase>,
     push: Queue,
     exchanges: Mutex<HashMap<u64, Arc<Queue>>>,
     /// Bytes in all exchange queues together.
@@ -110,18 +111,18 @@ pub(super) struct Link {
     /// Bytes of incomplete frames on all streams together.
     partial_bytes: AtomicUsize,
     /// The reason that this node gave, if it closed the link.
-    closed_because: OnceLock<String>,
+    local_close_reason: OnceLock<String>,
     frames_sent: AtomicU64,
     /// The number of running exchange writers, including those of single-frame exchanges.
     writers: AtomicUsize,
     frames_received: AtomicU64,
     /// When something was last read from the peer, in nanoseconds since the link came up.
-    heard_nanos: AtomicU64,
+    last_received_nanos: AtomicU64,
     pub(super) outage: Outage,
-    pub(super) announced: Announced,
-    watch: Arc<Watch>,
+    pub(super) announced: AnnouncedDelays,
+    monitor: Arc<CongestionMonitor>,
     /// The connection's counters at the last `take_reading`: packets sent, packets lost, bytes sent, bytes received.
-    counted: Mutex<[u64; 4]>,
+    last_counters: Mutex<[u64; 4]>,
     suspects: Mutex<Suspects>,
     /// The server's estimate of the link's round trip, once it has supplied one.
     pub(super) estimate: Mutex<Option<Duration>>,
@@ -129,16 +130,16 @@ pub(super) struct Link {
 
 /// The link's state as reported to the handler. Its mutex is held during handler calls, which serializes them.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Gate {
+enum LinkPhase {
     New,
-    Open,
-    Shut,
+    Up,
+    Down,
 }
 
 /// How reading a stream ended, if there was no protocol error.
-enum Read {
+enum ReadEnd {
     /// The peer finished the stream.
-    ToTheEnd,
+    Finished,
     /// The link closed, or the peer reset the stream.
     Interrupted,
 }
@@ -224,14 +225,14 @@ impl Link {
         peer: NodeId,
         peer_hello: &PeerHello,
     ) -> Arc<Self> {
-        let Seniority { age, run } = peer_hello.hello.seniority();
+        let RunInfo { uptime, run_id } = peer_hello.hello.run_info();
         Arc::new(Self {
             peer,
             name: peer_hello.hello.name.clone(),
-            run,
+            run_id,
             level: peer_hello.level,
             since: net.now(),
-            age,
+            uptime,
             address: net.real_address(connection.remote_address()),
             route: net.inner.tunnels.route(connection.remote_address()),
             addresses: Addresses {
@@ -244,23 +245,23 @@ impl Link {
             fallback: Fallback::default(),
             socket: net.inner.socket.clone(),
             outage: Outage::default(),
-            announced: Announced::default(),
-            watch: Watch::of(&connection),
-            counted: Mutex::default(),
+            announced: AnnouncedDelays::default(),
+            monitor: CongestionMonitor::of(&connection),
+            last_counters: Mutex::default(),
             suspects: Mutex::default(),
             estimate: Mutex::default(),
             connection,
             handler,
-            gate: Mutex::new(Gate::New),
+            phase: Mutex::new(LinkPhase::New),
             push: Queue::default(),
             exchanges: Mutex::new(HashMap::new()),
             exchange_bytes: AtomicUsize::new(0),
             partial_bytes: AtomicUsize::new(0),
-            closed_because: OnceLock::new(),
+            local_close_reason: OnceLock::new(),
             frames_sent: AtomicU64::new(0),
             writers: AtomicUsize::new(0),
             frames_received: AtomicU64::new(0),
-            heard_nanos: AtomicU64::new(0),
+            last_received_nanos: AtomicU64::new(0),
         })
     }
 
@@ -294,14 +295,14 @@ impl Link {
     }
 
     /// Sends a sideband packet to the peer through a relay.
-    pub(super) fn send_sideband_by(&self, route: &Route, packet: Packet<'_>) {
+    pub(super) fn send_sideband_via(&self, route: &Route, packet: Packet<'_>) {
         if let (Some(keys), Some(carrier)) = (&self.sideband, route.carrier.upgrade()) {
             carrier.carry(self.peer, &keys.seal(packet));
         }
     }
 
     /// Whether a sideband packet has the peer's authentication tag.
-    pub(super) fn has_sealed(&self, bytes: &[u8]) -> bool {
+    pub(super) fn verify_sideband(&self, bytes: &[u8]) -> bool {
         self.sideband.as_ref().is_some_and(|keys| keys.verify(bytes))
     }
 
@@ -314,23 +315,23 @@ impl Link {
     /// Returns the traffic, loss and round-trip measurements since the last call.
     pub(super) fn take_reading(&self) -> Reading {
         let stats = self.connection.stats();
-        let now = [
+        let counters = [
             stats.path.sent_packets,
             stats.path.lost_packets,
             stats.udp_tx.bytes,
             stats.udp_rx.bytes,
         ];
-        let before = std::mem::replace(&mut *self.counted.lock(), now);
+        let before = std::mem::replace(&mut *self.last_counters.lock(), counters);
         let [sent_packets, lost_packets, sent_bytes, received_bytes] =
-            [0, 1, 2, 3].map(|at| now[at].saturating_sub(before[at]));
-        let sample = self.watch.take_sample();
+            [0, 1, 2, 3].map(|at| counters[at].saturating_sub(before[at]));
+        let sample = self.monitor.take_sample();
         let reading =
             Reading { sample, sent_packets, sent_bytes, received_bytes, ..Reading::default() };
         if self.level < LEVEL_0_10 {
             return Reading { lost_packets, ..reading };
         }
         let mut suspects = self.suspects.lock();
-        let lost_share = suspects.settle();
+        let lost_share = suspects.resolve();
         suspects.add(lost_packets);
         if !suspects.is_empty() {
             // Exclude lost MTU probes, which occur on a healthy link too.
@@ -347,13 +348,13 @@ impl Link {
                     sent.saturating_sub_unsigned(self.connection.stats().udp_rx.datagrams);
                 self.send_datagram(Count::Missing(missing).encode());
             }
-            Count::Missing(missing) => self.suspects.lock().hear(missing),
+            Count::Missing(missing) => self.suspects.lock().on_answer(missing),
         }
     }
 
     /// Returns the peer's current uptime and its run id.
-    pub(super) fn seniority(&self) -> Seniority {
-        Seniority { age: self.age.saturating_add(self.since.elapsed()), run: self.run }
+    pub(super) fn run_info(&self) -> RunInfo {
+        RunInfo { uptime: self.uptime.saturating_add(self.since.elapsed()), run_id: self.run_id }
     }
 
     /// Emits `Up` and spawns the link's tasks. `to_peer` and `stream` are the push streams, on which the hellos were
@@ -367,17 +368,17 @@ impl Link {
         mut reader: FrameReader,
     ) {
         {
-            let mut gate = self.gate.lock();
-            if *gate != Gate::New {
+            let mut phase = self.phase.lock();
+            if *phase != LinkPhase::New {
                 return;
             }
-            *gate = Gate::Open;
-            for id in STANDING {
+            *phase = LinkPhase::Up;
+            for id in LONG_LIVED_EXCHANGES {
                 let mut exchanges = self.exchanges.lock();
                 exchanges.entry(id).or_insert_with(|| self.start_writer(id, Queue::default()));
             }
-            let way = if self.route.is_some() { ", through another member" } else { "" };
-            log::info!("link up: {} at {}, {:?}{way}", self.name, self.address, self.peer);
+            let via = if self.route.is_some() { ", through another member" } else { "" };
+            log::info!("link up: {} at {}, {:?}{via}", self.name, self.address, self.peer);
             let event = NetEvent::Up {
                 peer: self.peer,
                 name: self.name.clone(),
@@ -390,25 +391,25 @@ impl Link {
         if let Err(error) = to_peer.set_priority(PUSH_PRIORITY) {
             log::debug!("no priority for pushes to {}: {error}", self.name);
         }
-        reader.allow(net.limits().push_frame_bytes_max);
-        let (link, net_too) = (Arc::clone(self), net.unguarded());
+        reader.set_frame_bytes_max(net.limits().push_frame_bytes_max);
+        let (link, task_net) = (Arc::clone(self), net.unguarded());
         driver::spawn(async move {
             // The push stream lives as long as the link. A peer that finishes it is shutting down, and waits for this
             // node to read the rest and close the connection.
-            match link.read(&net_too, &mut stream, &mut reader, None).await {
-                Ok(Read::ToTheEnd) => link
-                    .close(&Farewell::new(FarewellCode::ShuttingDown, "the peer is shutting down")),
-                Ok(Read::Interrupted) => {}
-                Err(farewell) => link.close(&farewell),
+            match link.read(&task_net, &mut stream, &mut reader, None).await {
+                Ok(ReadEnd::Finished) => link
+                    .close(&CloseReason::new(CloseCode::ShuttingDown, "the peer is shutting down")),
+                Ok(ReadEnd::Interrupted) => {}
+                Err(close_reason) => link.close(&close_reason),
             }
         });
         let link = Arc::clone(self);
         driver::spawn(async move { link.write_pushes(to_peer).await });
-        let (link, net_too) = (Arc::clone(self), net.unguarded());
-        driver::spawn(async move { link.read_datagrams(&net_too).await });
+        let (link, task_net) = (Arc::clone(self), net.unguarded());
+        driver::spawn(async move { link.read_datagrams(&task_net).await });
         let (link, net) = (Arc::clone(self), net.unguarded());
         driver::spawn(async move {
-            let upkeep = future::or(net.watch(&link), link.keep_announcing(&net));
+            let upkeep = future::or(net.monitor_outages(&link), link.keep_announcing(&net));
             future::or(Arc::clone(&link).accept_exchanges(&net), upkeep).await;
         });
     }
@@ -424,32 +425,32 @@ impl Link {
 
     /// Closes the connection and sends the reason to the peer. The task in `accept_exchanges` then notifies the
     /// handler.
-    pub(super) fn close(&self, farewell: &Farewell) {
-        if farewell.code == FarewellCode::Malformed {
-            log::warn!("link to {} at {} broken: {}", self.name, self.address, farewell.reason);
+    pub(super) fn close(&self, close_reason: &CloseReason) {
+        if close_reason.code == CloseCode::Malformed {
+            log::warn!("link to {} at {} broken: {}", self.name, self.address, close_reason.reason);
         }
         // Only the first reason is kept.
-        self.closed_because.set(farewell.reason.clone()).ok();
-        self.connection.close(farewell.code.number(), farewell.reason.as_bytes());
+        self.local_close_reason.set(close_reason.reason.clone()).ok();
+        self.connection.close(close_reason.code.number(), close_reason.reason.as_bytes());
     }
 
     /// Emits `Down` if the link was ever up, and closes its queues.
-    pub(super) fn shut(&self, net: &Net, ending: &Ending) {
-        let reason = match self.closed_because.get() {
-            Some(reason) if *ending == Ending::Ours => reason.clone(),
+    pub(super) fn mark_down(&self, net: &Net, ending: &ConnectionEnd) {
+        let reason = match self.local_close_reason.get() {
+            Some(reason) if *ending == ConnectionEnd::ClosedLocally => reason.clone(),
             _ => ending.to_string(),
         };
-        let mut gate = self.gate.lock();
-        if std::mem::replace(&mut *gate, Gate::Shut) == Gate::Open {
+        let mut phase = self.phase.lock();
+        if std::mem::replace(&mut *phase, LinkPhase::Down) == LinkPhase::Up {
             // Log a refusal as a warning, because only the peer may have seen its cause.
-            let level = match ending.refused() {
+            let level = match ending.refused_reason() {
                 Some(_) => log::Level::Warn,
                 None => log::Level::Info,
             };
             log::log!(level, "link down: {} at {}: {reason}", self.name, self.address);
             (self.handler)(net, NetEvent::Down { peer: self.peer, reason });
         }
-        drop(gate);
+        drop(phase);
         self.push.end();
         for queue in self.exchanges.lock().drain().map(|(_, queue)| queue) {
             queue.end();
@@ -478,7 +479,7 @@ impl Link {
                 frame.bytes.len() <= limits.push_frame_bytes_max
                     && self.put_exchange(
                         limits.exchange_queue_bytes_max,
-                        TALK,
+                        PUBSUB_EXCHANGE,
                         frame,
                         limits.talk_queue_bytes_max,
                     )
@@ -494,7 +495,7 @@ impl Link {
 
     /// Queues a frame of `relay`, and returns whether there was room.
     pub(super) fn send_relayed(self: &Arc<Self>, bytes: Bytes) -> bool {
-        self.put_exchange(usize::MAX, RELAY, Frame { bytes, last: false }, RELAY_BYTES_MAX)
+        self.put_exchange(usize::MAX, RELAY_EXCHANGE, Frame { bytes, last: false }, RELAY_BYTES_MAX)
     }
 
     /// Passes a datagram to QUIC. Returns `false` if its size does not suit the path or the send buffer is full.
@@ -538,9 +539,9 @@ impl Link {
             return queued;
         }
         let writers = self.writers.load(Ordering::Relaxed);
-        let is_crowded =
-            exchanges.len() >= EXCHANGES_MAX + STANDING.len() || writers >= WRITERS_MAX;
-        if is_crowded && !STANDING.contains(&id) {
+        let is_at_limit =
+            exchanges.len() >= EXCHANGES_MAX + LONG_LIVED_EXCHANGES.len() || writers >= WRITERS_MAX;
+        if is_at_limit && !LONG_LIVED_EXCHANGES.contains(&id) {
             return false;
         }
         let queue = Queue::default();
@@ -576,7 +577,7 @@ impl Link {
             if frames.is_empty() {
                 break;
             }
-            frame::lay_out(&[], &mut frames, &mut chunks);
+            frame::encode_frames(&[], &mut frames, &mut chunks);
             if stream.write_all_chunks(&mut chunks).await.is_err() {
                 return;
             }
@@ -588,35 +589,35 @@ impl Link {
 
     /// Writes one exchange on a stream of its own.
     async fn write_exchange(self: Arc<Self>, id: u64, queue: &Arc<Queue>) {
-        let mut start = [STREAM_EXCHANGE; 9];
-        start[1..].copy_from_slice(&id.to_be_bytes());
-        let mut start = start.as_slice();
+        let mut header = [STREAM_EXCHANGE; 9];
+        header[1..].copy_from_slice(&id.to_be_bytes());
+        let mut header = header.as_slice();
         let (mut frames, mut chunks) = (Vec::new(), Vec::new());
         let Ok(mut stream) = self.connection.open_uni().await else { return };
         let priority = match id {
             URGENT_EXCHANGE => URGENT_PRIORITY,
-            TALK => TALK_PRIORITY,
+            PUBSUB_EXCHANGE => PUBSUB_PRIORITY,
             _ => 0,
         };
         if priority != 0 {
             // The stream is new, so this cannot fail.
             stream.set_priority(priority).ok();
         }
-        let mut patience = Alarm::new(Instant::now());
+        let mut idle_timer = Alarm::new(Instant::now());
         loop {
-            patience.move_to(Instant::now() + EXCHANGE_IDLE_MAX);
+            idle_timer.set_deadline(Instant::now() + EXCHANGE_IDLE_MAX);
             let idle = async {
-                if STANDING.contains(&id) {
+                if LONG_LIVED_EXCHANGES.contains(&id) {
                     future::pending::<()>().await;
                 }
-                (&mut patience).await;
+                (&mut idle_timer).await;
                 0
             };
             let taken = future::or(queue.take(&mut frames), idle).await;
             if frames.is_empty() {
                 break;
             }
-            frame::lay_out(std::mem::take(&mut start), &mut frames, &mut chunks);
+            frame::encode_frames(std::mem::take(&mut header), &mut frames, &mut chunks);
             let written = stream.write_all_chunks(&mut chunks).await;
             self.exchange_bytes.fetch_sub(taken, Ordering::Relaxed);
             if written.is_err() {
@@ -624,13 +625,13 @@ impl Link {
             }
             chunks.clear();
         }
-        self.forget_exchange(id, queue);
+        self.remove_exchange(id, queue);
         // Finishing a stream that the peer or the connection has ended already changes nothing.
         stream.finish().ok();
     }
 
     /// Removes an exchange whose writer has stopped, and subtracts its unwritten bytes from the link's total.
-    fn forget_exchange(&self, id: u64, queue: &Arc<Queue>) {
+    fn remove_exchange(&self, id: u64, queue: &Arc<Queue>) {
         queue.end();
         let mut exchanges = self.exchanges.lock();
         if exchanges.get(&id).is_some_and(|known| Arc::ptr_eq(known, queue)) {
@@ -650,13 +651,13 @@ impl Link {
                 Err(error) => break error,
             }
         };
-        net.lost(&self, &Ending::of(&error));
+        net.on_link_closed(&self, &ConnectionEnd::of(&error));
     }
 
     /// Hands every datagram to the handler until the connection ends.
     async fn read_datagrams(self: Arc<Self>, net: &Net) {
         while let Ok(bytes) = self.connection.read_datagram().await {
-            self.heard();
+            self.record_receive();
             if let [byte] = *bytes {
                 self.announced.receive(net.now(), byte);
             }
@@ -667,8 +668,8 @@ impl Link {
                 self.receive_count(count);
                 continue;
             }
-            let gate = self.gate.lock();
-            if *gate != Gate::Open {
+            let phase = self.phase.lock();
+            if *phase != LinkPhase::Up {
                 return;
             }
             self.frames_received.fetch_add(1, Ordering::Relaxed);
@@ -677,29 +678,29 @@ impl Link {
         }
     }
 
-    fn heard(&self) {
+    fn record_receive(&self) {
         let nanos = u64::try_from(self.since.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.heard_nanos.store(nanos, Ordering::Relaxed);
+        self.last_received_nanos.store(nanos, Ordering::Relaxed);
     }
 
     /// When something was last read from the peer.
-    pub(super) fn heard_at(&self) -> Instant {
-        self.since + Duration::from_nanos(self.heard_nanos.load(Ordering::Relaxed))
+    pub(super) fn last_received_at(&self) -> Instant {
+        self.since + Duration::from_nanos(self.last_received_nanos.load(Ordering::Relaxed))
     }
 
     async fn read_exchange(self: Arc<Self>, net: &Net, mut stream: RecvStream) {
-        let mut start = [0; 9];
-        if stream.read_exact(&mut start).await.is_err() {
+        let mut header = [0; 9];
+        if stream.read_exact(&mut header).await.is_err() {
             return;
         }
-        let [STREAM_EXCHANGE, id @ ..] = start else {
-            let words = format!("a stream of unknown kind {}", start[0]);
-            return self.close(&Farewell::new(FarewellCode::Malformed, words));
+        let [STREAM_EXCHANGE, id @ ..] = header else {
+            let message = format!("a stream of unknown kind {}", header[0]);
+            return self.close(&CloseReason::new(CloseCode::Malformed, message));
         };
         let mut reader = FrameReader::new(net.limits().exchange_frame_bytes_max);
         let result = self.read(net, &mut stream, &mut reader, Some(u64::from_be_bytes(id))).await;
-        if let Err(farewell) = result {
-            self.close(&farewell);
+        if let Err(close_reason) = result {
+            self.close(&close_reason);
         }
     }
 
@@ -713,34 +714,34 @@ impl Link {
         stream: &mut RecvStream,
         reader: &mut FrameReader,
         exchange: Option<u64>,
-    ) -> Result<Read, Farewell> {
+    ) -> Result<ReadEnd, CloseReason> {
         let mut chunks: [Bytes; CHUNKS_PER_READ] = std::array::from_fn(|_| Bytes::new());
-        let mut partial = Partial { of: &self.partial_bytes, bytes: 0 };
+        let mut partial = PartialFrameGuard { link_total: &self.partial_bytes, bytes: 0 };
         let mut read = 0;
         loop {
-            if !self.take_frames(net, reader, exchange)? {
-                return Ok(Read::Interrupted);
+            if !self.dispatch_frames(net, reader, exchange)? {
+                return Ok(ReadEnd::Interrupted);
             }
             partial.set(reader.partial_bytes(), net.limits().receive_bytes_max)?;
             let count = match stream.read_chunks(&mut chunks).await {
                 Ok(Some(count)) => count,
-                Ok(None) => return Ok(Read::ToTheEnd),
+                Ok(None) => return Ok(ReadEnd::Finished),
                 Err(ReadError::Reset(_) | ReadError::ConnectionLost(_)) => {
-                    return Ok(Read::Interrupted);
+                    return Ok(ReadEnd::Interrupted);
                 }
                 Err(error) => {
-                    return Err(Farewell::new(FarewellCode::Malformed, error.to_string()));
+                    return Err(CloseReason::new(CloseCode::Malformed, error.to_string()));
                 }
             };
-            self.heard();
+            self.record_receive();
             for chunk in chunks.iter_mut().take(count) {
                 read += chunk.len();
                 reader.feed(std::mem::take(chunk));
-                if !self.take_frames(net, reader, exchange)? {
-                    return Ok(Read::Interrupted);
+                if !self.dispatch_frames(net, reader, exchange)? {
+                    return Ok(ReadEnd::Interrupted);
                 }
             }
-            if read >= READ_BYTES_PER_TURN {
+            if read >= READ_BYTES_PER_YIELD {
                 read = 0;
                 future::yield_now().await;
             }
@@ -748,27 +749,27 @@ impl Link {
     }
 
     /// Hands every complete frame to the handler. Returns `false` if the link is no longer open.
-    fn take_frames(
+    fn dispatch_frames(
         &self,
         net: &Net,
         reader: &mut FrameReader,
         exchange: Option<u64>,
-    ) -> Result<bool, Farewell> {
+    ) -> Result<bool, CloseReason> {
         loop {
             let frame = reader
                 .next()
-                .map_err(|error| Farewell::new(FarewellCode::Malformed, error.to_string()))?;
+                .map_err(|error| CloseReason::new(CloseCode::Malformed, error.to_string()))?;
             let Some(frame) = frame else { return Ok(true) };
             let lane = match exchange {
                 None => Lane::Push,
-                Some(RELAY) if self.level >= LEVEL_0_4 => {
+                Some(RELAY_EXCHANGE) if self.level >= LEVEL_0_4 => {
                     net.receive_relayed(self.peer, &frame.bytes);
                     continue;
                 }
                 Some(id) => Lane::Exchange { id, last: frame.last },
             };
-            let gate = self.gate.lock();
-            if *gate != Gate::Open {
+            let phase = self.phase.lock();
+            if *phase != LinkPhase::Up {
                 return Ok(false);
             }
             self.frames_received.fetch_add(1, Ordering::Relaxed);
@@ -788,7 +789,11 @@ impl Link {
     ) -> Result<SendStream, quinn::ConnectionError> {
         let mut stream = connection.open_uni().await?;
         let mut chunks = Vec::new();
-        frame::lay_out(&[STREAM_PUSH], &mut vec![Frame { bytes: hello, last: false }], &mut chunks);
+        frame::encode_frames(
+            &[STREAM_PUSH],
+            &mut vec![Frame { bytes: hello, last: false }],
+            &mut chunks,
+        );
         match stream.write_all_chunks(&mut chunks).await {
             Ok(()) => Ok(stream),
             Err(_) => Err(connection.closed().await),
@@ -822,26 +827,26 @@ impl Link {
 }
 
 /// Counts one stream's incomplete frame towards the link's total, until it is dropped.
-struct Partial<'a> {
-    of: &'a AtomicUsize,
+struct PartialFrameGuard<'a> {
+    link_total: &'a AtomicUsize,
     bytes: usize,
 }
 
-impl Partial<'_> {
-    fn set(&mut self, bytes: usize, bytes_max: usize) -> Result<(), Farewell> {
-        self.of.fetch_add(bytes, Ordering::Relaxed);
-        let all = self.of.fetch_sub(self.bytes, Ordering::Relaxed) - self.bytes;
+impl PartialFrameGuard<'_> {
+    fn set(&mut self, bytes: usize, bytes_max: usize) -> Result<(), CloseReason> {
+        self.link_total.fetch_add(bytes, Ordering::Relaxed);
+        let all = self.link_total.fetch_sub(self.bytes, Ordering::Relaxed) - self.bytes;
         self.bytes = bytes;
         if all > bytes_max {
-            let words = format!("{all} bytes of incomplete frames, at most {bytes_max} allowed");
-            return Err(Farewell::new(FarewellCode::Malformed, words));
+            let message = format!("{all} bytes of incomplete frames, at most {bytes_max} allowed");
+            return Err(CloseReason::new(CloseCode::Malformed, message));
         }
         Ok(())
     }
 }
 
-impl Drop for Partial<'_> {
+impl Drop for PartialFrameGuard<'_> {
     fn drop(&mut self) {
-        self.of.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.link_total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

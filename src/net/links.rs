@@ -13,18 +13,18 @@ use parking_lot::RwLockWriteGuard;
 use quinn::Connection;
 
 use super::Net;
-use super::hello::{Ending, Farewell, FarewellCode};
+use super::hello::{CloseCode, CloseReason, ConnectionEnd};
 use super::link::Link;
-use super::listener::hellos_max;
-use super::obstacle::Obstacle;
+use super::listener::hello_timeout;
+use super::obstacle::LinkFailure;
 use crate::protocol::id::NodeId;
 
 impl Net {
-    pub(super) fn check_quarantine(&self, peer: NodeId) -> Result<(), Farewell> {
+    pub(super) fn check_quarantine(&self, peer: NodeId) -> Result<(), CloseReason> {
         let left = self.inner.quarantine.lock().get(&peer).map(|until| until.left());
         match left {
-            Some(left) if !left.is_zero() => Err(Farewell::new(
-                FarewellCode::Quarantined,
+            Some(left) if !left.is_zero() => Err(CloseReason::new(
+                CloseCode::Quarantined,
                 format!("quarantined for another {} s", left.as_secs() + 1),
             )),
             _ => Ok(()),
@@ -32,7 +32,7 @@ impl Net {
     }
 
     /// Admits a link that the peer has decided to keep, replacing any other link to that peer.
-    pub(super) fn admit(&self, link: &Arc<Link>) -> Result<(), Farewell> {
+    pub(super) fn admit(&self, link: &Arc<Link>) -> Result<(), CloseReason> {
         self.insert(self.inner.links.write(), link)
     }
 
@@ -42,16 +42,16 @@ impl Net {
         &self,
         link: &Arc<Link>,
         linked: bool,
-    ) -> Result<bool, Farewell> {
+    ) -> Result<bool, CloseReason> {
         let links = self.inner.links.write();
         if let Some(old) = links.get(&link.peer) {
-            let alive = old.connection.close_reason().is_none() && old.run == link.run;
+            let alive = old.connection.close_reason().is_none() && old.run_id == link.run_id;
             // The peer may not have received our hello on the old link yet, and would then report no link.
-            let on_its_way = old.since.elapsed() < hellos_max(old.round_trip());
-            let works = alive && (linked || on_its_way) && !old.outage.is_stalled();
+            let hello_in_flight = old.since.elapsed() < hello_timeout(old.round_trip());
+            let works = alive && (linked || hello_in_flight) && !old.outage.is_stalled();
             let is_other_path = old.address != link.address || old.relay() != link.relay();
             // The first round trips of a link measure the handshake's work more than its path.
-            let is_comparable = old.hops() != link.hops() || !on_its_way && is_other_path;
+            let is_comparable = old.hops() != link.hops() || !hello_in_flight && is_other_path;
             if works && !(is_comparable && link.path().beats(old.path())) {
                 return Ok(false);
             }
@@ -65,7 +65,7 @@ impl Net {
     }
 
     /// Whether the link to `peer` crosses a real or emulated network, and no relay.
-    pub(crate) fn joins_ports(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_direct_network_link(&self, peer: NodeId) -> bool {
         self.inner.links.read().get(&peer).is_some_and(|link| {
             link.route.is_none()
                 && (self.inner.emulation.is_some() || !link.address.ip().is_loopback())
@@ -89,17 +89,17 @@ impl Net {
         }
         self.inner.level_min.fetch_max(level, Ordering::SeqCst);
         for link in self.links() {
-            if let Err(farewell) = self.check_level(&link) {
-                link.close(&farewell);
+            if let Err(close_reason) = self.check_level(&link) {
+                link.close(&close_reason);
             }
         }
     }
 
     /// Checks the link's wire level. Admission repeats this check, since the minimum may rise during a handshake.
-    fn check_level(&self, link: &Link) -> Result<(), Farewell> {
+    fn check_level(&self, link: &Link) -> Result<(), CloseReason> {
         let needed = self.levels().min;
         if link.level < needed {
-            return Err(Farewell::level_too_low(needed, link.level));
+            return Err(CloseReason::level_too_low(needed, link.level));
         }
         Ok(())
     }
@@ -108,46 +108,47 @@ impl Net {
         &self,
         mut links: RwLockWriteGuard<'_, HashMap<NodeId, Arc<Link>>>,
         link: &Arc<Link>,
-    ) -> Result<(), Farewell> {
+    ) -> Result<(), CloseReason> {
         self.check_level(link)?;
         if links.len() >= self.inner.limits.peers_max && !links.contains_key(&link.peer) {
-            let words = format!("{} peers are linked already", links.len());
-            return Err(Farewell::new(FarewellCode::Busy, words));
+            let message = format!("{} peers are linked already", links.len());
+            return Err(CloseReason::new(CloseCode::Busy, message));
         }
         let replaced = links.insert(link.peer, Arc::clone(link));
         drop(links);
         if let Some(old) = replaced {
-            old.close(&Farewell::new(FarewellCode::Replaced, "replaced by a newer link"));
-            old.shut(self, &Ending::Ours);
+            old.close(&CloseReason::new(CloseCode::Replaced, "replaced by a newer link"));
+            old.mark_down(self, &ConnectionEnd::ClosedLocally);
         }
         Ok(())
     }
 
     /// Removes a link that was admitted but whose handshake then failed.
-    pub(super) fn forget(&self, connection: &Connection) {
+    pub(super) fn remove_link_of(&self, connection: &Connection) {
         let mut links = self.links().into_iter();
-        let of_this = |link: &Arc<Link>| link.connection.stable_id() == connection.stable_id();
-        if let Some(link) = links.find(of_this) {
-            self.lost(&link, &Ending::Ours);
+        let uses_connection =
+            |link: &Arc<Link>| link.connection.stable_id() == connection.stable_id();
+        if let Some(link) = links.find(uses_connection) {
+            self.on_link_closed(&link, &ConnectionEnd::ClosedLocally);
         }
     }
 
     /// Removes a link whose connection has ended, and notifies the handler.
-    pub(super) fn lost(&self, link: &Arc<Link>, ending: &Ending) {
+    pub(super) fn on_link_closed(&self, link: &Arc<Link>, ending: &ConnectionEnd) {
         let mut links = self.inner.links.write();
         if links.get(&link.peer).is_some_and(|known| Arc::ptr_eq(known, link)) {
             links.remove(&link.peer);
         }
         drop(links);
-        if let Some(reason) = ending.refused() {
+        if let Some(reason) = ending.refused_reason() {
             *self.inner.refusals.lock().counts.entry(reason).or_default() += 1;
-            let obstacle = Obstacle::refusal(reason, &ending.to_string());
-            // `shut` logs it.
-            self.inner.unlinked.record(link.address, Some(link.peer), &obstacle, self.now());
+            let failure = LinkFailure::refusal(reason, &ending.to_string());
+            // `mark_down` logs it.
+            self.inner.unlinked.record(link.address, Some(link.peer), &failure, self.now());
         }
-        link.shut(self, ending);
+        link.mark_down(self, ending);
         self.close_carried_by(link);
-        self.heed(ending);
+        self.yield_if_duplicate(ending);
         self.inner.links_changed.notify(usize::MAX);
     }
 }

@@ -21,11 +21,11 @@ use super::driver;
 use super::emulation::canonical;
 use super::frame::{FrameReader, STREAM_PUSH};
 use super::hello::{
-    Ending, Farewell, FarewellCode, HELLO_BYTES_MAX, Hello, PeerHello, RefusedReason,
+    CloseCode, CloseReason, ConnectionEnd, HELLO_BYTES_MAX, Hello, PeerHello, RefusedReason,
 };
 use super::identity::node_id_of_certificate;
 use super::link::Link;
-use super::obstacle::Obstacle;
+use super::obstacle::LinkFailure;
 use super::tunnels::alias_of;
 use super::wait::unless;
 use super::{Net, NetEvent};
@@ -39,55 +39,55 @@ const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKES_BEFORE_RETRY: usize = 128;
 /// The timeout of an incoming TLS handshake. It covers a retransmission and two round trips on the slowest supported
 /// link, whose latency this end may not know. QUIC's idle timeout ends a silent handshake sooner.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(15);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for exchanging hellos after the TLS handshake. The rule "one link per pair" also uses it, as the longest
 /// time that a hello can be in flight.
-const HELLOS_MAX: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum interval between warnings about refusals of one address.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of addresses tracked for that interval. Refusals of further addresses are logged at debug level
 /// only.
 const REFUSAL_LOG_ADDRESSES_MAX: usize = 256;
 
-/// [`HELLOS_MAX`] for a link with this round trip.
-pub(super) fn hellos_max(round_trip: Duration) -> Duration {
-    HELLOS_MAX + 2 * slack::of(round_trip)
+/// [`HELLO_TIMEOUT`] for a link with this round trip.
+pub(super) fn hello_timeout(round_trip: Duration) -> Duration {
+    HELLO_TIMEOUT + 2 * slack::of(round_trip)
 }
 
 /// The outcome of a connection attempt, dialled or accepted.
 #[derive(Debug)]
-pub(super) enum Met {
+pub(super) enum ConnectOutcome {
     /// A link is up.
     Linked(NodeId),
     /// Another link to this peer exists, or is about to come up.
-    Known(NodeId),
+    AlreadyLinked(NodeId),
     /// The node connected to itself.
-    Myself,
+    SelfConnection,
     /// One side refused the other. The refusal has been counted and reported.
     Refused,
     /// The address did not answer.
     Unanswered,
     /// A node that is not a member has taken over a member's former address.
-    Stranger,
+    NotAMember,
     /// The connection was lost during the handshake, for this reason.
     Lost(String),
 }
 
 /// Why the exchange of hellos failed.
-pub(super) enum NoHello {
+pub(super) enum HelloError {
     Ended(ConnectionError),
-    Bad(Farewell),
+    Rejected(CloseReason),
 }
 
-impl From<ConnectionError> for NoHello {
+impl From<ConnectionError> for HelloError {
     fn from(error: ConnectionError) -> Self {
         Self::Ended(error)
     }
 }
 
-impl From<Farewell> for NoHello {
-    fn from(farewell: Farewell) -> Self {
-        Self::Bad(farewell)
+impl From<CloseReason> for HelloError {
+    fn from(close_reason: CloseReason) -> Self {
+        Self::Rejected(close_reason)
     }
 }
 
@@ -107,7 +107,7 @@ impl Net {
             if waiting >= HANDSHAKES_MAX {
                 let address = canonical(incoming.remote_address());
                 incoming.refuse();
-                self.refused(
+                self.report_refusal(
                     address,
                     None,
                     RefusedReason::Busy,
@@ -121,65 +121,68 @@ impl Net {
                 handshakes.fetch_add(1, Ordering::Relaxed);
                 driver::spawn(async move {
                     let address = canonical(incoming.remote_address());
-                    let met = net.meet(incoming).await;
+                    let outcome = net.accept_connection(incoming).await;
                     handshakes.fetch_sub(1, Ordering::Relaxed);
-                    log::debug!("{address} connected: {met:?}");
+                    log::debug!("{address} connected: {outcome:?}");
                 });
             }
         }
     }
 
-    async fn meet(&self, incoming: Incoming) -> Met {
+    async fn accept_connection(&self, incoming: Incoming) -> ConnectOutcome {
         let address = canonical(incoming.remote_address());
-        let server = Arc::clone(&self.end(address).server);
+        let server = Arc::clone(&self.connection_config(address).server);
         let connecting = match incoming.accept_with(server) {
             Ok(connecting) => connecting,
             // Not decryptable: usually a delayed packet of an attempt that has ended.
             Err(ConnectionError::TransportError(error))
                 if error.code == TransportErrorCode::PROTOCOL_VIOLATION =>
             {
-                return Met::Lost(error.to_string());
+                return ConnectOutcome::Lost(error.to_string());
             }
-            Err(error) => return self.ended(address, None, &error),
+            Err(error) => return self.on_connect_error(address, None, &error),
         };
-        match unless(self.pause(HANDSHAKE_MAX), connecting).await {
+        match unless(self.pause(TLS_HANDSHAKE_TIMEOUT), connecting).await {
             Some(Ok(connection)) => self.handshake(connection, false).await,
             None | Some(Err(ConnectionError::TimedOut)) => {
-                self.refused(address, None, RefusedReason::Silent, "handshake timed out");
-                Met::Refused
+                self.report_refusal(address, None, RefusedReason::Silent, "handshake timed out");
+                ConnectOutcome::Refused
             }
-            Some(Err(error)) => self.ended(address, None, &error),
+            Some(Err(error)) => self.on_connect_error(address, None, &error),
         }
     }
 
     /// Exchanges hellos over a connection whose TLS handshake is done, and makes it a link or closes it.
-    pub(super) async fn handshake(&self, connection: Connection, dialled: bool) -> Met {
+    pub(super) async fn handshake(&self, connection: Connection, dialled: bool) -> ConnectOutcome {
         let address = canonical(connection.remote_address());
         let result = future::or(self.exchange_hellos(&connection, dialled), async {
-            self.pause(hellos_max(connection.min_rtt())).await;
-            Err(Farewell::no_hello().into())
+            self.pause(hello_timeout(connection.min_rtt())).await;
+            Err(CloseReason::no_hello().into())
         })
         .await;
         if result.is_err() {
-            self.forget(&connection);
+            self.remove_link_of(&connection);
         }
         let peer = peer_of(&connection).ok();
         match result {
-            Ok(met) => met,
-            Err(NoHello::Ended(error)) => match (Ending::of(&error), peer) {
-                (Ending::Theirs(Farewell { code: FarewellCode::Duplicate, .. }), Some(peer)) => {
-                    Met::Known(peer)
-                }
-                _ => self.ended(address, peer, &error),
+            Ok(outcome) => outcome,
+            Err(HelloError::Ended(error)) => match (ConnectionEnd::of(&error), peer) {
+                (
+                    ConnectionEnd::ClosedByPeer(CloseReason {
+                        code: CloseCode::AlreadyLinked, ..
+                    }),
+                    Some(peer),
+                ) => ConnectOutcome::AlreadyLinked(peer),
+                _ => self.on_connect_error(address, peer, &error),
             },
-            Err(NoHello::Bad(farewell)) => {
-                connection.close(farewell.code.number(), farewell.reason.as_bytes());
-                match farewell.code.refused() {
+            Err(HelloError::Rejected(close_reason)) => {
+                connection.close(close_reason.code.number(), close_reason.reason.as_bytes());
+                match close_reason.code.refused_reason() {
                     Some(reason) => {
-                        self.refused(address, peer, reason, &farewell.reason);
-                        Met::Refused
+                        self.report_refusal(address, peer, reason, &close_reason.reason);
+                        ConnectOutcome::Refused
                     }
-                    None => Met::Myself,
+                    None => ConnectOutcome::SelfConnection,
                 }
             }
         }
@@ -189,79 +192,86 @@ impl Net {
         &self,
         connection: &Connection,
         dialled: bool,
-    ) -> Result<Met, NoHello> {
+    ) -> Result<ConnectOutcome, HelloError> {
         let peer = peer_of(connection)?;
         self.check_quarantine(peer)?;
         // Faults apply only to the direct path, not to relayed connections.
         let faults =
             self.inner.faults.as_ref().filter(|_| alias_of(connection.remote_address()).is_none());
-        if faults.is_some_and(|faults| faults.learn(connection.remote_address(), peer).cut) {
+        if faults.is_some_and(|faults| faults.record_address(connection.remote_address(), peer).cut)
+        {
             let reason = "the link is cut";
-            connection.close(FarewellCode::Unanswered.number(), reason.as_bytes());
-            return Ok(Met::Lost(reason.to_owned()));
+            connection.close(CloseCode::Unanswered.number(), reason.as_bytes());
+            return Ok(ConnectOutcome::Lost(reason.to_owned()));
         }
         self.await_recovery(peer).await;
-        let speaks_first = self.node_id() > peer || (self.node_id() == peer && dialled);
-        if speaks_first {
+        let sends_first = self.node_id() > peer || (self.node_id() == peer && dialled);
+        if sends_first {
             let (was_empty, hello) = (self.is_empty(), self.hello(self.reaches(peer)));
             let to_peer = Link::open_push(connection, hello).await?;
             let peer_hello = self.read_hello(connection).await?;
             if peer == self.node_id() {
-                let words = "a node with our own identity answered";
-                return Err(Farewell::new(FarewellCode::Clone, words).into());
+                let message = "a node with our own identity answered";
+                return Err(CloseReason::new(CloseCode::DuplicateIdentity, message).into());
             }
-            let link = self.introduce(connection, peer, &peer_hello)?;
-            self.part_twins(&link).await?;
-            let is_peer_empty = peer_hello.hello.claim.as_ref().is_some_and(|claim| claim.empty);
+            let link = self.create_link(connection, peer, &peer_hello)?;
+            self.resolve_duplicate_identity(&link).await?;
+            let is_peer_empty =
+                peer_hello.hello.cluster_info.as_ref().is_some_and(|info| info.empty);
             if is_peer_empty && was_empty && !self.is_empty() {
                 // This node has adopted a cluster ID since it sent its hello. Reconnect, so that the peer sees that ID.
                 let reason = "joined a cluster; reconnecting";
-                connection.close(FarewellCode::Replaced.number(), reason.as_bytes());
-                return Ok(Met::Lost(reason.to_owned()));
+                connection.close(CloseCode::Replaced.number(), reason.as_bytes());
+                return Ok(ConnectOutcome::Lost(reason.to_owned()));
             }
-            self.affiliate(peer, &peer_hello.hello)?;
+            self.check_cluster_id(peer, &peer_hello.hello)?;
             self.admit(&link)?;
-            return Ok(self.start(link, to_peer, peer_hello));
+            return Ok(self.start_link(link, to_peer, peer_hello));
         }
         let peer_hello = self.read_hello(connection).await?;
         if peer == self.node_id() {
-            return Err(self.myself_or_twin(&peer_hello.hello, connection).into());
+            return Err(self.reject_own_identity(&peer_hello.hello, connection).into());
         }
-        let link = self.introduce(connection, peer, &peer_hello)?;
-        self.part_twins(&link).await?;
-        self.affiliate(peer, &peer_hello.hello)?;
+        let link = self.create_link(connection, peer, &peer_hello)?;
+        self.resolve_duplicate_identity(&link).await?;
+        self.check_cluster_id(peer, &peer_hello.hello)?;
         if !self.admit_unless_linked(&link, peer_hello.hello.linked)? {
-            connection.close(FarewellCode::Duplicate.number(), b"there is a link already");
-            return Ok(Met::Known(peer));
+            connection.close(CloseCode::AlreadyLinked.number(), b"there is a link already");
+            return Ok(ConnectOutcome::AlreadyLinked(peer));
         }
         let to_peer = Link::open_push(connection, self.hello(true)).await?;
-        Ok(self.start(link, to_peer, peer_hello))
+        Ok(self.start_link(link, to_peer, peer_hello))
     }
 
-    fn start(&self, link: Arc<Link>, to_peer: SendStream, peer_hello: PeerHello) -> Met {
+    fn start_link(
+        &self,
+        link: Arc<Link>,
+        to_peer: SendStream,
+        peer_hello: PeerHello,
+    ) -> ConnectOutcome {
         let PeerHello { stream, reader, hello, .. } = peer_hello;
         link.start(self, hello.extra.into(), to_peer, stream, reader);
         self.inner.candidates.lock().withdraw_announcements(link.peer);
         self.inner.unlinked.clear(link.address, Some(link.peer));
-        self.links_changed();
-        Met::Linked(link.peer)
+        self.on_link_up();
+        ConnectOutcome::Linked(link.peer)
     }
 
-    fn introduce(
+    fn create_link(
         &self,
         connection: &Connection,
         peer: NodeId,
         peer_hello: &PeerHello,
-    ) -> Result<Arc<Link>, Farewell> {
-        let closing = || Farewell::new(FarewellCode::ShuttingDown, "shutting down");
+    ) -> Result<Arc<Link>, CloseReason> {
+        let closing = || CloseReason::new(CloseCode::ShuttingDown, "shutting down");
         let handler = self.handler().ok_or_else(closing)?;
         Ok(Link::new(self, handler, connection.clone(), peer, peer_hello))
     }
 
     /// Reads the peer's hello, and checks its cluster name and layout.
-    async fn read_hello(&self, connection: &Connection) -> Result<PeerHello, NoHello> {
+    async fn read_hello(&self, connection: &Connection) -> Result<PeerHello, HelloError> {
         let peer_hello = read_hello(connection, self.levels()).await?;
-        peer_hello.hello.check_fits(self.cluster(), self.name(), self.inner.layout)?;
+        peer_hello.hello.check_compatible(self.cluster(), self.name(), self.inner.layout)?;
         Ok(peer_hello)
     }
 
@@ -269,53 +279,58 @@ impl Net {
         Hello {
             cluster: self.cluster().to_owned(),
             name: self.name().to_owned(),
-            run: self.inner.run,
+            run_id: self.inner.run_id,
             linked,
-            extra: self.inner.extra.clone(),
-            age_ms: u64::try_from(self.seniority().age.as_millis()).unwrap_or(u64::MAX),
+            extra: self.inner.hello_extra.clone(),
+            uptime_ms: u64::try_from(self.run_info().uptime.as_millis()).unwrap_or(u64::MAX),
             level_max: Some(self.levels().max),
             layout: self.inner.layout,
-            claim: Some(self.inner.affiliation.lock().claim()),
+            cluster_info: Some(self.inner.cluster_check.lock().cluster_info()),
         }
         .to_bytes(self.levels().min)
     }
 
     /// Converts the QUIC error of a failed attempt to its outcome, and reports it if it is a refusal.
-    pub(super) fn ended(
+    pub(super) fn on_connect_error(
         &self,
         address: SocketAddr,
         peer: Option<NodeId>,
         error: &ConnectionError,
-    ) -> Met {
-        let ending = Ending::of(error);
-        self.heed(&ending);
-        match (&ending, ending.refused()) {
-            (Ending::Theirs(Farewell { code: FarewellCode::Myself, .. }), _) => Met::Myself,
+    ) -> ConnectOutcome {
+        let ending = ConnectionEnd::of(error);
+        self.yield_if_duplicate(&ending);
+        match (&ending, ending.refused_reason()) {
+            (
+                ConnectionEnd::ClosedByPeer(CloseReason {
+                    code: CloseCode::SelfConnection, ..
+                }),
+                _,
+            ) => ConnectOutcome::SelfConnection,
             (_, Some(reason)) => {
-                self.refused(address, peer, reason, &ending.to_string());
-                Met::Refused
+                self.report_refusal(address, peer, reason, &ending.to_string());
+                ConnectOutcome::Refused
             }
-            (_, None) => Met::Lost(ending.to_string()),
+            (_, None) => ConnectOutcome::Lost(ending.to_string()),
         }
     }
 
     /// Counts and logs a refusal, and notifies the handler.
-    pub(super) fn refused(
+    pub(super) fn report_refusal(
         &self,
         address: SocketAddr,
         peer: Option<NodeId>,
         reason: RefusedReason,
         why: &str,
     ) {
-        let (address, obstacle) = (self.real_address(address), Obstacle::refusal(reason, why));
+        let (address, failure) = (self.real_address(address), LinkFailure::refusal(reason, why));
         // A full handshake queue is transient, so it gets no entry in the table of unlinked peers.
         let is_lasting = reason != RefusedReason::Busy || peer.is_some();
         // Omit a duplicate's id, because the original node with that id may well be linked.
         let peer = peer.filter(|_| reason != RefusedReason::Clone);
-        let is_news =
-            is_lasting && self.inner.unlinked.record(address, peer, &obstacle, self.now());
-        if self.count_refusal(address.ip(), reason) || is_news {
-            log::warn!("refused {address} ({reason}): {why}. To fix: {}", obstacle.remedy);
+        let is_new_failure =
+            is_lasting && self.inner.unlinked.record(address, peer, &failure, self.now());
+        if self.count_refusal(address.ip(), reason) || is_new_failure {
+            log::warn!("refused {address} ({reason}): {why}. To fix: {}", failure.remedy);
         } else {
             log::debug!("refused {address} ({reason}): {why}");
         }
@@ -330,12 +345,12 @@ impl Net {
         let mut refusals = self.inner.refusals.lock();
         *refusals.counts.entry(reason).or_default() += 1;
         refusals.logged.retain(|_, at| now.duration_since(*at) < REFUSAL_LOG_INTERVAL);
-        let room = refusals.logged.len() < REFUSAL_LOG_ADDRESSES_MAX;
-        let new = !refusals.logged.contains_key(&(address, reason));
-        if new && room {
+        let has_room = refusals.logged.len() < REFUSAL_LOG_ADDRESSES_MAX;
+        let is_new = !refusals.logged.contains_key(&(address, reason));
+        if is_new && has_room {
             refusals.logged.insert((address, reason), now);
         }
-        new && room
+        is_new && has_room
     }
 }
 
@@ -343,15 +358,15 @@ impl Net {
 pub(super) async fn read_hello(
     connection: &Connection,
     levels: Levels,
-) -> Result<PeerHello, NoHello> {
-    let malformed = |words: &str| Farewell::new(FarewellCode::Malformed, words);
+) -> Result<PeerHello, HelloError> {
+    let malformed = |message: &str| CloseReason::new(CloseCode::Malformed, message);
     let mut stream = connection.accept_uni().await?;
     let mut reader = FrameReader::new(HELLO_BYTES_MAX);
     let mut kind = [0];
     if stream.read_exact(&mut kind).await.is_err() || kind != [STREAM_PUSH] {
         return Err(connection.close_reason().map_or_else(
             || malformed("the first message was not a hello").into(),
-            NoHello::Ended,
+            HelloError::Ended,
         ));
     }
     let (hello, level) = loop {
@@ -364,7 +379,7 @@ pub(super) async fn read_hello(
             Ok(None) | Err(_) => {
                 return Err(connection
                     .close_reason()
-                    .map_or_else(|| malformed("incomplete hello").into(), NoHello::Ended));
+                    .map_or_else(|| malformed("incomplete hello").into(), HelloError::Ended));
             }
         }
     };
@@ -372,13 +387,13 @@ pub(super) async fn read_hello(
 }
 
 /// The node at the other end, by the key in its certificate.
-pub(super) fn peer_of(connection: &Connection) -> Result<NodeId, Farewell> {
+pub(super) fn peer_of(connection: &Connection) -> Result<NodeId, CloseReason> {
     let certificates = connection
         .peer_identity()
         .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
     certificates
         .and_then(|certificates| node_id_of_certificate(certificates.first()?).ok())
-        .ok_or_else(|| Farewell::new(FarewellCode::Malformed, "no readable certificate"))
+        .ok_or_else(|| CloseReason::new(CloseCode::Malformed, "no readable certificate"))
 }
 
 /// Tests with misbehaving peers. None of them may affect the node or its other peers.
@@ -391,9 +406,9 @@ mod tests {
     use quinn::crypto::rustls::QuicClientConfig;
 
     use super::*;
-    use crate::net::frame::{Frame, STREAM_EXCHANGE, lay_out};
-    use crate::net::identity::tls_of_a_stranger;
-    use crate::net::socket::{OwnThread, Socket, Traffic};
+    use crate::net::frame::{Frame, STREAM_EXCHANGE, encode_frames};
+    use crate::net::identity::tls_without_certificate;
+    use crate::net::socket::{DriverRuntime, Socket, Traffic};
     use crate::net::tuning::quic_configs;
     use crate::net::{Lane, Limits, NetConfig, NodeIdentity, Secret, Sent};
 
@@ -401,16 +416,16 @@ mod tests {
 
     struct Node {
         net: Net,
-        heard: Arc<(Mutex<Vec<NetEvent>>, Condvar)>,
+        event_log: Arc<(Mutex<Vec<NetEvent>>, Condvar)>,
     }
 
     impl Node {
         fn start(secret: &Secret, seed: u8, limits: Limits) -> Self {
-            let heard = Arc::new((Mutex::new(Vec::new()), Condvar::default()));
-            let ear = Arc::clone(&heard);
+            let event_log = Arc::new((Mutex::new(Vec::new()), Condvar::default()));
+            let handler_log = Arc::clone(&event_log);
             let handler = Arc::new(move |_: &Net, event: NetEvent| {
-                ear.0.lock().push(event);
-                ear.1.notify_all();
+                handler_log.0.lock().push(event);
+                handler_log.1.notify_all();
             });
             let config = NetConfig {
                 listen: "127.0.0.1:0".parse().unwrap(),
@@ -424,18 +439,18 @@ mod tests {
                 limits,
             };
             let net = async_std::task::block_on(Net::bind(config, handler)).unwrap();
-            Self { net, heard }
+            Self { net, event_log }
         }
 
         fn wait<T>(&self, what: &str, wanted: impl Fn(&NetEvent) -> Option<T>) -> T {
             let deadline = Instant::now() + DEADLINE;
-            let mut events = self.heard.0.lock();
+            let mut events = self.event_log.0.lock();
             loop {
                 if let Some(found) = events.iter().find_map(&wanted) {
                     return found;
                 }
                 assert!(Instant::now() < deadline, "never {what}; heard {events:#?}");
-                events = self.heard.1.wait_until(events, deadline);
+                events = self.event_log.1.wait_until(events, deadline);
             }
         }
 
@@ -448,7 +463,7 @@ mod tests {
 
         fn wait_up(&self, name: &str) -> NodeId {
             self.wait("a peer", |event| match event {
-                NetEvent::Up { peer, name: its, .. } if its == name => Some(*peer),
+                NetEvent::Up { peer, name: peer_name, .. } if peer_name == name => Some(*peer),
                 _ => None,
             })
         }
@@ -461,7 +476,7 @@ mod tests {
         }
 
         /// Asserts that a well-behaved peer can still link, receive a frame and stay linked.
-        fn serves_the_honest(&self, secret: &Secret, rogue: Option<NodeId>) {
+        fn assert_serves_honest_peer(&self, secret: &Secret, rogue: Option<NodeId>) {
             let honest = Node::start(secret, 99, Limits::default());
             honest.net.dial(self.net.local_address());
             let id = self.wait_up("node-99");
@@ -490,13 +505,13 @@ mod tests {
         async fn dial(secret: &Secret, node: &Node) -> Self {
             let identity = NodeIdentity::from_seed([7; 32]).unwrap();
             let quic = quic_configs(secret, None, &identity, false).unwrap();
-            let client = quic.ends.with(node.net.local_address(), 0).client.clone();
+            let client = quic.connections.select(node.net.local_address(), 0).client.clone();
             Self::dial_with(client, quic.endpoint, node).await.unwrap()
         }
 
-        fn linked(secret: &Secret, node: &Node, then: &[u8]) -> (Self, SendStream) {
+        fn linked(secret: &Secret, node: &Node, trailing: &[u8]) -> (Self, SendStream) {
             let rogue = async_std::task::block_on(Self::dial(secret, node));
-            let stream = async_std::task::block_on(rogue.handshake(then));
+            let stream = async_std::task::block_on(rogue.handshake(trailing));
             (rogue, stream)
         }
 
@@ -511,7 +526,7 @@ mod tests {
                 config,
                 None,
                 socket,
-                Arc::new(OwnThread),
+                Arc::new(DriverRuntime),
             )
             .unwrap();
             let name = crate::net::identity::SERVER_NAME;
@@ -519,21 +534,21 @@ mod tests {
             Ok(Self { connection: connecting.unwrap().await?, _endpoint: endpoint })
         }
 
-        /// Sends a valid hello, followed by the bytes of `then` on the same stream.
-        async fn handshake(&self, then: &[u8]) -> SendStream {
+        /// Sends a valid hello, followed by the bytes of `trailing` on the same stream.
+        async fn handshake(&self, trailing: &[u8]) -> SendStream {
             let hello = Hello {
                 cluster: "test".into(),
                 name: "rogue".into(),
-                run: 1,
+                run_id: 1,
                 linked: false,
                 extra: Vec::new(),
                 layout: None,
-                claim: None,
-                age_ms: 0,
+                cluster_info: None,
+                uptime_ms: 0,
                 level_max: None,
             };
             let mut stream = Link::open_push(&self.connection, hello.to_bytes(1)).await.unwrap();
-            stream.write_all(then).await.unwrap();
+            stream.write_all(trailing).await.unwrap();
             stream
         }
     }
@@ -542,7 +557,7 @@ mod tests {
     fn no_certificate_is_refused() {
         let (secret, node) = first_node();
         async_std::task::block_on(async {
-            let crypto = QuicClientConfig::try_from(tls_of_a_stranger(&secret)).unwrap();
+            let crypto = QuicClientConfig::try_from(tls_without_certificate(&secret)).unwrap();
             let identity = NodeIdentity::from_seed([7; 32]).unwrap();
             let config = quic_configs(&secret, None, &identity, false).unwrap().endpoint;
             let client = quinn::ClientConfig::new(Arc::new(crypto));
@@ -553,7 +568,7 @@ mod tests {
         });
         let (reason, why) = node.wait_refused();
         assert_eq!(reason, RefusedReason::NoCertificate, "{why}");
-        node.serves_the_honest(&secret, None);
+        node.assert_serves_honest_peer(&secret, None);
     }
 
     #[test]
@@ -571,16 +586,16 @@ mod tests {
                 let ConnectionError::ApplicationClosed(close) = error else {
                     panic!("{error}");
                 };
-                assert_eq!(close.error_code, FarewellCode::Malformed.number());
+                assert_eq!(close.error_code, CloseCode::Malformed.number());
             });
         }
         assert_eq!(node.wait_refused().0, RefusedReason::Malformed);
         assert_eq!(node.net.stats().refused[&RefusedReason::Malformed], 4);
-        node.serves_the_honest(&secret, None);
+        node.assert_serves_honest_peer(&secret, None);
     }
 
     #[test]
-    fn saying_nothing_is_given_up() {
+    fn a_peer_that_sends_no_hello_times_out() {
         let (secret, node) = first_node();
         let rogue = async_std::task::block_on(Rogue::dial(&secret, &node));
         let (reason, _) = node.wait_refused();
@@ -595,7 +610,7 @@ mod tests {
         let reason = node.wait_down(node.wait_up("rogue"));
         assert!(reason.contains("2147483647 bytes was announced"), "{reason}");
         drop(rogue);
-        node.serves_the_honest(&secret, None);
+        node.assert_serves_honest_peer(&secret, None);
     }
 
     #[test]
@@ -615,7 +630,7 @@ mod tests {
 
     /// Incomplete frames on many streams count against one limit.
     #[test]
-    fn hoarding_half_frames_ends_the_link() {
+    fn too_many_incomplete_frames_close_the_link() {
         let secret = Secret::generate().unwrap();
         let limits = Limits { receive_bytes_max: 100_000, ..Limits::default() };
         let node = Node::start(&secret, 1, limits);
@@ -636,7 +651,7 @@ mod tests {
         let reason = node.wait_down(node.wait_up("rogue"));
         assert!(reason.contains("incomplete frames"), "{reason}");
         drop(rogue);
-        node.serves_the_honest(&secret, None);
+        node.assert_serves_honest_peer(&secret, None);
     }
 
     /// A peer that never reads fills its own queue. Further frames for it are refused, and other peers are not blocked.
@@ -653,7 +668,7 @@ mod tests {
         }
         let peer = node.net.peers().into_iter().find(|peer| peer.id == id).unwrap();
         assert!(peer.push_queue_bytes <= Limits::default().push_queue_bytes_max);
-        node.serves_the_honest(&secret, Some(id));
+        node.assert_serves_honest_peer(&secret, Some(id));
         drop(rogue);
     }
 
@@ -667,24 +682,28 @@ mod tests {
             rng.fill(&mut packet);
             socket.send_to(&packet, node.net.local_address()).unwrap();
         }
-        node.serves_the_honest(&secret, None);
+        node.assert_serves_honest_peer(&secret, None);
     }
 
     /// A peer with an incompatible wire level is refused with a readable reason.
     #[test]
-    fn another_version_is_refused_in_words() {
+    fn another_version_is_refused_with_a_readable_reason() {
         let (secret, node) = first_node();
         async_std::task::block_on(async {
             let rogue = Rogue::dial(&secret, &node).await;
             let mut stream = rogue.connection.open_uni().await.unwrap();
             let hello = Bytes::from_static(b"qrmr\x01\x63anything");
             let mut chunks = Vec::new();
-            lay_out(&[STREAM_PUSH], &mut vec![Frame { bytes: hello, last: false }], &mut chunks);
+            encode_frames(
+                &[STREAM_PUSH],
+                &mut vec![Frame { bytes: hello, last: false }],
+                &mut chunks,
+            );
             stream.write_all_chunks(&mut chunks).await.unwrap();
             rogue.connection.closed().await;
         });
         let (reason, why) = node.wait_refused();
         assert_eq!(reason, RefusedReason::Version);
-        assert_eq!(why, Farewell::level_too_low(99, 1).reason);
+        assert_eq!(why, CloseReason::level_too_low(99, 1).reason);
     }
 }

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 /// The prefix of a [`Count`] datagram. No datagram of the failure detector has the same first byte.
-const MARK: [u8; 4] = *b"\xc1CNT";
+const PREFIX: [u8; 4] = *b"\xc1CNT";
 
 /// The largest difference between suspects and missing packets that is carried over to the next answer. Packets that
 /// are reordered around a query cause a difference that the next answer cancels. Duplicates cause one that only grows,
@@ -43,11 +43,11 @@ impl Count {
             Self::Sent(packets) => (0, packets),
             Self::Missing(packets) => (1, packets),
         };
-        [&MARK[..], &[kind], &packets.to_be_bytes()].concat().into()
+        [&PREFIX[..], &[kind], &packets.to_be_bytes()].concat().into()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (kind, packets) = bytes.strip_prefix(&MARK)?.split_first()?;
+        let (kind, packets) = bytes.strip_prefix(&PREFIX)?.split_first()?;
         let packets = i64::from_be_bytes(packets.try_into().ok()?);
         match kind {
             0 => Some(Self::Sent(packets)),
@@ -66,12 +66,12 @@ impl Suspects {
         self.packets == 0
     }
 
-    pub(super) fn hear(&mut self, missing: i64) {
+    pub(super) fn on_answer(&mut self, missing: i64) {
         self.missing = Some(missing);
     }
 
     /// If the peer has answered, removes the suspects and returns the share of them that was lost.
-    pub(super) fn settle(&mut self) -> Option<f32> {
+    pub(super) fn resolve(&mut self) -> Option<f32> {
         let missing = self.missing.take().filter(|_| !self.is_empty())?;
         let suspects = std::mem::take(&mut self.packets);
         let unaccounted = missing.saturating_sub(self.accounted);
@@ -106,14 +106,14 @@ mod tests {
             let reading = Reading {
                 sent_packets: sent,
                 suspect_packets: lost + late,
-                lost_share: self.suspects.settle(),
+                lost_share: self.suspects.resolve(),
                 received_bytes: 99,
                 ..Reading::default()
             };
             self.suspects.add(lost + late);
             self.missing += lost as i64;
             if let Some(error) = error.filter(|_| !self.suspects.is_empty()) {
-                self.suspects.hear(self.missing + error);
+                self.suspects.on_answer(self.missing + error);
             }
             self.now = self.now + Duration::from_millis(500);
             self.estimate.begin(Duration::from_millis(1));
@@ -123,19 +123,19 @@ mod tests {
     }
 
     #[test]
-    fn the_estimate_follows_the_lost_packets_whatever_is_late() {
+    fn the_loss_estimate_ignores_late_packets() {
         for seed in 0..40 {
-            let (mut random, mut sender) = (fastrand::Rng::with_seed(seed), Sender::default());
-            let (sent, late) = (random.u64(20..400), 0.4 * random.f32());
-            for truth in [0.0, 0.15, 0.0, 0.3] {
+            let (mut rng, mut sender) = (fastrand::Rng::with_seed(seed), Sender::default());
+            let (sent, late) = (rng.u64(20..400), 0.4 * rng.f32());
+            for true_loss in [0.0, 0.15, 0.0, 0.3] {
                 let mut loss = 0.0;
                 for _ in 0..300 {
-                    let [lost, late] = [truth, late]
-                        .map(|share| (0..sent).filter(|_| random.f32() < share).count() as u64);
-                    let error = (random.f32() < 0.6).then(|| random.i64(-5..=5));
+                    let [lost, late] = [true_loss, late]
+                        .map(|share| (0..sent).filter(|_| rng.f32() < share).count() as u64);
+                    let error = (rng.f32() < 0.6).then(|| rng.i64(-5..=5));
                     loss = sender.read(sent, lost, late, error);
                 }
-                assert!((loss - truth).abs() < 0.035, "seed {seed}: {loss} for {truth}");
+                assert!((loss - true_loss).abs() < 0.035, "seed {seed}: {loss} for {true_loss}");
             }
         }
     }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn any_count_is_harmless_and_other_datagrams_are_none() {
+    fn extreme_counts_are_safe_and_truncated_datagrams_are_rejected() {
         let mut suspects = Suspects::default();
         for packets in [i64::MIN, i64::MAX, -1, i64::MIN, 0, i64::MAX] {
             for count in [Count::Sent(packets), Count::Missing(packets)] {
@@ -165,8 +165,8 @@ mod tests {
                 assert!((0..bytes.len()).all(|end| Count::decode(&bytes[..end]).is_none()));
             }
             suspects.add(3);
-            suspects.hear(packets);
-            assert!((0.0..=1.0).contains(&suspects.settle().unwrap()));
+            suspects.on_answer(packets);
+            assert!((0.0..=1.0).contains(&suspects.resolve().unwrap()));
         }
     }
 }

@@ -21,7 +21,7 @@
 //! - `faults`: cuts, latency and loss set at run time.
 //! - `announcement`: warns peers of latency that faults add; `loss`: distinguishes lost packets from late ones.
 //! - `hello`: the handshake message and close reasons; `listener`: accepts connections and runs the handshake; `twins`:
-//!   two nodes with the same key; `affiliation`: rejects data directories of other clusters.
+//!   two nodes with the same key; `cluster_check`: rejects data directories of other clusters.
 //! - `obstacle`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake that does not
 //!   link.
 //! - `candidates`: the table of addresses to dial; `dial`: dials and redials them; `discovery`: finds them on the LAN;
@@ -104,26 +104,26 @@ pub use faults::LinkFault;
 pub use hello::RefusedReason;
 pub(crate) use hello::check_name;
 pub use identity::{IdentityError, NodeIdentity, Secret, read_private};
-pub(crate) use obstacle::Obstacle;
+pub(crate) use obstacle::LinkFailure;
 pub(crate) use relay::RelayedPeer;
 pub use socket::DatagramCount;
 pub(crate) use trial::Trial;
 pub(crate) use unlinked::UnlinkedPeer;
 pub(crate) use watchdog::WATCH_INTERVAL;
 
-use affiliation::Affiliation;
-use candidates::{Added, Candidates, Source, Ticket, Turn};
+use affiliation::ClusterIdCheck;
+use candidates::{AddOutcome, Candidates, DialAction, Source, Ticket};
 use discovery::Discovery;
 use faults::Faults;
-use hello::{Ending, Farewell, FarewellCode};
+use hello::{CloseCode, CloseReason, ConnectionEnd};
 use link::Link;
-use socket::{OwnThread, Socket, Traffic, pause};
+use socket::{DriverRuntime, Socket, Traffic, pause};
 use unlinked::Unlinked;
 
 /// The timeout for each phase of [`Net::close`], such as draining queued pushes or delivering close frames.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 /// The minimum time that close frames are given to arrive.
-const FAREWELL_MIN: Duration = Duration::from_millis(20);
+const CLOSE_LINGER_MIN: Duration = Duration::from_millis(20);
 /// How often [`Net::close`] checks whether the port is free.
 const CLOSE_POLL: Duration = Duration::from_millis(1);
 /// The maximum number of quarantined peers. At the limit, the entry that expires first is evicted.
@@ -136,7 +136,7 @@ pub struct Net {
     inner: Arc<Inner>,
     /// Closes the node when the owner's last handle is dropped. `None` in the handles of the node's own tasks and of
     /// the handler, so that they do not keep the node open.
-    _guard: Option<Arc<Guard>>,
+    _guard: Option<Arc<CloseOnDrop>>,
 }
 
 struct Inner {
@@ -148,13 +148,13 @@ struct Inner {
     level_max: u8,
     /// The shard layout, if the cluster is partitioned. Like the cluster name, a peer's must match.
     layout: Option<Layout>,
-    extra: Vec<u8>,
+    hello_extra: Vec<u8>,
     /// A random number drawn at every start, by which peers detect a restart.
-    run: u64,
-    since: Instant,
+    run_id: u64,
+    started_at: Instant,
     limits: Limits,
     local_address: SocketAddr,
-    ends: tuning::Ends,
+    connection_configs: tuning::ConnectionConfigs,
     endpoint: Mutex<Option<quinn::Endpoint>>,
     /// Lets `close` detect that the socket has been dropped and the port is free.
     socket: Weak<Socket>,
@@ -167,7 +167,7 @@ struct Inner {
     discovery: Discovery,
     quarantine: Mutex<HashMap<NodeId, Deadline>>,
     refusals: Mutex<Refusals>,
-    affiliation: Mutex<Affiliation>,
+    cluster_check: Mutex<ClusterIdCheck>,
     unlinked: Unlinked,
     relays: relay::Relays,
     tunnels: Arc<tunnels::Tunnels>,
@@ -190,9 +190,9 @@ struct Refusals {
     logged: HashMap<(IpAddr, RefusedReason), Instant>,
 }
 
-struct Guard(Weak<Inner>);
+struct CloseOnDrop(Weak<Inner>);
 
-impl Drop for Guard {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         if let Some(inner) = self.0.upgrade() {
             inner.leave();
@@ -262,21 +262,21 @@ impl Net {
         let faults = allow_faults.then(Arc::<Faults>::default);
         let socket = Socket::new(socket, emulation.clone(), faults.clone(), Arc::clone(&traffic))
             .map_err(listen_error)?;
-        let (socket_left, tunnels) = (Arc::downgrade(&socket), Arc::clone(&socket.tunnels));
+        let (weak_socket, tunnels) = (Arc::downgrade(&socket), Arc::clone(&socket.tunnels));
         let sideband = socket.sideband.receiver.clone();
         // This default only sets the limits on pending connections. Each connection is accepted with the configuration
         // for its remote address.
-        let server = quinn::ServerConfig::clone(&quic.ends.with(address, 0).server);
+        let server = quinn::ServerConfig::clone(&quic.connections.select(address, 0).server);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(
             quic.endpoint,
             Some(server),
             socket,
-            Arc::new(OwnThread),
+            Arc::new(DriverRuntime),
         )
         .map_err(listen_error)?;
-        let run = getrandom::u64().map_err(IdentityError::from)?;
+        let run_id = getrandom::u64().map_err(IdentityError::from)?;
         let discovery = Discovery::new(second_secret, &config.cluster);
-        let affiliation = Affiliation::new(
+        let cluster_check = ClusterIdCheck::new(
             config.identity.node_id(),
             &config.secret,
             second_secret,
@@ -291,14 +291,14 @@ impl Net {
             level_min: AtomicU8::new(level_min),
             level_max: config.version,
             layout,
-            extra: config.hello,
-            run,
-            since: Instant::now(),
+            hello_extra: config.hello,
+            run_id,
+            started_at: Instant::now(),
             limits: config.limits,
             local_address,
-            ends: quic.ends,
+            connection_configs: quic.connections,
             endpoint: Mutex::new(Some(endpoint.clone())),
-            socket: socket_left,
+            socket: weak_socket,
             handler: RwLock::new(Some(handler)),
             links: RwLock::default(),
             links_changed: Event::new(),
@@ -306,7 +306,7 @@ impl Net {
             discovery,
             quarantine: Mutex::default(),
             refusals: Mutex::default(),
-            affiliation: Mutex::new(affiliation),
+            cluster_check: Mutex::new(cluster_check),
             unlinked: Unlinked::new(),
             relays: relay::Relays::default(),
             tunnels,
@@ -319,7 +319,7 @@ impl Net {
             closing: AtomicBool::new(false),
             had_data: AtomicBool::new(false),
         });
-        let guard = Arc::new(Guard(Arc::downgrade(&inner)));
+        let guard = Arc::new(CloseOnDrop(Arc::downgrade(&inner)));
         let net = Self { inner, _guard: Some(guard) };
         driver::spawn(net.unguarded().accept(endpoint));
         driver::spawn(net.unguarded().read_sideband(sideband));
@@ -340,47 +340,47 @@ impl Net {
     /// address of this node itself, or a second address of a peer, is detected and does no harm. Returns `false`, and
     /// changes nothing, if there are too many seeds already.
     pub fn dial(&self, address: SocketAddr) -> bool {
-        self.consider(address, Source::Seed)
+        self.add_candidate(address, Source::Seed)
     }
 
     /// Dials an address learned from a member. The address is forgotten if it stays unanswered for a while. Such hints
     /// are limited in number and in dials per second, and never displace or delay the seeds of [`Net::dial`]. Returns
     /// `false`, and changes nothing, if there are too many hints already.
     pub fn hint(&self, address: SocketAddr) -> bool {
-        self.consider(address, Source::Told)
+        self.add_candidate(address, Source::Reported)
     }
 
     /// Like [`Net::hint`], and also records that `node` is reported to be running at `address`.
     pub(crate) fn hint_at(&self, node: NodeId, address: SocketAddr) {
-        self.consider_node(node, address, Source::Told);
+        self.add_node_candidate(node, address, Source::Reported);
     }
 
     /// Dials the address that `member` had in an earlier run. Only a member is accepted there.
-    pub(crate) fn recall(&self, member: NodeId, address: SocketAddr) {
-        self.consider(address, Source::Remembered(member));
+    pub(crate) fn dial_remembered(&self, member: NodeId, address: SocketAddr) {
+        self.add_candidate(address, Source::Remembered(member));
     }
 
-    fn consider_node(&self, node: NodeId, address: SocketAddr, source: Source) {
-        if self.consider(address, source) && !self.is_linked(node) {
+    fn add_node_candidate(&self, node: NodeId, address: SocketAddr, source: Source) {
+        if self.add_candidate(address, source) && !self.is_linked(node) {
             self.inner.candidates.lock().announce(dialable(address), node, self.now());
         }
     }
 
     /// Adds a candidate address, and spawns its dial task if it is new. Returns `false` if the table is full or the
     /// node is closing.
-    fn consider(&self, address: SocketAddr, source: Source) -> bool {
+    fn add_candidate(&self, address: SocketAddr, source: Source) -> bool {
         let address = dialable(address);
         if self.is_closing() {
             return false;
         }
         let added = self.inner.candidates.lock().add(address, source, self.now());
         match added {
-            Added::New(ticket) => {
+            AddOutcome::New(ticket) => {
                 driver::spawn(self.unguarded().keep_dialled(address, ticket));
                 true
             }
-            Added::Known => true,
-            Added::Full => false,
+            AddOutcome::Known => true,
+            AddOutcome::Full => false,
         }
     }
 
@@ -430,14 +430,14 @@ impl Net {
 
     /// Returns, for each linked peer, when data was last received from it.
     pub fn heard(&self) -> Vec<(NodeId, Instant)> {
-        self.inner.links.read().values().map(|link| (link.peer, link.heard_at())).collect()
+        self.inner.links.read().values().map(|link| (link.peer, link.last_received_at())).collect()
     }
 
     /// Closes the link to an unresponsive peer, and sends it `reason` in case it still receives. The peer is dialled as
     /// before, and may reconnect at once.
     pub fn give_up(&self, peer: NodeId, reason: &str) {
         if let Some(link) = self.link(peer) {
-            link.close(&Farewell::new(FarewellCode::Unanswered, reason));
+            link.close(&CloseReason::new(CloseCode::Unanswered, reason));
         }
     }
 
@@ -453,7 +453,7 @@ impl Net {
         quarantined.insert(peer, Deadline::after(quarantine));
         drop(quarantined);
         if let Some(link) = self.link(peer) {
-            link.close(&Farewell::new(FarewellCode::Quarantined, reason));
+            link.close(&CloseReason::new(CloseCode::Quarantined, reason));
         }
     }
 
@@ -473,15 +473,15 @@ impl Net {
     /// Leaves the network: lets queued pushes drain for up to 1 s, notifies every peer, and frees the port. The handler
     /// receives `Down` for each peer and no events after that.
     pub async fn close(&self) {
-        self.say_goodbye();
+        self.send_goodbye();
         let links = self.links();
         // Each peer reads our push stream to its end and then closes the link. A relayed link needs the link to its
         // relay for that, so the links with the most hops go first.
         for hops in (1..=links.iter().map(|link| link.hops()).max().unwrap_or(0)).rev() {
-            let these = || links.iter().filter(|link| link.hops() == hops);
-            these().for_each(|link| link.finish());
+            let with_hops = || links.iter().filter(|link| link.hops() == hops);
+            with_hops().for_each(|link| link.finish());
             let drained = async {
-                for link in these() {
+                for link in with_hops() {
                     link.connection.closed().await;
                 }
             };
@@ -493,11 +493,11 @@ impl Net {
         self.inner.leave();
         if let Some(endpoint) = endpoint {
             // A lost close frame is sent again if a packet from the peer arrives during this time.
-            let farewell = (round_trip * 3).clamp(FAREWELL_MIN, CLOSE_MAX);
-            future::or(endpoint.wait_idle(), pause(farewell)).await;
+            let linger = (round_trip * 3).clamp(CLOSE_LINGER_MIN, CLOSE_MAX);
+            future::or(endpoint.wait_idle(), pause(linger)).await;
         }
         for link in self.links() {
-            self.lost(&link, &Ending::Ours);
+            self.on_link_closed(&link, &ConnectionEnd::ClosedLocally);
         }
         self.inner.handler.write().take();
         // quinn's tasks drop the socket when they next run.
@@ -552,8 +552,8 @@ impl Net {
     }
 
     /// Returns the QUIC configuration for a new connection with `address`.
-    fn end(&self, address: SocketAddr) -> &tuning::End {
-        self.inner.ends.with(address, self.inner.links.read().len())
+    fn connection_config(&self, address: SocketAddr) -> &tuning::ConnectionConfig {
+        self.inner.connection_configs.select(address, self.inner.links.read().len())
     }
 
     /// The round trip that this node's profile and faults give the link to `address`.
@@ -564,20 +564,20 @@ impl Net {
     }
 
     fn is_candidate(&self, address: SocketAddr, ticket: Ticket) -> bool {
-        !self.is_closing() && self.inner.candidates.lock().holds(address, ticket)
+        !self.is_closing() && self.inner.candidates.lock().is_current(address, ticket)
     }
 
     fn is_seed(&self, address: SocketAddr) -> bool {
         self.inner.candidates.lock().is_seed(address)
     }
 
-    fn turn(&self, address: SocketAddr, ticket: Ticket) -> Turn {
-        self.inner.candidates.lock().turn(address, ticket, self.now())
+    fn next_dial_action(&self, address: SocketAddr, ticket: Ticket) -> DialAction {
+        self.inner.candidates.lock().next_action(address, ticket, self.now())
     }
 
-    fn met_at(&self, address: SocketAddr, ticket: Ticket, peer: Option<NodeId>) {
+    fn record_peer_at(&self, address: SocketAddr, ticket: Ticket, peer: Option<NodeId>) {
         if let Some(peer) = peer {
-            self.inner.candidates.lock().met(address, ticket, peer, self.now());
+            self.inner.candidates.lock().confirm(address, ticket, peer, self.now());
         }
     }
 
@@ -608,15 +608,15 @@ impl Net {
         links.values().find(|link| link.address == address).map(|link| link.peer)
     }
 
-    fn links_changed(&self) {
+    fn on_link_up(&self) {
         self.inner.links_up.fetch_add(1, Ordering::Relaxed);
         self.inner.links_changed.notify(usize::MAX);
     }
 
-    /// Sleeps for `length`, or until the node closes.
-    async fn pause(&self, length: Duration) {
+    /// Sleeps for `duration`, or until the node closes.
+    async fn pause(&self, duration: Duration) {
         let closing = wait::until(&self.inner.links_changed, || self.is_closing());
-        future::or(Alarm::new(Instant::now() + length), closing).await;
+        future::or(Alarm::new(Instant::now() + duration), closing).await;
     }
 }
 
@@ -633,7 +633,7 @@ impl Inner {
     fn leave(&self) {
         self.closing.store(true, Ordering::Release);
         if let Some(endpoint) = self.endpoint.lock().take() {
-            endpoint.close(FarewellCode::ShuttingDown.number(), b"shutting down");
+            endpoint.close(CloseCode::ShuttingDown.number(), b"shutting down");
         }
         self.links_changed.notify(usize::MAX);
     }

@@ -12,36 +12,36 @@ use futures_lite::future;
 use serde::Serialize;
 
 use super::RefusedReason;
-use super::affiliation::FOREIGN;
+use super::affiliation::FOREIGN_DATA_PREFIX;
 use super::socket::pause;
 use crate::system::advice::{DENIED, PERMIT, is_denial};
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
-const DIAGNOSIS_MAX: Duration = Duration::from_secs(5);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the TCP probe's result is held back in favour of the UDP probes, because to TCP a firewall's rejection
 /// looks like a missing host.
-const UDP_FIRST: Duration = Duration::from_secs(2);
+const TCP_RESULT_DELAY: Duration = Duration::from_secs(2);
 
 /// Why a peer is not linked, and the remedy. The cause may quote the peer, without control characters.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(crate) struct Obstacle {
+pub(crate) struct LinkFailure {
     /// A stable name for the cause, such as `wrong_secret`.
     pub(crate) kind: String,
     pub(crate) cause: String,
     pub(crate) remedy: &'static str,
 }
 
-impl Obstacle {
+impl LinkFailure {
     pub(super) const OTHER_CLUSTER: &str = "other_cluster";
     pub(super) const NO_ANSWER: &str = "no_answer";
 
     /// One end refused the other.
-    pub(super) fn refusal(reason: RefusedReason, why: &str) -> Self {
+    pub(super) fn refusal(reason: RefusedReason, cause: &str) -> Self {
         let remedy = match reason {
             RefusedReason::WrongSecret => {
                 "give every machine one secret: with `quorumor invite` and --join, or as a copy with --secret-file"
             }
-            RefusedReason::Cluster if why.contains(FOREIGN) => {
+            RefusedReason::Cluster if cause.contains(FOREIGN_DATA_PREFIX) => {
                 "restart that node with its former secret and name, or start it empty with a new \
                  --data directory. To merge on purpose, restart one of the two once with --merge; \
                  each side can then overwrite and delete the other's keys"
@@ -61,7 +61,7 @@ impl Obstacle {
                 "wait for the next attempt; if it fails too, read the logs of both nodes"
             }
         };
-        Self::new(reason, why, remedy)
+        Self::new(reason, cause, remedy)
     }
 
     /// A node announces a discovery tag that is not ours.
@@ -96,19 +96,20 @@ impl Obstacle {
         if let Some(denial) = Self::denial(local, address) {
             return denial;
         }
-        let silence = async {
-            pause(DIAGNOSIS_MAX).await;
+        let timeout = async {
+            pause(DIAGNOSIS_TIMEOUT).await;
             Self::new(
                 Self::NO_ANSWER,
                 "no answer: a firewall drops the packets, or the host is off",
                 "open this UDP port in the peer's firewall; `quorumor doctor` there shows how",
             )
         };
-        let rejection = async { Self::of_udp(&udp_error(local, address, interval).await, local) };
-        future::or(rejection, future::or(missing_host(address), silence)).await
+        let rejection =
+            async { Self::from_udp_error(&udp_error(local, address, interval).await, local) };
+        future::or(rejection, future::or(missing_host(address), timeout)).await
     }
 
-    fn of_udp(error: &io::Error, local: IpAddr) -> Self {
+    fn from_udp_error(error: &io::Error, local: IpAddr) -> Self {
         match error.kind() {
             ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Self::new(
                 "no_listener",
@@ -175,10 +176,10 @@ async fn udp_error(local: IpAddr, address: SocketAddr, interval: Duration) -> io
 }
 
 /// Completes if no host has the address. Linux reports that to TCP sockets, but not to UDP sockets.
-async fn missing_host(address: SocketAddr) -> Obstacle {
+async fn missing_host(address: SocketAddr) -> LinkFailure {
     let connected = async { Async::<TcpStream>::connect(address).await.map(drop) };
-    match future::zip(connected, pause(UDP_FIRST)).await.0 {
-        Err(error) if error.kind() == ErrorKind::HostUnreachable => Obstacle::new(
+    match future::zip(connected, pause(TCP_RESULT_DELAY)).await.0 {
+        Err(error) if error.kind() == ErrorKind::HostUnreachable => LinkFailure::new(
             "no_host",
             "no host has this address",
             "check the address, and that the machine is on and in this network",

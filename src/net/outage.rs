@@ -2,7 +2,7 @@
 //!
 //! QUIC retransmits with exponential backoff. After a cut of a few seconds the next retransmission is seconds away, so
 //! the link would stay silent although the network is back. Therefore, while ack-eliciting frames get no response, the
-//! link sends a one-byte datagram every `PULSE`. The first one that gets through is acknowledged, from which QUIC
+//! link sends a one-byte datagram every `OUTAGE_POLL_INTERVAL`. The first one that gets through is acknowledged, from which QUIC
 //! learns what was lost and retransmits it at once.
 //!
 //! Invariant: a healthy link is not probed. ACK-only packets are never answered, so only silence after ack-eliciting
@@ -19,12 +19,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quinn::ConnectionStats;
 
-use super::congestion::Watch;
+use super::congestion::CongestionMonitor;
 use super::link::Link;
 use super::{Net, driver};
 
 /// How often a link is checked while it sends, and probed while it is silent.
-pub(super) const PULSE: Duration = Duration::from_millis(100);
+pub(super) const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A link has stalled after this much silence plus two round trips. That spans 10 probes, so random loss alone does not
 /// cause a change of path.
@@ -40,9 +40,9 @@ struct Silence {
     /// The count of received packets at the last poll.
     received: u64,
     /// The count of ack-eliciting frames sent, as of the last poll that saw a packet arrive.
-    asked: u64,
+    ack_eliciting: u64,
     /// The number of polls without a response. Counting polls excludes any time in which this node did not run.
-    looks: u32,
+    polls: u32,
 }
 
 impl Outage {
@@ -54,36 +54,36 @@ impl Outage {
 impl Silence {
     /// Takes the current counters, and returns a lower bound on how long a response has been outstanding. The first
     /// poll may coincide with the send, so it does not count.
-    fn look(&mut self, received: u64, asked: u64) -> Duration {
-        if received != self.received || asked == self.asked {
-            *self = Self { received, asked, looks: 0 };
+    fn poll(&mut self, received: u64, ack_eliciting: u64) -> Duration {
+        if received != self.received || ack_eliciting == self.ack_eliciting {
+            *self = Self { received, ack_eliciting, polls: 0 };
             return Duration::ZERO;
         }
-        self.looks += 1;
-        PULSE * (self.looks - 1)
+        self.polls += 1;
+        OUTAGE_POLL_INTERVAL * (self.polls - 1)
     }
 }
 
 impl Net {
     /// Probes a link while it is silent, and marks it while it has stalled. Never returns.
-    pub(super) async fn watch(&self, link: &Arc<Link>) {
-        let (watch, mut silence) = (Watch::of(&link.connection), Silence::default());
+    pub(super) async fn monitor_outages(&self, link: &Arc<Link>) {
+        let (monitor, mut silence) = (CongestionMonitor::of(&link.connection), Silence::default());
         loop {
             let stats = link.connection.stats();
-            let silent = silence.look(stats.udp_rx.datagrams, asked(&stats));
-            let is_stalled = silent > STALL_AFTER + 2 * link.round_trip();
+            let silent_for = silence.poll(stats.udp_rx.datagrams, ack_eliciting(&stats));
+            let is_stalled = silent_for > STALL_AFTER + 2 * link.round_trip();
             if link.outage.0.swap(is_stalled, Relaxed) != is_stalled {
                 self.inner.links_changed.notify(usize::MAX);
             }
-            if silent > 2 * stats.path.rtt {
-                watch.extend_grace();
+            if silent_for > 2 * stats.path.rtt {
+                monitor.allow_probe();
                 ping(link);
             }
-            if silent.is_zero() {
-                watch.end_grace();
-                watch.sent.listen().await;
+            if silent_for.is_zero() {
+                monitor.reset_probe_allowance();
+                monitor.sent.listen().await;
             } else {
-                driver::tick(PULSE).await;
+                driver::tick(OUTAGE_POLL_INTERVAL).await;
             }
         }
     }
@@ -96,7 +96,7 @@ pub(super) fn ping(link: &Link) {
 }
 
 /// Returns the number of ack-eliciting frames sent.
-fn asked(stats: &ConnectionStats) -> u64 {
+fn ack_eliciting(stats: &ConnectionStats) -> u64 {
     let sent = &stats.frame_tx;
     sent.stream + sent.datagram + sent.ping
 }
@@ -106,9 +106,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unanswered_question_is_silence() {
-        let mut silence = Silence { received: 10, asked: 5, looks: 0 };
-        for (received, asked, pulses, what) in [
+    fn silence_counts_only_while_an_ack_is_outstanding() {
+        let mut silence = Silence { received: 10, ack_eliciting: 5, polls: 0 };
+        for (received, ack_eliciting, intervals, case) in [
             (10, 5, 0, "nothing asked"),
             (11, 6, 0, "asked and answered"),
             (11, 7, 0, "just asked"),
@@ -118,7 +118,11 @@ mod tests {
             (12, 8, 0, "quiet"),
             (12, 8, 0, "still quiet"),
         ] {
-            assert_eq!(silence.look(received, asked), PULSE * pulses, "{what}");
+            assert_eq!(
+                silence.poll(received, ack_eliciting),
+                OUTAGE_POLL_INTERVAL * intervals,
+                "{case}"
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use async_std::channel::Receiver;
 use super::Net;
 use super::emulation::canonical;
 use super::link::Link;
-use super::outage::{self, PULSE};
+use super::outage::{self, OUTAGE_POLL_INTERVAL};
 use super::sideband::{Addresses, Kind, Packet};
 use super::wait::unless;
 use crate::protocol::id::NodeId;
@@ -46,7 +46,7 @@ impl Path {
 
 impl Net {
     /// Stores each link's estimated round trip, by which paths are compared.
-    pub(crate) fn note_round_trips(&self, estimate: impl Fn(NodeId) -> Option<Duration>) {
+    pub(crate) fn record_round_trips(&self, estimate: impl Fn(NodeId) -> Option<Duration>) {
         // Skip links with injected latency. A fault is set per peer, so no other path would avoid it.
         for link in self.links().iter().filter(|it| it.announced.delay(self.now()).is_zero()) {
             let (could_be_beaten, round_trip) = (link.path().can_be_beaten(), estimate(link.peer));
@@ -65,7 +65,7 @@ impl Net {
     /// Gives a stalled link time to recover before it is replaced, since the peer may have just come back on all paths.
     pub(super) async fn await_recovery(&self, peer: NodeId) {
         if let Some(link) = self.link(peer).filter(|link| link.outage.is_stalled()) {
-            let pause = self.pause(3 * PULSE + link.path().round_trip);
+            let pause = self.pause(3 * OUTAGE_POLL_INTERVAL + link.path().round_trip);
             unless(pause, link.connection.closed()).await;
         }
     }
@@ -123,7 +123,7 @@ impl Net {
                 Kind::To | Kind::From => self.direct_link_at(canonical(from.remote)),
                 Kind::Probe | Kind::Echo => self.link(node),
             };
-            let Some(link) = link.filter(|link| link.has_sealed(&bytes)) else { continue };
+            let Some(link) = link.filter(|link| link.verify_sideband(&bytes)) else { continue };
             match kind {
                 Kind::To => self.forward(&link, node, body),
                 Kind::From => self.deliver(&link, node, body),
@@ -149,7 +149,10 @@ mod tests {
         let ranked = || classes.iter().enumerate().flat_map(|(rank, it)| it.map(|it| (rank, it)));
         for (rank, one) in ranked() {
             assert_eq!(one.can_be_beaten(), rank > 0);
-            assert!(ranked().all(|(its, other)| one.beats(other) == (rank < its)), "{one:?}");
+            assert!(
+                ranked().all(|(other_rank, other)| one.beats(other) == (rank < other_rank)),
+                "{one:?}"
+            );
         }
     }
 }

@@ -18,9 +18,9 @@ use futures_lite::future;
 use serde::{Deserialize, Serialize};
 
 use super::fallback::sideband_carries;
-use super::hello::{Farewell, FarewellCode};
+use super::hello::{CloseCode, CloseReason};
 use super::link::Link;
-use super::listener::{Met, hellos_max};
+use super::listener::{ConnectOutcome, hello_timeout};
 use super::paths::{PROBE_INTERVAL, Path};
 use super::sideband::{Kind, Packet};
 use super::tuning::{IDLE_TIMEOUT, LOOPBACK_PACKET_BYTES};
@@ -33,7 +33,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_6};
 
 /// The interval between two peer list queries.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
+const QUERY_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay before an attempt, per relay on its route, so that shorter routes are tried first.
 const HOP_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after an attempt that failed, and after one that was refused.
@@ -66,7 +66,7 @@ enum Frame<'a> {
 #[derive(Default)]
 pub(super) struct Relays {
     is_on: AtomicBool,
-    to_ask: Mutex<VecDeque<NodeId>>,
+    query_queue: Mutex<VecDeque<NodeId>>,
     /// The nodes that are being dialled, each with its route's hop count.
     attempts: Mutex<BTreeSet<(NodeId, u8)>>,
     /// The routes that are being probed, as (linked node, relay). They do not count against the limit on attempts.
@@ -84,23 +84,27 @@ pub(crate) struct RelayedPeer {
 }
 
 impl Relays {
-    fn ask_next(&self, peer: NodeId) {
-        let mut to_ask = self.to_ask.lock();
-        to_ask.retain(|it| *it != peer);
-        to_ask.push_front(peer);
+    fn query_next(&self, peer: NodeId) {
+        let mut query_queue = self.query_queue.lock();
+        query_queue.retain(|it| *it != peer);
+        query_queue.push_front(peer);
     }
 
-    fn ask_later(&self, peer: NodeId) {
-        let mut to_ask = self.to_ask.lock();
-        if !to_ask.contains(&peer) {
-            to_ask.push_back(peer);
+    fn query_later(&self, peer: NodeId) {
+        let mut query_queue = self.query_queue.lock();
+        if !query_queue.contains(&peer) {
+            query_queue.push_back(peer);
         }
     }
 }
 
 impl Carrier for Link {
     fn carry(self: Arc<Self>, to: NodeId, packet: &[u8]) {
-        pass(&self, Packet { kind: Kind::To, node: to, body: packet }, &Frame::To(to, packet));
+        send_packet(
+            &self,
+            Packet { kind: Kind::To, node: to, body: packet },
+            &Frame::To(to, packet),
+        );
     }
 }
 
@@ -108,7 +112,7 @@ impl Net {
     /// Starts to link through peers, and to relay for them.
     pub(crate) fn relay(&self) {
         self.inner.relays.is_on.store(true, Ordering::Relaxed);
-        driver::spawn(self.unguarded().keep_asking());
+        driver::spawn(self.unguarded().run_peer_queries());
     }
 
     pub(crate) fn relayed(&self) -> Vec<RelayedPeer> {
@@ -130,23 +134,23 @@ impl Net {
             Ok(Frame::Peers(peers)) => {
                 for route in peers.into_iter().map(|it| route(&link, it)) {
                     match self.link(route.to.node).filter(|it| !it.outage.is_stalled()) {
-                        Some(current) => self.compare(current, &link, route),
-                        None => self.seek(route),
+                        Some(current) => self.compare_route(current, &link, route),
+                        None => self.spawn_attempt(route),
                     }
                 }
             }
             Ok(Frame::To(_, packet) | Frame::From(_, packet))
                 if packet.len() > LOOPBACK_PACKET_BYTES.into() => {}
             Ok(Frame::To(node, packet)) => self.forward(&link, node, packet),
-            Ok(Frame::From(sender, packet)) => self.receive_by(route(&link, sender), packet),
-            Err(error) => link.close(&Farewell::new(FarewellCode::Malformed, error.to_string())),
+            Ok(Frame::From(sender, packet)) => self.receive_via(route(&link, sender), packet),
+            Err(error) => link.close(&CloseReason::new(CloseCode::Malformed, error.to_string())),
         }
     }
 
     /// Passes a packet on, as the relay.
     pub(super) fn forward(&self, from: &Link, to: NodeId, body: &[u8]) {
         if let Some(next) = self.relay_link(to) {
-            pass(
+            send_packet(
                 &next,
                 Packet { kind: Kind::From, node: from.peer, body },
                 &Frame::From(remote(from), body),
@@ -157,7 +161,7 @@ impl Net {
     /// Delivers a packet that `relay` forwarded from `sender`, if their tunnel is open.
     pub(super) fn deliver(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
         let (tunnels, carrier) = (&self.inner.tunnels, Arc::<Link>::downgrade(relay) as _);
-        if let Some(route) = tunnels.route_by(&carrier, sender) {
+        if let Some(route) = tunnels.route_via(&carrier, sender) {
             tunnels.deliver(route, packet);
         }
     }
@@ -166,49 +170,52 @@ impl Net {
     pub(super) fn close_carried_by(&self, ended: &Arc<Link>) {
         let is_carried = |it: &Route| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(ended));
         for link in self.links().iter().filter(|link| link.route.as_ref().is_some_and(is_carried)) {
-            link.close(&Farewell::new(FarewellCode::Unanswered, "the link to its relay has ended"));
+            link.close(&CloseReason::new(CloseCode::Unanswered, "the link to its relay has ended"));
             self.inner.relays.cut_off.lock().insert(link.peer, self.now());
         }
     }
 
     /// Handles a packet from the relay exchange. A probe is echoed without opening a tunnel.
-    fn receive_by(&self, route: Route, bytes: &[u8]) {
+    fn receive_via(&self, route: Route, bytes: &[u8]) {
         let Some(packet) = Packet::parse(bytes) else {
             return self.inner.tunnels.deliver(route, bytes);
         };
-        if let Some(link) = self.link(route.to.node).filter(|link| link.has_sealed(bytes))
+        if let Some(link) = self.link(route.to.node).filter(|link| link.verify_sideband(bytes))
             && let Some(echo) = link.probes.receive(packet)
         {
-            link.send_sideband_by(&route, echo);
+            link.send_sideband_via(&route, echo);
         }
     }
 
     /// Queries one queued peer per interval for its peer list, until the node closes.
-    async fn keep_asking(self) {
+    async fn run_peer_queries(self) {
         let mut near = BTreeSet::new();
-        let (relays, mut seen) = (&self.inner.relays, (0, 0));
+        let (relays, mut previous_state) = (&self.inner.relays, (0, 0));
         while !self.is_closing() {
-            let now = (self.sum_of_ids(), self.inner.links_up.load(Ordering::Relaxed));
+            let link_state = (self.sum_of_ids(), self.inner.links_up.load(Ordering::Relaxed));
             relays.cut_off.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
-            let has_changed = std::mem::replace(&mut seen, now) != now;
+            let has_changed = std::mem::replace(&mut previous_state, link_state) != link_state;
             for link in self.relay_links() {
                 if has_changed {
-                    relays.ask_later(link.peer);
+                    relays.query_later(link.peer);
                 }
                 if link.route.is_some() {
                     self.hint(link.address);
                 }
             }
             let were_near = std::mem::replace(&mut near, self.near_relays());
-            near.difference(&were_near).for_each(|peer| relays.ask_next(*peer));
-            let mut waiting = std::iter::from_fn(|| relays.to_ask.lock().pop_front());
+            near.difference(&were_near).for_each(|peer| relays.query_next(*peer));
+            let mut waiting = std::iter::from_fn(|| relays.query_queue.lock().pop_front());
             if let Some(link) =
                 waiting.find(|peer| self.reaches(*peer)).and_then(|peer| self.relay_link(peer))
-                && !send(&link, &Frame::Ask(if near.contains(&link.peer) { NO_SUM } else { now.0 }))
+                && !send(
+                    &link,
+                    &Frame::Ask(if near.contains(&link.peer) { NO_SUM } else { link_state.0 }),
+                )
             {
-                relays.ask_later(link.peer);
+                relays.query_later(link.peer);
             }
-            driver::tick(ASK_INTERVAL).await;
+            driver::tick(QUERY_INTERVAL).await;
         }
     }
 
@@ -217,22 +224,22 @@ impl Net {
         let worst = self.relay_links().filter(|it| can_change_relay(it)).map(|it| it.path()).max();
         let Some(worst) = worst else { return BTreeSet::new() };
         self.relay_links()
-            .filter(|relay| at_best(relay, relay.hops().saturating_add(1)).beats(worst))
+            .filter(|relay| best_case_path(relay, relay.hops().saturating_add(1)).beats(worst))
             .map(|relay| relay.peer)
             .collect()
     }
 
     /// Probes `route` if it could beat `link`, and dials it if it does. As long as the route could win, its relay is
     /// queried again, which repeats the comparison.
-    fn compare(&self, link: Arc<Link>, relay: &Arc<Link>, route: Route) {
+    fn compare_route(&self, link: Arc<Link>, relay: &Arc<Link>, route: Route) {
         let (key, hops) = ((link.peer, relay.peer), route.to.hops);
         let is_other = can_change_relay(&link) && link.relay() != Some(relay.peer);
-        if !is_other || !at_best(relay, hops).beats(link.path()) {
+        if !is_other || !best_case_path(relay, hops).beats(link.path()) {
             return;
         }
         let mut comparisons = self.inner.relays.comparisons.lock();
         if comparisons.len() >= ATTEMPTS_MAX {
-            return self.inner.relays.ask_later(relay.peer);
+            return self.inner.relays.query_later(relay.peer);
         }
         if !comparisons.insert(key) {
             return;
@@ -241,26 +248,26 @@ impl Net {
         driver::spawn(async move {
             let ended = future::or(link.connection.closed(), relay.connection.closed());
             let ended = async { drop(ended.await) };
-            if unless(ended, net.wins(&route, &link)).await == Some(true)
+            if unless(ended, net.route_wins(&route, &link)).await == Some(true)
                 && let Some(alias) = net.alias(&route)
             {
                 net.connect(alias, false, Duration::ZERO, future::pending()).await;
             }
             net.inner.relays.comparisons.lock().remove(&key);
-            net.inner.relays.ask_later(route.relay);
+            net.inner.relays.query_later(route.relay);
         });
     }
 
     /// Whether `route` beats `link` in one of a few series of probes.
-    async fn wins(&self, route: &Route, link: &Link) -> bool {
+    async fn route_wins(&self, route: &Route, link: &Link) -> bool {
         if route.to.hops == link.hops() {
             // `admit_unless_linked` compares round trips only once the link is older than the hello timeout.
-            self.pause(hellos_max(link.round_trip()).saturating_sub(link.since.elapsed())).await;
+            self.pause(hello_timeout(link.round_trip()).saturating_sub(link.since.elapsed())).await;
         }
         // If all links moved at once, their handshakes would slow down each other's probes.
         self.pause(PROBE_INTERVAL.mul_f64(fastrand::f64())).await;
         for _ in 0..SERIES_PER_ANSWER {
-            if self.is_better(link, route.to.hops, |it| link.send_sideband_by(route, it)).await {
+            if self.is_better(link, route.to.hops, |it| link.send_sideband_via(route, it)).await {
                 return true;
             }
             self.pause(PROBE_INTERVAL).await;
@@ -270,14 +277,14 @@ impl Net {
 
     /// Spawns an attempt to link to a node over `route`. The relay is queried again after each attempt, until the node
     /// is reached.
-    fn seek(&self, route: Route) {
+    fn spawn_attempt(&self, route: Route) {
         let Remote { node, hops, .. } = route.to;
         if node == self.node_id() || hops > HOPS_MAX {
             return;
         }
         let mut attempts = self.inner.relays.attempts.lock();
         if attempts.len() >= ATTEMPTS_MAX || !attempts.insert((node, hops)) {
-            return self.inner.relays.ask_later(route.relay);
+            return self.inner.relays.query_later(route.relay);
         }
         let net = self.unguarded();
         driver::spawn(async move {
@@ -287,7 +294,7 @@ impl Net {
             net.pause(HOP_PAUSE * u32::from(hops - 1).saturating_sub((!is_new).into())).await;
             net.pause(net.attempt(&route, is_new).await).await;
             net.inner.relays.attempts.lock().remove(&(node, hops));
-            net.inner.relays.ask_later(route.relay);
+            net.inner.relays.query_later(route.relay);
         });
     }
 
@@ -303,8 +310,8 @@ impl Net {
             match self.connect(address, false, Duration::ZERO, future::pending()).await {
                 // Only a refusal through the relay counts: on this side of it, the direct address may be another
                 // node's.
-                Some(Met::Refused) if Some(address) == alias => return REFUSED_PAUSE,
-                Some(Met::Known(node)) if node == route.to.node => break,
+                Some(ConnectOutcome::Refused) if Some(address) == alias => return REFUSED_PAUSE,
+                Some(ConnectOutcome::AlreadyLinked(node)) if node == route.to.node => break,
                 _ => {}
             }
         }
@@ -335,7 +342,7 @@ fn can_change_relay(link: &Link) -> bool {
 }
 
 /// Returns a lower bound on the cost of a path with `hops` hops through `relay`.
-fn at_best(relay: &Link, hops: u8) -> Path {
+fn best_case_path(relay: &Link, hops: u8) -> Path {
     Path { hops, ..relay.path() }
 }
 
@@ -345,7 +352,7 @@ fn send(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
 
 /// Sends a relayed packet in the link's sideband if possible, and otherwise in the relay exchange. Handshakes and
 /// probes (both have long headers) always use the exchange, because only its frames describe the sender.
-fn pass(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
+fn send_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
     if sideband_carries(link, packet.body.len()) && packet.body.first().is_some_and(|it| *it < 0x80)
     {
         link.send_sideband(link.addresses, packet);

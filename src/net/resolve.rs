@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use super::obstacle::Obstacle;
+use super::obstacle::LinkFailure;
 use super::{Net, driver};
 use crate::task;
 
@@ -52,7 +52,7 @@ impl Net {
                     self.replace_seeds(&mut seeds, found);
                 }
                 Err(error) if !self.are_linked(&seeds) => {
-                    self.report(log::Level::Warn, &name, None, &Obstacle::bad_address(error));
+                    self.report(log::Level::Warn, &name, None, &LinkFailure::bad_address(error));
                 }
                 _ => {}
             }

@@ -96,12 +96,16 @@ impl Keys {
     /// Whether the packet has the peer's valid tag. The tags are compared as one `u64`, and thus in constant time.
     pub(super) fn verify(&self, bytes: &[u8]) -> bool {
         let parts = bytes.split_last_chunk();
-        parts.is_some_and(|(text, its)| tag(&self.theirs, text) == u64::from_be_bytes(*its))
+        parts.is_some_and(|(message, received_tag)| {
+            tag(&self.theirs, message) == u64::from_be_bytes(*received_tag)
+        })
     }
 }
 
-fn tag(key: &hmac::Key, text: &[u8]) -> u64 {
-    u64::from_be_bytes(*hmac::sign(key, text).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+fn tag(key: &hmac::Key, message: &[u8]) -> u64 {
+    u64::from_be_bytes(
+        *hmac::sign(key, message).as_ref().first_chunk().expect("SHA-256 has 32 bytes"),
+    )
 }
 
 impl Inbox {
@@ -157,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_packets_are_separated_and_the_inbox_is_bounded() {
+    fn coalesced_packets_are_separated_and_the_inbox_is_bounded() {
         let (inbox, ours) = (Inbox::new(), keys(1, 2).seal(PACKET));
         let (full, short) = (vec![0x41; ours.len()], vec![0x42; 50]);
         for round in 1..=INBOX_MAX {

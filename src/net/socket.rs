@@ -41,10 +41,10 @@ const KERNEL_BUFFER_BYTES: usize = 2 << 20;
 /// The most bytes that the kernel coalesces into one buffer (GRO). quinn allocates many such buffers, each for
 /// `max_receive_segments` packets of the maximum size. Without this cap they total 13 MB, which gradually becomes
 /// resident.
-const JOINED_BYTES_MAX: usize = 64 << 10;
+const COALESCED_BYTES_MAX: usize = 64 << 10;
 
 /// How long sending pauses after the kernel has refused a packet.
-pub(super) const FULL_PAUSE: Duration = Duration::from_millis(1);
+pub(super) const BUFFER_FULL_PAUSE: Duration = Duration::from_millis(1);
 
 /// A socket's traffic counters. Bytes are UDP payload: add 28 bytes per datagram for IP and UDP.
 #[derive(Debug, Default)]
@@ -109,7 +109,7 @@ pub(super) struct Socket {
     pub(super) sideband: Inbox,
     is_ipv6: bool,
     /// Whether the kernel refused the last packet, so that sending must pause.
-    full: AtomicBool,
+    is_buffer_full: AtomicBool,
 }
 
 impl Socket {
@@ -145,7 +145,7 @@ impl Socket {
             emulation,
             faults,
             traffic,
-            full: AtomicBool::new(false),
+            is_buffer_full: AtomicBool::new(false),
         });
         if let Some(emulation) = &socket.emulation {
             task::spawn(emulation.deliver_for(Arc::downgrade(&socket)));
@@ -161,7 +161,7 @@ impl Socket {
         while let Some(packet) = poll_fn(|cx| faults.poll_outgoing(cx)).await {
             let Some(socket) = socket.upgrade() else { return };
             while socket.send_emulated(&packet.transmit()).is_err() {
-                pause(FULL_PAUSE).await;
+                pause(BUFFER_FULL_PAUSE).await;
             }
         }
     }
@@ -226,7 +226,7 @@ impl AsyncUdpSocket for Socket {
         };
         match &result {
             Ok(()) => self.traffic.count_sent(transmit),
-            Err(_) => self.full.store(true, Ordering::Relaxed),
+            Err(_) => self.is_buffer_full.store(true, Ordering::Relaxed),
         }
         result
     }
@@ -248,11 +248,11 @@ impl AsyncUdpSocket for Socket {
         }
         loop {
             ready!(self.readiness.poll(cx));
-            self.readiness.reading();
+            self.readiness.clear_readable();
             match self.datagrams.receive(&self.io, bufs, metas) {
                 Ok((count, has_more)) => {
                     if has_more {
-                        self.readiness.has_more();
+                        self.readiness.set_readable();
                     }
                     let metas = metas.get_mut(..count).unwrap_or_default();
                     self.traffic.count_received(metas);
@@ -265,7 +265,7 @@ impl AsyncUdpSocket for Socket {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => {
                     log::debug!("receiving failed and will be tried again: {error}");
-                    self.readiness.has_more();
+                    self.readiness.set_readable();
                 }
             }
         }
@@ -281,7 +281,7 @@ impl AsyncUdpSocket for Socket {
 
     fn max_receive_segments(&self) -> usize {
         let longest = usize::from(LOOPBACK_PACKET_BYTES);
-        self.datagrams.segments_max().1.min(JOINED_BYTES_MAX.div_ceil(longest))
+        self.datagrams.segments_max().1.min(COALESCED_BYTES_MAX.div_ceil(longest))
     }
 
     fn may_fragment(&self) -> bool {
@@ -301,22 +301,23 @@ struct Poller {
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.waiting.is_none() && !self.socket.full.load(Ordering::Relaxed) {
+        if self.waiting.is_none() && !self.socket.is_buffer_full.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }
-        let waiting = self.waiting.get_or_insert_with(|| Alarm::new(Instant::now() + FULL_PAUSE));
+        let waiting =
+            self.waiting.get_or_insert_with(|| Alarm::new(Instant::now() + BUFFER_FULL_PAUSE));
         ready!(Future::poll(Pin::new(waiting), cx));
         self.waiting = None;
-        self.socket.full.store(false, Ordering::Relaxed);
+        self.socket.is_buffer_full.store(false, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }
 
 /// Implements quinn's `Runtime` on the QUIC thread of `driver`.
 #[derive(Debug)]
-pub(super) struct OwnThread;
+pub(super) struct DriverRuntime;
 
-impl Runtime for OwnThread {
+impl Runtime for DriverRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         Box::pin(Alarm::new(at))
     }
@@ -332,7 +333,7 @@ impl Runtime for OwnThread {
 
 impl AsyncTimer for Alarm {
     fn reset(mut self: Pin<&mut Self>, at: Instant) {
-        self.move_to(at);
+        self.set_deadline(at);
     }
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -340,7 +341,7 @@ impl AsyncTimer for Alarm {
     }
 }
 
-/// Sleeps for `length`. Not meant for hot paths.
-pub(super) async fn pause(length: Duration) {
-    Alarm::new(Instant::now() + length).await;
+/// Sleeps for `duration`. Not meant for hot paths.
+pub(super) async fn pause(duration: Duration) {
+    Alarm::new(Instant::now() + duration).await;
 }

@@ -11,13 +11,13 @@ use std::time::Duration;
 use futures_lite::future;
 use quinn::{Connection, ConnectionError, Endpoint};
 
-use super::affiliation::{Affiliation, Membership};
+use super::affiliation::{ClusterIdCheck, Membership};
 use super::discovery::{self, interfaces};
-use super::hello::{Ending, Farewell, FarewellCode, Hello};
+use super::hello::{CloseCode, CloseReason, ConnectionEnd, Hello};
 use super::identity::SERVER_NAME;
-use super::listener::{NoHello, hellos_max, peer_of, read_hello};
-use super::obstacle::{Obstacle, bind_towards};
-use super::socket::{OwnThread, Socket, pause};
+use super::listener::{HelloError, hello_timeout, peer_of, read_hello};
+use super::obstacle::{LinkFailure, bind_towards};
+use super::socket::{DriverRuntime, Socket, pause};
 use super::{NodeIdentity, RefusedReason, Secret, resolve, tuning};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
@@ -50,90 +50,104 @@ struct Dialled(Endpoint, Connection);
 
 impl Trial {
     /// The addresses of a named peer, except the node's own. Blocks.
-    pub(crate) fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Obstacle> {
-        let found = resolve::lookup(host, port, self.listen).map_err(Obstacle::bad_address)?;
-        let cards = interfaces().unwrap_or_default();
-        Ok(found.into_iter().filter(|at| !discovery::is_own(*at, self.listen, &cards)).collect())
+    pub(crate) fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, LinkFailure> {
+        let found = resolve::lookup(host, port, self.listen).map_err(LinkFailure::bad_address)?;
+        let local_interfaces = interfaces().unwrap_or_default();
+        Ok(found
+            .into_iter()
+            .filter(|at| !discovery::is_own(*at, self.listen, &local_interfaces))
+            .collect())
     }
 
     /// Discovers other nodes on the LAN. A node of another cluster is returned with the failure `other_cluster`.
-    pub(crate) async fn browse(&self) -> Vec<(SocketAddr, Option<Obstacle>)> {
+    pub(crate) async fn browse(&self) -> Vec<(SocketAddr, Option<LinkFailure>)> {
         let secrets = self.second_secret.iter().chain([&self.secret]);
         let tags: Vec<_> = secrets.map(|secret| secret.discovery_tag(&self.cluster)).collect();
         let found = discovery::browse(self.listen, &tags).await.into_iter();
         found
-            .map(|(address, is_ours)| (address, (!is_ours).then(Obstacle::other_cluster)))
+            .map(|(address, is_ours)| (address, (!is_ours).then(LinkFailure::other_cluster)))
             .collect()
     }
 
     /// The name of the peer at `address` if it would link with the node.
-    pub(crate) async fn handshake(&self, address: SocketAddr) -> Result<String, Obstacle> {
-        let mut below = NodeId(u128::MAX);
+    pub(crate) async fn handshake(&self, address: SocketAddr) -> Result<String, LinkFailure> {
+        let mut id_bound = NodeId(u128::MAX);
         // The first connection reveals the peer's id, in case ours is not below it.
         for _ in 0..2 {
             let mut draws = (0..DRAWS_MAX).filter_map(|_| NodeIdentity::fresh().ok());
-            let Some(identity) = draws.find(|it| it.node_id() < below) else { break };
-            let silence =
-                async { Err(Obstacle::diagnose(self.listen.ip(), address, PROBE_INTERVAL).await) };
-            let dialled = future::or(self.connect(&identity, address), silence).await?;
+            let Some(identity) = draws.find(|it| it.node_id() < id_bound) else { break };
+            let diagnosis = async {
+                Err(LinkFailure::diagnose(self.listen.ip(), address, PROBE_INTERVAL).await)
+            };
+            let dialled = future::or(self.connect(&identity, address), diagnosis).await?;
             let peer = peer_of(&dialled.1).map_err(refusal)?;
-            let verdict = match identity.node_id() < peer {
-                true => Some(self.judge(&dialled.1, peer).await),
+            let result = match identity.node_id() < peer {
+                true => Some(self.read_and_check_hello(&dialled.1, peer).await),
                 false => None,
             };
             dialled.close().await;
-            match verdict {
-                Some(verdict) => return verdict,
-                None => below = peer,
+            match result {
+                Some(result) => return result,
+                None => id_bound = peer,
             }
         }
-        Err(Obstacle::refusal(RefusedReason::Busy, "the secret matches, but no hello was read"))
+        Err(LinkFailure::refusal(RefusedReason::Busy, "the secret matches, but no hello was read"))
     }
 
     async fn connect(
         &self,
         identity: &NodeIdentity,
         address: SocketAddr,
-    ) -> Result<Dialled, Obstacle> {
+    ) -> Result<Dialled, LinkFailure> {
         let quic = tuning::quic_configs(&self.secret, self.second_secret.as_ref(), identity, false)
-            .map_err(Obstacle::bad_address)?;
-        let client = quic.ends.with(address, 0).client.clone();
+            .map_err(LinkFailure::bad_address)?;
+        let client = quic.connections.select(address, 0).client.clone();
         let endpoint = bind_towards(self.listen.ip(), address)
             .and_then(|socket| Socket::new(socket, None, None, Arc::default()))
             .and_then(|socket| {
-                Endpoint::new_with_abstract_socket(quic.endpoint, None, socket, Arc::new(OwnThread))
+                Endpoint::new_with_abstract_socket(
+                    quic.endpoint,
+                    None,
+                    socket,
+                    Arc::new(DriverRuntime),
+                )
             })
-            .map_err(Obstacle::bad_address)?;
-        let connecting =
-            endpoint.connect_with(client, address, SERVER_NAME).map_err(Obstacle::bad_address)?;
-        let connection = connecting.await.map_err(|error| ended(&error))?;
+            .map_err(LinkFailure::bad_address)?;
+        let connecting = endpoint
+            .connect_with(client, address, SERVER_NAME)
+            .map_err(LinkFailure::bad_address)?;
+        let connection = connecting.await.map_err(|error| connection_failure(&error))?;
         Ok(Dialled(endpoint, connection))
     }
 
     /// Reads and checks the peer's hello. Returns the peer's name.
-    async fn judge(&self, connection: &Connection, peer: NodeId) -> Result<String, Obstacle> {
-        let silence = async {
-            pause(hellos_max(connection.rtt())).await;
-            Err(Farewell::no_hello().into())
+    async fn read_and_check_hello(
+        &self,
+        connection: &Connection,
+        peer: NodeId,
+    ) -> Result<String, LinkFailure> {
+        let timeout = async {
+            pause(hello_timeout(connection.rtt())).await;
+            Err(CloseReason::no_hello().into())
         };
-        match future::or(read_hello(connection, self.levels), silence).await {
+        match future::or(read_hello(connection, self.levels), timeout).await {
             Ok(peer_hello) => self.check(peer, peer_hello.hello).map_err(refusal),
-            Err(NoHello::Bad(farewell)) => Err(refusal(farewell)),
-            Err(NoHello::Ended(error)) => Err(ended(&error)),
+            Err(HelloError::Rejected(close_reason)) => Err(refusal(close_reason)),
+            Err(HelloError::Ended(error)) => Err(connection_failure(&error)),
         }
     }
 
-    fn check(&self, peer: NodeId, hello: Hello) -> Result<String, Farewell> {
-        hello.check_fits(&self.cluster, &self.name, self.layout)?;
+    fn check(&self, peer: NodeId, hello: Hello) -> Result<String, CloseReason> {
+        hello.check_compatible(&self.cluster, &self.name, self.layout)?;
         if self.id == Some(peer) {
             let reason = format!(
                 "'{}' has the same identity {peer}: a data directory was copied",
                 hello.name
             );
-            return Err(Farewell::new(FarewellCode::Clone, reason));
+            return Err(CloseReason::new(CloseCode::DuplicateIdentity, reason));
         }
         let id = self.id.unwrap_or(NodeId(0));
-        Affiliation::new(
+        ClusterIdCheck::new(
             id,
             &self.secret,
             self.second_secret.as_ref(),
@@ -149,16 +163,22 @@ impl Trial {
 impl Dialled {
     /// Closes with a code that the peer does not count as a refusal.
     async fn close(self) {
-        self.1.close(FarewellCode::Unanswered.number(), b"a trial by `quorumor doctor`");
+        self.1.close(CloseCode::Unanswered.number(), b"a trial by `quorumor doctor`");
         future::or(self.0.wait_idle(), pause(super::CLOSE_MAX)).await;
     }
 }
 
-fn refusal(farewell: Farewell) -> Obstacle {
-    Obstacle::refusal(farewell.code.refused().unwrap_or(RefusedReason::Busy), &farewell.reason)
+fn refusal(close_reason: CloseReason) -> LinkFailure {
+    LinkFailure::refusal(
+        close_reason.code.refused_reason().unwrap_or(RefusedReason::Busy),
+        &close_reason.reason,
+    )
 }
 
-fn ended(error: &ConnectionError) -> Obstacle {
-    let ending = Ending::of(error);
-    Obstacle::refusal(ending.refused().unwrap_or(RefusedReason::Busy), &ending.to_string())
+fn connection_failure(error: &ConnectionError) -> LinkFailure {
+    let ending = ConnectionEnd::of(error);
+    LinkFailure::refusal(
+        ending.refused_reason().unwrap_or(RefusedReason::Busy),
+        &ending.to_string(),
+    )
 }

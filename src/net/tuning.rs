@@ -15,7 +15,7 @@ use quinn::{
 };
 use ring::hmac;
 
-use super::congestion::PatientFactory;
+use super::congestion::CutTolerantCubicFactory;
 use super::emulation::canonical;
 use super::identity::{IdentityError, NodeIdentity, Secret, tls_configs};
 use crate::protocol::model::estimate::ACK_DELAY_MAX;
@@ -40,9 +40,9 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Exchanges that may be open at once in each direction of a link.
 pub(super) const EXCHANGES_MAX: usize = 30;
 /// The number of exchanges whose streams stay open as long as the link. They do not count against `EXCHANGES_MAX`.
-pub(super) const STANDING_EXCHANGES: usize = 3;
+pub(super) const LONG_LIVED_EXCHANGE_COUNT: usize = 3;
 /// The maximum number of streams in each direction of a link, including the push stream.
-const STREAMS_MAX: u32 = (EXCHANGES_MAX + STANDING_EXCHANGES + 1) as u32;
+const STREAMS_MAX: u32 = (EXCHANGES_MAX + LONG_LIVED_EXCHANGE_COUNT + 1) as u32;
 /// The flow control window of a whole link. It exceeds the sum of the stream windows, so no stream can block another.
 const LINK_WINDOW_BYTES: u32 = (STREAMS_MAX + 1) * STREAM_WINDOW_BYTES;
 /// Peers acknowledge after this many packets, or after [`ACK_DELAY_MAX`]. Compared with QUIC's default of every second
@@ -70,33 +70,33 @@ pub(super) const LOOPBACK_PACKET_BYTES: u16 = 6_500;
 /// link without them three packets of that size, at its start and periodically afterwards.
 const NETWORK_PACKET_BYTES_MAX: u16 = 1_452;
 /// Makes MTU discovery try only the midpoint and the upper bound. The sizes in between gain too little.
-const PACKET_SEARCH_STEP_BYTES: u16 = (NETWORK_PACKET_BYTES_MAX - 1_200) / 2;
+const MTU_DISCOVERY_STEP_BYTES: u16 = (NETWORK_PACKET_BYTES_MAX - 1_200) / 2;
 
 const CONNECTION_ID_BYTES: usize = 8;
 
 /// All of a node's quinn configuration.
 pub(super) struct QuicConfigs {
     pub(super) endpoint: EndpointConfig,
-    pub(super) ends: Ends,
+    pub(super) connections: ConnectionConfigs,
 }
 
 /// The connection configurations for network peers and for loopback peers.
-pub(super) struct Ends {
+pub(super) struct ConnectionConfigs {
     /// Index 0 is for the first `LINKS_PINGED_OFTEN` links, and index 1 for further ones.
-    network: [End; 2],
-    loopback: [End; 2],
+    network: [ConnectionConfig; 2],
+    loopback: [ConnectionConfig; 2],
 }
 
 /// The configurations for dialling and for accepting a connection.
 #[derive(Clone)]
-pub(super) struct End {
+pub(super) struct ConnectionConfig {
     pub(super) client: ClientConfig,
     pub(super) server: Arc<ServerConfig>,
 }
 
-impl Ends {
+impl ConnectionConfigs {
     /// Returns the configuration for a connection with `address`, on a node that already has `links` links.
-    pub(super) fn with(&self, address: SocketAddr, links: usize) -> &End {
+    pub(super) fn select(&self, address: SocketAddr, links: usize) -> &ConnectionConfig {
         let [first, further] =
             if canonical(address).ip().is_loopback() { &self.loopback } else { &self.network };
         if links < LINKS_PINGED_OFTEN { first } else { further }
@@ -118,39 +118,47 @@ pub(super) fn quic_configs(
         |error: quinn::crypto::rustls::NoInitialCipherSuite| IdentityError::Tls(error.to_string());
     let client = Arc::new(QuicClientConfig::try_from(tls.client).map_err(no_suite)?);
     let server = Arc::new(QuicServerConfig::try_from(tls.server).map_err(no_suite)?);
-    let mut search = MtuDiscoveryConfig::default();
-    search.upper_bound(NETWORK_PACKET_BYTES_MAX).minimum_change(PACKET_SEARCH_STEP_BYTES);
-    let both = |is_wide: bool| {
+    let mut mtu_discovery = MtuDiscoveryConfig::default();
+    mtu_discovery.upper_bound(NETWORK_PACKET_BYTES_MAX).minimum_change(MTU_DISCOVERY_STEP_BYTES);
+    let configs_for = |has_large_mtu: bool| {
         [1, FURTHER_LINKS_FACTOR].map(|factor| {
-            let mut how = transport(factor);
-            match is_wide {
-                true => how.initial_mtu(LOOPBACK_PACKET_BYTES).mtu_discovery_config(None),
-                false => how.mtu_discovery_config(Some(search.clone())),
+            let mut transport_config = transport(factor);
+            match has_large_mtu {
+                true => {
+                    transport_config.initial_mtu(LOOPBACK_PACKET_BYTES).mtu_discovery_config(None)
+                }
+                false => transport_config.mtu_discovery_config(Some(mtu_discovery.clone())),
             };
-            end(Arc::clone(&client), Arc::clone(&server), how)
+            connection_config(Arc::clone(&client), Arc::clone(&server), transport_config)
         })
     };
-    let ends = Ends { network: both(false), loopback: both(!emulated) };
+    let connections =
+        ConnectionConfigs { network: configs_for(false), loopback: configs_for(!emulated) };
 
     // After a crash, a restarted node answers its old connections with stateless resets, so that peers need not wait
     // for the idle timeout. That needs a reset key that survives restarts, and connection ids that the new process
     // accepts as valid. quinn's default generator would reject the old ids.
-    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &identity.derived(b"quic stateless reset"));
+    let reset_key =
+        hmac::Key::new(hmac::HMAC_SHA256, &identity.derive_key(b"quic stateless reset"));
     let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
     endpoint.cid_generator(|| Box::new(RandomIds));
     endpoint
         .max_udp_payload_size(LOOPBACK_PACKET_BYTES)
         .map_err(|error| IdentityError::Tls(error.to_string()))?;
-    Ok(QuicConfigs { endpoint, ends })
+    Ok(QuicConfigs { endpoint, connections })
 }
 
-fn end(client: Arc<QuicClientConfig>, server: Arc<QuicServerConfig>, how: TransportConfig) -> End {
-    let how = Arc::new(how);
+fn connection_config(
+    client: Arc<QuicClientConfig>,
+    server: Arc<QuicServerConfig>,
+    transport_config: TransportConfig,
+) -> ConnectionConfig {
+    let transport_config = Arc::new(transport_config);
     let mut client = ClientConfig::new(client);
-    client.transport_config(Arc::clone(&how));
+    client.transport_config(Arc::clone(&transport_config));
     let mut server = ServerConfig::with_crypto(server);
     server
-        .transport_config(how)
+        .transport_config(transport_config)
         // A peer that changes its address is redialled. With migration, an attacker who replays a packet could briefly
         // redirect a connection.
         .migration(false)
@@ -160,7 +168,7 @@ fn end(client: Arc<QuicClientConfig>, server: Arc<QuicServerConfig>, how: Transp
     let mut tokens = ValidationTokenConfig::default();
     tokens.sent(0);
     server.validation_token_config(tokens);
-    End { client, server: Arc::new(server) }
+    ConnectionConfig { client, server: Arc::new(server) }
 }
 
 /// Generates connection ids of 8 random bytes.
@@ -201,7 +209,7 @@ fn transport(idle_factor: u32) -> TransportConfig {
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(LINK_WINDOW_BYTES))
         .send_window(u64::from(LINK_WINDOW_BYTES))
-        .congestion_controller_factory(Arc::new(PatientFactory))
+        .congestion_controller_factory(Arc::new(CutTolerantCubicFactory))
         .ack_frequency_config(Some(acks))
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES);

@@ -107,7 +107,7 @@ impl Tunnels {
     }
 
     /// The open route to `node` through `carrier`.
-    pub(super) fn route_by(&self, carrier: &Weak<dyn Carrier>, node: NodeId) -> Option<Route> {
+    pub(super) fn route_via(&self, carrier: &Weak<dyn Carrier>, node: NodeId) -> Option<Route> {
         let table = self.table.lock();
         let mut routes = table.routes.values().map(|(route, _)| route);
         routes.find(|it| it.to.node == node && it.carrier.ptr_eq(carrier)).cloned()

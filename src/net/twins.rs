@@ -11,7 +11,7 @@
 //! packets may arrive late and pass for the first answer, but not for the answer to a later probe. A link that does not
 //! answer is replaced as usual.
 //!
-//! If the two started within [`CLOSE_CALL`] of each other, their run ids decide instead, because each peer measures
+//! If the two started within [`UPTIME_TOLERANCE`] of each other, their run ids decide instead, because each peer measures
 //! uptimes slightly differently and all must reach the same decision.
 //!
 //! Duplicates that never have a peer in common are not detected. Each writes under its own origin
@@ -24,31 +24,31 @@ use bytes::Bytes;
 use futures_lite::future;
 use quinn::Connection;
 
-use super::hello::{Ending, Farewell, FarewellCode, Hello, RefusedReason, Seniority};
+use super::hello::{CloseCode, CloseReason, ConnectionEnd, Hello, RefusedReason, RunInfo};
 use super::link::Link;
 use super::socket::pause;
 use super::{Net, NetEvent};
 
 /// The minimum timeout for a probe's answer. It is many times what a busy machine needs, yet short compared with the
 /// time in which a crashed node is detected as down.
-const ANSWER_MIN: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The timeout on a slow link, in round trips.
 const ANSWER_ROUND_TRIPS: u32 = 5;
 /// The maximum timeout, which keeps the whole check shorter than the handshake's timeout.
-const ANSWER_MAX: Duration = Duration::from_millis(1500);
+const ANSWER_TIMEOUT_MAX: Duration = Duration::from_millis(1500);
 /// How often the connection is polled for an answer.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A probe may be lost, so it is sent again after this many polls.
-const LOOKS_PER_QUESTION: u32 = 20;
+const POLLS_PER_PROBE: u32 = 20;
 /// How many answers prove that a node is alive.
-const ANSWERS: u32 = 2;
+const ANSWERS_REQUIRED: u32 = 2;
 
 impl Net {
     /// Returns this node's uptime and run id.
-    pub(super) fn seniority(&self) -> Seniority {
-        Seniority {
-            age: self.now().saturating_duration_since(self.inner.since),
-            run: self.inner.run,
+    pub(super) fn run_info(&self) -> RunInfo {
+        RunInfo {
+            uptime: self.now().saturating_duration_since(self.inner.started_at),
+            run_id: self.inner.run_id,
         }
     }
 
@@ -57,34 +57,37 @@ impl Net {
     ///
     /// # Errors
     /// Returns the close reason for `new` if its node is the younger and must shut down.
-    pub(super) async fn part_twins(&self, new: &Arc<Link>) -> Result<(), Farewell> {
+    pub(super) async fn resolve_duplicate_identity(
+        &self,
+        new: &Arc<Link>,
+    ) -> Result<(), CloseReason> {
         let old = self.inner.links.read().get(&new.peer).cloned();
-        let Some(old) = old.filter(|old| old.run != new.run) else { return Ok(()) };
-        let (old_lives, new_lives) =
-            future::zip(answers(&old.connection), answers(&new.connection)).await;
-        if !old_lives || !new_lives {
+        let Some(old) = old.filter(|old| old.run_id != new.run_id) else { return Ok(()) };
+        let (old_is_alive, new_is_alive) =
+            future::zip(is_alive(&old.connection), is_alive(&new.connection)).await;
+        if !old_is_alive || !new_is_alive {
             return Ok(());
         }
-        let (younger, elder) = match new.seniority().gives_way_to(old.seniority()) {
+        let (younger, older) = match new.run_info().yields_to(old.run_info()) {
             true => (new, &old),
             false => (&old, new),
         };
-        let words = format!(
+        let message = format!(
             "'{}' at {} has the same identity {} as '{}' at {} and has been running longer ({} s): \
              a data directory was copied",
-            elder.name,
-            elder.address,
+            older.name,
+            older.address,
             new.peer,
             younger.name,
             younger.address,
-            elder.seniority().age.as_secs()
+            older.run_info().uptime.as_secs()
         );
-        let farewell = Farewell::new(FarewellCode::Twin, words);
+        let close_reason = CloseReason::new(CloseCode::YoungerDuplicate, message);
         if Arc::ptr_eq(younger, new) {
-            return Err(farewell);
+            return Err(close_reason);
         }
-        self.refused(old.address, None, RefusedReason::Clone, &farewell.reason);
-        old.close(&farewell);
+        self.report_refusal(old.address, None, RefusedReason::Clone, &close_reason.reason);
+        old.close(&close_reason);
         Ok(())
     }
 
@@ -93,37 +96,47 @@ impl Net {
     ///
     /// No liveness check is needed: this process started after the previous owner of its directory ended, and has just
     /// been dialled.
-    pub(super) fn myself_or_twin(&self, hello: &Hello, connection: &Connection) -> Farewell {
-        if hello.run == self.inner.run {
-            return Farewell::new(FarewellCode::Myself, "this is the node itself");
+    pub(super) fn reject_own_identity(
+        &self,
+        hello: &Hello,
+        connection: &Connection,
+    ) -> CloseReason {
+        if hello.run_id == self.inner.run_id {
+            return CloseReason::new(CloseCode::SelfConnection, "this is the node itself");
         }
-        let (ours, theirs) = (self.seniority(), hello.seniority());
+        let (ours, theirs) = (self.run_info(), hello.run_info());
         let at = super::emulation::canonical(connection.remote_address());
-        let (code, elder, age) = match ours.gives_way_to(theirs) {
-            true => (FarewellCode::Clone, format!("'{}' at {at}", hello.name), theirs.age),
-            false => (FarewellCode::Twin, format!("'{}'", self.name()), ours.age),
+        let (code, older, uptime) = match ours.yields_to(theirs) {
+            true => {
+                (CloseCode::DuplicateIdentity, format!("'{}' at {at}", hello.name), theirs.uptime)
+            }
+            false => (CloseCode::YoungerDuplicate, format!("'{}'", self.name()), ours.uptime),
         };
-        let words = format!(
-            "{elder} has the same identity {} and has been running longer ({} s): a data directory \
+        let message = format!(
+            "{older} has the same identity {} and has been running longer ({} s): a data directory \
              was copied",
             self.node_id(),
-            age.as_secs()
+            uptime.as_secs()
         );
-        if code == FarewellCode::Clone {
-            self.give_way(words.clone());
+        if code == CloseCode::DuplicateIdentity {
+            self.request_shutdown(message.clone());
         }
-        Farewell::new(code, words)
+        CloseReason::new(code, message)
     }
 
     /// Requests a shutdown if the peer closed the connection because this node is the younger duplicate.
-    pub(super) fn heed(&self, ending: &Ending) {
-        if let Ending::Theirs(Farewell { code: FarewellCode::Twin, reason }) = ending {
-            self.give_way(reason.clone());
+    pub(super) fn yield_if_duplicate(&self, ending: &ConnectionEnd) {
+        if let ConnectionEnd::ClosedByPeer(CloseReason {
+            code: CloseCode::YoungerDuplicate,
+            reason,
+        }) = ending
+        {
+            self.request_shutdown(reason.clone());
         }
     }
 
     /// Notifies the layers above that this node must shut down.
-    fn give_way(&self, why: String) {
+    fn request_shutdown(&self, why: String) {
         if let Some(handler) = self.handler() {
             handler(self, NetEvent::GivesWay { why });
         }
@@ -131,27 +144,27 @@ impl Net {
 }
 
 /// Probes a connection, and returns whether the node at its other end is alive.
-async fn answers(connection: &Connection) -> bool {
+async fn is_alive(connection: &Connection) -> bool {
     let round_trip = connection.rtt();
-    let patience = (round_trip * ANSWER_ROUND_TRIPS).clamp(ANSWER_MIN, ANSWER_MAX);
-    let looks = patience.as_millis() / LOOK_INTERVAL.as_millis();
-    for answer in 0..ANSWERS {
+    let timeout = (round_trip * ANSWER_ROUND_TRIPS).clamp(ANSWER_TIMEOUT_MIN, ANSWER_TIMEOUT_MAX);
+    let polls_max = timeout.as_millis() / POLL_INTERVAL.as_millis();
+    for answer in 0..ANSWERS_REQUIRED {
         if answer > 0 {
             // Packets that were in flight with the first answer must not count as the second.
             pause(round_trip * 2).await;
         }
         let before = connection.stats().udp_rx.datagrams;
-        let mut look = 0;
+        let mut polls = 0;
         while connection.stats().udp_rx.datagrams == before {
-            if connection.close_reason().is_some() || u128::from(look) >= looks {
+            if connection.close_reason().is_some() || u128::from(polls) >= polls_max {
                 return false;
             }
-            if look % LOOKS_PER_QUESTION == 0 {
+            if polls % POLLS_PER_PROBE == 0 {
                 // The link's own probe, which every peer acknowledges and ignores (`outage.rs`).
                 connection.send_datagram(Bytes::from_static(b"?")).ok();
             }
-            look += 1;
-            pause(LOOK_INTERVAL).await;
+            polls += 1;
+            pause(POLL_INTERVAL).await;
         }
     }
     connection.close_reason().is_none()
@@ -163,32 +176,32 @@ mod tests {
 
     use super::*;
 
-    fn seniority(age_ms: u64, run: u64) -> Seniority {
-        Seniority { age: Duration::from_millis(age_ms), run }
+    fn run_info(uptime_ms: u64, run_id: u64) -> RunInfo {
+        RunInfo { uptime: Duration::from_millis(uptime_ms), run_id }
     }
 
     #[test]
-    fn the_younger_one_gives_way_and_a_close_call_is_decided_by_the_run() {
-        assert!(seniority(1_000, 1).gives_way_to(seniority(5_000, 2)));
-        assert!(!seniority(5_000, 2).gives_way_to(seniority(1_000, 1)));
-        assert!(seniority(5_000, 2).gives_way_to(seniority(5_900, 1)));
-        assert!(seniority(5_900, 2).gives_way_to(seniority(5_000, 1)));
+    fn the_younger_node_yields_and_the_run_id_breaks_ties() {
+        assert!(run_info(1_000, 1).yields_to(run_info(5_000, 2)));
+        assert!(!run_info(5_000, 2).yields_to(run_info(1_000, 1)));
+        assert!(run_info(5_000, 2).yields_to(run_info(5_900, 1)));
+        assert!(run_info(5_900, 2).yields_to(run_info(5_000, 1)));
     }
 
     proptest! {
         /// Of two runs exactly one yields. A peer that measures both uptimes later, or over slower links, reaches the
         /// same decision, except at the very edge of the tolerance.
         #[test]
-        fn exactly_one_gives_way(
-            ages in (0u64..10_000, 0u64..10_000),
+        fn exactly_one_node_yields(
+            uptimes in (0u64..10_000, 0u64..10_000),
             runs in (any::<u64>(), any::<u64>()),
             later in 0u64..100_000,
         ) {
             prop_assume!(runs.0 != runs.1);
-            let (one, other) = (seniority(ages.0, runs.0), seniority(ages.1, runs.1));
-            prop_assert_ne!(one.gives_way_to(other), other.gives_way_to(one));
-            let (aged, too) = (seniority(ages.0 + later, runs.0), seniority(ages.1 + later, runs.1));
-            prop_assert_eq!(aged.gives_way_to(too), one.gives_way_to(other));
+            let (one, other) = (run_info(uptimes.0, runs.0), run_info(uptimes.1, runs.1));
+            prop_assert_ne!(one.yields_to(other), other.yields_to(one));
+            let (one_later, other_later) = (run_info(uptimes.0 + later, runs.0), run_info(uptimes.1 + later, runs.1));
+            prop_assert_eq!(one_later.yields_to(other_later), one.yields_to(other));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The table of peers that were seen but are not linked, each with its [`Obstacle`].
+//! The table of peers that were seen but are not linked, each with its [`LinkFailure`].
 //!
 //! An entry is removed when the peer links, and expires once the failure is no longer observed. A member that merely
 //! went down gets no entry, because failure detection reports it. A full table accepts no new peers, which also bounds
@@ -14,7 +14,7 @@ use async_lock::Semaphore;
 use serde::Serialize;
 
 use super::Net;
-use super::obstacle::Obstacle;
+use super::obstacle::LinkFailure;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::task;
@@ -42,7 +42,7 @@ pub(crate) struct UnlinkedPeer {
     /// Its id, if the handshake or an announcement gave it.
     node: Option<String>,
     #[serde(flatten)]
-    pub(crate) obstacle: Obstacle,
+    pub(crate) obstacle: LinkFailure,
     /// The time since the failure was last observed.
     age_seconds: f64,
 }
@@ -54,8 +54,8 @@ pub(super) struct Unlinked {
 
 struct Entry {
     node: Option<NodeId>,
-    obstacle: Obstacle,
-    seen: Instant,
+    failure: LinkFailure,
+    last_seen: Instant,
     logged: Instant,
 }
 
@@ -69,27 +69,29 @@ impl Unlinked {
         &self,
         address: impl Display,
         node: Option<NodeId>,
-        obstacle: &Obstacle,
+        failure: &LinkFailure,
         now: Instant,
     ) -> bool {
         let address = address.to_string();
-        let is_other = |obstacle: &Obstacle| obstacle.kind == Obstacle::OTHER_CLUSTER;
+        let is_other_cluster = |failure: &LinkFailure| failure.kind == LinkFailure::OTHER_CLUSTER;
         let mut entries = self.entries.lock();
-        entries.retain(|_, entry| now.duration_since(entry.seen) < LIFETIME);
-        let others = entries.values().filter(|entry| is_other(&entry.obstacle)).count();
-        let is_full =
-            entries.len() >= ENTRIES_MAX || (is_other(obstacle) && others >= OTHER_CLUSTERS_MAX);
+        entries.retain(|_, entry| now.duration_since(entry.last_seen) < LIFETIME);
+        let others = entries.values().filter(|entry| is_other_cluster(&entry.failure)).count();
+        let is_full = entries.len() >= ENTRIES_MAX
+            || (is_other_cluster(failure) && others >= OTHER_CLUSTERS_MAX);
         let logged = match entries.get(&address) {
             None if is_full => return false,
             None => None,
             // Keep the old entry: a handshake's failure is more informative than an mDNS announcement.
-            Some(old) if is_other(obstacle) && !is_other(&old.obstacle) => return false,
+            Some(old) if is_other_cluster(failure) && !is_other_cluster(&old.failure) => {
+                return false;
+            }
             Some(old) => Some(old.logged).filter(|logged| {
-                old.obstacle.kind == obstacle.kind || now.duration_since(*logged) < LOG_INTERVAL
+                old.failure.kind == failure.kind || now.duration_since(*logged) < LOG_INTERVAL
             }),
         };
         let entry =
-            Entry { node, obstacle: obstacle.clone(), seen: now, logged: logged.unwrap_or(now) };
+            Entry { node, failure: failure.clone(), last_seen: now, logged: logged.unwrap_or(now) };
         entries.insert(address, entry);
         logged.is_none()
     }
@@ -111,13 +113,13 @@ impl Net {
         };
         let entries = self.inner.unlinked.entries.lock();
         let current = entries.iter().filter(|(address, entry)| {
-            now.duration_since(entry.seen) < LIFETIME && !is_linked(address, entry)
+            now.duration_since(entry.last_seen) < LIFETIME && !is_linked(address, entry)
         });
         let peers = current.map(|(address, entry)| UnlinkedPeer {
             address: address.clone(),
             node: entry.node.map(|node| node.to_string()),
-            obstacle: entry.obstacle.clone(),
-            age_seconds: now.duration_since(entry.seen).as_secs_f64(),
+            obstacle: entry.failure.clone(),
+            age_seconds: now.duration_since(entry.last_seen).as_secs_f64(),
         });
         peers.collect()
     }
@@ -128,10 +130,10 @@ impl Net {
         level: log::Level,
         address: impl Display,
         node: Option<NodeId>,
-        obstacle: &Obstacle,
+        failure: &LinkFailure,
     ) {
-        if self.inner.unlinked.record(&address, node, obstacle, self.now()) {
-            let Obstacle { kind, cause, remedy } = obstacle;
+        if self.inner.unlinked.record(&address, node, failure, self.now()) {
+            let LinkFailure { kind, cause, remedy } = failure;
             log::log!(level, "no link to {address} ({kind}): {cause}. To fix: {remedy}");
         }
     }
@@ -139,27 +141,31 @@ impl Net {
     /// Diagnoses in the background why `address` did not answer. Reports nothing if the address has a recent entry, or
     /// an injected fault explains the silence.
     pub(super) fn report_silence(&self, address: SocketAddr, node: Option<NodeId>) {
-        let seen = self.inner.unlinked.entries.lock().get(&address.to_string()).map(|it| it.seen);
-        if seen.is_some_and(|seen| self.now().duration_since(seen) < DIAGNOSIS_INTERVAL) {
+        let last_seen =
+            self.inner.unlinked.entries.lock().get(&address.to_string()).map(|it| it.last_seen);
+        if last_seen
+            .is_some_and(|last_seen| self.now().duration_since(last_seen) < DIAGNOSIS_INTERVAL)
+        {
             return;
         }
         let Some(permit) = self.inner.unlinked.diagnoses.try_acquire_arc() else { return };
         let (net, began) = (self.unguarded(), self.now());
         task::spawn(async move {
-            let obstacle =
-                Obstacle::diagnose(net.local_address().ip(), address, PROBE_INTERVAL).await;
+            let failure =
+                LinkFailure::diagnose(net.local_address().ip(), address, PROBE_INTERVAL).await;
             drop(permit);
             let is_cut = net.inner.faults.as_ref().is_some_and(|it| it.at(address).drops_all());
-            let is_emulated = net.inner.emulation.is_some() && obstacle.kind == Obstacle::NO_ANSWER;
+            let is_emulated =
+                net.inner.emulation.is_some() && failure.kind == LinkFailure::NO_ANSWER;
             let is_stale = net.is_closing()
                 || net
                     .addresses()
                     .into_iter()
                     .any(|(peer, at)| at == address || Some(peer) == node)
                 || (net.inner.unlinked.entries.lock().get(&address.to_string()))
-                    .is_some_and(|entry| entry.seen > began);
+                    .is_some_and(|entry| entry.last_seen > began);
             if !is_cut && !is_emulated && !is_stale {
-                net.report(log::Level::Info, address, node, &obstacle);
+                net.report(log::Level::Info, address, node, &failure);
             }
         });
     }
@@ -173,13 +179,13 @@ mod tests {
     #[test]
     fn the_table_is_bounded_keeps_room_for_refusals_and_expires() {
         let (table, now) = (Unlinked::new(), Instant::now());
-        let refusal = Obstacle::refusal(RefusedReason::WrongSecret, "another secret");
-        let news = |from: usize, obstacle: &Obstacle, now| {
-            (from..from + 1000).filter(|at| table.record(at, None, obstacle, now)).count()
+        let refusal = LinkFailure::refusal(RefusedReason::WrongSecret, "another secret");
+        let count_logged = |from: usize, failure: &LinkFailure, now| {
+            (from..from + 1000).filter(|at| table.record(at, None, failure, now)).count()
         };
-        assert_eq!(news(0, &Obstacle::other_cluster(), now), OTHER_CLUSTERS_MAX);
-        assert_eq!(news(1000, &refusal, now), ENTRIES_MAX - OTHER_CLUSTERS_MAX);
-        assert_eq!(news(1000, &refusal, now), 0);
-        assert_eq!(news(2000, &refusal, now + LIFETIME), ENTRIES_MAX);
+        assert_eq!(count_logged(0, &LinkFailure::other_cluster(), now), OTHER_CLUSTERS_MAX);
+        assert_eq!(count_logged(1000, &refusal, now), ENTRIES_MAX - OTHER_CLUSTERS_MAX);
+        assert_eq!(count_logged(1000, &refusal, now), 0);
+        assert_eq!(count_logged(2000, &refusal, now + LIFETIME), ENTRIES_MAX);
     }
 }

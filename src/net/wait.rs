@@ -3,11 +3,11 @@
 use event_listener::Event;
 use futures_lite::future;
 
-/// Waits until `is_so` returns true. Code that makes it true must notify `changed` afterwards.
-pub(crate) async fn until(changed: &Event, is_so: impl Fn() -> bool) {
+/// Waits until `condition` returns true. Code that makes it true must notify `changed` afterwards.
+pub(crate) async fn until(changed: &Event, condition: impl Fn() -> bool) {
     loop {
         let listener = changed.listen();
-        if is_so() {
+        if condition() {
             return;
         }
         listener.await;

@@ -192,7 +192,9 @@ impl Node {
         parts.evictor.start();
         home.start();
         partitioned.iter().for_each(Partitioned::start);
-        stored.addresses().for_each(|(member, address)| home.host.net().recall(member, address));
+        stored
+            .addresses()
+            .for_each(|(member, address)| home.host.net().dial_remembered(member, address));
         task::spawn(cluster_file::keep_recorded(Arc::downgrade(&parts.cluster_file)));
         task::spawn(conflicts::keep_saved(Arc::downgrade(&parts.admin.conflict_file)));
         task::spawn(absence::keep_shared(Arc::downgrade(&parts.admin.replicas)));

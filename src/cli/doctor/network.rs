@@ -6,7 +6,9 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use listeners::{Listener, Process, Protocol, SocketState};
 
 use super::{Finding, Health};
-use crate::net::discovery::{Interface, comes_back, interfaces, is_lan_denied, lan_indexes};
+use crate::net::discovery::{
+    Interface, interfaces, is_lan_denied, lan_indexes, receives_own_packet,
+};
 use crate::system::{self, advice};
 
 /// The port of multicast DNS.
@@ -241,7 +243,7 @@ fn arrives(own: IpAddr) -> io::Result<bool> {
     let socket = UdpSocket::bind((own, 0))?;
     let payload = fastrand::u64(..).to_be_bytes();
     socket.send_to(&payload, socket.local_addr()?)?;
-    comes_back(&socket, &payload)
+    receives_own_packet(&socket, &payload)
 }
 
 #[cfg(test)]

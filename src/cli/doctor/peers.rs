@@ -15,7 +15,7 @@ use futures_lite::future;
 
 use super::{Finding, Health};
 use crate::cli::settings::{LookOnLan, PeerAddress, Settings, parse};
-use crate::net::{Membership, NodeIdentity, Obstacle, RefusedReason, Secret, Trial, invitation};
+use crate::net::{LinkFailure, Membership, NodeIdentity, RefusedReason, Secret, Trial, invitation};
 use crate::protocol::wire::level::Levels;
 use crate::server::NodeConfig;
 use crate::server::admin::cluster_file::ClusterRecord;
@@ -110,7 +110,7 @@ pub(super) fn unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
 fn evaluate_probe(
     address: SocketAddr,
     is_named: bool,
-    probe: Result<String, Obstacle>,
+    probe: Result<String, LinkFailure>,
     settings: &Settings,
     node: Option<&RunningNode>,
 ) -> Finding {
@@ -158,7 +158,7 @@ fn evaluate_probe(
     }
 }
 
-fn failure(peer: impl std::fmt::Display, link_failure: Obstacle) -> Finding {
+fn failure(peer: impl std::fmt::Display, link_failure: LinkFailure) -> Finding {
     Finding::fail(CHECK, format!("{peer}: {}", link_failure.cause), link_failure.remedy)
 }
 

@@ -190,7 +190,8 @@ impl<'a> RealTestbed<'a> {
         node.trace = true;
         let first = self.node(0).and_then(|it| it.config().emulation.clone());
         node.emulation = Some(
-            Emulation::new((*configuration.profile).clone(), number, seed).beside(first.as_ref()),
+            Emulation::new((*configuration.profile).clone(), number, seed)
+                .sharing_medium_with(first.as_ref()),
         );
         node.storage =
             self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node.name)));

@@ -7,47 +7,52 @@ use std::time::Duration;
 use async_io::Async;
 use futures_lite::future;
 
-use super::message::{self, Heard, PACKET_BYTES_MAX, Tag};
-use super::sockets::{self, Via};
+use super::message::{self, MdnsPacket, PACKET_BYTES_MAX, Tag};
+use super::sockets::{self, IpFamily};
 use super::{FOUND_MAX, address_of, interfaces, is_own};
 use crate::net::socket::pause;
 use crate::task;
 
 /// How long to wait for answers after each query. The queries together span more than the 1 s for which a node stays
 /// silent after an answer.
-const QUESTION_INTERVAL: Duration = Duration::from_millis(600);
-const QUESTIONS: usize = 3;
+const QUERY_INTERVAL: Duration = Duration::from_millis(600);
+const QUERIES: usize = 3;
 
 /// Returns the addresses that a node listening at `listen` would discover, each with whether it announces one of
 /// `tags`.
 pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap<SocketAddr, bool> {
-    let mut cards = interfaces().unwrap_or_default();
-    cards.retain(|card| listen.ip().is_unspecified() || card.addresses.contains(&listen.ip()));
-    let ways = cards.iter().flat_map(|card| card.ways().into_iter().map(|via| (card.index, via)));
-    let spawn = |(index, via)| task::spawn(ask(index, via, listen, tags.to_vec()));
+    let mut local_interfaces = interfaces().unwrap_or_default();
+    local_interfaces.retain(|interface| {
+        listen.ip().is_unspecified() || interface.addresses.contains(&listen.ip())
+    });
+    let channels = local_interfaces.iter().flat_map(|interface| {
+        interface.families().into_iter().map(|family| (interface.index, family))
+    });
+    let spawn =
+        |(index, family)| task::spawn(query_interface(index, family, listen, tags.to_vec()));
     let mut found = BTreeMap::new();
-    for answers in ways.map(spawn).collect::<Vec<_>>() {
+    for answers in channels.map(spawn).collect::<Vec<_>>() {
         for (address, is_ours) in answers.await {
             *found.entry(address).or_default() |= is_ours;
         }
     }
-    found.retain(|address, _| !is_own(*address, listen, &cards));
+    found.retain(|address, _| !is_own(*address, listen, &local_interfaces));
     found
 }
 
 /// Queries on one interface. An interface that cannot multicast yields nothing; `Interface::probe` reports why.
-async fn ask(
+async fn query_interface(
     index: u32,
-    via: Via,
+    family: IpFamily,
     listen: SocketAddr,
     tags: Vec<Tag>,
 ) -> BTreeMap<SocketAddr, bool> {
     let mut found = BTreeMap::new();
-    let Ok(socket) = sockets::open(index, via).and_then(Async::new) else { return found };
-    let questions = async {
-        for _ in 0..QUESTIONS {
-            socket.get_ref().send_to(&message::question(), sockets::group(index, via)).ok();
-            pause(QUESTION_INTERVAL).await;
+    let Ok(socket) = sockets::open(index, family).and_then(Async::new) else { return found };
+    let queries = async {
+        for _ in 0..QUERIES {
+            socket.get_ref().send_to(&message::query(), sockets::group(index, family)).ok();
+            pause(QUERY_INTERVAL).await;
         }
     };
     let answers = async {
@@ -55,7 +60,7 @@ async fn ask(
         loop {
             // Windows reports a packet that is longer than the buffer as an error.
             if let Ok((length, from)) = socket.recv_from(&mut buffer).await
-                && let Some(Heard::Nodes(nodes)) = buffer.get(..length).and_then(message::read)
+                && let Some(MdnsPacket::Nodes(nodes)) = buffer.get(..length).and_then(message::read)
             {
                 for node in nodes {
                     let address = address_of(&node, from, index, listen);
@@ -68,6 +73,6 @@ async fn ask(
             future::yield_now().await;
         }
     };
-    future::or(questions, answers).await;
+    future::or(queries, answers).await;
     found
 }

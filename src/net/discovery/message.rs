@@ -28,7 +28,7 @@ const NAME_BYTES_MAX: usize = 255;
 /// The largest packet that is read. Nodes send less than 1,000 bytes.
 pub(super) const PACKET_BYTES_MAX: usize = 1500;
 /// The TTL of a response's records, in seconds (RFC 6762, section 10).
-const LIFETIME_SECONDS: u32 = 120;
+const TTL_SECONDS: u32 = 120;
 
 const TYPE_A: u16 = 1;
 const TYPE_PTR: u16 = 12;
@@ -36,13 +36,13 @@ const TYPE_TXT: u16 = 16;
 const TYPE_AAAA: u16 = 28;
 const TYPE_SRV: u16 = 33;
 const TYPE_ANY: u16 = 255;
-const CLASS: u16 = 1;
+const CLASS_IN: u16 = 1;
 /// Class IN with the cache-flush bit: the record is unique to this node and replaces cached ones (RFC 6762, section
 /// 10.2).
 const CLASS_FLUSH: u16 = 0x8001;
-const FLAG_ANSWER: u16 = 0x8000;
+const FLAG_RESPONSE: u16 = 0x8000;
 /// The flags of an authoritative response. In mDNS, every host is the authority for its own names.
-const FLAGS_ANSWER: u16 = 0x8400;
+const FLAGS_AUTHORITATIVE_RESPONSE: u16 = 0x8400;
 
 /// Identifies a cluster in announcements. It is derived from the secret and the cluster name.
 pub(super) type Tag = [u8; 8];
@@ -58,9 +58,9 @@ pub(super) struct Announcement {
 
 /// The parts of a received packet that matter to a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Heard {
+pub(super) enum MdnsPacket {
     /// A query for all nodes.
-    Question,
+    Query,
     /// A query for the SRV, TXT or address records of these nodes.
     Lookup(Vec<NodeId>),
     /// A response that announces these nodes.
@@ -70,45 +70,46 @@ pub(super) enum Heard {
 }
 
 /// Encodes the PTR query for all nodes.
-pub(super) fn question() -> Vec<u8> {
+pub(super) fn query() -> Vec<u8> {
     let mut packet = header(0, 1, 0, 0);
     packet.extend(name(&SERVICE));
     put_u16(&mut packet, TYPE_PTR);
-    put_u16(&mut packet, CLASS);
+    put_u16(&mut packet, CLASS_IN);
     packet
 }
 
 impl Announcement {
     /// Encodes the response. With `leaving` it is a goodbye packet, whose TTLs are 0.
     pub(super) fn to_bytes(&self, leaving: bool) -> Vec<u8> {
-        let lifetime = if leaving { 0 } else { LIFETIME_SECONDS };
+        let ttl = if leaving { 0 } else { TTL_SECONDS };
         let id = HEX.encode(&self.node.0.to_be_bytes());
         let tag = HEX.encode(&self.tag);
         let instance = format!("{id}-{tag}");
         let [service, protocol, local] = SERVICE;
-        let everybody = name(&SERVICE);
+        let service_name = name(&SERVICE);
         let instance = name(&[&instance, service, protocol, local]);
         let host = name(&[&id, local]);
         let addresses = self.addresses.iter().take(ADDRESSES_MAX);
         // Every record is in the answer section, so the same packet answers a question for any.
         let records = u16::try_from(3 + addresses.len()).expect("at most 19 records");
-        let mut packet = header(FLAGS_ANSWER, 0, records, 0);
-        put_record(&mut packet, &everybody, TYPE_PTR, CLASS, lifetime, &instance);
+        let mut packet = header(FLAGS_AUTHORITATIVE_RESPONSE, 0, records, 0);
+        put_record(&mut packet, &service_name, TYPE_PTR, CLASS_IN, ttl, &instance);
         // The SRV priority and weight are unused.
         let [high, low] = self.port.to_be_bytes();
-        let place = [&[0, 0, 0, 0, high, low], host.as_slice()].concat();
-        put_record(&mut packet, &instance, TYPE_SRV, CLASS_FLUSH, lifetime, &place);
+        let srv_data = [&[0, 0, 0, 0, high, low], host.as_slice()].concat();
+        put_record(&mut packet, &instance, TYPE_SRV, CLASS_FLUSH, ttl, &srv_data);
         // The SRV record ends with the host name. Later records use a compression pointer to it.
         let host_at = u16::try_from(packet.len() - host.len()).expect("within a packet");
         let host = (0xc000 | host_at).to_be_bytes();
-        let words = [b"\x03v=1".to_vec(), text(&format!("node={id}")), text(&format!("tag={tag}"))];
-        put_record(&mut packet, &instance, TYPE_TXT, CLASS_FLUSH, lifetime, &words.concat());
+        let txt_entries =
+            [b"\x03v=1".to_vec(), text(&format!("node={id}")), text(&format!("tag={tag}"))];
+        put_record(&mut packet, &instance, TYPE_TXT, CLASS_FLUSH, ttl, &txt_entries.concat());
         for address in addresses {
             let (kind, octets) = match address {
                 IpAddr::V4(ip) => (TYPE_A, ip.octets().to_vec()),
                 IpAddr::V6(ip) => (TYPE_AAAA, ip.octets().to_vec()),
             };
-            put_record(&mut packet, &host, kind, CLASS_FLUSH, lifetime, &octets);
+            put_record(&mut packet, &host, kind, CLASS_FLUSH, ttl, &octets);
         }
         packet
     }
@@ -138,33 +139,26 @@ fn name(labels: &[&str]) -> Vec<u8> {
     name
 }
 
-fn put_record(
-    packet: &mut Vec<u8>,
-    name: &[u8],
-    kind: u16,
-    class: u16,
-    lifetime: u32,
-    data: &[u8],
-) {
+fn put_record(packet: &mut Vec<u8>, name: &[u8], kind: u16, class: u16, ttl: u32, data: &[u8]) {
     packet.extend(name);
     put_u16(packet, kind);
     put_u16(packet, class);
-    packet.extend(lifetime.to_be_bytes());
+    packet.extend(ttl.to_be_bytes());
     put_u16(packet, u16::try_from(data.len()).expect("less than a packet"));
     packet.extend(data);
 }
 
 /// Parses an untrusted packet. Returns `None` if it is malformed.
-pub(super) fn read(packet: &[u8]) -> Option<Heard> {
+pub(super) fn read(packet: &[u8]) -> Option<MdnsPacket> {
     let mut reader = Reader { packet, at: 0 };
     let [_, flags, questions, answers, authorities, additional] = reader.numbers()?;
-    if flags & FLAG_ANSWER == 0 {
+    if flags & FLAG_RESPONSE == 0 {
         let mut nodes = Vec::new();
         for _ in 0..usize::from(questions).min(RECORDS_MAX) {
             let name = reader.name()?;
             let [kind, _class] = reader.numbers()?;
             if matches!(kind, TYPE_PTR | TYPE_ANY) && is_service(&name) {
-                return Some(Heard::Question);
+                return Some(MdnsPacket::Query);
             }
             if matches!(kind, TYPE_SRV | TYPE_TXT | TYPE_ANY) {
                 nodes.extend(instance(&name).map(|(node, _)| node));
@@ -173,7 +167,7 @@ pub(super) fn read(packet: &[u8]) -> Option<Heard> {
                 nodes.extend(host(&name));
             }
         }
-        return Some(if nodes.is_empty() { Heard::Other } else { Heard::Lookup(nodes) });
+        return Some(if nodes.is_empty() { MdnsPacket::Other } else { MdnsPacket::Lookup(nodes) });
     }
     for _ in 0..usize::from(questions).min(RECORDS_MAX) {
         reader.name()?;
@@ -184,11 +178,11 @@ pub(super) fn read(packet: &[u8]) -> Option<Heard> {
     let mut hosts: Vec<(Vec<u8>, IpAddr)> = Vec::new();
     for _ in 0..records.min(RECORDS_MAX) {
         let name = reader.name()?;
-        let [kind, _class, high, low, length] = reader.numbers()?;
+        let [kind, _class, ttl_high, ttl_low, length] = reader.numbers()?;
         let mut data = Reader { packet, at: reader.at };
         let bytes = reader.take(usize::from(length))?;
         // Skip goodbye records (TTL 0). A node that has left simply stops answering.
-        if (high, low) == (0, 0) {
+        if (ttl_high, ttl_low) == (0, 0) {
             continue;
         }
         match kind {
@@ -206,13 +200,13 @@ pub(super) fn read(packet: &[u8]) -> Option<Heard> {
         }
     }
     if nodes.is_empty() {
-        return Some(Heard::Other);
+        return Some(MdnsPacket::Other);
     }
     let nodes = nodes.into_iter().map(|(host, node)| {
         let own = hosts.iter().filter(|(name, _)| *name == host).map(|(_, address)| *address);
         Announcement { addresses: own.take(ADDRESSES_MAX).collect(), ..node }
     });
-    Some(Heard::Nodes(nodes.collect()))
+    Some(MdnsPacket::Nodes(nodes.collect()))
 }
 
 /// Whether a name, in lowercase wire format (length-prefixed labels), is the service name.
@@ -264,8 +258,8 @@ impl<'a> Reader<'a> {
     fn name(&mut self) -> Option<Vec<u8>> {
         let mut name = Vec::new();
         // The offset at which parsing resumes after the name. The first pointer sets it.
-        let mut after = None;
-        let mut before = self.at;
+        let mut resume_at = None;
+        let mut part_start = self.at;
         loop {
             let length = *self.take(1)?.first()?;
             match length {
@@ -281,19 +275,19 @@ impl<'a> Reader<'a> {
                     let low = *self.take(1)?.first()?;
                     let target = usize::from(length & 0b0011_1111) << 8 | usize::from(low);
                     // A pointer must lead to before the current part of the name, which rules out loops.
-                    if target >= before {
+                    if target >= part_start {
                         return None;
                     }
-                    after.get_or_insert(self.at);
-                    before = target;
+                    resume_at.get_or_insert(self.at);
+                    part_start = target;
                     self.at = target;
                 }
                 _ => return None,
             }
         }
         name.push(0);
-        if let Some(after) = after {
-            self.at = after;
+        if let Some(resume_at) = resume_at {
+            self.at = resume_at;
         }
         Some(name)
     }
@@ -313,16 +307,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_is_heard() {
-        assert_eq!(read(&question()), Some(Heard::Question));
-        let said = announcement();
-        assert_eq!(read(&said.to_bytes(false)), Some(Heard::Nodes(vec![said.clone()])));
-        assert_eq!(read(&said.to_bytes(true)), Some(Heard::Other), "a goodbye invites nobody");
-        let crowd = vec![said.addresses[0]; 50];
-        let bytes = Announcement { addresses: crowd.clone(), ..said.clone() }.to_bytes(false);
+    fn packets_round_trip() {
+        assert_eq!(read(&query()), Some(MdnsPacket::Query));
+        let sent = announcement();
+        assert_eq!(read(&sent.to_bytes(false)), Some(MdnsPacket::Nodes(vec![sent.clone()])));
+        assert_eq!(read(&sent.to_bytes(true)), Some(MdnsPacket::Other), "a goodbye invites nobody");
+        let many_addresses = vec![sent.addresses[0]; 50];
+        let bytes =
+            Announcement { addresses: many_addresses.clone(), ..sent.clone() }.to_bytes(false);
         assert!(bytes.len() < 1232, "{} bytes fit into any packet", bytes.len());
-        let heard = Announcement { addresses: crowd[..ADDRESSES_MAX].to_vec(), ..said };
-        assert_eq!(read(&bytes), Some(Heard::Nodes(vec![heard])));
+        let expected = Announcement { addresses: many_addresses[..ADDRESSES_MAX].to_vec(), ..sent };
+        assert_eq!(read(&bytes), Some(MdnsPacket::Nodes(vec![expected])));
     }
 
     #[test]
@@ -337,10 +332,10 @@ mod tests {
             for kind in [TYPE_A, TYPE_AAAA, TYPE_PTR, TYPE_SRV, TYPE_TXT, TYPE_ANY] {
                 let mut packet = [header(0, 1, 0, 0), name.clone()].concat();
                 put_u16(&mut packet, kind);
-                put_u16(&mut packet, CLASS);
+                put_u16(&mut packet, CLASS_IN);
                 let expected = match answered.contains(&kind) {
-                    true => Heard::Lookup(vec![announcement().node]),
-                    false => Heard::Other,
+                    true => MdnsPacket::Lookup(vec![announcement().node]),
+                    false => MdnsPacket::Other,
                 };
                 assert_eq!(read(&packet), Some(expected), "type {kind}");
             }
@@ -349,22 +344,22 @@ mod tests {
 
     /// Other programs use compression pointers and uppercase names, and put several questions in one packet.
     #[test]
-    fn pointers_and_big_letters_are_understood() {
+    fn compression_pointers_and_uppercase_names_are_parsed() {
         let mut packet = header(0, 2, 0, 0);
         packet.extend(name(&["_ipp", "_tcp", "LOCAL"]));
         packet.extend([0, 12, 0, 1]);
         let local = 12 + 5 + 5;
         packet.extend([text("_Quorumor"), text("_UDP")].concat());
         packet.extend([0xc0, local, 0, 12, 0x80, 1]);
-        assert_eq!(read(&packet), Some(Heard::Question));
+        assert_eq!(read(&packet), Some(MdnsPacket::Query));
         packet[15] = b'x';
-        assert_eq!(read(&packet), Some(Heard::Question), "the other question matters not");
+        assert_eq!(read(&packet), Some(MdnsPacket::Query), "the other question matters not");
     }
 
     /// Truncating a packet at any byte or flipping any bit causes no panic, and the result stays within the limits.
     /// Self-referencing, forward and circular pointers are rejected.
     #[test]
-    fn no_packet_does_harm() {
+    fn malformed_packets_are_rejected_or_bounded() {
         let good = announcement().to_bytes(false);
         for length in 0..good.len() {
             assert_eq!(read(&good[..length]), None, "cut at {length}");
@@ -372,7 +367,7 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            if let Some(Heard::Nodes(nodes)) = read(&bad) {
+            if let Some(MdnsPacket::Nodes(nodes)) = read(&bad) {
                 assert!(nodes.len() <= NODES_MAX);
                 assert!(nodes.iter().all(|node| node.addresses.len() <= ADDRESSES_MAX));
             }
@@ -382,10 +377,12 @@ mod tests {
             circle.extend([0xc0, target, 0xc0, 12, 0, 12, 0, 1]);
             assert_eq!(read(&circle), None, "pointer to {target}");
         }
-        let mut many = header(FLAGS_ANSWER, 0, 0, 65_535);
+        let mut many = header(FLAGS_AUTHORITATIVE_RESPONSE, 0, 0, 65_535);
         let one = announcement().to_bytes(false);
         (0..100).for_each(|_| many.extend(&one[12..]));
-        let Some(Heard::Nodes(nodes)) = read(&many) else { panic!("it is long, but well formed") };
+        let Some(MdnsPacket::Nodes(nodes)) = read(&many) else {
+            panic!("it is long, but well formed")
+        };
         assert_eq!(nodes.len(), NODES_MAX);
     }
 }

@@ -38,7 +38,7 @@ use serde::Serialize;
 
 use super::candidates::Source;
 use super::identity::Secret;
-use super::obstacle::Obstacle;
+use super::obstacle::LinkFailure;
 use super::socket::pause;
 use super::unlinked::OTHER_CLUSTERS_MAX;
 use super::{Net, NodeId};
@@ -46,20 +46,20 @@ use crate::lock::Mutex;
 use crate::system::advice::allow_lan;
 use crate::task;
 pub(super) use browse::browse;
-use message::{ADDRESSES_MAX, Announcement, Heard, PACKET_BYTES_MAX, Tag};
-use sockets::Via;
+use message::{ADDRESSES_MAX, Announcement, MdnsPacket, PACKET_BYTES_MAX, Tag};
+use sockets::IpFamily;
 pub use sockets::{Interface, interfaces};
-pub(crate) use sockets::{comes_back, is_lan_denied, lan_indexes};
+pub(crate) use sockets::{is_lan_denied, lan_indexes, receives_own_packet};
 
 /// How often the list of network interfaces is refreshed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const INTERFACE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between the first two queries. It doubles after each query.
-const QUESTION_INTERVAL_FIRST: Duration = Duration::from_secs(1);
+const QUERY_INTERVAL_INITIAL: Duration = Duration::from_secs(1);
 /// The maximum interval between queries while the node has no peer.
-const QUESTION_INTERVAL_ALONE: Duration = Duration::from_secs(10);
+const QUERY_INTERVAL_ALONE: Duration = Duration::from_secs(10);
 /// The maximum interval while the node has a peer. Members report each other's addresses, so these queries only heal
 /// long partitions. In a cluster of 100 nodes they cause at most 83 answers per second.
-const QUESTION_INTERVAL_MAX: Duration = Duration::from_secs(120);
+const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(120);
 /// How many of the first queries are accompanied by an unsolicited announcement, in case one is lost.
 const ANNOUNCEMENTS: u32 = 3;
 /// The range of an answer's random delay, so that not all nodes answer at once (RFC 6762, section 6).
@@ -121,39 +121,39 @@ struct State {
     state: DiscoveryState,
     /// One per secret; the node announces and accepts each.
     tags: Vec<Tag>,
-    left: bool,
+    is_stopped: bool,
     channels: Vec<Arc<Channel>>,
     interfaces: Vec<Interface>,
     found: HashMap<NodeId, Instant>,
-    strangers: u64,
+    foreign_announcements: u64,
     /// Nodes that announced another cluster's tag. They are not reported yet, since they may also announce one of ours.
     unreported: HashMap<NodeId, (SocketAddr, Instant)>,
-    trouble: Option<String>,
+    failure: Option<String>,
 }
 
 /// The mDNS socket for one interface and IP version.
 struct Channel {
     index: u32,
     name: String,
-    via: Via,
+    family: IpFamily,
     socket: Async<UdpSocket>,
     /// When this node last sent an announcement on this socket.
-    said: Mutex<Option<Instant>>,
+    last_announced: Mutex<Option<Instant>>,
     /// How many sends in a row have failed, and the last error.
     failures: Mutex<Option<(u32, io::Error)>>,
 }
 
 /// Schedules queries with exponential backoff.
-struct Questions {
+struct QuerySchedule {
     due: Instant,
     interval: Duration,
-    asked: u32,
+    queries_sent: u32,
     alone: bool,
 }
 
-impl Questions {
+impl QuerySchedule {
     fn new(now: Instant) -> Self {
-        Self { due: now, interval: QUESTION_INTERVAL_FIRST, asked: 0, alone: true }
+        Self { due: now, interval: QUERY_INTERVAL_INITIAL, queries_sent: 0, alone: true }
     }
 
     /// If a query is due, schedules the next one and returns the number of earlier queries. `alone` means that the node
@@ -163,42 +163,42 @@ impl Questions {
             *self = Self::new(now);
         }
         self.alone = alone;
-        let longest = if alone { QUESTION_INTERVAL_ALONE } else { QUESTION_INTERVAL_MAX };
+        let longest = if alone { QUERY_INTERVAL_ALONE } else { QUERY_INTERVAL_MAX };
         // A node that has just lost its last peer must not wait out the long interval.
         self.due = self.due.min(now + longest.mul_f64(1.25));
         if self.due > now {
             return None;
         }
-        let asked = self.asked;
-        self.asked = self.asked.saturating_add(1);
+        let queries_sent = self.queries_sent;
+        self.queries_sent = self.queries_sent.saturating_add(1);
         self.due = now + self.interval.min(longest).mul_f64(0.75 + fastrand::f64() / 2.0);
         self.interval = (self.interval * 2).min(longest);
-        Some(asked)
+        Some(queries_sent)
     }
 }
 
 /// Limits the number of packets read per second.
-struct Meter {
-    began: Instant,
+struct PacketRateLimiter {
+    window_start: Instant,
     packets: u32,
 }
 
-impl Meter {
+impl PacketRateLimiter {
     fn new(now: Instant) -> Self {
-        Self { began: now, packets: 0 }
+        Self { window_start: now, packets: 0 }
     }
 
     /// Counts a packet, and returns how long to wait before reading the next.
     fn count(&mut self, now: Instant) -> Duration {
         let second = Duration::from_secs(1);
-        if now >= self.began + second {
+        if now >= self.window_start + second {
             *self = Self::new(now);
         }
         self.packets += 1;
         if self.packets < PACKETS_PER_SECOND {
             return Duration::ZERO;
         }
-        self.began + second - now
+        self.window_start + second - now
     }
 }
 
@@ -207,35 +207,35 @@ impl Net {
     /// the one that the node was configured with. A second call has no effect.
     pub fn discover(&self, secret: &Secret) {
         let mut state = self.inner.discovery.0.lock();
-        if state.state != DiscoveryState::Off || state.left {
+        if state.state != DiscoveryState::Off || state.is_stopped {
             return;
         }
         state.state = DiscoveryState::On;
         state.tags.push(secret.discovery_tag(self.cluster()));
         drop(state);
-        task::spawn(self.unguarded().look_around());
+        task::spawn(self.unguarded().run_discovery());
     }
 
     /// Returns the state and counters of LAN discovery.
     pub fn discovery(&self) -> DiscoveryStatus {
         let now = self.now();
         let mut state = self.inner.discovery.0.lock();
-        state.found.retain(|_, heard| now.duration_since(*heard) < FOUND_LIFETIME);
+        state.found.retain(|_, last_seen| now.duration_since(*last_seen) < FOUND_LIFETIME);
         DiscoveryStatus {
             state: state.state,
             channels: state.channels.len(),
             candidates: self.inner.candidates.lock().hints(),
             found: state.found.len(),
-            strangers: state.strangers,
-            trouble: state.trouble.clone(),
+            strangers: state.foreign_announcements,
+            trouble: state.failure.clone(),
         }
     }
 
     /// Sends mDNS goodbye packets and stops announcing this node.
-    pub(super) fn say_goodbye(&self) {
+    pub(super) fn send_goodbye(&self) {
         let channels = {
             let mut state = self.inner.discovery.0.lock();
-            state.left = true;
+            state.is_stopped = true;
             std::mem::take(&mut state.channels)
         };
         for channel in channels {
@@ -244,173 +244,178 @@ impl Net {
     }
 
     /// Tracks the network interfaces and sends queries, until the node closes.
-    async fn look_around(self) {
-        let mut ears: Vec<(Arc<Channel>, JoinHandle<()>)> = Vec::new();
-        let mut questions = Questions::new(self.now());
+    async fn run_discovery(self) {
+        let mut receivers: Vec<(Arc<Channel>, JoinHandle<()>)> = Vec::new();
+        let mut schedule = QuerySchedule::new(self.now());
         while !self.is_closing() {
-            let seen = task::spawn_blocking(sockets::interfaces).await;
-            if self.follow(seen, &mut ears).await {
-                questions = Questions::new(self.now());
+            let current_interfaces = task::spawn_blocking(sockets::interfaces).await;
+            if self.sync_channels(current_interfaces, &mut receivers).await {
+                schedule = QuerySchedule::new(self.now());
             }
-            self.report_strangers();
+            self.report_foreign_nodes();
             let alone = self.links().is_empty();
-            if let Some(asked) = questions.next(self.now(), alone) {
-                for (channel, _) in &ears {
-                    channel.say(&message::question());
-                    if asked < ANNOUNCEMENTS {
+            if let Some(queries_sent) = schedule.next(self.now(), alone) {
+                for (channel, _) in &receivers {
+                    channel.send(&message::query());
+                    if queries_sent < ANNOUNCEMENTS {
                         self.announce(channel);
                     }
                 }
             }
-            let due = questions.due.saturating_duration_since(self.now());
-            self.pause(due.min(LOOK_INTERVAL)).await;
+            let due = schedule.due.saturating_duration_since(self.now());
+            self.pause(due.min(INTERFACE_POLL_INTERVAL)).await;
         }
-        self.say_goodbye();
-        for (_, ear) in ears {
-            ear.cancel().await;
+        self.send_goodbye();
+        for (_, receiver) in receivers {
+            receiver.cancel().await;
         }
     }
 
     /// Opens a socket with a receive task for each new interface, and closes those of removed interfaces. Returns
     /// whether a socket was opened or an address has changed.
-    async fn follow(
+    async fn sync_channels(
         &self,
-        seen: io::Result<Vec<Interface>>,
-        ears: &mut Vec<(Arc<Channel>, JoinHandle<()>)>,
+        current_interfaces: io::Result<Vec<Interface>>,
+        receivers: &mut Vec<(Arc<Channel>, JoinHandle<()>)>,
     ) -> bool {
-        let mut trouble = None;
-        let mut seen = seen.unwrap_or_else(|error| {
-            trouble = Some(format!("cannot list network interfaces: {error}"));
+        let mut failure = None;
+        let mut current_interfaces = current_interfaces.unwrap_or_else(|error| {
+            failure = Some(format!("cannot list network interfaces: {error}"));
             Vec::new()
         });
         let own = self.local_address().ip();
         if !own.is_unspecified() {
-            seen.retain(|interface| interface.addresses.contains(&own));
+            current_interfaces.retain(|interface| interface.addresses.contains(&own));
         }
-        let wanted: Vec<_> = seen
+        let wanted: Vec<_> = current_interfaces
             .iter()
-            .flat_map(|it| it.ways().into_iter().map(|via| (it.index, it.name.clone(), via)))
+            .flat_map(|it| {
+                it.families().into_iter().map(|family| (it.index, it.name.clone(), family))
+            })
             .collect();
         let mut kept = Vec::new();
-        for (channel, ear) in ears.drain(..) {
-            if wanted.iter().any(|(index, _, via)| (channel.index, channel.via) == (*index, *via)) {
-                kept.push((channel, ear));
+        for (channel, receiver) in receivers.drain(..) {
+            if wanted
+                .iter()
+                .any(|(index, _, family)| (channel.index, channel.family) == (*index, *family))
+            {
+                kept.push((channel, receiver));
             } else {
-                log::debug!("{} is gone ({:?})", channel.name, channel.via);
-                ear.cancel().await;
+                log::debug!("{} is gone ({:?})", channel.name, channel.family);
+                receiver.cancel().await;
             }
         }
-        *ears = kept;
-        let before = ears.len();
-        for (index, name, via) in wanted {
-            if ears.iter().any(|(it, _)| (it.index, it.via) == (index, via)) {
+        *receivers = kept;
+        let before = receivers.len();
+        for (index, name, family) in wanted {
+            if receivers.iter().any(|(it, _)| (it.index, it.family) == (index, family)) {
                 continue;
             }
-            let opened = sockets::open(index, via).and_then(Async::new);
+            let opened = sockets::open(index, family).and_then(Async::new);
             match opened {
                 Ok(socket) => {
-                    log::debug!("looking for peers on {name} ({via:?})");
-                    let said = Mutex::new(None);
+                    log::debug!("looking for peers on {name} ({family:?})");
+                    let last_announced = Mutex::new(None);
                     let channel = Arc::new(Channel {
                         index,
                         name,
-                        via,
+                        family,
                         socket,
-                        said,
+                        last_announced,
                         failures: Mutex::new(None),
                     });
-                    let ear = self.unguarded().listen_on(Arc::clone(&channel));
-                    ears.push((channel, task::spawn(ear)));
+                    let receiver = self.unguarded().listen_on(Arc::clone(&channel));
+                    receivers.push((channel, task::spawn(receiver)));
                 }
                 Err(error) => {
-                    trouble = Some(format!("{name}: {error}"));
+                    failure = Some(format!("{name}: {error}"));
                 }
             }
         }
-        let new = ears.len() > before;
-        if seen.is_empty() && trouble.is_none() {
-            trouble = Some("no network interface is up".to_owned());
+        let has_new_channel = receivers.len() > before;
+        if current_interfaces.is_empty() && failure.is_none() {
+            failure = Some("no network interface is up".to_owned());
         }
-        self.note(ears, seen, trouble) || new
+        self.update_discovery_state(receivers, current_interfaces, failure) || has_new_channel
     }
 
     /// Stores the current sockets and interfaces, and updates whether discovery is failing. Returns whether the
     /// interfaces or their addresses have changed.
-    fn note(
+    fn update_discovery_state(
         &self,
-        ears: &[(Arc<Channel>, JoinHandle<()>)],
-        seen: Vec<Interface>,
-        trouble: Option<String>,
+        receivers: &[(Arc<Channel>, JoinHandle<()>)],
+        current_interfaces: Vec<Interface>,
+        failure: Option<String>,
     ) -> bool {
-        let lans = lan_indexes(&seen);
+        let lans = lan_indexes(&current_interfaces);
         let mut state = self.inner.discovery.0.lock();
-        if state.left {
+        if state.is_stopped {
             return false;
         }
-        state.channels = ears.iter().map(|(channel, _)| Arc::clone(channel)).collect();
-        let renumbered = state.interfaces != seen;
-        state.interfaces = seen;
+        state.channels = receivers.iter().map(|(channel, _)| Arc::clone(channel)).collect();
+        let interfaces_changed = state.interfaces != current_interfaces;
+        state.interfaces = current_interfaces;
         // One working LAN is enough: every Mac has interfaces that refuse multicast.
         let on_lan = || state.channels.iter().filter(|it| lans.contains(&it.index));
-        let failing = on_lan().all(|it| it.trouble().is_some());
-        let trouble = on_lan().find_map(|it| it.trouble()).or(trouble);
-        let new = failing && state.state != DiscoveryState::Failing;
+        let failing = on_lan().all(|it| it.send_failure().is_some());
+        let failure = on_lan().find_map(|it| it.send_failure()).or(failure);
+        let started_failing = failing && state.state != DiscoveryState::Failing;
         state.state = if failing { DiscoveryState::Failing } else { DiscoveryState::On };
-        state.trouble = trouble.filter(|_| failing);
-        let why = state.trouble.clone().unwrap_or_default();
+        state.failure = failure.filter(|_| failing);
+        let reason = state.failure.clone().unwrap_or_default();
         drop(state);
-        if new {
+        if started_failing {
             log::warn!(
-                "cannot look for peers on the LAN: {why}; `quorumor doctor` says what to do, and \
+                "cannot look for peers on the LAN: {reason}; `quorumor doctor` says what to do, and \
                  --peer ADDR works without it"
             );
         }
-        renumbered
+        interfaces_changed
     }
 
     async fn listen_on(self, channel: Arc<Channel>) {
         let tags = self.inner.discovery.0.lock().tags.clone();
-        let mut meter = Meter::new(self.now());
+        let mut limiter = PacketRateLimiter::new(self.now());
         let mut buffer = [0; PACKET_BYTES_MAX];
         loop {
             match channel.socket.recv_from(&mut buffer).await {
                 Ok((length, from)) => match message::read(buffer.get(..length).unwrap_or_default())
                 {
-                    Some(Heard::Question) if channel.may_answer(self.now()) => {
+                    Some(MdnsPacket::Query) if channel.may_answer(self.now()) => {
                         pause(Duration::from_millis(fastrand::u64(ANSWER_DELAY_MS))).await;
                         self.announce(&channel);
                     }
                     // Only this node has these records, so the answer needs no random delay.
-                    Some(Heard::Lookup(nodes))
+                    Some(MdnsPacket::Lookup(nodes))
                         if nodes.contains(&self.node_id()) && channel.may_answer(self.now()) =>
                     {
                         self.announce(&channel);
                     }
-                    Some(Heard::Nodes(nodes)) => {
+                    Some(MdnsPacket::Nodes(nodes)) => {
                         let (ours, others): (Vec<_>, Vec<_>) =
                             nodes.into_iter().partition(|node| tags.contains(&node.tag));
                         for node in &others {
-                            self.note_stranger(node, from, channel.index);
+                            self.record_foreign_node(node, from, channel.index);
                         }
                         for node in &ours {
-                            self.take_in(node, from, channel.index);
+                            self.on_announcement(node, from, channel.index);
                         }
                     }
-                    Some(Heard::Question | Heard::Lookup(_) | Heard::Other) | None => {}
+                    Some(MdnsPacket::Query | MdnsPacket::Lookup(_) | MdnsPacket::Other) | None => {}
                 },
                 Err(error) => log::debug!("{}: {error}", channel.name),
             }
             // Errors count too, so that a persistent error does not cause a busy loop.
-            let rest = meter.count(self.now());
-            if !rest.is_zero() {
-                pause(rest).await;
+            let delay = limiter.count(self.now());
+            if !delay.is_zero() {
+                pause(delay).await;
             }
         }
     }
 
-    fn note_stranger(&self, node: &Announcement, from: SocketAddr, index: u32) {
+    fn record_foreign_node(&self, node: &Announcement, from: SocketAddr, index: u32) {
         let mut state = self.inner.discovery.0.lock();
-        state.strangers += 1;
+        state.foreign_announcements += 1;
         if let Some(address) = address_of(node, from, index, self.local_address())
             && state.unreported.len() < OTHER_CLUSTERS_MAX
         {
@@ -419,22 +424,24 @@ impl Net {
     }
 
     /// Reports the nodes that have announced none of our tags.
-    fn report_strangers(&self) {
+    fn report_foreign_nodes(&self) {
         let now = self.now();
         let mut state = self.inner.discovery.0.lock();
-        let mut due: Vec<_> =
-            state.unreported.extract_if(|_, (_, heard)| *heard + TAGS_APART_MAX <= now).collect();
-        due.retain(|(node, (_, heard))| {
-            state.found.get(node).is_none_or(|found| *found + TAGS_APART_MAX < *heard)
+        let mut due: Vec<_> = state
+            .unreported
+            .extract_if(|_, (_, last_seen)| *last_seen + TAGS_APART_MAX <= now)
+            .collect();
+        due.retain(|(node, (_, last_seen))| {
+            state.found.get(node).is_none_or(|found| *found + TAGS_APART_MAX < *last_seen)
         });
         drop(state);
         for (node, (address, _)) in due.into_iter().filter(|(node, _)| !self.is_linked(*node)) {
-            self.report(log::Level::Info, address, Some(node), &Obstacle::other_cluster());
+            self.report(log::Level::Info, address, Some(node), &LinkFailure::other_cluster());
         }
     }
 
     /// Handles an announcement with one of our tags: adds the node's addresses as dial candidates.
-    fn take_in(&self, node: &Announcement, from: SocketAddr, index: u32) {
+    fn on_announcement(&self, node: &Announcement, from: SocketAddr, index: u32) {
         if node.port == 0 {
             return;
         }
@@ -446,7 +453,7 @@ impl Net {
             let copy = address.filter(|it| !is_own(*it, local, &state.interfaces));
             drop(state);
             if let Some(copy) = copy {
-                self.consider(copy, Source::Heard(from.ip()));
+                self.add_candidate(copy, Source::Discovered(from.ip()));
             }
             return;
         }
@@ -457,9 +464,9 @@ impl Net {
         if self.link(node.node).is_some_and(|link| !link.path().can_be_beaten()) {
             return;
         }
-        let said = node.addresses.iter().filter(|it| is_of_a_lan(**it));
+        let advertised = node.addresses.iter().filter(|it| is_lan_address(**it));
         let sender = from.ip();
-        let others = said.copied().filter(|address| *address != sender);
+        let others = advertised.copied().filter(|address| *address != sender);
         for address in std::iter::once(sender).chain(others) {
             let fits = match self.local_address().ip() {
                 IpAddr::V4(_) => address.is_ipv4(),
@@ -467,23 +474,23 @@ impl Net {
             };
             if fits && !address.is_loopback() {
                 let address = scoped(address, node.port, index);
-                self.consider_node(node.node, address, Source::Heard(sender));
+                self.add_node_candidate(node.node, address, Source::Discovered(sender));
             }
         }
     }
 
     fn announce(&self, channel: &Channel) {
-        if self.inner.discovery.0.lock().left {
+        if self.inner.discovery.0.lock().is_stopped {
             return;
         }
-        *channel.said.lock() = Some(self.now());
+        *channel.last_announced.lock() = Some(self.now());
         self.send_records(channel, false);
     }
 
     fn send_records(&self, channel: &Channel, leaving: bool) {
         let tags = self.inner.discovery.0.lock().tags.clone();
         for tag in tags {
-            channel.say(&self.announcement(channel, tag).to_bytes(leaving));
+            channel.send(&self.announcement(channel, tag).to_bytes(leaving));
         }
     }
 
@@ -504,8 +511,8 @@ impl Net {
 
 impl Channel {
     /// Sends without blocking, and records any failure. A later query or announcement makes up for an unsent packet.
-    fn say(&self, packet: &[u8]) {
-        let sent = self.socket.get_ref().send_to(packet, sockets::group(self.index, self.via));
+    fn send(&self, packet: &[u8]) {
+        let sent = self.socket.get_ref().send_to(packet, sockets::group(self.index, self.family));
         if let Err(error) = &sent {
             log::debug!("cannot send mDNS on {}: {error}", self.name);
         }
@@ -515,7 +522,7 @@ impl Channel {
     }
 
     /// Returns an error message if sending has failed several times in a row.
-    fn trouble(&self) -> Option<String> {
+    fn send_failure(&self) -> Option<String> {
         /// An address that has just been assigned may be unusable for a moment.
         const FAILURES_MIN: u32 = 6;
         let failures = self.failures.lock();
@@ -524,7 +531,9 @@ impl Channel {
     }
 
     fn may_answer(&self, now: Instant) -> bool {
-        self.said.lock().is_none_or(|said| now.duration_since(said) >= ANSWER_INTERVAL)
+        self.last_announced
+            .lock()
+            .is_none_or(|last_announced| now.duration_since(last_announced) >= ANSWER_INTERVAL)
     }
 }
 
@@ -543,16 +552,15 @@ fn address_of(
     index: u32,
     local: SocketAddr,
 ) -> Option<SocketAddr> {
-    let usable =
-        node.addresses.iter().copied().filter(|ip| {
-            (local.is_ipv6() || ip.is_ipv4()) && (*ip == from.ip() || is_of_a_lan(*ip))
-        });
+    let usable = node.addresses.iter().copied().filter(|ip| {
+        (local.is_ipv6() || ip.is_ipv4()) && (*ip == from.ip() || is_lan_address(*ip))
+    });
     Some(scoped(usable.min_by_key(|ip| *ip != from.ip())?, node.port, index))
 }
 
 /// Whether an address is in a private, shared or link-local range. Only those are taken from records, so that a forged
 /// record cannot make this node dial the internet. On a LAN with public addresses, the packet's source address is used.
-fn is_of_a_lan(address: IpAddr) -> bool {
+fn is_lan_address(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(ip) => {
             let shared = ip.octets()[0] == 100 && ip.octets()[1] & 0b1100_0000 == 64;
@@ -619,40 +627,40 @@ mod tests {
                 port: 9,
                 addresses,
             };
-            net.take_in(&node, (IpAddr::V4((0xc0a8_0000 + number).into()), 5353).into(), 1);
+            net.on_announcement(&node, (IpAddr::V4((0xc0a8_0000 + number).into()), 5353).into(), 1);
         }
         let status = net.discovery();
         assert_eq!(status.found, FOUND_MAX);
         assert!(status.candidates <= 256, "{status:?}");
         let public = "8.8.8.8:9".parse().unwrap();
-        assert!(!net.inner.candidates.lock().knows(public));
+        assert!(!net.inner.candidates.lock().contains(public));
         async_std::task::block_on(net.close());
     }
 
     /// Queries back off, and restart at once when the last peer is lost.
     #[test]
-    fn questions_grow_rare() {
+    fn queries_back_off_until_the_last_peer_is_lost() {
         let mut now = Instant::now();
         let began = now;
-        let mut questions = Questions::new(now);
-        let mut asked = 0;
+        let mut schedule = QuerySchedule::new(now);
+        let mut queries_sent = 0;
         while now < began + Duration::from_secs(3600) {
-            asked += usize::from(questions.next(now, false).is_some());
+            queries_sent += usize::from(schedule.next(now, false).is_some());
             now += Duration::from_secs(1);
         }
-        assert!((20..60).contains(&asked), "{asked} in an hour");
-        assert_eq!(questions.next(now, true), Some(0));
-        assert_eq!(questions.next(now, true), None);
+        assert!((20..60).contains(&queries_sent), "{queries_sent} in an hour");
+        assert_eq!(schedule.next(now, true), Some(0));
+        assert_eq!(schedule.next(now, true), None);
     }
 
     #[test]
-    fn only_so_much_is_read_in_a_second() {
+    fn packet_reads_are_rate_limited() {
         let began = Instant::now();
-        let mut meter = Meter::new(began);
+        let mut limiter = PacketRateLimiter::new(began);
         for _ in 1..PACKETS_PER_SECOND {
-            assert_eq!(meter.count(began), Duration::ZERO);
+            assert_eq!(limiter.count(began), Duration::ZERO);
         }
-        assert_eq!(meter.count(began), Duration::from_secs(1));
-        assert_eq!(meter.count(began + Duration::from_secs(1)), Duration::ZERO);
+        assert_eq!(limiter.count(began), Duration::from_secs(1));
+        assert_eq!(limiter.count(began + Duration::from_secs(1)), Duration::ZERO);
     }
 }

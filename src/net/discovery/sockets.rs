@@ -20,15 +20,15 @@ const PORT: u16 = 5353;
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 /// The IP TTL, which lets a receiver check that a packet has passed no router (RFC 6762, section 11).
-const HOPS: u32 = 255;
+const MULTICAST_TTL: u32 = 255;
 /// The maximum number of interfaces in use. A machine with more, such as containers' virtual ones, uses those with the
 /// lowest indexes. Each takes up to two sockets.
 const INTERFACES_MAX: usize = 64;
 /// How long a probe waits for its own packet to loop back.
-const PROBE_MAX: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The name prefixes of tunnels, and of the bridges of containers and virtual machines.
-const VIRTUAL_NAMES: &str = "utun tun tap wg ppp ipsec tailscale zt awdl llw anpi bridge1 docker br- veth cni cali \
+const VIRTUAL_NAME_PREFIXES: &str = "utun tun tap wg ppp ipsec tailscale zt awdl llw anpi bridge1 docker br- veth cni cali \
     flannel podman lxc lxd incus virbr vmnet vboxnet vEthernet VMware VirtualBox";
 
 /// A network interface that is up, with its addresses.
@@ -44,7 +44,7 @@ pub struct Interface {
 
 /// A socket's IP version. IPv4 also needs the interface's address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Via {
+pub(super) enum IpFamily {
     V4(Ipv4Addr),
     V6,
 }
@@ -55,20 +55,20 @@ pub(super) enum Via {
 /// When the operating system fails to list them.
 pub fn interfaces() -> io::Result<Vec<Interface>> {
     let mut found: Vec<Interface> = Vec::new();
-    let mut cards = if_addrs::get_if_addrs()?;
-    cards.sort_by_key(|card| (card.index, card.ip()));
-    let loopbacks = Vec::from_iter(cards.iter().filter(|it| it.is_loopback()).map(|it| it.index));
-    for card in cards {
+    let mut entries = if_addrs::get_if_addrs()?;
+    entries.sort_by_key(|entry| (entry.index, entry.ip()));
+    let loopbacks = Vec::from_iter(entries.iter().filter(|it| it.is_loopback()).map(|it| it.index));
+    for entry in entries {
         // macOS has `fe80::1` on its loopback interface.
         let is_internal =
-            card.is_loopback() || card.is_link_local() && loopbacks.contains(&card.index);
-        let (Some(index), false, true) = (card.index, is_internal, card.is_oper_up()) else {
+            entry.is_loopback() || entry.is_link_local() && loopbacks.contains(&entry.index);
+        let (Some(index), false, true) = (entry.index, is_internal, entry.is_oper_up()) else {
             continue;
         };
         if let Some(last) = found.last_mut().filter(|last| last.index == index) {
-            last.addresses.push(card.ip());
+            last.addresses.push(entry.ip());
         } else if found.len() < INTERFACES_MAX {
-            found.push(Interface { index, addresses: vec![card.ip()], name: card.name });
+            found.push(Interface { index, addresses: vec![entry.ip()], name: entry.name });
         }
     }
     Ok(found)
@@ -77,75 +77,87 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
 /// Returns the indexes of the interfaces that most likely lead to the LAN. Multicast has to work only on those.
 ///
 /// Physical interfaces are preferred to virtual ones, and among equals those that have more than a link-local address.
-pub(crate) fn lan_indexes(cards: &[Interface]) -> Vec<u32> {
+pub(crate) fn lan_indexes(local_interfaces: &[Interface]) -> Vec<u32> {
     let all = if_addrs::get_if_addrs().unwrap_or_default();
-    let rank = |card: &Interface| {
+    let rank = |interface: &Interface| {
         let is_link_local = |address: &IpAddr| match address {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-        (card.is_virtual(&all), card.addresses.iter().all(is_link_local))
+        (interface.is_virtual(&all), interface.addresses.iter().all(is_link_local))
     };
-    let best = cards.iter().map(rank).min();
-    cards.iter().filter(|card| Some(rank(card)) == best).map(|card| card.index).collect()
+    let best = local_interfaces.iter().map(rank).min();
+    local_interfaces
+        .iter()
+        .filter(|interface| Some(rank(interface)) == best)
+        .map(|interface| interface.index)
+        .collect()
 }
 
 /// Whether the operating system denies LAN access to a node at `listen`: an mDNS query fails on every physical
 /// interface, and on at least one with a denial. Virtual interfaces are ignored, since every Mac has some that refuse
 /// multicast.
 pub(crate) fn is_lan_denied(listen: SocketAddr) -> bool {
-    let (all, mut cards) =
+    let (all, mut local_interfaces) =
         (if_addrs::get_if_addrs().unwrap_or_default(), interfaces().unwrap_or_default());
-    cards.retain(|card| listen.ip().is_unspecified() || card.addresses.contains(&listen.ip()));
-    let ask = |index, via| open(index, via)?.send_to(&message::question(), group(index, via));
-    let lans = lan_indexes(&cards);
-    let real = cards.iter().filter(|card| lans.contains(&card.index) && !card.is_virtual(&all));
-    let sent = Vec::from_iter(
-        real.flat_map(|card| card.ways().into_iter().map(|via| ask(card.index, via))),
-    );
+    local_interfaces.retain(|interface| {
+        listen.ip().is_unspecified() || interface.addresses.contains(&listen.ip())
+    });
+    let send_query =
+        |index, family| open(index, family)?.send_to(&message::query(), group(index, family));
+    let lans = lan_indexes(&local_interfaces);
+    let real = local_interfaces
+        .iter()
+        .filter(|interface| lans.contains(&interface.index) && !interface.is_virtual(&all));
+    let sent = Vec::from_iter(real.flat_map(|interface| {
+        interface.families().into_iter().map(|family| send_query(interface.index, family))
+    }));
     sent.iter().all(Result::is_err) && sent.iter().any(|it| it.as_ref().is_err_and(is_denial))
 }
 
 impl Interface {
     /// Whether it is a tunnel, a bridge for guests, or a loopback interface with a further address, as in WSL.
     fn is_virtual(&self, all: &[if_addrs::Interface]) -> bool {
-        VIRTUAL_NAMES.split(' ').any(|it| self.name.starts_with(it))
+        VIRTUAL_NAME_PREFIXES.split(' ').any(|it| self.name.starts_with(it))
             || all
                 .iter()
                 .any(|it| it.index == Some(self.index) && (it.is_p2p() || it.is_loopback()))
     }
 
     /// Returns the IP versions for which the interface has an address.
-    pub(super) fn ways(&self) -> Vec<Via> {
+    pub(super) fn families(&self) -> Vec<IpFamily> {
         let v4 = self.addresses.iter().find_map(|address| match address {
-            IpAddr::V4(ip) => Some(Via::V4(*ip)),
+            IpAddr::V4(ip) => Some(IpFamily::V4(*ip)),
             IpAddr::V6(_) => None,
         });
-        let v6 = self.addresses.iter().any(IpAddr::is_ipv6).then_some(Via::V6);
+        let v6 = self.addresses.iter().any(IpAddr::is_ipv6).then_some(IpFamily::V6);
         v4.into_iter().chain(v6).collect()
     }
 
     /// Tests multicast on this interface by sending a query and waiting for it to loop back. Returns one result per IP
     /// version, which is `Ok(false)` if nothing came back within 1 s.
     pub fn probe(&self) -> Vec<(&'static str, io::Result<bool>)> {
-        let name = |via| if matches!(via, Via::V6) { "IPv6" } else { "IPv4" };
-        self.ways().into_iter().map(|via| (name(via), self.probe_via(via))).collect()
+        let name = |family| if matches!(family, IpFamily::V6) { "IPv6" } else { "IPv4" };
+        self.families()
+            .into_iter()
+            .map(|family| (name(family), self.probe_family(family)))
+            .collect()
     }
 
-    fn probe_via(&self, via: Via) -> io::Result<bool> {
-        let socket = open(self.index, via)?;
-        let mut question = message::question();
+    fn probe_family(&self, family: IpFamily) -> io::Result<bool> {
+        let socket = open(self.index, family)?;
+        let mut query = message::query();
         // A random nonzero query id makes the packet recognizable, since nodes always send id 0.
-        question.splice(..2, fastrand::u16(1..).to_be_bytes());
+        query.splice(..2, fastrand::u16(1..).to_be_bytes());
         socket.set_nonblocking(false)?;
-        socket.send_to(&question, group(self.index, via))?;
-        comes_back(&socket, &question)
+        socket.send_to(&query, group(self.index, family))?;
+        receives_own_packet(&socket, &query)
     }
 }
 
 /// Whether a blocking socket receives a packet that it has `sent` to itself.
-pub(crate) fn comes_back(socket: &UdpSocket, sent: &[u8]) -> io::Result<bool> {
-    let deadline = Instant::now() + PROBE_MAX;
+pub(crate) fn receives_own_packet(socket: &UdpSocket, sent: &[u8]) -> io::Result<bool> {
+    let deadline = Instant::now() + PROBE_TIMEOUT;
     let mut buffer = [0; message::PACKET_BYTES_MAX];
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -164,35 +176,35 @@ pub(crate) fn comes_back(socket: &UdpSocket, sent: &[u8]) -> io::Result<bool> {
 }
 
 /// Returns the address of the mDNS multicast group on an interface.
-pub(super) fn group(index: u32, via: Via) -> SocketAddr {
-    match via {
-        Via::V4(_) => (GROUP_V4, PORT).into(),
-        Via::V6 => SocketAddrV6::new(GROUP_V6, PORT, 0, index).into(),
+pub(super) fn group(index: u32, family: IpFamily) -> SocketAddr {
+    match family {
+        IpFamily::V4(_) => (GROUP_V4, PORT).into(),
+        IpFamily::V6 => SocketAddrV6::new(GROUP_V6, PORT, 0, index).into(),
     }
 }
 
 /// Opens a non-blocking mDNS socket that sends and receives on one interface.
-pub(super) fn open(index: u32, via: Via) -> io::Result<UdpSocket> {
-    let domain = if matches!(via, Via::V6) { Domain::IPV6 } else { Domain::IPV4 };
+pub(super) fn open(index: u32, family: IpFamily) -> io::Result<UdpSocket> {
+    let domain = if matches!(family, IpFamily::V6) { Domain::IPV6 } else { Domain::IPV4 };
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
-    if via == Via::V6 {
+    if family == IpFamily::V6 {
         socket.set_only_v6(true)?;
     }
     // Microsoft recommends joining after the bind.
-    crate::system::bind_to_group(&socket, group(index, via), index)?;
-    match via {
-        Via::V4(address) => {
+    crate::system::bind_to_group(&socket, group(index, family), index)?;
+    match family {
+        IpFamily::V4(address) => {
             socket.join_multicast_v4(&GROUP_V4, &address)?;
             socket.set_multicast_if_v4(&address)?;
-            socket.set_multicast_ttl_v4(HOPS)?;
+            socket.set_multicast_ttl_v4(MULTICAST_TTL)?;
             // Two nodes of one machine should find each other as well.
             socket.set_multicast_loop_v4(true)?;
         }
-        Via::V6 => {
+        IpFamily::V6 => {
             socket.join_multicast_v6(&GROUP_V6, index)?;
             socket.set_multicast_if_v6(index)?;
-            socket.set_multicast_hops_v6(HOPS)?;
+            socket.set_multicast_hops_v6(MULTICAST_TTL)?;
             socket.set_multicast_loop_v6(true)?;
         }
     }

@@ -96,7 +96,7 @@ impl DelayQueue {
         let Some(first) = self.packets.first_entry() else { return Poll::Pending };
         let (due, _) = *first.key();
         let alarm = self.alarm.get_or_insert_with(|| Alarm::new(due));
-        alarm.move_to(due);
+        alarm.set_deadline(due);
         ready!(Pin::new(alarm).poll(cx));
         let packet = first.remove();
         self.bytes -= packet.memory_bytes();

@@ -14,16 +14,16 @@ pub(crate) struct Code(u64);
 
 impl Code {
     pub(crate) fn generate() -> Result<Self, getrandom::Error> {
-        Ok(Self::checked(getrandom::u64()? % 10_000_000_000))
+        Ok(Self::with_check_digits(getrandom::u64()? % 10_000_000_000))
     }
 
     /// Creates a code from its first 10 digits by appending the check digits.
-    pub(super) fn checked(digits: u64) -> Self {
+    pub(super) fn with_check_digits(digits: u64) -> Self {
         Self(digits * 100 + 98 - digits * 100 % 97)
     }
 
     /// Returns the public part: the first 4 digits.
-    pub(super) fn name(self) -> [u8; 2] {
+    pub(super) fn public_part(self) -> [u8; 2] {
         ((self.0 / 100_000_000) as u16).to_be_bytes()
     }
 }
@@ -70,8 +70,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_code_is_read_as_typed_and_one_slip_is_noticed(digits in 0..10_000_000_000_u64, at in 0..11_usize, by in 1..10_u8) {
-            let code = Code::checked(digits);
+        fn parsing_ignores_separators_and_detects_single_typos(digits in 0..10_000_000_000_u64, at in 0..11_usize, by in 1..10_u8) {
+            let code = Code::with_check_digits(digits);
             for separator in ["-", "", " ", "\u{2013}"] {
                 prop_assert_eq!(format!(" {code}\r\n").replace('-', separator).parse(), Ok(code));
             }

@@ -6,13 +6,13 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
-use super::CONNECT_TIME;
-use crate::net::Obstacle;
+use super::CONNECT_TIMEOUT;
+use crate::net::LinkFailure;
 use crate::system::advice::{DENIED, PERMIT, is_denial};
 
 /// The failure at one address. Variants are ordered from the most informative to the least.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Miss {
+pub(crate) enum InviterFailure {
     OtherCode,
     Interrupted,
     /// This machine refuses to send there.
@@ -20,31 +20,31 @@ pub(crate) enum Miss {
     /// The remote end closed the connection. An inviter of 0.8.0 or earlier also does this if it has another code.
     HungUp,
     OtherProgram,
-    Closed,
-    Silent,
+    ConnectionRefused,
+    TimedOut,
     Unreachable(String),
     OwnAddress,
 }
 
 /// The last result at each address that was tried.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Misses(pub(crate) BTreeMap<SocketAddr, Miss>);
+pub(crate) struct InviterFailures(pub(crate) BTreeMap<SocketAddr, InviterFailure>);
 
-impl Miss {
-    pub(super) fn of_connect(error: &io::Error, mut address: SocketAddr) -> Self {
+impl InviterFailure {
+    pub(super) fn from_connect_error(error: &io::Error, mut address: SocketAddr) -> Self {
         if is_denied(error, address) {
             return Self::Denied;
         }
         address.set_port(0);
         match error.kind() {
             ErrorKind::ConnectionRefused if UdpSocket::bind(address).is_ok() => Self::OwnAddress,
-            ErrorKind::ConnectionRefused => Self::Closed,
-            ErrorKind::TimedOut => Self::Silent,
+            ErrorKind::ConnectionRefused => Self::ConnectionRefused,
+            ErrorKind::TimedOut => Self::TimedOut,
             _ => Self::Unreachable(error.to_string()),
         }
     }
 
-    pub(super) fn of_exchange(error: &io::Error, address: SocketAddr) -> Self {
+    pub(super) fn from_exchange_error(error: &io::Error, address: SocketAddr) -> Self {
         match error.kind() {
             _ if is_denied(error, address) => Self::Denied,
             ErrorKind::InvalidData | ErrorKind::TimedOut => Self::OtherProgram,
@@ -53,47 +53,51 @@ impl Miss {
     }
 
     /// Whether an inviter has answered.
-    pub(crate) fn is_of_inviter(&self) -> bool {
+    pub(crate) fn reached_inviter(&self) -> bool {
         matches!(self, Self::OtherCode | Self::Interrupted)
     }
 }
 
-impl Misses {
+impl InviterFailures {
     /// Formats the likeliest cause with one suggested action, and then a line for each kind of failure. `invite` and
     /// `peer` are the caller's names for the command that invites and for the option that sets a peer's address.
     pub(crate) fn explain(&self, invite: &str, peer: &str) -> String {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for (address, miss) in &self.0 {
-            groups.entry(miss).or_default().push(*address);
+        for (address, failure) in &self.0 {
+            groups.entry(failure).or_default().push(*address);
         }
-        let is_blocked = |miss: &Miss| matches!(miss, Miss::Silent | Miss::Unreachable(_));
+        let is_blocked = |failure: &InviterFailure| {
+            matches!(failure, InviterFailure::TimedOut | InviterFailure::Unreachable(_))
+        };
         let blocked_port =
-            self.0.iter().find(|(_, miss)| is_blocked(miss)).map(|(it, _)| it.port());
+            self.0.iter().find(|(_, failure)| is_blocked(failure)).map(|(it, _)| it.port());
         let likeliest = self.0.values().min();
-        let ended =
+        let expired_advice =
             format!("the code is probably used up or has expired. Run {invite} on a member");
-        let name_one = format!("Run {invite} on a member, and name its address with {peer}");
-        let lead = match (likeliest, blocked_port) {
-            (None, _) => format!("no member was found. {name_one}"),
-            (Some(Miss::Denied), _) => format!("{DENIED}. To fix: {PERMIT}"),
-            (Some(Miss::HungUp | Miss::OtherProgram), _) => {
-                format!("another program has that port. {name_one}")
+        let peer_advice = format!("Run {invite} on a member, and name its address with {peer}");
+        let summary = match (likeliest, blocked_port) {
+            (None, _) => format!("no member was found. {peer_advice}"),
+            (Some(InviterFailure::Denied), _) => format!("{DENIED}. To fix: {PERMIT}"),
+            (Some(InviterFailure::HungUp | InviterFailure::OtherProgram), _) => {
+                format!("another program has that port. {peer_advice}")
             }
-            (Some(Miss::Silent | Miss::Unreachable(_)), Some(port)) => {
+            (Some(InviterFailure::TimedOut | InviterFailure::Unreachable(_)), Some(port)) => {
                 format!(
                     "a firewall or a wrong address is in the way. Open TCP port {port} on the member that invites"
                 )
             }
             // The member that refused the connection may not be the inviter.
-            (Some(Miss::Closed), Some(port)) => {
-                format!("{ended}; if one still shows this code, open TCP port {port} there")
+            (Some(InviterFailure::ConnectionRefused), Some(port)) => {
+                format!(
+                    "{expired_advice}; if one still shows this code, open TCP port {port} there"
+                )
             }
-            _ => format!("{ended} for a new one"),
+            _ => format!("{expired_advice} for a new one"),
         };
-        let mut text = format!("found no invitation: {lead}.");
-        for (miss, addresses) in groups {
+        let mut text = format!("found no invitation: {summary}.");
+        for (failure, addresses) in groups {
             let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string));
-            text += &format!("\n  TCP {}: {miss}", addresses.join(", "));
+            text += &format!("\n  TCP {}: {failure}", addresses.join(", "));
         }
         if likeliest.is_none_or(is_blocked) {
             text += "\nA member in WSL or a virtual machine needs mirrored or bridged networking.";
@@ -102,7 +106,7 @@ impl Misses {
     }
 }
 
-impl fmt::Display for Miss {
+impl fmt::Display for InviterFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::OtherCode => "the inviter there has another code; use the one that it shows now",
@@ -110,9 +114,9 @@ impl fmt::Display for Miss {
             Self::Denied => "no packet could be sent",
             Self::HungUp => "connected, but it hung up; it is another program, or an older inviter with another code",
             Self::OtherProgram => "connected, but no inviter answered; name the member's peer port, 7400 by default",
-            Self::Closed => "connection refused; a member listens on its peer port, 7400 by default, only while it invites",
-            Self::Silent => {
-                return write!(f, "no answer in {} s; the address is wrong, the machine is off, or a firewall or NAT is in the way", CONNECT_TIME.as_secs());
+            Self::ConnectionRefused => "connection refused; a member listens on its peer port, 7400 by default, only while it invites",
+            Self::TimedOut => {
+                return write!(f, "no answer in {} s; the address is wrong, the machine is off, or a firewall or NAT is in the way", CONNECT_TIMEOUT.as_secs());
             }
             Self::Unreachable(error) => return write!(f, "{error}; check the address, the network and the firewalls"),
             Self::OwnAddress => "that is this machine, where no invitation is open",
@@ -123,7 +127,7 @@ impl fmt::Display for Miss {
 /// Whether this machine refuses to send to `address`. TCP reports a missing host with the same error, so a test
 /// datagram decides.
 fn is_denied(error: &io::Error, address: SocketAddr) -> bool {
-    is_denial(error) && Obstacle::denial(Ipv4Addr::UNSPECIFIED.into(), address).is_some()
+    is_denial(error) && LinkFailure::denial(Ipv4Addr::UNSPECIFIED.into(), address).is_some()
 }
 
 #[cfg(test)]
@@ -132,24 +136,31 @@ mod tests {
 
     #[test]
     fn the_first_line_has_the_likeliest_cause_and_one_action() {
-        let unreachable = Miss::Unreachable("no route".to_owned());
-        for (misses, action) in [
+        let unreachable = InviterFailure::Unreachable("no route".to_owned());
+        for (failures, action) in [
             (vec![], "with PEER"),
-            (vec![Miss::Closed], "expired. Run INVITE"),
-            (vec![Miss::OwnAddress], "expired. Run INVITE"),
-            (vec![Miss::Silent, Miss::Interrupted], "expired. Run INVITE"),
-            (vec![Miss::OwnAddress, Miss::Silent], "Open TCP port 7401"),
-            (vec![Miss::OwnAddress, Miss::Denied], "Local Network"),
+            (vec![InviterFailure::ConnectionRefused], "expired. Run INVITE"),
+            (vec![InviterFailure::OwnAddress], "expired. Run INVITE"),
+            (vec![InviterFailure::TimedOut, InviterFailure::Interrupted], "expired. Run INVITE"),
+            (vec![InviterFailure::OwnAddress, InviterFailure::TimedOut], "Open TCP port 7401"),
+            (vec![InviterFailure::OwnAddress, InviterFailure::Denied], "Local Network"),
             (vec![unreachable], "Open TCP port 7400"),
-            (vec![Miss::Closed, Miss::Closed, Miss::Silent], "open TCP port 7402"),
-            (vec![Miss::Closed, Miss::OtherProgram], "with PEER"),
+            (
+                vec![
+                    InviterFailure::ConnectionRefused,
+                    InviterFailure::ConnectionRefused,
+                    InviterFailure::TimedOut,
+                ],
+                "open TCP port 7402",
+            ),
+            (vec![InviterFailure::ConnectionRefused, InviterFailure::OtherProgram], "with PEER"),
         ] {
             let addresses = (7400..).map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
-            let misses = Misses(addresses.zip(misses).collect());
-            let text = misses.explain("INVITE", "PEER");
+            let failures = InviterFailures(addresses.zip(failures).collect());
+            let text = failures.explain("INVITE", "PEER");
             let (first, rest) = text.split_once('\n').unwrap();
             assert!(first.contains(action) && !first.contains("10.0.0.1"), "{text}");
-            assert!(misses.0.keys().all(|it| rest.contains(&it.to_string())), "{text}");
+            assert!(failures.0.keys().all(|it| rest.contains(&it.to_string())), "{text}");
         }
     }
 }

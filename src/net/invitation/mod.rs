@@ -36,7 +36,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use spake2::{Ed25519Group, Identity, Password, Spake2};
 
 pub(crate) use code::Code;
-pub(crate) use miss::{Miss, Misses};
+pub(crate) use miss::{InviterFailure, InviterFailures};
 
 use super::socket::pause;
 use crate::system::Deadline;
@@ -58,10 +58,10 @@ const CONNECTIONS_MAX: usize = 64;
 const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// How long a guest waits for a connection, and then for message 2.
-const CONNECT_TIME: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The timeout of an exchange. It includes the time in which the guest waits for its other addresses.
-const EXCHANGE_TIME: Duration = Duration::from_secs(10);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause after a failed `accept`, such as with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -89,21 +89,21 @@ pub(crate) struct Invitation {
 
 /// Why an invitation has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
+pub(crate) enum InvitationEnd {
     UsedUp,
     /// [`GUESSES_MAX`] codes were wrong.
-    Guessed,
+    TooManyGuesses,
     Expired,
 }
 
 /// A verified join attempt: the guest's name (`None` if its code was wrong) and its address.
-pub(crate) type Visit = (Option<String>, SocketAddr);
+pub(crate) type JoinAttempt = (Option<String>, SocketAddr);
 
 /// Why a guest failed to redeem its code.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Refused {
+pub(crate) enum RedeemError {
     /// No address has an invitation with the code's public part.
-    NoInviter(Misses),
+    NoInviter(InviterFailures),
     WrongCode,
 }
 
@@ -117,60 +117,62 @@ impl Invitation {
         Ok(Self { listener, code, deadline: Deadline::after(lifetime) })
     }
 
-    /// Sends `terms` to each guest with the right code, until `machines` guests are admitted or the invitation ends
+    /// Sends `payload` to each guest with the right code, until `machines` guests are admitted or the invitation ends
     /// otherwise. Calls `report` for each verified attempt.
     pub(crate) async fn serve(
         self,
-        terms: &[u8],
+        payload: &[u8],
         machines: usize,
-        mut report: impl FnMut(Visit),
-    ) -> End {
+        mut report: impl FnMut(JoinAttempt),
+    ) -> InvitationEnd {
         let (sender, proofs) = channel::bounded(CONNECTIONS_MAX);
-        let judge = async {
+        let verify = async {
             let (mut admitted, mut wrong) = (0, 0);
             while admitted < machines
                 && wrong < GUESSES_MAX
                 && let Ok((mut session, proof)) = proofs.recv().await
             {
                 if self.deadline.has_passed() {
-                    return End::Expired;
+                    return InvitationEnd::Expired;
                 }
                 let name = Session::open(&session, Side::Guest, proof);
                 let reply =
-                    if name.is_some() { session.seal(Side::Inviter, terms) } else { Vec::new() };
+                    if name.is_some() { session.seal(Side::Inviter, payload) } else { Vec::new() };
                 *(if name.is_some() { &mut admitted } else { &mut wrong }) += 1;
                 // The attempt counts even if sending fails, because the guest may have read the reply.
-                let _ = timeout(EXCHANGE_TIME, send(&mut session.stream, &reply)).await;
+                let _ = timeout(EXCHANGE_TIMEOUT, send(&mut session.stream, &reply)).await;
                 report((
                     name.map(|name| String::from_utf8_lossy(&name).into_owned()),
                     session.address,
                 ));
             }
-            if admitted == machines { End::UsedUp } else { End::Guessed }
+            if admitted == machines { InvitationEnd::UsedUp } else { InvitationEnd::TooManyGuesses }
         };
         let expiry = async {
             future::or(self.deadline.wait(), self.accept(sender.clone())).await;
-            End::Expired
+            InvitationEnd::Expired
         };
-        future::or(judge, expiry).await
+        future::or(verify, expiry).await
     }
 
     /// Accepts guests, and forwards each one's message 3 to `proofs`. Never completes.
     async fn accept(&self, proofs: Sender<(Session, Vec<u8>)>) {
-        let (id, places) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        let (id, permits) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         loop {
-            let place = places.acquire_arc().await;
+            let permit = permits.acquire_arc().await;
             let Ok((stream, address)) = self.listener.accept().await else {
                 pause(ACCEPT_PAUSE).await;
                 continue;
             };
             let (code, proofs) = (self.code, proofs.clone());
             task::spawn(async move {
-                if let Ok(proof) = timeout(EXCHANGE_TIME, answer(stream, address, code, id)).await {
+                if let Ok(proof) =
+                    timeout(EXCHANGE_TIMEOUT, answer(stream, address, code, id)).await
+                {
                     // The invitation may have ended.
                     let _ = proofs.send(proof).await;
                 }
-                drop(place);
+                drop(permit);
             });
         }
     }
@@ -181,14 +183,14 @@ pub(crate) async fn redeem(
     code: Code,
     name: &str,
     addresses: &[SocketAddr],
-) -> Result<(SocketAddr, Vec<u8>), Refused> {
+) -> Result<(SocketAddr, Vec<u8>), RedeemError> {
     let spawn = |address: &SocketAddr| (*address, task::spawn(handshake(*address, code)));
     // Keyed by id, since an inviter may have several addresses.
-    let (mut inviters, mut misses) = (BTreeMap::new(), Misses::default());
+    let (mut inviters, mut failures) = (BTreeMap::new(), InviterFailures::default());
     for (address, handshake) in addresses.iter().map(spawn).collect::<Vec<_>>() {
         match handshake.await {
             Ok((id, session)) => _ = inviters.entry(id).or_insert(session),
-            Err(miss) => _ = misses.0.insert(address, miss),
+            Err(failure) => _ = failures.0.insert(address, failure),
         }
     }
     let mut is_wrong = false;
@@ -198,14 +200,16 @@ pub(crate) async fn redeem(
             send(&mut session.stream, &proof).await?;
             receive(&mut session.stream).await
         };
-        match timeout(EXCHANGE_TIME, exchange).await.map(|reply| session.open(Side::Inviter, reply))
+        match timeout(EXCHANGE_TIMEOUT, exchange)
+            .await
+            .map(|reply| session.open(Side::Inviter, reply))
         {
-            Ok(Some(terms)) => return Ok((session.address, terms)),
+            Ok(Some(payload)) => return Ok((session.address, payload)),
             Ok(None) => is_wrong = true,
-            Err(_) => _ = misses.0.insert(session.address, Miss::Interrupted),
+            Err(_) => _ = failures.0.insert(session.address, InviterFailure::Interrupted),
         }
     }
-    Err(if is_wrong { Refused::WrongCode } else { Refused::NoInviter(misses) })
+    Err(if is_wrong { RedeemError::WrongCode } else { RedeemError::NoInviter(failures) })
 }
 
 /// Returns the addresses of all nodes, of any cluster, that a node at `listen` would discover on the LAN.
@@ -216,21 +220,22 @@ pub(crate) async fn browse(mut listen: SocketAddr) -> Vec<SocketAddr> {
 }
 
 /// The guest's part of messages 1 and 2. Returns the inviter's id.
-async fn handshake(address: SocketAddr, code: Code) -> Result<([u8; 8], Session), Miss> {
-    let connected = timeout(CONNECT_TIME, TcpStream::connect(address)).await;
-    let mut stream = connected.map_err(|error| Miss::of_connect(&error, address))?;
+async fn handshake(address: SocketAddr, code: Code) -> Result<([u8; 8], Session), InviterFailure> {
+    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    let mut stream =
+        connected.map_err(|error| InviterFailure::from_connect_error(&error, address))?;
     let (exchange, own) = start(Side::Guest, code);
-    let reply = timeout(CONNECT_TIME, async {
-        send(&mut stream, &[MAGIC, &code.name(), &own].concat()).await?;
+    let reply = timeout(CONNECT_TIMEOUT, async {
+        send(&mut stream, &[MAGIC, &code.public_part(), &own].concat()).await?;
         receive(&mut stream).await
     });
-    let missed = |error| Miss::of_exchange(&error, address);
-    let reply = reply.await.map_err(missed)?;
+    let to_failure = |error| InviterFailure::from_exchange_error(&error, address);
+    let reply = reply.await.map_err(to_failure)?;
     if reply.is_empty() {
-        return Err(Miss::OtherCode);
+        return Err(InviterFailure::OtherCode);
     }
-    let (id, theirs) = reply.split_first_chunk().ok_or(Miss::OtherProgram)?;
-    Ok((*id, Session::new(stream, address, exchange, theirs).map_err(missed)?))
+    let (id, theirs) = reply.split_first_chunk().ok_or(InviterFailure::OtherProgram)?;
+    Ok((*id, Session::new(stream, address, exchange, theirs).map_err(to_failure)?))
 }
 
 /// The inviter's part of messages 1 to 3.
@@ -242,7 +247,7 @@ async fn answer(
 ) -> io::Result<(Session, Vec<u8>)> {
     let hello = receive(&mut stream).await?;
     let rest = hello.strip_prefix(MAGIC).ok_or(ErrorKind::InvalidData)?;
-    let Some(theirs) = rest.strip_prefix(&code.name()) else {
+    let Some(theirs) = rest.strip_prefix(&code.public_part()) else {
         send(&mut stream, &[]).await?;
         return Err(ErrorKind::InvalidData.into());
     };

@@ -158,7 +158,8 @@ fn node_config(
     config.peers = earlier.iter().map(Node::address).collect();
     config.emulation = options.profile.clone().map(|profile| {
         let first = earlier.first().and_then(|node| node.config().emulation.as_ref());
-        let emulation = Emulation::new(profile, earlier.len(), fastrand::u64(..)).beside(first);
+        let emulation =
+            Emulation::new(profile, earlier.len(), fastrand::u64(..)).sharing_medium_with(first);
         config.peers.iter().enumerate().for_each(|(at, peer)| emulation.place(*peer, at));
         emulation
     });

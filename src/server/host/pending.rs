@@ -84,7 +84,7 @@ impl Pending {
         let taker = self.takers.read().get(place as usize).and_then(|it| it.answers.upgrade());
         if let Some(taker) = taker {
             (taker.take)(token, outcome);
-            Cork::wake_afterwards(&taker.waker);
+            Cork::defer_wake(&taker.waker);
         }
     }
 

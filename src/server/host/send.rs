@@ -39,7 +39,7 @@ impl Host {
     /// Registers a new link with `Transfers`.
     pub(in crate::server) fn note_link(&self, net: &Net, peer: NodeId, round_trip: Duration) {
         let level = net.level(peer).unwrap_or_default();
-        let is_direct = net.joins_ports(peer);
+        let is_direct = net.is_direct_network_link(peer);
         self.transfers.link_up(peer, LinkFacts { round_trip, level, is_direct });
     }
 

@@ -37,7 +37,7 @@ impl Replica {
             self.host.require_level(shard.wire_level());
             // Mark the node as non-empty before any client or peer learns of its first write.
             if let Some(net) = self.host.net.get() {
-                net.note_data(|| has_data(shard));
+                net.record_has_data(|| has_data(shard));
             }
         }
         if self.recorder.is_on() {

@@ -77,7 +77,7 @@ pub(super) async fn keep_transfers(replica: Weak<Replica>) {
             && let Some(net) = host.net.get()
         {
             host.send_packets(host.transfers.read_links(host.now(), &net.take_readings()));
-            net.note_round_trips(|peer| host.transfers.round_trip(peer));
+            net.record_round_trips(|peer| host.transfers.round_trip(peer));
             host.send_packets(host.transfers.tick(host.now()));
         }
     }
