@@ -1,7 +1,7 @@
 //! Decides which path a task takes, and whether it may start while its connection has other tasks in flight.
 //!
 //! The rule: a shard executes one connection's commands in the order sent. The Redis listener, `Db`, a replica's agent
-//! and the simulator all call [`path`], and those with connections also call [`UnderWay::admit`]. The only decision
+//! and the simulator all call [`path`], and those with connections also call [`InFlightTasks::admit`]. The only decision
 //! made elsewhere is a voter's choice between the log and a quorum query (`strong::requests::reads`).
 //!
 //! The tasks that a connection submits during one acquisition of a shard's lock are a *run*. The log keeps the order of
@@ -73,7 +73,7 @@ pub(crate) fn path(access: Access, accepts_stale: bool, place: Place) -> Path {
 
 /// The tasks of one connection that have no outcome yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct UnderWay {
+pub(crate) struct InFlightTasks {
     /// The first task, and the id of the lock acquisition in which it was submitted.
     first: Option<(Access, u64)>,
     has_watch: bool,
@@ -134,20 +134,24 @@ impl From<ServiceState> for Place {
     }
 }
 
-impl UnderWay {
-    /// Returns the new state if the task may start now, or `None` if it must wait for the other tasks' outcomes. `hold`
+impl InFlightTasks {
+    /// Returns the new state if the task may start now, or `None` if it must wait for the other tasks' outcomes. `lock_id`
     /// identifies the current acquisition of the replica's lock.
     #[inline]
-    pub(crate) fn admit(self, access: Access, path: Path, hold: u64) -> Option<Self> {
-        let may_join = self.first.is_none_or(|(first, since)| match path {
+    pub(crate) fn admit(self, access: Access, path: Path, lock_id: u64) -> Option<Self> {
+        let may_join = self.first.is_none_or(|(first, first_lock_id)| match path {
             Path::Read | Path::Set | Path::Execute => false,
             Path::Queue if [first, access].contains(&Access::Transaction) => false,
-            Path::Queue => since == hold && (first.is_write() || !access.is_write()),
+            Path::Queue => first_lock_id == lock_id && (first.is_write() || !access.is_write()),
             // Each shard gets its tasks as one run. `EXEC` needs the versions that `WATCH` reads.
             Path::Route => !(self.has_select || self.has_watch && access == Access::Transaction),
         });
         let has_watch = self.has_watch || access == Access::Watch;
-        may_join.then_some(Self { first: self.first.or(Some((access, hold))), has_watch, ..self })
+        may_join.then_some(Self {
+            first: self.first.or(Some((access, lock_id))),
+            has_watch,
+            ..self
+        })
     }
 
     #[inline]
@@ -170,8 +174,8 @@ mod tests {
 
     /// Returns which of [`KINDS`] may follow `first` during the same lock acquisition.
     fn followers(path: Path, first: Access) -> [bool; 4] {
-        let under_way = UnderWay::default().admit(first, path, 0).unwrap();
-        KINDS.map(|it| under_way.admit(it, path, 0).is_some())
+        let in_flight = InFlightTasks::default().admit(first, path, 0).unwrap();
+        KINDS.map(|it| in_flight.admit(it, path, 0).is_some())
     }
 
     #[test]
@@ -179,7 +183,7 @@ mod tests {
         assert_eq!(followers(Path::Queue, Access::Read), [true, false, true, false]);
         assert_eq!(followers(Path::Queue, Access::Write), [true, true, true, false]);
         assert_eq!(followers(Path::Queue, Access::Transaction), [false; 4]);
-        let writing = UnderWay::default().admit(Access::Set, Path::Queue, 0).unwrap();
+        let writing = InFlightTasks::default().admit(Access::Set, Path::Queue, 0).unwrap();
         assert_eq!(writing.admit(Access::Write, Path::Queue, 1), None, "of a later hold");
         assert_eq!(writing.admit(Access::Read, Path::Read, 0), None, "a stale read");
     }
@@ -188,8 +192,9 @@ mod tests {
     fn a_routed_task_waits_only_for_watch_and_select() {
         assert_eq!(followers(Path::Route, Access::Transaction), [true; 4]);
         assert_eq!(followers(Path::Route, Access::Watch), [true, true, true, false]);
-        let selecting = UnderWay::default().admit(Access::Transaction, Path::Route, 0).unwrap();
-        let selecting = UnderWay { has_select: true, ..selecting };
+        let selecting =
+            InFlightTasks::default().admit(Access::Transaction, Path::Route, 0).unwrap();
+        let selecting = InFlightTasks { has_select: true, ..selecting };
         assert_eq!(selecting.admit(Access::Read, Path::Route, 0), None);
     }
 

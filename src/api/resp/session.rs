@@ -36,7 +36,7 @@ use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::Mode;
-use crate::protocol::order::{Place, UnderWay};
+use crate::protocol::order::{InFlightTasks, Place};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::prefetch::{GROUP, GROUP_MIN};
 use crate::protocol::wire::outcome::Outcome;
@@ -131,7 +131,7 @@ pub struct Session {
     /// The writes that the pending [`Wait`] refers to.
     pub(super) awaited: Awaited,
     /// The tasks submitted in this tick that have no outcome yet.
-    pub(super) under_way: UnderWay,
+    pub(super) under_way: InFlightTasks,
     /// The messages that the current command has published.
     pub(super) published: Vec<Published>,
     /// Whether any command of this tick has published.
@@ -165,7 +165,7 @@ impl Session {
             is_copying: false,
             writes: Writes::default(),
             awaited: Awaited::default(),
-            under_way: UnderWay::default(),
+            under_way: InFlightTasks::default(),
             published: Vec::new(),
             has_published: false,
             ahead: Ahead::default(),
@@ -210,7 +210,7 @@ impl Session {
     ) -> Pause {
         let mut executed = 0;
         let mut last = None;
-        self.under_way = UnderWay::default();
+        self.under_way = InFlightTasks::default();
         self.recorder.begin_turn();
         let mut foreseen = 0;
         let pause = loop {

@@ -8,7 +8,7 @@ use crate::protocol::boundary::Reply;
 use crate::protocol::cluster::outbound::Outbound;
 use crate::protocol::command::task::Task;
 use crate::protocol::operation::Moment;
-use crate::protocol::order::{self, Access, Path, Place, UnderWay};
+use crate::protocol::order::{self, Access, InFlightTasks, Path, Place};
 use crate::protocol::strong::event::Submission;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::defect::Defect;
@@ -66,7 +66,7 @@ impl Running<'_> {
 
     /// Submits as many commands as may be in flight together, and queues the rest.
     fn take_turn(&mut self, mut rest: VecDeque<(Token, Command)>) {
-        let (mut under_way, mut awaited) = (UnderWay::default(), BTreeSet::new());
+        let (mut under_way, mut awaited) = (InFlightTasks::default(), BTreeSet::new());
         let mut outbound = Outbound::default();
         while let Some((token, command)) = rest.front() {
             let (token, prepared) = (*token, self.prepare(*token, command));
