@@ -35,7 +35,7 @@ use super::NetError;
 use super::faults::delay::Packet;
 use super::socket::{BUFFER_FULL_PAUSE, Socket, pause};
 use crate::lock::Mutex;
-use crate::protocol::profile::{DropReason, Fate, Junction, LinkState, Profile};
+use crate::protocol::profile::{DropReason, Fate, LinkState, Profile, SharedBottlenecks};
 use crate::text;
 
 /// The maximum total size of one node's delayed packets: 0.5 s at 1 Gbit/s.
@@ -78,7 +78,7 @@ struct Shared {
 /// The bandwidth that several nodes share, with its own time origin.
 struct Medium {
     start: Instant,
-    junction: Mutex<Junction>,
+    junction: Mutex<SharedBottlenecks>,
 }
 
 struct State {
@@ -115,7 +115,7 @@ impl Emulation {
             port: profile.port(me),
             medium: Arc::new(Medium {
                 start: Instant::now(),
-                junction: Mutex::new(Junction::of(&profile)),
+                junction: Mutex::new(SharedBottlenecks::of(&profile)),
             }),
             start: Instant::now(),
             me,
@@ -296,9 +296,9 @@ impl State {
         let fate = {
             let mut junction = self.medium.junction.lock();
             let [medium, downlink] =
-                junction.passages(self.me, node_number, self.medium.start.elapsed());
+                junction.hops(self.me, node_number, self.medium.start.elapsed());
             let port = (self.port.as_mut(), now.saturating_duration_since(shared.created), 1);
-            link.fate_behind([port, medium, downlink], since, contents.len(), &mut self.rng)
+            link.fate_via([port, medium, downlink], since, contents.len(), &mut self.rng)
         };
         match fate {
             Fate::Drop(DropReason::Loss) => self.count.lost += 1,

@@ -19,7 +19,7 @@ use super::sparse::Sparse;
 use crate::protocol::boundary::Lane;
 use crate::protocol::message::RoundId;
 use crate::protocol::model::estimate::{ACK_DELAY_MAX, Reading};
-use crate::protocol::profile::{DropReason, Fate, Junction, Link, LinkState};
+use crate::protocol::profile::{DropReason, Fate, Link, LinkState, SharedBottlenecks};
 use crate::protocol::time::Time;
 
 /// The message bytes that fit into one packet: the payload of QUIC's smallest datagram.
@@ -78,7 +78,7 @@ pub(super) struct Network {
     begin: Time,
     /// The node that swaps numbers with node 0 in the profile.
     first: usize,
-    junction: Junction,
+    junction: SharedBottlenecks,
     /// Each node's uplink, indexed by its number in the profile.
     ports: Vec<Option<LinkState>>,
     links: Sparse<Option<LinkState>>,
@@ -106,7 +106,7 @@ impl Network {
             delivery: plan.delivery,
             begin: Time::START + plan.warm_up,
             first: 0,
-            junction: profile.map(|it| Junction::of(it)).unwrap_or_default(),
+            junction: profile.map(|it| SharedBottlenecks::of(it)).unwrap_or_default(),
             ports: (0..plan.nodes).map(|node| profile?.port(node)).collect(),
             links: Sparse::default(),
             delays: vec![Duration::ZERO; plan.nodes],
@@ -309,11 +309,11 @@ impl Network {
         self.link(now, from, to);
         let (at, index, port) = (self.described_time(now), self.index(from, to), self.part(from));
         let (clock, receiver) = (now.since(Time::START), self.part(to));
-        let [medium, downlink] = self.junction.passages(port, Some(receiver), clock);
+        let [medium, downlink] = self.junction.hops(port, Some(receiver), clock);
         let wires = [(self.ports[port].as_mut(), clock, 1), medium, downlink];
         let link = self.links[index].as_mut().expect("made just now");
         let delay = self.delays[from] + self.delays[to];
-        let fate = link.fate_behind(wires, at + delay, bytes, &mut self.rng).delayed(delay);
+        let fate = link.fate_via(wires, at + delay, bytes, &mut self.rng).delayed(delay);
         if !self.readings.is_empty() {
             self.count(from, to, bytes as u64, fate);
         }

@@ -203,7 +203,7 @@ fn apply_profile_defaults(options: &Options, config: &mut CompareConfig) {
             config
                 .links
                 .iter_mut()
-                .for_each(|it| it.profile = it.profile.or_cut_like(&split).into());
+                .for_each(|it| it.profile = it.profile.or_partitions_of(&split).into());
         }
         _ => {}
     }

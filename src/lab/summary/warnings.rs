@@ -212,7 +212,7 @@ fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item
 /// A note for each profile that names a node beyond a cluster's size.
 fn absent_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
-        let (node, size) = (links.profile.last_named()?, *links.nodes.iter().min()?);
+        let (node, size) = (links.profile.highest_node()?, *links.nodes.iter().min()?);
         let name = printable(links.profile.name());
         (node >= size).then(|| {
             format!("{name} names node {node}, which has no effect in a cluster of {size}.")

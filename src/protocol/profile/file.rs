@@ -28,7 +28,7 @@ use crate::msgpack;
 /// The highest latency. QUIC's default timers do not survive a slower link.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 /// The longest time in a partition's schedule. More than a day is assumed to be a typo.
-const TIMETABLE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const SCHEDULE_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Below 1 kbit/s (in bytes per second) a QUIC handshake takes longer than its timeout.
 const BANDWIDTH_MIN: u64 = 125;
 /// 1 Tbit/s, in bytes per second; write "unlimited" for more.
@@ -122,9 +122,9 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
     let file: FileText = toml::from_str(text).map_err(syntax)?;
     let mut keys: toml::Table = toml::from_str(text).map_err(syntax)?;
     keys.remove("description");
-    let check = Check { profile: name, ranges: std::cell::Cell::new(0) };
+    let validator = ProfileValidator { profile: name, ranges: std::cell::Cell::new(0) };
     if file.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
-        return Err(check.refuse("nodes", format!("must be from 1 to {NODES_MAX}")));
+        return Err(validator.refuse("nodes", format!("must be from 1 to {NODES_MAX}")));
     }
     let counts = [
         ("link", file.link.len()),
@@ -136,46 +136,51 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
     ];
     for (key, count) in counts {
         if count > TABLES_MAX {
-            return Err(check.refuse(key, format!("{count} tables, at most {TABLES_MAX} allowed")));
+            return Err(
+                validator.refuse(key, format!("{count} tables, at most {TABLES_MAX} allowed"))
+            );
         }
     }
-    let addresses = check.addresses(&file.addresses)?;
-    let groups = check.groups(&file.groups)?;
-    let default = check.default_link(&file.default)?;
+    let addresses = validator.addresses(&file.addresses)?;
+    let groups = validator.groups(&file.groups)?;
+    let default = validator.default_link(&file.default)?;
     let overrides: Vec<Override> = file
         .link
         .into_iter()
         .enumerate()
-        .map(|(index, text)| check.special_link(index, text, &groups))
+        .map(|(index, text)| validator.link_override(index, text, &groups))
         .collect::<Result<_, _>>()?;
     let partitions = file
         .partition
         .into_iter()
         .enumerate()
-        .map(|(index, text)| check.partition(index, text, &groups))
+        .map(|(index, text)| validator.partition(index, text, &groups))
         .collect::<Result<_, _>>()?;
     let edges =
-        file.edges.iter().map(|pair| check.edge(pair, &groups)).collect::<Result<_, _>>()?;
-    check.jitter_of_overrides(&default, &overrides)?;
+        file.edges.iter().map(|pair| validator.edge(pair, &groups)).collect::<Result<_, _>>()?;
+    validator.jitter_of_overrides(&default, &overrides)?;
     let faults = file.down.iter().map(|it| it.parse()).collect::<Result<_, String>>();
     let ports = |table: &str, rates: BTreeMap<String, Rate>| {
         Result::<Vec<_>, ProfileError>::from_iter(rates.into_iter().map(|(name, Rate(rate))| {
-            Ok((check.nodes(&format!("{table}.{name}"), &NodesText(vec![name]), &groups)?, rate))
+            Ok((
+                validator.nodes(&format!("{table}.{name}"), &NodesText(vec![name]), &groups)?,
+                rate,
+            ))
         }))
     };
     if file.wireless.is_some() && file.medium.is_none() {
         let problem = "needs the access point's rate: add a line such as medium = \"50 Mbit/s\"";
-        return Err(check.refuse("wireless", problem));
+        return Err(validator.refuse("wireless", problem));
     }
     Ok(Profile {
-        wireless: file.wireless.map(|it| check.nodes("wireless", &it, &groups)).transpose()?,
+        wireless: file.wireless.map(|it| validator.nodes("wireless", &it, &groups)).transpose()?,
         ports: Ports {
             default: file.port.and_then(|Rate(rate)| rate),
             named: ports("ports", file.ports)?,
         },
         downlinks: Ports { default: None, named: ports("downlinks", file.downlinks)? },
         medium: file.medium.and_then(|Rate(rate)| rate),
-        faults: faults.map_err(|why| check.refuse("down", why))?,
+        faults: faults.map_err(|why| validator.refuse("down", why))?,
         name: name.to_owned(),
         description: file.description,
         hash: XxHash3_64::oneshot(&msgpack::encode(&keys)),
@@ -189,13 +194,13 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
 }
 
 /// Validates values that depend on other keys. It holds the profile's name for error messages.
-struct Check<'a> {
+struct ProfileValidator<'a> {
     profile: &'a str,
     /// The number of entries in all node sets so far, with groups expanded.
     ranges: std::cell::Cell<usize>,
 }
 
-impl Check<'_> {
+impl ProfileValidator<'_> {
     fn refuse(&self, key: impl Into<String>, problem: impl Into<String>) -> ProfileError {
         ProfileError::Value {
             profile: self.profile.to_owned(),
@@ -242,18 +247,18 @@ impl Check<'_> {
 
     fn nodes(&self, key: &str, text: &NodesText, groups: &Groups) -> Result<Nodes, ProfileError> {
         let mut ranges = Vec::new();
-        for word in &text.0 {
-            self.ranges.update(|it| it + groups.get(word).map_or(1, |group| group.0.len()));
+        for selector in &text.0 {
+            self.ranges.update(|it| it + groups.get(selector).map_or(1, |group| group.0.len()));
             if self.ranges.get() > RANGES_MAX {
                 return Err(self.refuse(key, format!("with groups written out, the sets have over {RANGES_MAX} entries: use ranges such as \"0-99\"")));
             }
-            match (NodeRange::parse(word), groups.get(word)) {
+            match (NodeRange::parse(selector), groups.get(selector)) {
                 (Some(range), _) => ranges.push(range),
                 (None, Some(group)) => ranges.extend_from_slice(&group.0),
                 (None, None) => {
                     let known: Vec<&str> = groups.keys().map(String::as_str).collect();
                     let problem = format!(
-                        "{word:?} names no nodes; allowed: 3, \"0-4\", \"5-\", \"even\", \"odd\", \
+                        "{selector:?} names no nodes; allowed: 3, \"0-4\", \"5-\", \"even\", \"odd\", \
                          \"*\", or a group (here: {})",
                         if known.is_empty() { "none".to_owned() } else { known.join(", ") }
                     );
@@ -314,21 +319,21 @@ impl Check<'_> {
     /// Checks that jitter does not exceed latency for each override, applied to the default alone and on top of each
     /// earlier override, because several may apply to one link.
     fn jitter_of_overrides(&self, default: &Link, all: &[Override]) -> Result<(), ProfileError> {
-        for (index, special) in all.iter().enumerate() {
+        for (index, rule) in all.iter().enumerate() {
             let mut link = default.clone();
-            special.change.apply(&mut link);
+            rule.change.apply(&mut link);
             self.jitter(&format!("link[{index}]"), &link)?;
             for earlier in &all[..index] {
                 let mut link = default.clone();
                 earlier.change.apply(&mut link);
-                special.change.apply(&mut link);
+                rule.change.apply(&mut link);
                 self.jitter(&format!("link[{index}]"), &link)?;
             }
         }
         Ok(())
     }
 
-    fn special_link(
+    fn link_override(
         &self,
         index: usize,
         text: OverrideText,
@@ -396,7 +401,7 @@ impl Check<'_> {
             let problem = "must be longer than the partition lasts, or it never heals";
             return Err(self.refuse(format!("{table}.every"), problem));
         }
-        if start.max(length).max(every.unwrap_or_default()) > TIMETABLE_MAX {
+        if start.max(length).max(every.unwrap_or_default()) > SCHEDULE_TIME_MAX {
             return Err(self.refuse(table, "times are limited to a day"));
         }
         Ok(Cut { start, length, every })
@@ -405,16 +410,16 @@ impl Check<'_> {
 
 impl NodeRange {
     /// A set of nodes that needs no `[groups]` table: `3`, `0-4`, `5-`, `even`, `odd`, `*`.
-    pub(super) fn parse(word: &str) -> Option<Self> {
-        match word {
+    pub(super) fn parse(selector: &str) -> Option<Self> {
+        match selector {
             "*" => return Some(Self::Span { first: 0, last: usize::MAX }),
             "even" => return Some(Self::Even),
             "odd" => return Some(Self::Odd),
             _ => {}
         }
         let number = |digits: &str| digits.trim().parse::<usize>().ok().filter(|n| *n < NODES_MAX);
-        match word.split_once('-') {
-            None => number(word).map(|node| Self::Span { first: node, last: node }),
+        match selector.split_once('-') {
+            None => number(selector).map(|node| Self::Span { first: node, last: node }),
             Some((first, "")) => number(first).map(|first| Self::Span { first, last: usize::MAX }),
             Some((first, last)) => {
                 let (first, last) = (number(first)?, number(last)?);
@@ -455,14 +460,14 @@ fn faults<'de, D: Deserializer<'de>>(source: D) -> Result<Vec<String>, D::Error>
 impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let form = "a time with its unit in quotes, such as \"250us\", \"1.5ms\" or \"2s\"";
-        deserialize_words(source, form, |text| humantime::parse_duration(text).ok().map(Self))
+        deserialize_string_with(source, form, |text| humantime::parse_duration(text).ok().map(Self))
     }
 }
 
 impl<'de> Deserialize<'de> for Percent {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let form = "a percentage in quotes from \"0%\" to \"100%\", such as \"0.5%\"";
-        deserialize_words(source, form, |text| {
+        deserialize_string_with(source, form, |text| {
             let share = text.trim().strip_suffix('%')?.trim().parse::<f64>().ok()?;
             (0.0..=100.0).contains(&share).then_some(Self(share / 100.0))
         })
@@ -473,7 +478,7 @@ impl<'de> Deserialize<'de> for Rate {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let form = "a rate in quotes from \"1 kbit/s\" to \"1000 Gbit/s\", such as \
                     \"100 Mbit/s\", or \"unlimited\"";
-        deserialize_words(source, form, |text| {
+        deserialize_string_with(source, form, |text| {
             if text.trim().eq_ignore_ascii_case("unlimited") {
                 return Some(Self(None));
             }
@@ -494,7 +499,7 @@ impl<'de> Deserialize<'de> for Rate {
 }
 
 /// Deserializes a string and parses it with `read`. On failure, the error describes the expected `form`.
-fn deserialize_words<'de, D: Deserializer<'de>, T>(
+fn deserialize_string_with<'de, D: Deserializer<'de>, T>(
     source: D,
     form: &'static str,
     read: impl Fn(&str) -> Option<T>,
@@ -539,11 +544,11 @@ impl<'de> Deserialize<'de> for NodesText {
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<NodesText, A::Error> {
-                let mut words = Vec::new();
-                while let Some(word) = list.next_element::<OneNode>()? {
-                    words.push(word.0);
+                let mut selectors = Vec::new();
+                while let Some(selector) = list.next_element::<OneNode>()? {
+                    selectors.push(selector.0);
                 }
-                Ok(NodesText(words))
+                Ok(NodesText(selectors))
             }
         }
 
@@ -564,7 +569,7 @@ impl<'de> Deserialize<'de> for OneNode {
         }
         Ok(Self(match Either::deserialize(source)? {
             Either::Number(number) => number.to_string(),
-            Either::Text(word) => word,
+            Either::Text(selector) => selector,
         }))
     }
 }

@@ -7,11 +7,11 @@ use super::{LinkState, Nodes, Ports, Profile};
 
 /// A bottleneck on a packet's path: its rate limiter if it has one, the time on its clock, and how many times the
 /// packet crosses it.
-pub(crate) type Passage<'a> = (Option<&'a mut LinkState>, Duration, usize);
+pub(crate) type BottleneckHop<'a> = (Option<&'a mut LinkState>, Duration, usize);
 
 /// The rate limiters of the medium and of the downlinks.
 #[derive(Debug, Default)]
-pub(crate) struct Junction {
+pub(crate) struct SharedBottlenecks {
     medium: Option<LinkState>,
     wireless: Option<Nodes>,
     rates: Ports,
@@ -19,7 +19,7 @@ pub(crate) struct Junction {
     queue: Duration,
 }
 
-impl Junction {
+impl SharedBottlenecks {
     pub(crate) fn of(profile: &Profile) -> Self {
         let queue = profile.default.queue;
         Self {
@@ -38,12 +38,12 @@ impl Junction {
     }
 
     /// Returns the shared bottlenecks on a packet's path: the medium and the receiver's downlink.
-    pub(crate) fn passages(
+    pub(crate) fn hops(
         &mut self,
         from: usize,
         to: Option<usize>,
         now: Duration,
-    ) -> [Passage<'_>; 2] {
+    ) -> [BottleneckHop<'_>; 2] {
         let (crossings, limited) =
             (self.crossings(from, to), to.and_then(|it| Some((it, self.rates.rate(it)?))));
         let downlink = limited.map(|(to, rate)| {

@@ -179,17 +179,17 @@ impl LinkState {
 
     /// [`Self::fate`] for a packet that first waits for its turn on shared `wires`: its sender's port, the medium, and
     /// its receiver's port. The slowest decides.
-    pub(crate) fn fate_behind<'a>(
+    pub(crate) fn fate_via<'a>(
         &mut self,
-        wires: impl IntoIterator<Item = super::junction::Passage<'a>>,
+        wires: impl IntoIterator<Item = super::junction::BottleneckHop<'a>>,
         now: Duration,
         bytes: usize,
         rng: &mut fastrand::Rng,
     ) -> Fate {
         let mut wait = Duration::ZERO;
-        for (wire, now, turns) in wires {
-            let Some(wire) = wire.filter(|_| turns > 0) else { continue };
-            let fate = wire.fate(now, turns * bytes, rng);
+        for (wire, now, crossings) in wires {
+            let Some(wire) = wire.filter(|_| crossings > 0) else { continue };
+            let fate = wire.fate(now, crossings * bytes, rng);
             let Fate::Deliver { after, .. } = fate else { return fate };
             wait = wait.max(after);
         }
@@ -207,11 +207,11 @@ impl LinkState {
         let sent = match link.bandwidth {
             None => now,
             Some(bandwidth) => {
-                let turn = self.free_at.max(now);
-                if turn - now > link.queue {
+                let transmit_at = self.free_at.max(now);
+                if transmit_at - now > link.queue {
                     return Fate::Drop(DropReason::QueueFull);
                 }
-                self.free_at = turn.saturating_add(time_on_wire(bytes, bandwidth));
+                self.free_at = transmit_at.saturating_add(time_on_wire(bytes, bandwidth));
                 self.free_at
             }
         };
@@ -222,13 +222,15 @@ impl LinkState {
         let arrival = if happens(link.reorder, rng) {
             // Only this packet is delayed. Later packets do not wait for it.
             let latency = link.latency.max(REORDER_LATENCY_MIN);
-            arrival.max(self.last_arrival).saturating_add(latency / 2 + up_to(latency / 2, rng))
+            arrival
+                .max(self.last_arrival)
+                .saturating_add(latency / 2 + random_up_to(latency / 2, rng))
         } else {
             self.last_arrival = self.last_arrival.max(arrival);
             self.last_arrival
         };
         let again = happens(link.duplicate, rng).then(|| {
-            arrival.saturating_add(up_to(link.jitter.max(DUPLICATE_SPREAD_MIN), rng)) - now
+            arrival.saturating_add(random_up_to(link.jitter.max(DUPLICATE_SPREAD_MIN), rng)) - now
         });
         Fate::Deliver { after: arrival - now, again }
     }
@@ -245,11 +247,11 @@ fn travel_time(link: &Link, rng: &mut fastrand::Rng) -> Duration {
     if link.jitter.is_zero() {
         return link.latency;
     }
-    link.latency.saturating_sub(link.jitter).saturating_add(up_to(link.jitter * 2, rng))
+    link.latency.saturating_sub(link.jitter).saturating_add(random_up_to(link.jitter * 2, rng))
 }
 
 /// Returns a uniformly random duration from zero to `most`.
-fn up_to(most: Duration, rng: &mut fastrand::Rng) -> Duration {
+fn random_up_to(most: Duration, rng: &mut fastrand::Rng) -> Duration {
     let nanos = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(rng.u64(0..=nanos))
 }

@@ -64,7 +64,7 @@ mod ports;
 pub(crate) mod topology;
 
 pub(crate) use fault::Fault;
-pub(crate) use junction::Junction;
+pub(crate) use junction::SharedBottlenecks;
 pub use link::{Cut, DropReason, Fate, Link, LinkState, QUEUE_WAIT_DEFAULT};
 pub(crate) use ports::Ports;
 
@@ -263,8 +263,8 @@ impl Profile {
     /// share one value.
     pub fn link(&self, from: usize, to: usize) -> Arc<Link> {
         let mut link = None;
-        for special in self.overrides.iter().filter(|special| special.ends.include(from, to)) {
-            special.change.apply(link.get_or_insert_with(|| (*self.default).clone()));
+        for rule in self.overrides.iter().filter(|rule| rule.ends.contains(from, to)) {
+            rule.change.apply(link.get_or_insert_with(|| (*self.default).clone()));
         }
         for partition in self.partitions.iter().filter(|it| it.between.separates(from, to)) {
             link.get_or_insert_with(|| (*self.default).clone()).cuts.push(partition.cut);
@@ -276,20 +276,20 @@ impl Profile {
     pub(crate) fn with_loss(&self, loss: f64) -> Self {
         let mut profile =
             Self { default: Arc::new(Link { loss, ..(*self.default).clone() }), ..self.clone() };
-        profile.overrides.iter_mut().for_each(|special| special.change.loss = None);
+        profile.overrides.iter_mut().for_each(|rule| rule.change.loss = None);
         profile
     }
 
     /// The same network with the partitions of `other`, unless it has its own.
-    pub(crate) fn or_cut_like(&self, other: &Self) -> Self {
+    pub(crate) fn or_partitions_of(&self, other: &Self) -> Self {
         let partitions =
             if self.partitions.is_empty() { &other.partitions } else { &self.partitions };
         Self { partitions: partitions.clone(), ..self.clone() }
     }
 
     /// Whether a name already denotes a set of nodes, so that no group may use it.
-    pub(crate) fn is_reserved(word: &str) -> bool {
-        NodeRange::parse(word).is_some()
+    pub(crate) fn is_reserved(name: &str) -> bool {
+        NodeRange::parse(name).is_some()
     }
 
     /// Returns a new rate limiter for all packets that `node` sends, if its send rate is limited.
@@ -298,13 +298,13 @@ impl Profile {
     }
 
     /// The highest node that an edge, link, port or partition names.
-    pub(crate) fn last_named(&self) -> Option<usize> {
+    pub(crate) fn highest_node(&self) -> Option<usize> {
         let cut = self.partitions.iter().map(|it| match &it.between {
-            Between::Groups(groups) => groups.iter().filter_map(Nodes::last_named).max(),
-            Between::Ends(ends) => ends.last_named(),
+            Between::Groups(groups) => groups.iter().filter_map(Nodes::highest_node).max(),
+            Between::Ends(ends) => ends.highest_node(),
         });
         let ends = self.overrides.iter().map(|it| &it.ends).chain(&self.edges);
-        ends.map(Ends::last_named).chain(cut).chain([self.ports.last_named()]).max()?
+        ends.map(Ends::highest_node).chain(cut).chain([self.ports.highest_node()]).max()?
     }
 
     /// Returns the latency of all links, unless an override sets another.
@@ -323,7 +323,7 @@ impl Profile {
 }
 
 impl Nodes {
-    fn last_named(&self) -> Option<usize> {
+    fn highest_node(&self) -> Option<usize> {
         let named = self.0.iter().filter_map(|range| match *range {
             NodeRange::Span { first, last: usize::MAX } => Some(first),
             NodeRange::Span { last, .. } => Some(last),
@@ -342,21 +342,21 @@ impl Nodes {
 }
 
 impl Ends {
-    fn last_named(&self) -> Option<usize> {
-        self.from.last_named().max(self.to.last_named())
+    fn highest_node(&self) -> Option<usize> {
+        self.from.highest_node().max(self.to.highest_node())
     }
 
-    fn include(&self, from: usize, to: usize) -> bool {
-        let forth = self.from.contains(from) && self.to.contains(to);
+    fn contains(&self, from: usize, to: usize) -> bool {
+        let forward = self.from.contains(from) && self.to.contains(to);
         let back = self.from.contains(to) && self.to.contains(from);
-        forth || (back && !self.one_way)
+        forward || (back && !self.one_way)
     }
 }
 
 impl Between {
     fn separates(&self, from: usize, to: usize) -> bool {
         match self {
-            Self::Ends(ends) => ends.include(from, to),
+            Self::Ends(ends) => ends.contains(from, to),
             Self::Groups(groups) => {
                 let grouped = |node| groups.iter().any(|group| group.contains(node));
                 let together =
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn every_builtin_profile_reads_and_says_what_it_is() {
+    fn every_builtin_profile_parses_and_has_a_description() {
         for name in Profile::builtin_names() {
             let profile = Profile::builtin(name).unwrap();
             assert_eq!(profile.name(), name);
@@ -414,15 +414,17 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_profile_names_those_there_are() {
+    fn the_error_for_an_unknown_profile_lists_the_builtin_ones() {
         let text = Profile::builtin("mars").unwrap_err().to_string();
-        for word in ["mars", "loopback, lan, wifi, wan, lossy, split, primary, glomers", ".toml"] {
-            assert!(text.contains(word), "{text}");
+        for fragment in
+            ["mars", "loopback, lan, wifi, wan, lossy, split, primary, glomers", ".toml"]
+        {
+            assert!(text.contains(fragment), "{text}");
         }
     }
 
     #[test]
-    fn split_parts_even_from_odd_nodes_and_heals() {
+    fn split_separates_even_from_odd_nodes_and_heals() {
         let split = Profile::builtin("split").unwrap();
         let cut = |from, to, ms: u32| split.link(from, to).is_cut(ms * MS);
         assert!(!cut(0, 1, 999) && cut(0, 1, 1000) && cut(1, 0, 3999) && !cut(0, 1, 4000));
@@ -467,7 +469,7 @@ mod tests {
         );
         let rates = [0, 1, 2, 3].map(|node| profile.ports.rate(node).map(u64::from));
         assert_eq!(rates, [Some(1_000), None, Some(3_000), Some(2_000)]);
-        assert!(!profile.is_transparent() && profile.last_named() == Some(3));
+        assert!(!profile.is_transparent() && profile.highest_node() == Some(3));
     }
 
     /// Each mistake is refused with the file, the key or line, and what would be allowed.
@@ -493,11 +495,14 @@ mod tests {
             ("[[partition]]\nfrom=0\nto=1\nstart='2s'\nend='1s'", &["ends before it starts"]),
             ("nodes = 0", &["`nodes`", "from 1 to"]),
         ];
-        for (text, words) in cases {
+        for (text, fragments) in cases {
             let refusal = refusal(text);
             assert!(refusal.contains("test.toml"), "{refusal}");
-            for word in words {
-                assert!(refusal.contains(word), "{text:?} should mention {word:?}: {refusal}");
+            for fragment in fragments {
+                assert!(
+                    refusal.contains(fragment),
+                    "{text:?} should mention {fragment:?}: {refusal}"
+                );
             }
         }
     }
@@ -510,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_one_nodes() {
+    fn an_address_belongs_to_one_node() {
         let profile = parse("[addresses]\n1 = '127.0.0.1:1'\n10 = '[::1]:1'");
         assert_eq!(profile.addresses().get(&"[::1]:1".parse().unwrap()), Some(&10));
         assert!(profile.is_transparent(), "it says nothing of any link");
@@ -539,12 +544,12 @@ mod tests {
 
         /// A one-way `from`/`to` rule applies to exactly the pairs that it names.
         #[test]
-        fn one_way_rules_reach_what_they_name(a in 0usize..9, b in 0usize..9, x in 0usize..9, y in 0usize..9) {
+        fn one_way_rules_apply_only_to_the_named_pairs(a in 0usize..9, b in 0usize..9, x in 0usize..9, y in 0usize..9) {
             let profile = parse(&format!(
                 "[[link]]\nfrom = {a}\nto = {b}\none_way = true\nlatency = '7ms'"
             ));
-            let special = profile.link(x, y).latency == 7 * MS;
-            prop_assert_eq!(special, (x, y) == (a, b));
+            let rule = profile.link(x, y).latency == 7 * MS;
+            prop_assert_eq!(rule, (x, y) == (a, b));
         }
     }
 }

@@ -22,7 +22,7 @@ impl Ports {
         self.named.iter().filter_map(|(_, rate)| *rate).chain(self.default).min()
     }
 
-    pub(super) fn last_named(&self) -> Option<usize> {
-        self.named.iter().filter_map(|(nodes, _)| nodes.last_named()).max()
+    pub(super) fn highest_node(&self) -> Option<usize> {
+        self.named.iter().filter_map(|(nodes, _)| nodes.highest_node()).max()
     }
 }

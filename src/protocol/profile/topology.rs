@@ -79,7 +79,7 @@ impl Topology {
             Self::Tree | Self::Tree3 | Self::Tree4 => {
                 self.branches().is_some_and(|it| low == (high - 1) / it)
             }
-            Self::Profile => profile.edges.iter().any(|ends| ends.include(low, high)),
+            Self::Profile => profile.edges.iter().any(|ends| ends.contains(low, high)),
         };
         let neighbours = |node: usize| {
             (0..nodes).filter(|it| *it != node && is_edge(node.min(*it), node.max(*it))).collect()
@@ -92,7 +92,7 @@ impl Topology {
     /// exist.
     pub(crate) fn check(self, nodes: usize, profile: &Profile) -> Result<(), String> {
         let size = nodes.max(profile.nodes.unwrap_or(0));
-        let last = profile.edges.iter().filter_map(|it| it.last_named()).max();
+        let last = profile.edges.iter().filter_map(|it| it.highest_node()).max();
         if let Some(node) = last.filter(|it| self == Self::Profile && *it >= size) {
             return Err(format!(
                 "the profile {:?} has an edge to node {node}, but the nodes are 0 to {}: correct its `edges`, or \
@@ -186,7 +186,9 @@ mod tests {
             let least = if topology == Topology::Profile { 5 } else { 1 };
             (least..40).for_each(|nodes| topology.check(nodes, &profile).unwrap());
         }
-        let apart = Profile::parse("p", "description = ''\nedges = [[0, 1]]").unwrap();
-        assert!(Topology::of(&apart).check(3, &apart).unwrap_err().contains("node 2"));
+        let disconnected = Profile::parse("p", "description = ''\nedges = [[0, 1]]").unwrap();
+        assert!(
+            Topology::of(&disconnected).check(3, &disconnected).unwrap_err().contains("node 2")
+        );
     }
 }

@@ -16,7 +16,7 @@ use super::envelope;
 use super::processes::{Failure, Processes, excerpt};
 use crate::lab::results::result::Costs;
 use crate::protocol::profile::topology::Graph;
-use crate::protocol::profile::{Fate, Junction, LinkState, Profile};
+use crate::protocol::profile::{Fate, LinkState, Profile, SharedBottlenecks};
 
 /// The most bytes of messages that are in flight or queued for a node's input.
 const BUFFERED_BYTES_MAX: usize = 32 << 20;
@@ -52,7 +52,7 @@ pub(super) struct Network<'a> {
     /// By sender and receiver. Empty until the load begins.
     links: Vec<LinkState>,
     ports: Vec<Option<LinkState>>,
-    bottlenecks: Junction,
+    bottlenecks: SharedBottlenecks,
     rng: fastrand::Rng,
     /// The messages in flight as (receiver, line), keyed by arrival time and id.
     in_flight: BTreeMap<(Duration, u64), (usize, String)>,
@@ -78,7 +78,7 @@ impl<'a> Network<'a> {
             start: Instant::now(),
             links: Vec::new(),
             ports: Vec::new(),
-            bottlenecks: Junction::default(),
+            bottlenecks: SharedBottlenecks::default(),
             rng: fastrand::Rng::with_seed(seed),
             in_flight: BTreeMap::new(),
             in_flight_bytes: 0,
@@ -99,7 +99,7 @@ impl<'a> Network<'a> {
         self.links = (0..self.nodes * self.nodes).map(link).collect();
         self.ports = (0..self.nodes).map(|node| profile.port(node)).collect();
         (self.bottlenecks, self.start, self.costs) =
-            (Junction::of(profile), Instant::now(), Costs::default());
+            (SharedBottlenecks::of(profile), Instant::now(), Costs::default());
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -210,9 +210,9 @@ impl<'a> Network<'a> {
         self.costs.bytes += bytes as u64;
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
             Some(link) => {
-                let [medium, downlink] = self.bottlenecks.passages(from, Some(to), now);
+                let [medium, downlink] = self.bottlenecks.hops(from, Some(to), now);
                 let wires = [(self.ports[from].as_mut(), now, 1), medium, downlink];
-                link.fate_behind(wires, now, bytes, &mut self.rng)
+                link.fate_via(wires, now, bytes, &mut self.rng)
             }
             None => Fate::Deliver { after: Duration::ZERO, again: None },
         };
