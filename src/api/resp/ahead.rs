@@ -4,35 +4,35 @@
 /// The approximate memory budget for one client's deferred replies, estimated from the size of its recent replies. A
 /// client that suddenly reads much larger values can exceed it: it may have as many replies in flight as fitted before,
 /// or 16 if it is new.
-const LATER_BYTES_MAX: usize = 4 * 1024 * 1024;
+const DEFERRED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The approximate memory overhead of a deferred reply, beyond its own bytes.
-const LATER_BYTES_EXTRA: usize = 256;
+const DEFERRED_OVERHEAD_BYTES: usize = 256;
 
 /// Estimates the size of a client's deferred replies, and from that how many may be in flight. All of them can be in
 /// memory before the client reads the first.
 #[derive(Debug)]
-pub(super) struct Ahead {
+pub(super) struct ReplyWindow {
     /// A decaying maximum of recent reply sizes, in bytes.
     longest: usize,
 }
 
-impl Default for Ahead {
+impl Default for ReplyWindow {
     /// A new client may have 16 replies in flight.
     fn default() -> Self {
-        Self { longest: LATER_BYTES_MAX / 16 }
+        Self { longest: DEFERRED_BYTES_MAX / 16 }
     }
 }
 
-impl Ahead {
+impl ReplyWindow {
     /// Records the length of a reply.
-    pub(super) fn note(&mut self, bytes: usize) {
+    pub(super) fn record(&mut self, bytes: usize) {
         self.longest = bytes.max(self.longest - self.longest / 8);
     }
 
     /// Returns how many deferred replies may be in flight at once.
-    pub(super) fn most(&self) -> usize {
-        (LATER_BYTES_MAX / self.longest.max(LATER_BYTES_EXTRA)).max(1)
+    pub(super) fn limit(&self) -> usize {
+        (DEFERRED_BYTES_MAX / self.longest.max(DEFERRED_OVERHEAD_BYTES)).max(1)
     }
 }
 
@@ -42,12 +42,12 @@ mod tests {
 
     /// A large reply lowers the limit, and a series of small replies raises it again.
     #[test]
-    fn few_large_replies_are_waited_for() {
-        let mut ahead = Ahead::default();
-        assert_eq!(ahead.most(), 16);
-        ahead.note(100 << 20);
-        assert_eq!(ahead.most(), 1);
-        (0..200).for_each(|_| ahead.note(5));
-        assert_eq!(ahead.most(), LATER_BYTES_MAX / LATER_BYTES_EXTRA);
+    fn large_replies_shrink_the_window() {
+        let mut window = ReplyWindow::default();
+        assert_eq!(window.limit(), 16);
+        window.record(100 << 20);
+        assert_eq!(window.limit(), 1);
+        (0..200).for_each(|_| window.record(5));
+        assert_eq!(window.limit(), DEFERRED_BYTES_MAX / DEFERRED_OVERHEAD_BYTES);
     }
 }

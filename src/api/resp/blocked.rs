@@ -12,7 +12,7 @@ use futures_lite::future;
 
 use super::clients::Card;
 use super::interrupt::Interruptions;
-use super::waiting::{Attempted, Place, Waiting};
+use super::waiting::{AttemptResult, BlockedClients, WaitQueueEntry};
 use crate::protocol::command::context::{Blocked, Context};
 use crate::protocol::command::direct::ArgumentList;
 use crate::protocol::command::flush::Flush;
@@ -33,33 +33,35 @@ pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOC
 
 /// A blocking command that a connection has to finish before its next one.
 #[derive(Debug, Clone)]
-pub(super) struct Blocking {
+pub(super) struct BlockingCommand {
     pub(super) arguments: Vec<Vec<u8>>,
     pub(super) context: Context,
-    pub(super) card: Arc<Card>,
+    pub(super) handle: Arc<Card>,
     /// The databases to flush, if the command is an asynchronous `FLUSHDB` or `FLUSHALL`.
     pub(super) flush: Option<Flush>,
 }
 
-impl Blocking {
+impl BlockingCommand {
     /// Adds the client to the wait queue immediately. The returned future runs the command to completion.
-    pub(super) fn start(self, node: Node, waiting: &Arc<Waiting>) -> future::Boxed<Outcome> {
-        if let Some(which) = self.flush {
-            self.card.waits(true);
+    pub(super) fn start(self, node: Node, waiting: &Arc<BlockedClients>) -> future::Boxed<Outcome> {
+        if let Some(flush) = self.flush {
+            self.handle.set_blocked(true);
             // Spawn the flush, so that it completes even if the client disconnects.
             return Box::pin(task::spawn(async move {
-                let outcome = node.requests().flush(self.client(), which).await;
-                self.card.waits(false);
+                let outcome = node.requests().flush(self.client(), flush).await;
+                self.handle.set_blocked(false);
                 outcome
             }));
         }
-        let mut interruptions = Interruptions::of(&self.card);
+        let mut interruptions = Interruptions::of(&self.handle);
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let place = waiting.join(self);
+        let queue_entry = waiting.join(self);
         Box::pin(async move {
             let mut is_error = false;
             let stopped = async { is_error = interruptions.next().await };
-            if let Some(outcome) = finish(&node, &place, since.as_micros() as u64, stopped).await {
+            if let Some(outcome) =
+                finish(&node, &queue_entry, since.as_micros() as u64, stopped).await
+            {
                 drop(interruptions);
                 return outcome;
             }
@@ -82,8 +84,8 @@ impl Blocking {
     /// Returns the command with the arguments that an attempt has resolved, such as the stream ID for `$`.
     pub(super) fn resolved(&self, blocked: Blocked) -> Self {
         let mut resolved = self.clone();
-        for (at, id) in blocked.resolved {
-            if let Some(argument) = resolved.arguments.get_mut(at) {
+        for (index, id) in blocked.resolved {
+            if let Some(argument) = resolved.arguments.get_mut(index) {
                 *argument = id.into_bytes();
             }
         }
@@ -92,7 +94,7 @@ impl Blocking {
 
     /// Builds the task that executes the command once.
     pub(super) fn attempt(&self) -> (Client, Task<'_>) {
-        (self.client(), Task::new(self.context, Step::Command(self.words())))
+        (self.client(), Task::new(self.context, Step::Command(self.argument_list())))
     }
 
     /// Waits until another attempt may succeed. Returns `false` at the deadline.
@@ -117,24 +119,24 @@ impl Blocking {
     /// Parks the client at a replica for at most `lease`. The answer is 0 unless the client was woken. `since` is when
     /// the command began to wait, in microseconds since the Unix epoch.
     pub(super) async fn park(&self, node: &Node, since: u64, lease: Duration) -> Outcome {
-        let wait = Step::Wait(Wait { command: self.words(), since, lease });
+        let wait = Step::Wait(Wait { command: self.argument_list(), since, lease });
         node.requests().submit(self.client(), &Task::new(self.context, wait)).await
     }
 
-    pub(super) fn words(&self) -> ArgumentList<'_> {
+    pub(super) fn argument_list(&self) -> ArgumentList<'_> {
         ArgumentList(self.arguments.iter().map(|argument| Argument(argument)).collect())
     }
 
     fn client(&self) -> Client {
-        Client { id: self.card.id(), ..Client::default() }
+        Client { id: self.handle.id(), ..Client::default() }
     }
 }
 
 /// Why a client is no longer parked.
-pub(super) enum End {
+pub(super) enum ParkOutcome {
     /// The wait queue made an attempt without this client being woken, and either served the client or found it
     /// disconnected.
-    Attempt(Option<Attempted>),
+    Attempt(Option<AttemptResult>),
     Woken,
     /// A timeout, `CLIENT UNBLOCK` or a closed connection.
     Stopped,
@@ -144,48 +146,48 @@ pub(super) enum End {
 /// ends without a result.
 pub(super) async fn finish(
     node: &Node,
-    place: &Place,
+    queue_entry: &WaitQueueEntry,
     since: u64,
     unblocked: impl Future<Output = ()>,
 ) -> Option<Outcome> {
-    let (began, mut unblocked, mut is_hasty) = (Instant::now(), pin!(unblocked), false);
-    let mut outcome = place.outcome().await;
+    let (began, mut unblocked, mut woke_quickly) = (Instant::now(), pin!(unblocked), false);
+    let mut outcome = queue_entry.outcome().await;
     loop {
         let (client, timeout) = match outcome? {
-            Attempted::Done(outcome) => return Some(outcome),
-            Attempted::Blocked(client, timeout) => (client, timeout),
+            AttemptResult::Done(outcome) => return Some(outcome),
+            AttemptResult::Blocked(client, timeout) => (client, timeout),
         };
         // Report the client as blocked only now. Otherwise a command sent in response to that report could overtake the
         // first attempt.
-        client.card.waits(true);
+        client.handle.set_blocked(true);
         let deadline = began.checked_add(timeout).filter(|_| !timeout.is_zero());
         let waiting = async {
-            let (parked, was_hasty) = (Instant::now(), is_hasty);
+            let (parked_at, woke_quickly_before) = (Instant::now(), woke_quickly);
             let is_woken = client.wait(node, since, deadline).await;
-            is_hasty = parked.elapsed() < RETRY_PAUSE;
-            if is_woken && is_hasty && was_hasty {
+            woke_quickly = parked_at.elapsed() < RETRY_PAUSE;
+            if is_woken && woke_quickly && woke_quickly_before {
                 task::sleep(RETRY_PAUSE).await;
             }
-            if is_woken && !node.is_closed() { End::Woken } else { End::Stopped }
+            if is_woken && !node.is_closed() { ParkOutcome::Woken } else { ParkOutcome::Stopped }
         };
-        let served = async { End::Attempt(place.outcome().await) };
+        let served = async { ParkOutcome::Attempt(queue_entry.outcome().await) };
         let stopped = async {
             unblocked.as_mut().await;
-            End::Stopped
+            ParkOutcome::Stopped
         };
         outcome = match future::or(served, future::or(stopped, waiting)).await {
-            End::Attempt(outcome) => {
+            ParkOutcome::Attempt(outcome) => {
                 // Cancel the lease. Otherwise the replica would wake this client for the next element, instead of the
                 // next client in the queue.
                 let node = node.clone();
                 task::spawn(async move { client.park(&node, since, Duration::ZERO).await });
                 outcome
             }
-            End::Woken => {
-                place.wake();
-                place.outcome().await
+            ParkOutcome::Woken => {
+                queue_entry.wake();
+                queue_entry.outcome().await
             }
-            End::Stopped => return place.leave().await,
+            ParkOutcome::Stopped => return queue_entry.leave().await,
         };
     }
 }

@@ -4,7 +4,7 @@
 //! again. A timeout, `CLIENT UNBLOCK` or a closed connection ends only the waiting. An attempt in flight is always
 //! answered, so a timeout never loses an element. `waiting` decides when attempts are made.
 
-use super::blocked::Blocking;
+use super::blocked::BlockingCommand;
 use super::shared::Shared;
 use crate::protocol::command::context::Context;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::server::requests::batch::Batch;
 pub(super) fn may_wait(command: &Command, arguments: Arguments<'_>) -> bool {
     command.flags.has(Flags::BLOCKING)
         && (command.name.starts_with('b')
-            || arguments.iter().any(|word| word.eq_ignore_ascii_case(b"block")))
+            || arguments.iter().any(|argument| argument.eq_ignore_ascii_case(b"block")))
 }
 
 impl Session {
@@ -36,10 +36,10 @@ impl Session {
         let parsed = self
             .with_task(shared, batch, call, replies, |_, _, task, _| (task.context, task.flush()));
         self.blocking = parsed.map(|(context, flush)| {
-            Box::new(Blocking {
+            Box::new(BlockingCommand {
                 arguments: call.arguments.iter().map(<[u8]>::to_vec).collect(),
                 context: Context { may_block: true, ..context },
-                card: Arc::clone(&self.card),
+                handle: Arc::clone(&self.handle),
                 flush,
             })
         });

@@ -29,7 +29,7 @@ pub const GROWTH_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// A stack of unused buffers, and the total by which borrowed buffers have grown.
 #[derive(Debug, Default)]
 pub struct Buffers {
-    kept: Mutex<Vec<Vec<u8>>>,
+    free: Mutex<Vec<Vec<u8>>>,
     grown_bytes: Arc<AtomicUsize>,
 }
 
@@ -41,12 +41,12 @@ impl Buffers {
 
     /// Creates a pool for another event loop that shares this pool's growth limit.
     pub(super) fn sibling(&self) -> Self {
-        Self { kept: Mutex::default(), grown_bytes: Arc::clone(&self.grown_bytes) }
+        Self { free: Mutex::default(), grown_bytes: Arc::clone(&self.grown_bytes) }
     }
 
     /// Takes a buffer with arbitrary content, or an empty one if the pool has none.
     pub fn take(&self) -> Vec<u8> {
-        self.kept.lock().pop().unwrap_or_default()
+        self.free.lock().pop().unwrap_or_default()
     }
 
     /// Returns a buffer to the pool. Drops it if it is too small or too large, or if the pool is full.
@@ -54,9 +54,9 @@ impl Buffers {
         if buffer.capacity() < BUFFER_BYTES || buffer.capacity() > 2 * BUFFER_BYTES {
             return;
         }
-        let mut kept = self.kept.lock();
-        if kept.len() < BUFFERS_KEPT_MAX {
-            kept.push(buffer);
+        let mut free = self.free.lock();
+        if free.len() < BUFFERS_KEPT_MAX {
+            free.push(buffer);
         }
     }
 
@@ -82,7 +82,7 @@ mod tests {
 
     /// The pool reuses a bounded number of buffers, and drops those of the wrong size.
     #[test]
-    fn buffers_are_lent_again() {
+    fn buffers_are_reused() {
         let buffers = Buffers::new();
         for capacity in [0, BUFFER_BYTES - 1, 3 * BUFFER_BYTES] {
             buffers.give_back(Vec::with_capacity(capacity));
@@ -91,13 +91,13 @@ mod tests {
         for _ in 0..2 * BUFFERS_KEPT_MAX {
             buffers.give_back(Vec::with_capacity(BUFFER_BYTES));
         }
-        let lent = std::iter::from_fn(|| Some(buffers.take())).take_while(|it| it.capacity() > 0);
-        assert_eq!(lent.count(), BUFFERS_KEPT_MAX);
+        let reused = std::iter::from_fn(|| Some(buffers.take())).take_while(|it| it.capacity() > 0);
+        assert_eq!(reused.count(), BUFFERS_KEPT_MAX);
     }
 
     /// Total growth stops at the limit, and released bytes can be reserved again.
     #[test]
-    fn growth_is_bounded_together() {
+    fn total_growth_is_bounded() {
         let buffers = Buffers::new();
         assert!(buffers.may_grow(GROWTH_BYTES_MAX - 10));
         assert!(!buffers.may_grow(11));

@@ -37,9 +37,9 @@ pub struct Card {
     connected: Instant,
     stream: TcpStream,
     closing: AtomicBool,
-    has_left: AtomicBool,
-    /// Notified when `closing` or `has_left` is set.
-    ending: Signal,
+    is_unregistered: AtomicBool,
+    /// Notified when `closing` or `is_unregistered` is set.
+    close_signal: Signal,
     /// Whether the client has closed its side.
     hung_up: AtomicBool,
     database: AtomicU8,
@@ -51,15 +51,15 @@ pub struct Card {
     reads_locally: AtomicBool,
     /// Sends `CLIENT UNBLOCK` requests to the running blocking command or `WAIT`. Cleared when that command ends or the
     /// connection closes.
-    unblocks: Mutex<Option<Sender<Unblock>>>,
+    unblock_sender: Mutex<Option<Sender<Unblock>>>,
     /// The numbers of subscribed channels, patterns and shard channels.
     subscriptions: [AtomicUsize; 3],
-    told: Mutex<Told>,
+    info: Mutex<ClientInfo>,
 }
 
 /// The mutable details of a client that `CLIENT LIST` shows.
 #[derive(Debug, Clone)]
-struct Told {
+struct ClientInfo {
     name: String,
     library: String,
     library_version: String,
@@ -90,41 +90,41 @@ impl Card {
 
     /// Returns the name that the client has set; empty if none.
     pub fn name(&self) -> String {
-        self.told.lock().name.clone()
+        self.info.lock().name.clone()
     }
 
     /// Sets the client's name.
     pub fn rename(&self, name: &str) {
-        name.clone_into(&mut self.told.lock().name);
+        name.clone_into(&mut self.info.lock().name);
     }
 
     /// Records the name of the client's library.
     pub fn use_library(&self, library: &str) {
-        library.clone_into(&mut self.told.lock().library);
+        library.clone_into(&mut self.info.lock().library);
     }
 
     /// Records the version of the client's library.
     pub fn use_library_version(&self, version: &str) {
-        version.clone_into(&mut self.told.lock().library_version);
+        version.clone_into(&mut self.info.lock().library_version);
     }
 
     /// Records the client's last command, its time and the protocol version in use.
     pub fn active(&self, command: &'static str, protocol: Protocol, now: Instant) {
-        let mut told = self.told.lock();
-        told.last_command = command;
-        told.protocol = protocol;
-        told.last_active = now;
+        let mut info = self.info.lock();
+        info.last_command = command;
+        info.protocol = protocol;
+        info.last_active = now;
     }
 
     /// Records the numbers of subscribed channels, patterns and shard channels.
-    pub(super) fn subscribes(&self, counts: [usize; 3]) {
+    pub(super) fn set_subscription_counts(&self, counts: [usize; 3]) {
         for (stored, count) in self.subscriptions.iter().zip(counts) {
             stored.store(count, Ordering::Relaxed);
         }
     }
 
     /// Sets whether the client's reads are served from the local replica.
-    pub(super) fn read_locally(&self, locally: bool) {
+    pub(super) fn set_reads_locally(&self, locally: bool) {
         self.reads_locally.store(locally, Ordering::Relaxed);
     }
 
@@ -149,35 +149,35 @@ impl Card {
 
     /// Whether the client has disconnected, so that nothing more should be popped for it. This also checks the socket,
     /// because a busy event loop may not have noticed yet.
-    pub(super) fn has_gone(&self) -> bool {
+    pub(super) fn is_disconnected(&self) -> bool {
         self.is_closing()
             || self.hung_up.load(Ordering::Relaxed)
             || crate::system::has_hung_up(&self.stream)
     }
 
     /// Records whether the client is blocked.
-    pub(super) fn waits(&self, waits: bool) {
-        self.blocked.store(waits, Ordering::Relaxed);
+    pub(super) fn set_blocked(&self, is_blocked: bool) {
+        self.blocked.store(is_blocked, Ordering::Relaxed);
     }
 
     /// Records the number of queued commands, or `None` outside a transaction.
-    pub(super) fn queues(&self, queued: Option<usize>) {
+    pub(super) fn set_queued_count(&self, queued: Option<usize>) {
         self.queued.store(queued.map_or(0, |queued| queued + 1), Ordering::Relaxed);
     }
 
     pub(super) fn begin_wait(&self, sender: Sender<Unblock>) {
-        let mut unblocks = self.unblocks.lock();
-        *unblocks = (!self.is_closing()).then_some(sender);
+        let mut unblock_sender = self.unblock_sender.lock();
+        *unblock_sender = (!self.is_closing()).then_some(sender);
     }
 
     pub(super) fn end_wait(&self) {
-        self.waits(false);
-        self.unblocks.lock().take();
+        self.set_blocked(false);
+        self.unblock_sender.lock().take();
     }
 
     /// Passes a `CLIENT UNBLOCK` request to the client's waiting command. Returns `false` if no command is waiting.
     pub(super) fn unblock(&self, request: Unblock) -> bool {
-        self.unblocks.lock().as_ref().is_some_and(|it| it.try_send(request).is_ok())
+        self.unblock_sender.lock().as_ref().is_some_and(|it| it.try_send(request).is_ok())
     }
 
     /// Whether the client is blocked. A client that has hung up stays registered briefly, but does not count as
@@ -191,12 +191,12 @@ impl Card {
     }
 
     /// Whether the client matches a `TYPE` filter.
-    fn is(&self, wanted: Type) -> bool {
-        let subscribes = self.subscriptions() != [0; 3];
-        match wanted {
-            Type::Normal => !subscribes,
-            Type::Subscriber => subscribes,
-            Type::Replica => false,
+    fn has_type(&self, client_type: ClientType) -> bool {
+        let is_subscriber = self.subscriptions() != [0; 3];
+        match client_type {
+            ClientType::Normal => !is_subscriber,
+            ClientType::Subscriber => is_subscriber,
+            ClientType::Replica => false,
         }
     }
 
@@ -206,20 +206,20 @@ impl Card {
         if self.closing.swap(true, Ordering::AcqRel) {
             return;
         }
-        self.unblocks.lock().take();
-        self.ending.notify(usize::MAX);
+        self.unblock_sender.lock().take();
+        self.close_signal.notify(usize::MAX);
         // An error means that the client has already disconnected.
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 
     /// Completes once `close` has been called.
     pub(super) async fn closed(&self) {
-        wait::until(&self.ending, || self.is_closing()).await;
+        wait::until(&self.close_signal, || self.is_closing()).await;
     }
 
     /// Completes when the connection has ended and none of its requests is in flight.
-    pub(super) async fn left(&self) {
-        wait::until(&self.ending, || self.has_left.load(Ordering::Acquire)).await;
+    pub(super) async fn unregistered(&self) {
+        wait::until(&self.close_signal, || self.is_unregistered.load(Ordering::Acquire)).await;
     }
 
     /// Whether `close` has been called.
@@ -229,23 +229,23 @@ impl Card {
 
     /// Appends the client's line of `CLIENT LIST` to `text`.
     fn describe(&self, now: Instant, text: &mut String) {
-        let told = self.told.lock().clone();
+        let info = self.info.lock().clone();
         let age = now.saturating_duration_since(self.connected).as_secs();
-        let idle = now.saturating_duration_since(told.last_active).as_secs();
+        let idle = now.saturating_duration_since(info.last_active).as_secs();
         let [channels, patterns, shard_channels] = self.subscriptions();
-        let version = match told.protocol {
+        let version = match info.protocol {
             Protocol::Resp2 => 2,
             Protocol::Resp3 => 3,
         };
         let (queued, database) = (self.queued.load(Ordering::Relaxed), self.database());
         let flags = [
             (queued > 0, 'x'),
-            (self.is(Type::Subscriber), 'P'),
+            (self.has_type(ClientType::Subscriber), 'P'),
             (self.is_blocked(), 'b'),
             (self.reads_locally(), 'r'),
         ];
         let flags: String =
-            flags.iter().filter(|(is_so, _)| *is_so).map(|(_, flag)| flag).collect();
+            flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
@@ -254,12 +254,12 @@ impl Card {
             self.id,
             self.peer,
             self.local,
-            told.name,
+            info.name,
             if flags.is_empty() { "N" } else { &flags },
             queued as i64 - 1,
-            told.last_command,
-            told.library,
-            told.library_version,
+            info.last_command,
+            info.library,
+            info.library_version,
         );
     }
 }
@@ -267,14 +267,14 @@ impl Card {
 /// The registry of a listener's connected clients.
 #[derive(Debug, Default)]
 pub struct Clients {
-    cards: Mutex<BTreeMap<u64, Arc<Card>>>,
+    handles: Mutex<BTreeMap<u64, Arc<Card>>>,
     last_id: AtomicU64,
     pub(super) referrals: Referrals,
 }
 
 impl Clients {
     /// Registers a new connection. Returns the stream as the error if `clients_max` clients are already connected.
-    pub(super) fn join(
+    pub(super) fn register(
         &self,
         stream: TcpStream,
         peer: SocketAddr,
@@ -282,12 +282,12 @@ impl Clients {
     ) -> Result<Arc<Card>, TcpStream> {
         let local = stream.local_addr().unwrap_or(peer);
         let now = Instant::now();
-        let mut cards = self.cards.lock();
-        if cards.len() >= clients_max {
+        let mut handles = self.handles.lock();
+        if handles.len() >= clients_max {
             return Err(stream);
         }
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let told = Told {
+        let info = ClientInfo {
             name: String::new(),
             library: String::new(),
             library_version: String::new(),
@@ -295,138 +295,148 @@ impl Clients {
             last_command: "NULL",
             last_active: now,
         };
-        let card = Arc::new(Card {
+        let handle = Arc::new(Card {
             id,
             peer,
             local,
             connected: now,
             stream,
             closing: AtomicBool::new(false),
-            has_left: AtomicBool::new(false),
-            ending: Signal::new(),
+            is_unregistered: AtomicBool::new(false),
+            close_signal: Signal::new(),
             hung_up: AtomicBool::new(false),
             database: AtomicU8::new(0),
             blocked: AtomicBool::new(false),
             queued: AtomicUsize::new(0),
             reads_locally: AtomicBool::new(false),
-            unblocks: Mutex::default(),
+            unblock_sender: Mutex::default(),
             subscriptions: Default::default(),
-            told: Mutex::new(told),
+            info: Mutex::new(info),
         });
-        cards.insert(id, Arc::clone(&card));
-        Ok(card)
+        handles.insert(id, Arc::clone(&handle));
+        Ok(handle)
     }
 
     /// Unregisters a connection that has ended.
-    pub fn leave(&self, card: &Card) {
-        self.cards.lock().remove(&card.id);
-        card.has_left.store(true, Ordering::Release);
-        card.ending.notify(usize::MAX);
+    pub fn leave(&self, handle: &Card) {
+        self.handles.lock().remove(&handle.id);
+        handle.is_unregistered.store(true, Ordering::Release);
+        handle.close_signal.notify(usize::MAX);
     }
 
     pub(super) fn find(&self, id: u64) -> Option<Arc<Card>> {
-        self.cards.lock().get(&id).cloned()
+        self.handles.lock().get(&id).cloned()
     }
 
-    /// Closes the connections that `is_wanted` selects, and returns their number.
-    pub(super) fn close_where(&self, is_wanted: impl Fn(&Card) -> bool) -> usize {
-        self.cards.lock().values().filter(|card| is_wanted(card)).map(|card| card.close()).count()
+    /// Closes the connections that `predicate` selects, and returns their number.
+    pub(super) fn close_where(&self, predicate: impl Fn(&Card) -> bool) -> usize {
+        self.handles
+            .lock()
+            .values()
+            .filter(|handle| predicate(handle))
+            .map(|handle| handle.close())
+            .count()
     }
 
     /// Returns the number of connected clients.
     pub fn count(&self) -> usize {
-        self.cards.lock().len()
+        self.handles.lock().len()
     }
 
     /// Returns the number of blocked clients.
     pub fn blocked(&self) -> usize {
-        self.cards.lock().values().filter(|card| card.is_blocked()).count()
+        self.handles.lock().values().filter(|handle| handle.is_blocked()).count()
     }
 
     /// Answers `CLIENT INFO`.
-    pub fn reply_one(&self, card: &Card, replies: &mut Replies) {
+    pub fn reply_one(&self, handle: &Card, replies: &mut Replies) {
         let mut text = String::new();
-        card.describe(Instant::now(), &mut text);
+        handle.describe(Instant::now(), &mut text);
         replies.verbatim(&text);
     }
 
     /// Answers `CLIENT LIST [TYPE type] [ID id ...]`; `filters` are what follows `LIST`.
     pub fn reply_list(&self, filters: Arguments<'_>, replies: &mut Replies) {
-        let word = filters.at(0).to_ascii_lowercase();
-        let wanted: Box<dyn Fn(&Card) -> bool> = match (word.as_slice(), filters.len()) {
+        let keyword = filters.at(0).to_ascii_lowercase();
+        let wanted: Box<dyn Fn(&Card) -> bool> = match (keyword.as_slice(), filters.len()) {
             (_, 0) => Box::new(|_| true),
             (b"type", 2) => match client_type(filters.at(1)) {
-                Ok(wanted) => Box::new(move |card| card.is(wanted)),
+                Ok(wanted) => Box::new(move |handle| handle.has_type(wanted)),
                 Err(error) => return replies.error(error),
             },
             (b"id", 2..) => {
                 let ids = filters.skip(1).iter().map(integer).collect::<Option<Vec<i64>>>();
                 let Some(ids) = ids else { return replies.error("ERR Invalid client ID") };
-                Box::new(move |card| i64::try_from(card.id).is_ok_and(|id| ids.contains(&id)))
+                Box::new(move |handle| i64::try_from(handle.id).is_ok_and(|id| ids.contains(&id)))
             }
             _ => return replies.error("ERR syntax error"),
         };
         let now = Instant::now();
         let mut text = String::new();
-        let cards = self.cards.lock();
-        cards.values().filter(|card| wanted(card)).for_each(|card| card.describe(now, &mut text));
+        let handles = self.handles.lock();
+        handles
+            .values()
+            .filter(|handle| wanted(handle))
+            .for_each(|handle| handle.describe(now, &mut text));
         replies.verbatim(&text);
     }
 
     /// Answers `CLIENT KILL`; `arguments` are what follows `KILL`. Returns whether the calling client matched too, in
     /// which case it must be closed after its reply.
-    pub fn kill(&self, arguments: Arguments<'_>, own: &Card, replies: &mut Replies) -> bool {
-        let killed = self.close_named(arguments, own);
+    pub fn kill(&self, arguments: Arguments<'_>, caller: &Card, replies: &mut Replies) -> bool {
+        let killed = self.close_matching(arguments, caller);
         killed.answer.write(replies);
-        killed.is_oneself
+        killed.includes_caller
     }
 
     /// Closes the connections that match the arguments of `CLIENT KILL`, except the caller's.
-    pub(super) fn close_named(&self, arguments: Arguments<'_>, own: &Card) -> Killed {
+    pub(super) fn close_matching(&self, arguments: Arguments<'_>, caller: &Card) -> KillOutcome {
         let is_address = arguments.len() == 1;
-        let wanted = match is_address {
-            true => Ok(Wanted { address: Some(arguments.at(0)), ..Wanted::default() }),
-            false => Wanted::parse(arguments),
+        let filter = match is_address {
+            true => Ok(KillFilter { address: Some(arguments.at(0)), ..KillFilter::default() }),
+            false => KillFilter::parse(arguments),
         };
         let mut others = Vec::new();
-        if let Ok(wanted) = &wanted {
-            others.extend(self.cards.lock().values().filter(|it| wanted.names(it, own)).cloned());
+        if let Ok(filter) = &filter {
+            others.extend(
+                self.handles.lock().values().filter(|it| filter.matches(it, caller)).cloned(),
+            );
         }
         let count = others.len();
-        others.retain(|card| card.id != own.id);
-        others.iter().for_each(|card| card.close());
-        let answer = match wanted {
+        others.retain(|handle| handle.id != caller.id);
+        others.iter().for_each(|handle| handle.close());
+        let answer = match filter {
             Err(error) => Answer::Misread(error.into()),
             Ok(_) if !is_address => Answer::Integer(count as i64),
             Ok(_) if count == 0 => Answer::Misread("ERR No such client".into()),
             Ok(_) => Answer::Ok,
         };
-        Killed { answer, is_oneself: others.len() < count, others }
+        KillOutcome { answer, includes_caller: others.len() < count, others }
     }
 }
 
 /// The result of `CLIENT KILL`.
-pub(super) struct Killed {
+pub(super) struct KillOutcome {
     pub(super) answer: Answer,
     pub(super) others: Vec<Arc<Card>>,
     /// Whether the calling client matched too.
-    pub(super) is_oneself: bool,
+    pub(super) includes_caller: bool,
 }
 
 /// The filters of `CLIENT KILL`.
 #[derive(Debug, Default)]
-struct Wanted<'a> {
+struct KillFilter<'a> {
     id: Option<i64>,
-    of_type: Option<Type>,
+    of_type: Option<ClientType>,
     address: Option<&'a [u8]>,
     local_address: Option<&'a [u8]>,
     skip_me: bool,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> KillFilter<'a> {
     /// Parses filter and value pairs, or returns the error for the client.
     fn parse(arguments: Arguments<'a>) -> Result<Self, String> {
-        let mut wanted = Wanted { skip_me: true, ..Wanted::default() };
+        let mut filter = KillFilter { skip_me: true, ..KillFilter::default() };
         if !arguments.len().is_multiple_of(2) {
             return Err("ERR syntax error".to_owned());
         }
@@ -435,36 +445,36 @@ impl<'a> Wanted<'a> {
             match arguments.at(index).to_ascii_lowercase().as_slice() {
                 b"id" => {
                     let id = integer(value).filter(|&id| id > 0);
-                    wanted.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
+                    filter.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
                 }
-                b"type" => wanted.of_type = Some(client_type(value)?),
-                b"addr" => wanted.address = Some(value),
-                b"laddr" => wanted.local_address = Some(value),
+                b"type" => filter.of_type = Some(client_type(value)?),
+                b"addr" => filter.address = Some(value),
+                b"laddr" => filter.local_address = Some(value),
                 b"user" if value == b"default" => {}
                 b"user" => return Err(format!("ERR No such user '{}'", shown(value))),
-                b"skipme" if value.eq_ignore_ascii_case(b"yes") => wanted.skip_me = true,
-                b"skipme" if value.eq_ignore_ascii_case(b"no") => wanted.skip_me = false,
+                b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
+                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
                 _ => return Err("ERR syntax error".to_owned()),
             }
         }
-        Ok(wanted)
+        Ok(filter)
     }
 
-    fn names(&self, card: &Card, own: &Card) -> bool {
-        let is = |wanted: Option<&[u8]>, address: SocketAddr| {
+    fn matches(&self, handle: &Card, caller: &Card) -> bool {
+        let matches_address = |wanted: Option<&[u8]>, address: SocketAddr| {
             wanted.is_none_or(|wanted| wanted == address.to_string().as_bytes())
         };
-        self.of_type.is_none_or(|wanted| card.is(wanted))
-            && self.id.is_none_or(|id| i64::try_from(card.id) == Ok(id))
-            && is(self.address, card.peer)
-            && is(self.local_address, card.local)
-            && !(self.skip_me && card.id == own.id)
+        self.of_type.is_none_or(|wanted| handle.has_type(wanted))
+            && self.id.is_none_or(|id| i64::try_from(handle.id) == Ok(id))
+            && matches_address(self.address, handle.peer)
+            && matches_address(self.local_address, handle.local)
+            && !(self.skip_me && handle.id == caller.id)
     }
 }
 
 /// The client types of Redis' `TYPE` filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Type {
+enum ClientType {
     Normal,
     Subscriber,
     /// A Redis replica or master. Neither ever connects to this listener.
@@ -472,11 +482,11 @@ enum Type {
 }
 
 /// Parses the value of a `TYPE` filter.
-fn client_type(name: &[u8]) -> Result<Type, String> {
+fn client_type(name: &[u8]) -> Result<ClientType, String> {
     match name.to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(Type::Normal),
-        b"pubsub" => Ok(Type::Subscriber),
-        b"master" | b"replica" | b"slave" => Ok(Type::Replica),
+        b"normal" => Ok(ClientType::Normal),
+        b"pubsub" => Ok(ClientType::Subscriber),
+        b"master" | b"replica" | b"slave" => Ok(ClientType::Replica),
         _ => Err(format!("ERR Unknown client type '{}'", shown(name))),
     }
 }

@@ -18,22 +18,22 @@ pub use crate::protocol::command::parse::{Command, Flags, Group, Refusal, Verb, 
 pub(super) use crate::protocol::command::parse::{Variant, served};
 
 /// How many bytes of a client's arguments an error quotes, as in Redis.
-const SHOWN_BYTES_MAX: usize = 128;
+const QUOTED_BYTES_MAX: usize = 128;
 
 impl Verb {
     /// Whether a RESP2 client may call this command while it is subscribed.
-    pub(super) fn is_for_subscribers(self) -> bool {
-        self.subscribes() || matches!(self, Self::Ping | Self::Quit | Self::Reset)
+    pub(super) fn is_allowed_while_subscribed(self) -> bool {
+        self.changes_subscriptions() || matches!(self, Self::Ping | Self::Quit | Self::Reset)
     }
 
     /// Whether this command changes the client's subscriptions.
-    pub(super) fn subscribes(self) -> bool {
+    pub(super) fn changes_subscriptions(self) -> bool {
         use Verb::{Psubscribe, Punsubscribe, Subscribe, Unsubscribe};
         matches!(self, Subscribe | Psubscribe | Unsubscribe | Punsubscribe)
     }
 
     /// Whether this command executes immediately inside `MULTI` instead of being queued.
-    pub(super) fn ends_queueing(self) -> bool {
+    pub(super) fn bypasses_multi_queue(self) -> bool {
         matches!(
             self,
             Self::Multi | Self::Exec | Self::Discard | Self::Watch | Self::Quit | Self::Reset
@@ -44,7 +44,7 @@ impl Verb {
 impl Command {
     /// Whether this command reports or depends on the node's current state, so that the client's earlier commands must
     /// complete first.
-    pub(super) fn looks_at_state(&self) -> bool {
+    pub(super) fn waits_for_earlier_commands(&self) -> bool {
         matches!(
             self.verb,
             Verb::Wait
@@ -62,15 +62,15 @@ impl Command {
     /// Returns the ACL categories that Redis gives this command.
     pub(super) fn categories(&self) -> impl Iterator<Item = &'static str> + Clone {
         // The Redis categories of these commands do not follow from their documentation group.
-        let is_about_all = ["flushall", "flushdb", "swapdb"].contains(&self.name);
-        let is_dangerous = is_about_all || ["info", "keys", "role"].contains(&self.name);
+        let affects_whole_database = ["flushall", "flushdb", "swapdb"].contains(&self.name);
+        let is_dangerous = affects_whole_database || ["info", "keys", "role"].contains(&self.name);
         let is_sort = matches!(self.name, "sort" | "sort_ro");
         let group = match self.group {
             _ if !self.subcommands.is_empty() && self.container() != "command" => None,
             _ if self.group_name == Some("stream") => Some("@stream"),
             _ if self.group_name == Some("scripting") => Some("@scripting"),
             _ if self.group_name == Some("hyperloglog") => Some("@hyperloglog"),
-            _ if is_about_all || self.name == "dbsize" => Some("@keyspace"),
+            _ if affects_whole_database || self.name == "dbsize" => Some("@keyspace"),
             _ if self.name == "wait" || self.container() == "command" => Some("@connection"),
             Group::Bits => Some("@bitmap"),
             Group::Connection => Some("@connection"),
@@ -85,15 +85,15 @@ impl Command {
             Group::Together => Some("@transaction"),
             Group::Own | Group::Server => None,
         };
-        let among = |flag, name| self.flags.has(flag).then_some(name);
+        let if_flag = |flag, name| self.flags.has(flag).then_some(name);
         let speed = if self.flags.has(Flags::FAST) { "@fast" } else { "@slow" };
         [
             group,
-            among(Flags::READONLY, "@read").filter(|_| group != Some("@scripting")),
-            among(Flags::WRITE, "@write"),
+            if_flag(Flags::READONLY, "@read").filter(|_| group != Some("@scripting")),
+            if_flag(Flags::WRITE, "@write"),
             (self.name == "role" || self.flags.has(Flags::ADMIN)).then_some("@admin"),
             Some(speed),
-            among(Flags::BLOCKING, "@blocking"),
+            if_flag(Flags::BLOCKING, "@blocking"),
             (is_dangerous || is_sort || self.flags.has(Flags::ADMIN)).then_some("@dangerous"),
         ]
         .into_iter()
@@ -114,16 +114,16 @@ impl Refusal {
         match self {
             Self::Unknown => {
                 text.extend_from_slice(b"ERR unknown command '");
-                text.extend_from_slice(head(arguments.at(0), SHOWN_BYTES_MAX));
+                text.extend_from_slice(head(arguments.at(0), QUOTED_BYTES_MAX));
                 text.extend_from_slice(b"', with args beginning with: ");
                 let start = text.len();
                 for argument in arguments.skip(1).iter() {
                     let shown = text.len() - start;
-                    if shown >= SHOWN_BYTES_MAX {
+                    if shown >= QUOTED_BYTES_MAX {
                         break;
                     }
                     text.push(b'\'');
-                    text.extend_from_slice(head(argument, SHOWN_BYTES_MAX - shown));
+                    text.extend_from_slice(head(argument, QUOTED_BYTES_MAX - shown));
                     text.extend_from_slice(b"' ");
                 }
             }
@@ -132,7 +132,7 @@ impl Refusal {
                     Self::Surplus => b"ERR unknown subcommand or wrong number of arguments for '",
                     _ => b"ERR unknown subcommand '",
                 });
-                text.extend_from_slice(head(arguments.at(1), SHOWN_BYTES_MAX));
+                text.extend_from_slice(head(arguments.at(1), QUOTED_BYTES_MAX));
                 text.extend_from_slice(b"'. Try ");
                 text.extend_from_slice(&arguments.at(0).to_ascii_uppercase());
                 text.extend_from_slice(b" HELP.");
@@ -174,9 +174,9 @@ impl Refusal {
     }
 }
 
-/// Writes the `NEEDSSTRONG` error for the command named `what`, with the reason and the remedy.
-pub fn needs_strong(replies: &mut Replies, what: &str, why: Why) {
-    replies.error(why.refusal(&format!("'{what}'")));
+/// Writes the `NEEDSSTRONG` error for the command named `command_name`, with the reason and the remedy.
+pub fn needs_strong(replies: &mut Replies, command_name: &str, why: Why) {
+    replies.error(why.refusal(&format!("'{command_name}'")));
 }
 
 /// Returns the start of a client's argument as text, for an error message.
@@ -185,8 +185,8 @@ pub(super) fn shown(argument: &[u8]) -> Cow<'_, str> {
 }
 
 /// Appends the start of a client's argument, in quotes, to an error message.
-pub(super) fn quoting(error: &str, argument: &[u8]) -> Vec<u8> {
-    [error.as_bytes(), b" '", &argument[..argument.len().min(SHOWN_BYTES_MAX)], b"'"].concat()
+pub(super) fn error_with_argument(error: &str, argument: &[u8]) -> Vec<u8> {
+    [error.as_bytes(), b" '", &argument[..argument.len().min(QUOTED_BYTES_MAX)], b"'"].concat()
 }
 
 /// Returns at most `count` leading bytes, stopping at a NUL byte as a C string would.
@@ -196,18 +196,18 @@ fn head(bytes: &[u8], count: usize) -> &[u8] {
 }
 
 /// The longest command name that is cached.
-const RECENT_BYTES: usize = 15;
+const CACHED_NAME_BYTES_MAX: usize = 15;
 
 /// Caches the lookup of a client's last command, by the name as it was sent. Most clients repeat a command many times
 /// in a row.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
-    name: [u8; RECENT_BYTES],
+pub(super) struct CommandLookupCache {
+    name: [u8; CACHED_NAME_BYTES_MAX],
     length: u8,
     command: Option<&'static Command>,
 }
 
-impl Recent {
+impl CommandLookupCache {
     /// Like [`find`], but checks the cache first.
     #[inline]
     pub(super) fn find(&mut self, arguments: Arguments<'_>) -> Result<&'static Command, Refusal> {
@@ -221,9 +221,9 @@ impl Recent {
         let command = find(arguments)?;
         if command.subcommands.is_empty()
             && !command.name.contains('|')
-            && let Some(own) = self.name.get_mut(..name.len())
+            && let Some(cached_name) = self.name.get_mut(..name.len())
         {
-            own.copy_from_slice(name);
+            cached_name.copy_from_slice(name);
             (self.length, self.command) = (name.len() as u8, Some(command));
         }
         Ok(command)
@@ -247,8 +247,8 @@ mod tests {
     }
 
     #[test]
-    fn the_last_command_is_only_a_short_cut() {
-        let mut recent = Recent::default();
+    fn cached_lookup_matches_uncached_lookup() {
+        let mut cache = CommandLookupCache::default();
         let lines = [
             "get a",
             "get b",
@@ -265,13 +265,13 @@ mod tests {
             let request = first_request(format!("{line}\n").as_bytes());
             let arguments = request.arguments();
             let name = |found: Result<&Command, Refusal>| found.map(|command| command.name).ok();
-            assert_eq!(name(recent.find(arguments)), name(find(arguments)), "{line}");
+            assert_eq!(name(cache.find(arguments)), name(find(arguments)), "{line}");
         }
     }
 
     /// Errors match Redis 7 wherever Redis has the same case.
     #[test]
-    fn refusals_read_as_in_redis() {
+    fn error_texts_match_redis() {
         for (line, text) in [
             ("GET", "-ERR wrong number of arguments for 'get' command\r\n"),
             ("GET a b", "-ERR wrong number of arguments for 'get' command\r\n"),
@@ -293,7 +293,7 @@ mod tests {
 
     /// An error quotes at most 128 bytes of a client's arguments, as in Redis.
     #[test]
-    fn errors_repeat_little() {
+    fn errors_truncate_quoted_arguments() {
         let (x, y) = ("x".repeat(200), "y".repeat(100));
         let long =
             format!("-ERR unknown command 'foo', with args beginning with: '{}' \r\n", &x[..128]);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_teach() {
+    fn unsupported_commands_get_an_explanation() {
         assert_eq!(
             refusal("acl Setuser x").unwrap(),
             "-ERR 'ACL SETUSER' is not supported yet by Quorumor; COMMAND LIST lists the supported commands\r\n"

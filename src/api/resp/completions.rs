@@ -21,7 +21,7 @@ use event_listener::{Event, Listener, listener};
 use mio::net::TcpStream;
 use mio::{Registry, Token as Source, Waker};
 
-use super::notify::Notify;
+use super::notify::NotifyFlags;
 use super::reply::Replies;
 use crate::lock::Mutex;
 use crate::protocol::change::Changes;
@@ -34,9 +34,9 @@ use crate::system::ClientFile;
 /// Identifies a connection by its event loop, its index in that loop, and its client id. Indexes are reused, but ids
 /// are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Key {
+pub(super) struct ConnectionKey {
     pub(super) thread: usize,
-    pub(super) place: usize,
+    pub(super) index: usize,
     pub(super) id: u64,
 }
 
@@ -48,29 +48,29 @@ pub(super) enum Completion {
     /// The outbox has pub/sub messages that must be sent before the next answer.
     Publish,
     /// A `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE` has finished.
-    Found(Key, Learned),
+    WaitFinished(ConnectionKey, WaitResult),
     /// A blocking command has ended.
-    Unblocked(Key, Outcome),
+    Unblocked(ConnectionKey, Outcome),
     /// Blocked clients have been served, so these connections may retry their held commands.
-    Resumed(Vec<Key>),
+    Resumed(Vec<ConnectionKey>),
     /// A shard lock that connections were waiting for has been released.
     Unlocked,
     /// The accepting loop has assigned a new connection to this loop.
     Accepted(Box<(TcpStream, SocketAddr, ClientFile)>),
     /// Lines for the clients that run `MONITOR`.
-    Monitored(Vec<Key>, Box<Replies>),
+    Monitored(Vec<ConnectionKey>, Box<Replies>),
     /// Messages for subscribers.
     Published(Arc<[Published]>),
     /// Messages for these subscribers only.
-    Announced(Vec<Key>, Vec<Published>),
+    PublishedTo(Vec<ConnectionKey>, Vec<Published>),
     /// Changed keys, with the keyspace notification setting at the time of the change.
-    Changed(Arc<Changes>, Notify),
+    Changed(Arc<Changes>, NotifyFlags),
     /// Connections were closed through their handles. On Windows their sockets do not report that.
     Killed,
     /// The listener is closing.
     Close {
         /// Whether to close without waiting for pending replies.
-        at_once: bool,
+        immediately: bool,
     },
 }
 
@@ -88,7 +88,7 @@ impl Completion {
 
 /// How many bytes of subscriber messages may be queued for an event loop: the same as one subscriber's output limit.
 /// Further messages are dropped, because pub/sub does not guarantee delivery.
-const OFFERED_BYTES_MAX: usize = 32 * 1024 * 1024;
+const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// An answer up to this length can be encoded and sent in less time than it takes to wake a thread.
 const SHORT_BYTES_MAX: usize = 4096;
@@ -97,14 +97,14 @@ const SHORT_BYTES_MAX: usize = 4096;
 pub(super) struct Completions {
     queue: Mutex<Vec<Completion>>,
     /// The bytes of messages for subscribers in the queue.
-    offered: AtomicUsize,
+    message_bytes: AtomicUsize,
     /// Whether the journal has synced or stopped since the event loop last drained the queue.
     synced: AtomicBool,
     /// Notified when the journal syncs or stops.
     sync: Event,
     /// Whether a journal sync should wake the parked event loop.
-    for_sync: AtomicBool,
-    asleep: AtomicBool,
+    wakes_on_sync: AtomicBool,
+    is_parked: AtomicBool,
     waker: Waker,
 }
 
@@ -113,30 +113,30 @@ impl Completions {
     pub(super) fn new(registry: &Registry, source: Source) -> io::Result<Self> {
         Ok(Self {
             queue: Mutex::default(),
-            offered: AtomicUsize::new(0),
+            message_bytes: AtomicUsize::new(0),
             synced: AtomicBool::new(false),
             sync: Event::new(),
-            for_sync: AtomicBool::new(false),
-            asleep: AtomicBool::new(false),
+            wakes_on_sync: AtomicBool::new(false),
+            is_parked: AtomicBool::new(false),
             waker: Waker::new(registry, source)?,
         })
     }
 
     /// Queues a completion and wakes the event loop.
     pub(super) fn push(&self, completion: Completion) {
-        self.note(completion);
-        self.rouse();
+        self.push_without_wake(completion);
+        self.unpark();
     }
 
-    /// Queues a completion without waking the event loop. The caller [wakes](Self::rouse) it after the last one.
-    pub(super) fn note(&self, completion: Completion) {
+    /// Queues a completion without waking the event loop. The caller [wakes](Self::unpark) it after the last one.
+    pub(super) fn push_without_wake(&self, completion: Completion) {
         self.queue.lock().push(completion);
     }
 
     /// Queues messages for subscribers, or drops them if too many are queued already.
-    pub(super) fn offer(&self, completion: Completion) {
+    pub(super) fn push_lossy(&self, completion: Completion) {
         let bytes = completion.bytes();
-        if self.offered.load(Ordering::Relaxed) + bytes > OFFERED_BYTES_MAX {
+        if self.message_bytes.load(Ordering::Relaxed) + bytes > MESSAGE_BYTES_MAX {
             log::debug!(
                 "the listener's thread is behind; {bytes} bytes for subscribers are dropped"
             );
@@ -147,22 +147,22 @@ impl Completions {
 
     /// Adds messages that must not be dropped. The caller bounds them.
     pub(super) fn publish(&self, completion: Completion) {
-        self.offered.fetch_add(completion.bytes(), Ordering::Relaxed);
+        self.message_bytes.fetch_add(completion.bytes(), Ordering::Relaxed);
         self.push(completion);
     }
 
     /// Whether so many messages are queued that publishers should be throttled.
     pub(super) fn is_behind(&self) -> bool {
-        self.offered.load(Ordering::Relaxed) > OFFERED_BYTES_MAX / 2
+        self.message_bytes.load(Ordering::Relaxed) > MESSAGE_BYTES_MAX / 2
     }
 
     /// Takes only the messages for subscribers and monitors.
     pub(super) fn take_messages(&self) -> Vec<Completion> {
-        if self.offered.load(Ordering::Relaxed) == 0 {
+        if self.message_bytes.load(Ordering::Relaxed) == 0 {
             return Vec::new();
         }
         let taken: Vec<_> = self.queue.lock().extract_if(.., |it| it.bytes() > 0).collect();
-        self.offered.fetch_sub(taken.iter().map(Completion::bytes).sum(), Ordering::Relaxed);
+        self.message_bytes.fetch_sub(taken.iter().map(Completion::bytes).sum(), Ordering::Relaxed);
         taken
     }
 
@@ -170,19 +170,19 @@ impl Completions {
     pub(super) fn synced(&self) {
         self.synced.store(true, Ordering::SeqCst);
         self.sync.notify(1);
-        if self.for_sync.load(Ordering::SeqCst) {
-            self.rouse();
+        if self.wakes_on_sync.load(Ordering::SeqCst) {
+            self.unpark();
         }
     }
 
     /// Blocks until the journal syncs or stops, ignoring all other events. Returns `false` on timeout.
-    pub(super) fn await_sync(&self, at_most: Duration) -> bool {
+    pub(super) fn await_sync(&self, timeout: Duration) -> bool {
         listener!(self.sync => changed);
-        self.synced.load(Ordering::SeqCst) || changed.wait_timeout(at_most).is_some()
+        self.synced.load(Ordering::SeqCst) || changed.wait_timeout(timeout).is_some()
     }
 
     /// Takes the queue's content if it is exactly one short answer.
-    pub(super) fn take_lone_answer(&self) -> Option<(Token, Outcome)> {
+    pub(super) fn take_single_short_answer(&self) -> Option<(Token, Outcome)> {
         let mut queue = self.queue.lock();
         let [Completion::Answer(_, Outcome { answer: Ok(answer), effects: None, .. })] = &queue[..]
         else {
@@ -201,35 +201,35 @@ impl Completions {
     }
 
     /// Wakes the event loop if it is parked.
-    pub(super) fn rouse(&self) {
-        if self.asleep.swap(false, Ordering::SeqCst)
+    pub(super) fn unpark(&self) {
+        if self.is_parked.swap(false, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
             log::error!("cannot wake the thread that serves Redis clients: {error}");
         }
     }
 
-    /// Marks the event loop as about to park; `for_sync` says whether a journal sync should wake it. Returns `false` if
+    /// Marks the event loop as about to park; `wakes_on_sync` says whether a journal sync should wake it. Returns `false` if
     /// work has already arrived, in which case the loop must not park.
-    pub(super) fn doze(&self, for_sync: bool) -> bool {
-        self.for_sync.store(for_sync, Ordering::SeqCst);
-        self.asleep.store(true, Ordering::SeqCst);
-        let synced = for_sync && self.synced.load(Ordering::SeqCst);
-        let nothing = self.queue.lock().is_empty() && !synced;
-        if !nothing {
-            self.asleep.store(false, Ordering::SeqCst);
+    pub(super) fn prepare_to_park(&self, wakes_on_sync: bool) -> bool {
+        self.wakes_on_sync.store(wakes_on_sync, Ordering::SeqCst);
+        self.is_parked.store(true, Ordering::SeqCst);
+        let synced = wakes_on_sync && self.synced.load(Ordering::SeqCst);
+        let is_idle = self.queue.lock().is_empty() && !synced;
+        if !is_idle {
+            self.is_parked.store(false, Ordering::SeqCst);
         }
-        nothing
+        is_idle
     }
 
     /// Marks the event loop as awake and moves the queued completions into `taken`. Returns whether the journal has
     /// synced or stopped.
     pub(super) fn take(&self, taken: &mut Vec<Completion>) -> bool {
-        self.asleep.store(false, Ordering::SeqCst);
+        self.is_parked.store(false, Ordering::SeqCst);
         let synced = self.synced.swap(false, Ordering::SeqCst);
         std::mem::swap(&mut *self.queue.lock(), taken);
-        let offered = taken.iter().map(Completion::bytes).sum();
-        self.offered.fetch_sub(offered, Ordering::Relaxed);
+        let message_bytes = taken.iter().map(Completion::bytes).sum();
+        self.message_bytes.fetch_sub(message_bytes, Ordering::Relaxed);
         synced
     }
 }
@@ -252,15 +252,15 @@ pub enum Found {
     Unblocked,
 }
 
-/// A [`Found`] plus arrival times, which cannot be added to that released type.
+/// A [`WaitFinished`] plus arrival times, which cannot be added to that released type.
 #[derive(Debug)]
-pub(super) struct Learned {
+pub(super) struct WaitResult {
     pub(super) found: Found,
-    /// When the write arrived at each of [`Found::Holders`].
+    /// When the write arrived at each of [`WaitFinished::Holders`].
     pub(super) arrivals: Vec<Option<Instant>>,
 }
 
-impl From<Found> for Learned {
+impl From<Found> for WaitResult {
     fn from(found: Found) -> Self {
         Self { found, arrivals: Vec::new() }
     }
@@ -277,23 +277,23 @@ mod tests {
 
     /// Completions pushed while the event loop is parking still wake it, and arrive in order.
     #[test]
-    fn nothing_is_missed_between_looking_and_sleeping() {
+    fn no_wakeup_is_lost_while_parking() {
         let mut poll = Poll::new().unwrap();
         let completions = Arc::new(Completions::new(poll.registry(), Source(0)).unwrap());
-        let pushing = Arc::clone(&completions);
+        let producer = Arc::clone(&completions);
         let count = 20_000;
         let thread = std::thread::spawn(move || {
             for number in 0..count {
-                pushing.push(Completion::Answer(Token(number), Outcome::answered(Answer::Ok)));
+                producer.push(Completion::Answer(Token(number), Outcome::answered(Answer::Ok)));
                 if number % 7 == 0 {
-                    pushing.synced();
+                    producer.synced();
                     std::thread::yield_now();
                 }
             }
         });
         let (mut events, mut taken, mut next) = (Events::with_capacity(4), Vec::new(), 0);
         while next < count {
-            if completions.doze(true) {
+            if completions.prepare_to_park(true) {
                 // A lost wake-up makes this poll time out.
                 poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
                 assert!(!events.is_empty(), "slept although {next} of {count} came");
@@ -309,24 +309,27 @@ mod tests {
 
     /// Another thread may take only a single short answer. Everything else stays queued for the event loop.
     #[test]
-    fn what_is_not_lone_and_short_stays() {
+    fn only_a_single_short_answer_is_taken_inline() {
         let poll = Poll::new().unwrap();
         let completions = Completions::new(poll.registry(), Source(0)).unwrap();
         let long = Answer::Bulk(vec![0; SHORT_BYTES_MAX + 1]);
-        for (answers, stay) in [(vec![Answer::Ok], 0), (vec![long], 1), (vec![Answer::Ok; 2], 2)] {
+        for (answers, remaining) in
+            [(vec![Answer::Ok], 0), (vec![long], 1), (vec![Answer::Ok; 2], 2)]
+        {
             for answer in answers {
-                completions.note(Completion::Answer(Token(0), Outcome::answered(answer)));
+                completions
+                    .push_without_wake(Completion::Answer(Token(0), Outcome::answered(answer)));
             }
-            assert_eq!(completions.take_lone_answer().is_some(), stay == 0);
+            assert_eq!(completions.take_single_short_answer().is_some(), remaining == 0);
             let mut taken = Vec::new();
             completions.take(&mut taken);
-            assert_eq!(taken.len(), stay);
+            assert_eq!(taken.len(), remaining);
         }
     }
 
     /// Waiting for a sync ends on a sync or on the timeout, but not on other completions.
     #[test]
-    fn the_journal_alone_ends_a_rest() {
+    fn await_sync_is_woken_only_by_the_journal() {
         let poll = Poll::new().unwrap();
         let completions = Completions::new(poll.registry(), Source(0)).unwrap();
         completions.push(Completion::Answer(Token(0), Outcome::answered(Answer::Ok)));

@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use super::command::shown;
-use super::notify::Notify;
+use super::notify::NotifyFlags;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
 use super::shared::{Shared, is_cluster};
-use super::thresholds::{Threshold, bounded, memory};
+use super::thresholds::{Threshold, parse_bounded, parse_memory};
 use crate::protocol::glob;
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::model::database::DATABASES;
@@ -29,7 +29,7 @@ const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOWLOG_LENGTH: &str = "slowlog-max-len";
 
 /// Settings that `CONFIG GET` hides if a password is set.
-const UNTOLD: [&str; 2] = ["masterauth", "requirepass"];
+const SECRET_SETTINGS: [&str; 2] = ["masterauth", "requirepass"];
 
 /// The output buffer limits that `connection` enforces, in Redis' format.
 const OUTPUT_LIMITS: &str = "normal 0 0 0 slave 0 0 0 pubsub 33554432 8388608 60";
@@ -65,7 +65,7 @@ fn all(shared: &Shared) -> Vec<(&'static str, String)> {
     ];
     all.extend(shared.thresholds.all());
     if settings.password.is_none() {
-        all.extend(UNTOLD.map(|name| (name, String::new())));
+        all.extend(SECRET_SETTINGS.map(|name| (name, String::new())));
     }
     all
 }
@@ -76,8 +76,8 @@ pub(super) fn get(shared: &Shared, patterns: Arguments<'_>, replies: &mut Replie
         return replies.error(PATTERN_TOO_LONG);
     }
     let patterns: Vec<Vec<u8>> = patterns.iter().map(<[u8]>::to_ascii_lowercase).collect();
-    let asked = |name: &str| patterns.iter().any(|it| glob::matches(it, name.as_bytes()));
-    let settings: Vec<_> = all(shared).into_iter().filter(|(name, _)| asked(name)).collect();
+    let is_requested = |name: &str| patterns.iter().any(|it| glob::matches(it, name.as_bytes()));
+    let settings: Vec<_> = all(shared).into_iter().filter(|(name, _)| is_requested(name)).collect();
     replies.map(settings.len());
     for (name, value) in settings {
         replies.bulk(name);
@@ -86,7 +86,7 @@ pub(super) fn get(shared: &Shared, patterns: Arguments<'_>, replies: &mut Replie
 }
 
 /// A parsed and validated change to one setting.
-enum Change<'a> {
+enum ConfigChange<'a> {
     ClientsMax(usize),
     MemoryMax(Option<usize>),
     Eviction(EvictionPolicy),
@@ -96,7 +96,7 @@ enum Change<'a> {
     SlowlogLength(usize),
     Threshold(Threshold, i64),
     /// An immutable setting is set to its current value, which tools do to make sure of that value.
-    Nothing,
+    Unchanged,
 }
 
 /// Answers `CONFIG SET setting value [setting value ...]`. All are set or none is.
@@ -105,75 +105,75 @@ pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) 
         return replies.error("ERR syntax error");
     }
     let settings = all(shared);
-    let mut changes: Vec<(&str, Change<'_>)> = Vec::new();
+    let mut changes: Vec<(&str, ConfigChange<'_>)> = Vec::new();
     for index in (0..pairs.len()).step_by(2) {
         let given = pairs.at(index);
         let shown = shown(given);
         let is_given = |name: &str| name.as_bytes().eq_ignore_ascii_case(given);
         let known = settings.iter().find(|(name, _)| is_given(name));
-        let read = match known {
+        let parsed = match known {
             Some((name, _)) if changes.iter().any(|(other, _)| other == name) => {
                 Err("duplicate parameter".into())
             }
             Some((name, value)) => {
-                Change::read(name, value, pairs.at(index + 1)).map(|it| (*name, it))
+                ConfigChange::parse(name, value, pairs.at(index + 1)).map(|it| (*name, it))
             }
-            None if UNTOLD.into_iter().any(is_given) => Err(IMMUTABLE.into()),
+            None if SECRET_SETTINGS.into_iter().any(is_given) => Err(IMMUTABLE.into()),
             None => {
                 return replies.error(format!(
                     "ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
                 ));
             }
         };
-        match read {
+        match parsed {
             Ok(change) => changes.push(change),
-            Err(why) => {
+            Err(reason) => {
                 return replies.error(format!(
-                    "ERR CONFIG SET failed (possibly related to argument '{shown}') - {why}"
+                    "ERR CONFIG SET failed (possibly related to argument '{shown}') - {reason}"
                 ));
             }
         }
     }
-    changes.into_iter().for_each(|(_, change)| change.make(shared));
+    changes.into_iter().for_each(|(_, change)| change.apply(shared));
     replies.ok();
 }
 
 const IMMUTABLE: &str = "can't set immutable config; settings are given when the node starts";
 
-impl<'a> Change<'a> {
+impl<'a> ConfigChange<'a> {
     /// Parses a setting's new value. Errors use Redis' text where there is one.
-    fn read(name: &str, now: &str, value: &'a [u8]) -> Result<Self, String> {
+    fn parse(name: &str, current: &str, value: &'a [u8]) -> Result<Self, String> {
         if let Some(threshold) = Threshold::named(name) {
             return Ok(Self::Threshold(threshold, threshold.parse(value)?));
         }
         match name {
             CLIENTS_MAX => {
-                let count = bounded(value, 1, u32::MAX.into())?;
+                let count = parse_bounded(value, 1, u32::MAX.into())?;
                 Ok(Self::ClientsMax(usize::try_from(count).unwrap_or(usize::MAX)))
             }
             MEMORY_MAX => {
-                let bytes = memory(value).ok_or("argument must be a memory value")?;
+                let bytes = parse_memory(value).ok_or("argument must be a memory value")?;
                 Ok(Self::MemoryMax(Some(bytes).filter(|bytes| *bytes > 0)))
             }
             EVICTION => Ok(Self::Eviction(String::from_utf8_lossy(value).parse()?)),
             CONDITIONAL_WRITES => {
                 Ok(Self::ConditionalWrites(String::from_utf8_lossy(value).parse()?))
             }
-            SLOWLOG_THRESHOLD => Ok(Self::SlowlogThreshold(bounded(value, -1, i64::MAX)?)),
+            SLOWLOG_THRESHOLD => Ok(Self::SlowlogThreshold(parse_bounded(value, -1, i64::MAX)?)),
             SLOWLOG_LENGTH => {
-                let length = bounded(value, 0, i64::MAX)?;
+                let length = parse_bounded(value, 0, i64::MAX)?;
                 Ok(Self::SlowlogLength(usize::try_from(length).unwrap_or(usize::MAX)))
             }
-            NOTIFY if Notify::default().set(value) => Ok(Self::Notify(value)),
+            NOTIFY if NotifyFlags::default().set(value) => Ok(Self::Notify(value)),
             NOTIFY => Err("Invalid event class character. Use 'Ag$lshzxeKEtd'.".into()),
-            _ if now.as_bytes() == value => Ok(Self::Nothing),
+            _ if current.as_bytes() == value => Ok(Self::Unchanged),
             _ => Err(IMMUTABLE.into()),
         }
     }
 
-    fn make(self, shared: &Shared) {
+    fn apply(self, shared: &Shared) {
         match self {
-            Self::ClientsMax(count) => shared.limit_clients(count),
+            Self::ClientsMax(count) => shared.set_clients_max(count),
             Self::MemoryMax(bytes_max) => shared.node().evictor().set_limit(bytes_max),
             Self::Eviction(policy) => shared.node().evictor().set_policy(policy),
             Self::ConditionalWrites(setting) => {
@@ -186,7 +186,7 @@ impl<'a> Change<'a> {
             Self::SlowlogThreshold(micros) => shared.slowlog.set_threshold_micros(micros),
             Self::SlowlogLength(length) => shared.slowlog.set_length_max(length),
             Self::Threshold(threshold, value) => shared.thresholds.set(threshold, value),
-            Self::Nothing => {}
+            Self::Unchanged => {}
         }
     }
 }
@@ -218,7 +218,7 @@ mod tests {
             ("99999999999999999999", None),
             ("99999999999999999gb", None),
         ] {
-            assert_eq!(memory(text.as_bytes()), bytes, "{text}");
+            assert_eq!(parse_memory(text.as_bytes()), bytes, "{text}");
         }
     }
 }

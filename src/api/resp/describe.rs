@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::command::{Command, Flags, Group, Refusal, quoting, served};
+use super::command::{Command, Flags, Group, Refusal, error_with_argument, served};
 use super::parse::Arguments;
 use super::reply::Replies;
 use crate::protocol::command::parse::{Call, SERVED};
@@ -50,12 +50,12 @@ pub fn reply_list(arguments: Arguments<'_>, replies: &mut Replies) {
     if arguments.is_empty() {
         return reply_names(|_| true, replies);
     }
-    let by = arguments.at(1).to_ascii_lowercase();
+    let filter = arguments.at(1).to_ascii_lowercase();
     let value = arguments.at(2);
     if arguments.len() != 3 || !arguments.at(0).eq_ignore_ascii_case(b"filterby") {
         return replies.error("ERR syntax error");
     }
-    match by.as_slice() {
+    match filter.as_slice() {
         b"module" => reply_names(|_| false, replies),
         b"aclcat" => {
             let wanted = |category: &str| category.as_bytes()[1..].eq_ignore_ascii_case(value);
@@ -89,7 +89,7 @@ pub fn reply_keys(arguments: Arguments<'_>, replies: &mut Replies) {
 }
 
 /// The group that `COMMAND DOCS` puts a command in.
-pub(super) fn chapter(command: &Command) -> &'static str {
+pub(super) fn docs_group(command: &Command) -> &'static str {
     command.group_name.unwrap_or(match command.group {
         Group::Bits => "bitmap",
         Group::Connection => "connection",
@@ -129,11 +129,11 @@ pub fn reply_categories(wanted: Arguments<'_>, replies: &mut Replies) {
     };
     match categories.into_iter().find(|it| it.as_bytes().eq_ignore_ascii_case(name)) {
         Some(known) => {
-            let among =
+            let is_in_category =
                 |it: &Command| it.categories().any(|it| it.trim_start_matches('@') == known);
-            reply_names(among, replies);
+            reply_names(is_in_category, replies);
         }
-        None => replies.error(quoting("ERR Unknown category", name)),
+        None => replies.error(error_with_argument("ERR Unknown category", name)),
     }
 }
 
@@ -150,11 +150,11 @@ fn reply_info(command: &Command, replies: &mut Replies) {
     replies.array(10);
     replies.bulk(command.name);
     replies.integer(i64::from(command.arity));
-    reply_words(command.flags.names(), replies);
+    reply_string_set(command.flags.names(), replies);
     replies.integer(i64::from(first));
     replies.integer(i64::from(last));
     replies.integer(i64::from(step));
-    reply_words(command.categories(), replies);
+    reply_string_set(command.categories(), replies);
     // Hints for cluster clients: none.
     replies.array(0);
     reply_key_specs(command, replies);
@@ -177,7 +177,7 @@ fn reply_key_specs(command: &Command, replies: &mut Replies) {
     replies.array(1);
     replies.map(3);
     replies.bulk("flags");
-    reply_words(access.iter().copied(), replies);
+    reply_string_set(access.iter().copied(), replies);
     replies.bulk("begin_search");
     replies.map(2);
     replies.bulk("type");
@@ -222,7 +222,7 @@ fn reply_docs_of<'a>(commands: impl Iterator<Item = &'a Command> + Clone, replie
         replies.bulk("since");
         replies.bulk(command.since);
         replies.bulk("group");
-        replies.bulk(chapter(command));
+        replies.bulk(docs_group(command));
         if !arguments.is_empty() {
             replies.bulk("arguments");
             replies.array(arguments.len());
@@ -256,12 +256,12 @@ fn arguments_of(usage: &str) -> Vec<&str> {
         depth += i32::from(matches!(letter, '[' | '(')) - i32::from(matches!(letter, ']' | ')'));
         letter == ' ' && depth == 0
     });
-    split.filter(|word| !word.is_empty()).collect()
+    split.filter(|argument| !argument.is_empty()).collect()
 }
 
-fn reply_words<'a>(words: impl Iterator<Item = &'a str> + Clone, replies: &mut Replies) {
-    replies.set(words.clone().count());
-    words.for_each(|word| replies.simple(word));
+fn reply_string_set<'a>(strings: impl Iterator<Item = &'a str> + Clone, replies: &mut Replies) {
+    replies.set(strings.clone().count());
+    strings.for_each(|string| replies.simple(string));
 }
 
 #[cfg(test)]
@@ -271,7 +271,7 @@ mod tests {
     use crate::api::resp::reply::Protocol;
 
     /// Returns the reply of `describe` to the arguments in `line`, with spaces for line ends.
-    fn told(line: &str, describe: impl Fn(Arguments<'_>, &mut Replies)) -> String {
+    fn reply_to(line: &str, describe: impl Fn(Arguments<'_>, &mut Replies)) -> String {
         let request = first_request(format!("x {line}\n").as_bytes());
         let mut replies = Replies::new(Vec::new(), Protocol::Resp3);
         describe(request.arguments().skip(1), &mut replies);
@@ -294,7 +294,7 @@ mod tests {
             ("get a b", "-ERR Invalid number of arguments specified for command "),
             ("nosuch a", "-ERR Invalid command specified "),
         ] {
-            assert_eq!(told(line, reply_keys), expected, "{line}");
+            assert_eq!(reply_to(line, reply_keys), expected, "{line}");
         }
     }
 
@@ -302,25 +302,25 @@ mod tests {
     #[test]
     fn a_command_is_described() {
         assert_eq!(
-            told("GET nosuch", reply_infos),
+            reply_to("GET nosuch", reply_infos),
             "*2 *10 $3 get :2 ~2 +readonly +fast :1 :1 :1 ~3 +@string +@read +@fast *0 *1 %3 $5 flags \
              ~2 +RO +access $12 begin_search %2 $4 type $5 index $4 spec %1 $5 index :1 $9 find_keys %2 \
              $4 type $5 range $4 spec %3 $7 lastkey :0 $7 keystep :1 $5 limit :0 *0 _ "
         );
         assert_eq!(
-            told("strlen nosuch", reply_docs),
+            reply_to("strlen nosuch", reply_docs),
             "%1 $6 strlen %4 $7 summary $30 Returns the length of a value. $5 since $5 2.2.0 $5 group \
              $6 string $9 arguments *1 %2 $4 name $3 key $4 type $6 string "
         );
         let arguments = "key [count [WITHVALUES]] (ON|OFF) [ID id ...]";
-        let words = ["key", "[count [WITHVALUES]]", "(ON|OFF)", "[ID id ...]"];
-        assert_eq!(arguments_of(arguments), words);
+        let expected = ["key", "[count [WITHVALUES]]", "(ON|OFF)", "[ID id ...]"];
+        assert_eq!(arguments_of(arguments), expected);
     }
 
     /// `COMMAND LIST` filters by pattern, category and module.
     #[test]
     fn names_are_listed() {
-        let list = |line: &str| told(line, reply_list);
+        let list = |line: &str| reply_to(line, reply_list);
         assert_eq!(list("filterby pattern ?get"), "*2 $4 mget $4 hget ");
         assert_eq!(list("FILTERBY pattern Client|I*"), "*2 $9 client|id $11 client|info ");
         assert!(list("filterby aclcat string").starts_with("*21 $3 get $3 set $4 mget $5 setex "));
@@ -332,31 +332,31 @@ mod tests {
 
     /// The `COMMAND` replies for all commands are well-formed, including their element counts.
     #[test]
-    fn everything_is_well_formed() {
+    fn all_command_replies_are_well_formed() {
         for (line, describe) in [
             ("", reply_infos as fn(Arguments<'_>, &mut Replies)),
             ("", reply_docs),
             ("", reply_list),
         ] {
-            let text = told(line, describe);
-            let mut words = text.split(' ').peekable();
-            skip_one(&mut words);
-            assert_eq!(words.next(), Some(""), "nothing is left over");
+            let text = reply_to(line, describe);
+            let mut tokens = text.split(' ').peekable();
+            skip_reply(&mut tokens);
+            assert_eq!(tokens.next(), Some(""), "nothing is left over");
         }
     }
 
     /// Consumes one reply from space-separated tokens, and checks its lengths. A bulk string that contains spaces spans
     /// several tokens.
-    fn skip_one<'a>(words: &mut std::iter::Peekable<impl Iterator<Item = &'a str>>) {
-        let head = words.next().unwrap();
+    fn skip_reply<'a>(tokens: &mut std::iter::Peekable<impl Iterator<Item = &'a str>>) {
+        let head = tokens.next().unwrap();
         let (kind, rest) = head.split_at(1);
         match kind {
-            "*" | "~" => (0..rest.parse().unwrap()).for_each(|_: usize| skip_one(words)),
-            "%" => (0..2 * rest.parse::<usize>().unwrap()).for_each(|_| skip_one(words)),
+            "*" | "~" => (0..rest.parse().unwrap()).for_each(|_: usize| skip_reply(tokens)),
+            "%" => (0..2 * rest.parse::<usize>().unwrap()).for_each(|_| skip_reply(tokens)),
             "$" => {
-                let mut length = words.next().unwrap().len();
+                let mut length = tokens.next().unwrap().len();
                 while length < rest.parse().unwrap() {
-                    length += 1 + words.next().unwrap().len();
+                    length += 1 + tokens.next().unwrap().len();
                 }
                 assert_eq!(length, rest.parse::<usize>().unwrap());
             }

@@ -29,8 +29,8 @@ use futures_lite::future;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Registry, Token as Source};
 
-use super::completions::{Completion, Found, Key};
-use super::connection::{Connection, Turn};
+use super::completions::{Completion, ConnectionKey, Found};
+use super::connection::{Connection, NextAction};
 use super::failover;
 use super::interrupt::Interruptions;
 use super::loading::RETRY_INTERVAL;
@@ -48,27 +48,27 @@ pub(super) mod post;
 
 /// How long a client may read none of its replies before it is disconnected: long enough for a laptop to change
 /// networks, but finite so that its buffers are freed.
-const WRITE_PATIENCE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long input is drained from a connection that is closing after an error.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// How long a closing listener waits for replies in flight.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a waiting client is kept after it has closed its side. It may have only half-closed, and still expect the
 /// reply.
-const WAIT_LOOK: Duration = Duration::from_secs(1);
+const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// How long peers are still queried after `CLIENT UNBLOCK` ends a replication wait, so that the reply reflects their
 /// current state. This is many round trips on a LAN.
-const LAST_LOOK: Duration = Duration::from_millis(100);
+const FINAL_QUERY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How many connections must be waiting for a sync before the whole event loop waits for it.
-const REST_FROM: usize = 8;
+const SYNC_WAITERS_MIN: usize = 8;
 
 /// How long the event loop waits for a sync. The bound keeps a slow disk from delaying clients that only read.
-const REST_MAX: Duration = Duration::from_millis(1);
+const SYNC_WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// How many connections one tick serves. More would not make a batch cheaper, and each holds a 32 KiB buffer during the
 /// tick.
@@ -78,42 +78,42 @@ const SERVED_MAX: usize = 64;
 const LISTENER: Source = Source(usize::MAX - 1);
 pub(super) const COMPLETIONS: Source = Source(usize::MAX - 2);
 
-/// The state of one listener thread. While it is parked, the thread leaves this state in a [shared cell](post::Post).
+/// The state of one listener thread. While it is parked, the thread leaves this state in a [shared cell](post::SharedEventLoop).
 pub(super) struct EventLoop {
     shared: Arc<Shared>,
     registry: Registry,
     listener: Option<TcpListener>,
     /// Whether the listening socket may have connections to accept.
-    knocking: bool,
+    accept_pending: bool,
     /// When accepting is tried again after an error.
-    accept_at: Option<Instant>,
+    accept_retry_at: Option<Instant>,
     /// Whether accepting is currently failing and the error has been logged.
     accepting_fails: bool,
     connections: Vec<Option<Box<Connection>>>,
     /// The unused indexes of `connections`.
     free: Vec<usize>,
     /// The indexes of the connections that have input to read or execute, in serving order.
-    line: VecDeque<usize>,
+    ready_queue: VecDeque<usize>,
     /// The connections served in the current tick.
     served: Vec<usize>,
     /// The connections whose replies wait for a sync, ordered by journal position.
-    parked: VecDeque<(Position, Key)>,
+    sync_waiters: VecDeque<(Position, ConnectionKey)>,
     /// The connections whose next command waits for a shard's lock.
-    locked_out: BTreeSet<usize>,
+    lock_waiters: BTreeSet<usize>,
     /// The connections that have been given pub/sub or monitor messages and have not sent them yet.
-    notified: BTreeSet<usize>,
+    has_unsent_messages: BTreeSet<usize>,
     thread: EventThread,
     /// Whether most connections of the last tick are waiting for a sync.
     mostly_writes: bool,
     /// The connection that each deferred reply belongs to.
-    awaited: foldhash::HashMap<Token, Key>,
+    deferred: foldhash::HashMap<Token, ConnectionKey>,
     /// Connection deadlines as (time, index, client id), earliest first.
     timers: BinaryHeap<Reverse<(Instant, usize, u64)>>,
     /// A stack of free reply buffers, with the most recently used on top.
     outputs: Vec<Vec<u8>>,
-    taken: Vec<Completion>,
+    drained_completions: Vec<Completion>,
     /// The deadline of a graceful shutdown, once it has begun.
-    closing: Option<Instant>,
+    close_deadline: Option<Instant>,
     /// Keeps the subscription to journal syncs alive.
     _journaled: Arc<Journaled>,
     failover: Option<JoinHandle<()>>,
@@ -129,8 +129,8 @@ impl EventLoop {
         if let Some(listener) = &mut listener {
             registry.register(listener, LISTENER, Interest::READABLE)?;
         }
-        let synced = Arc::clone(&shared.thread.completions);
-        let journaled = shared.node().home().when_journaled(move || synced.synced());
+        let completions = Arc::clone(&shared.thread.completions);
+        let journaled = shared.node().home().when_journaled(move || completions.synced());
         let failover = || task::spawn(Box::pin(failover::watch(Arc::clone(&shared))));
         let waker = Arc::clone(&shared.thread.completions).into();
         Ok(Self {
@@ -139,51 +139,51 @@ impl EventLoop {
             shared,
             registry,
             listener,
-            knocking: true,
-            accept_at: None,
+            accept_pending: true,
+            accept_retry_at: None,
             accepting_fails: false,
             connections: Vec::new(),
             free: Vec::new(),
-            line: VecDeque::new(),
+            ready_queue: VecDeque::new(),
             served: Vec::new(),
-            parked: VecDeque::new(),
-            locked_out: BTreeSet::new(),
-            notified: BTreeSet::new(),
+            sync_waiters: VecDeque::new(),
+            lock_waiters: BTreeSet::new(),
+            has_unsent_messages: BTreeSet::new(),
             mostly_writes: false,
-            awaited: foldhash::HashMap::default(),
+            deferred: foldhash::HashMap::default(),
             timers: BinaryHeap::new(),
             outputs: Vec::new(),
-            taken: Vec::new(),
-            closing: None,
+            drained_completions: Vec::new(),
+            close_deadline: None,
             _journaled: journaled,
         })
     }
 
     /// Runs one tick after the poll has returned. Returns whether the listener is still open.
-    fn turn(&mut self, events: &Events) -> bool {
-        if self.look_at_completions() {
+    fn tick(&mut self, events: &Events) -> bool {
+        if self.handle_completions() {
             return false;
         }
-        self.look_at_sockets(events);
-        self.look_at_timers();
+        self.handle_socket_events(events);
+        self.handle_timers();
         self.accept();
         self.serve();
         // The local replicas of a partitioned node have answered by now.
-        !self.look_at_completions() && !self.is_closed()
+        !self.handle_completions() && !self.poll_shutdown()
     }
 
     /// Prepares to park and returns the poll's timeout, which is zero if work is pending.
-    fn doze(&mut self) -> Option<Duration> {
-        if self.mostly_writes && self.parked.len() >= REST_FROM {
-            self.mostly_writes = self.shared.thread.completions.await_sync(REST_MAX);
+    fn prepare_to_park(&mut self) -> Option<Duration> {
+        if self.mostly_writes && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
+            self.mostly_writes = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
         }
         let pushes_due = self.shared.node().home().flush_pushes_if_due();
-        let busy = self.knocking || !self.line.is_empty();
-        if busy || !self.shared.thread.completions.doze(!self.parked.is_empty()) {
+        let busy = self.accept_pending || !self.ready_queue.is_empty();
+        if busy || !self.shared.thread.completions.prepare_to_park(!self.sync_waiters.is_empty()) {
             Some(Duration::ZERO)
         } else {
             let timer = self.timers.peek().map(|Reverse((at, ..))| *at);
-            let next = [timer, self.accept_at, self.closing, pushes_due];
+            let next = [timer, self.accept_retry_at, self.close_deadline, pushes_due];
             let next = next.into_iter().flatten().min();
             next.map(|at| at.saturating_duration_since(Instant::now()))
         }
@@ -192,86 +192,89 @@ impl EventLoop {
     // --- events ---------------------------------------------------------------------------------
 
     /// Drains the completion queue. Returns whether the listener must close immediately.
-    fn look_at_completions(&mut self) -> bool {
-        let mut taken = std::mem::take(&mut self.taken);
-        let synced = self.shared.thread.completions.take(&mut taken);
-        let (mut at_once, mut answered) = (false, Vec::new());
-        for completion in taken.drain(..) {
+    fn handle_completions(&mut self) -> bool {
+        let mut drained_completions = std::mem::take(&mut self.drained_completions);
+        let synced = self.shared.thread.completions.take(&mut drained_completions);
+        let (mut closes_immediately, mut answered) = (false, Vec::new());
+        for completion in drained_completions.drain(..) {
             match completion {
                 Completion::Answer(token, outcome) => answered.extend(self.fill_in(token, outcome)),
                 Completion::Publish => self.shared.outbox.send(&self.shared),
-                Completion::Found(key, found) => {
+                Completion::WaitFinished(key, result) => {
                     if let Some(connection) = find(&mut self.connections, key) {
-                        connection.found(&found, &mut self.outputs);
-                        self.go_on(key.place);
+                        connection.on_wait_finished(&result, &mut self.outputs);
+                        self.advance(key.index);
                     }
                 }
                 Completion::Unblocked(key, outcome) => {
                     if let Some(connection) = find(&mut self.connections, key) {
-                        connection.unblocked(&outcome, &mut self.outputs);
-                        self.go_on(key.place);
+                        connection.on_unblocked(&outcome, &mut self.outputs);
+                        self.advance(key.index);
                     }
                 }
                 Completion::Resumed(keys) => {
                     for key in keys {
                         if find(&mut self.connections, key).is_some_and(Connection::resume) {
-                            self.go_on(key.place);
+                            self.advance(key.index);
                         }
                     }
                 }
                 Completion::Unlocked => {
-                    for place in std::mem::take(&mut self.locked_out) {
-                        if at_place(&mut self.connections, place).is_some_and(Connection::resume) {
-                            self.go_on(place);
+                    for index in std::mem::take(&mut self.lock_waiters) {
+                        if connection_at(&mut self.connections, index)
+                            .is_some_and(Connection::resume)
+                        {
+                            self.advance(index);
                         }
                     }
                 }
                 Completion::Accepted(accepted) => {
                     let (stream, peer, file) = *accepted;
-                    self.welcome(stream, peer, file);
+                    self.add_connection(stream, peer, file);
                 }
                 Completion::Killed => {
-                    for place in 0..self.connections.len() {
-                        if self.connections[place].as_ref().is_some_and(|it| it.card.is_closing()) {
-                            self.go_on(place);
+                    for index in 0..self.connections.len() {
+                        if self.connections[index].as_ref().is_some_and(|it| it.handle.is_closing())
+                        {
+                            self.advance(index);
                         }
                     }
                 }
-                Completion::Close { at_once: true } => at_once = true,
-                Completion::Close { at_once: false } => self.close(),
+                Completion::Close { immediately: true } => closes_immediately = true,
+                Completion::Close { immediately: false } => self.close(),
                 messages => self.deliver(messages),
             }
         }
-        self.taken = taken;
+        self.drained_completions = drained_completions;
         // Deduplicate the connections, so that all answers of a pipeline go out in one socket write.
-        answered.extend(std::mem::take(&mut self.notified));
+        answered.extend(std::mem::take(&mut self.has_unsent_messages));
         answered.sort_unstable();
         answered.dedup();
-        answered.into_iter().for_each(|place| self.go_on(place));
+        answered.into_iter().for_each(|index| self.advance(index));
         if synced {
-            self.look_at_journal();
+            self.release_durable();
         }
-        at_once
+        closes_immediately
     }
 
     /// Fills in a deferred reply and sends what is ready.
-    fn answer(&mut self, token: Token, outcome: Outcome) {
-        if let Some(place) = self.fill_in(token, outcome) {
-            self.go_on(place);
+    fn on_outcome(&mut self, token: Token, outcome: Outcome) {
+        if let Some(index) = self.fill_in(token, outcome) {
+            self.advance(index);
         }
     }
 
     /// Fills in a deferred reply without sending it. Returns the connection's index.
     fn fill_in(&mut self, token: Token, outcome: Outcome) -> Option<usize> {
-        let key = self.awaited.remove(&token)?;
-        find(&mut self.connections, key)?.answer(&self.shared, token, outcome);
-        Some(key.place)
+        let key = self.deferred.remove(&token)?;
+        find(&mut self.connections, key)?.on_outcome(&self.shared, token, outcome);
+        Some(key.index)
     }
 
     /// Advances the connections whose writes have become durable.
-    fn look_at_journal(&mut self) {
+    fn release_durable(&mut self) {
         let durable = self.shared.node().home().durable_position();
-        while let Some((position, key)) = self.parked.front().copied() {
+        while let Some((position, key)) = self.sync_waiters.front().copied() {
             if position > durable {
                 match self.shared.node().home().is_durable(position) {
                     None => break,
@@ -280,31 +283,31 @@ impl EventLoop {
                         // The write may or may not be durable, so disconnect instead of replying.
                         if find(&mut self.connections, key).is_some() {
                             log::warn!("closing a client whose write may be lost: {stopped}");
-                            self.drop_connection(key.place);
+                            self.drop_connection(key.index);
                         }
                     }
                 }
             }
-            self.parked.pop_front();
+            self.sync_waiters.pop_front();
             if find(&mut self.connections, key).is_some() {
-                self.go_on(key.place);
+                self.advance(key.index);
             }
         }
     }
 
-    fn look_at_sockets(&mut self, events: &Events) {
+    fn handle_socket_events(&mut self, events: &Events) {
         for event in events {
             match event.token() {
-                LISTENER => self.knocking = true,
+                LISTENER => self.accept_pending = true,
                 COMPLETIONS => {}
-                Source(place) => {
-                    self.stir(
-                        place,
+                Source(index) => {
+                    self.on_socket_event(
+                        index,
                         event.is_readable(),
                         event.is_read_closed() || event.is_error(),
                     );
                     if event.is_writable() {
-                        self.go_on(place);
+                        self.advance(index);
                     }
                 }
             }
@@ -312,44 +315,45 @@ impl EventLoop {
     }
 
     /// Passes a socket event to its connection.
-    fn stir(&mut self, place: usize, readable: bool, hung_up: bool) {
-        let Some(connection) = at_place(&mut self.connections, place) else { return };
-        if connection.stirred(readable, hung_up) {
-            self.queue(place);
-        } else if connection.is_left_asking() {
-            self.limit(place, Instant::now() + WAIT_LOOK);
+    fn on_socket_event(&mut self, index: usize, readable: bool, hung_up: bool) {
+        let Some(connection) = connection_at(&mut self.connections, index) else { return };
+        if connection.on_socket_event(readable, hung_up) {
+            self.queue(index);
+        } else if connection.hung_up_while_waiting() {
+            self.set_deadline(index, Instant::now() + HALF_CLOSE_GRACE);
         }
     }
 
     /// Handles expired deadlines: retries accepts and held requests, and drops connections that have timed out.
-    fn look_at_timers(&mut self) {
-        if self.timers.is_empty() && self.accept_at.is_none() {
+    fn handle_timers(&mut self) {
+        if self.timers.is_empty() && self.accept_retry_at.is_none() {
             return;
         }
         let now = Instant::now();
-        if self.accept_at.is_some_and(|at| at <= now) {
-            self.accept_at = None;
-            self.knocking = true;
+        if self.accept_retry_at.is_some_and(|at| at <= now) {
+            self.accept_retry_at = None;
+            self.accept_pending = true;
         }
-        while let Some(Reverse((at, place, id))) = self.timers.peek().copied() {
+        while let Some(Reverse((at, index, id))) = self.timers.peek().copied() {
             if at > now {
                 return;
             }
             self.timers.pop();
-            let Some(connection) =
-                find(&mut self.connections, Key { thread: self.shared.number, place, id })
-            else {
+            let Some(connection) = find(
+                &mut self.connections,
+                ConnectionKey { thread: self.shared.loop_index, index, id },
+            ) else {
                 continue;
             };
             if connection.timer_at == Some(at) {
                 connection.timer_at = None;
             }
-            match connection.until {
-                Some(until) if until <= now => match connection.resume() {
-                    true => self.queue(place),
-                    false => self.drop_connection(place),
+            match connection.deadline {
+                Some(deadline) if deadline <= now => match connection.resume() {
+                    true => self.queue(index),
+                    false => self.drop_connection(index),
                 },
-                Some(until) => self.limit(place, until),
+                Some(deadline) => self.set_deadline(index, deadline),
                 None => {}
             }
         }
@@ -361,13 +365,13 @@ impl EventLoop {
     fn serve(&mut self) {
         let shared = Arc::clone(&self.shared);
         let mut served = std::mem::take(&mut self.served);
-        let count = self.line.len().min(SERVED_MAX);
-        for place in self.line.drain(..count) {
-            let Some(connection) = at_place(&mut self.connections, place) else {
+        let count = self.ready_queue.len().min(SERVED_MAX);
+        for index in self.ready_queue.drain(..count) {
+            let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
             };
             connection.queued = false;
-            served.push(place);
+            served.push(index);
         }
         if served.is_empty() {
             self.served = served;
@@ -377,15 +381,15 @@ impl EventLoop {
 
         let (mut failed, mut has_published) = (Vec::new(), false);
         let mut executes = [false; SERVED_MAX];
-        for (place, executes) in served.iter().zip(&mut executes) {
-            let Some(connection) = at_place(&mut self.connections, *place) else {
+        for (index, executes) in served.iter().zip(&mut executes) {
+            let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
             match connection.read(&shared.inputs) {
-                Ok(something) => *executes = something,
+                Ok(has_input) => *executes = has_input,
                 Err(error) => {
                     connection.fail(&error);
-                    failed.push(*place);
+                    failed.push(*index);
                 }
             }
         }
@@ -394,167 +398,167 @@ impl EventLoop {
         shared.thread.completions.take_messages().into_iter().for_each(|it| self.deliver(it));
         let replicas = OwnReplicas::new(shared.node().requests());
         let mut batch = Batch::new(&replicas, Some(&self.thread));
-        for (place, _) in served.iter().zip(&executes).filter(|(_, executes)| **executes) {
-            let Some(connection) = at_place(&mut self.connections, *place) else {
+        for (index, _) in served.iter().zip(&executes).filter(|(_, executes)| **executes) {
+            let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
             let key = connection.key();
-            let awaited = &mut self.awaited;
+            let deferred = &mut self.deferred;
             has_published |= connection.execute(&shared, &mut batch, &mut self.outputs, |token| {
-                awaited.insert(token, key);
+                deferred.insert(token, key);
             });
-            if connection.take_locked_out() {
-                self.locked_out.insert(*place);
+            if connection.take_waits_for_lock() {
+                self.lock_waiters.insert(*index);
             }
             batch.unlock_if_slow();
         }
         let position = batch.finish();
-        shared.waiting.end_batch(shared.number);
+        shared.waiting.end_batch(shared.loop_index);
         if has_published {
             shared.outbox.send(&shared);
         }
         shared.monitors.send(&shared.threads);
-        for place in failed {
-            self.drop_connection(place);
+        for index in failed {
+            self.drop_connection(index);
         }
         let (count, mut writes) = (served.len(), 0);
-        for place in served.drain(..) {
-            let Some(connection) = at_place(&mut self.connections, place) else {
+        for index in served.drain(..) {
+            let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
             };
-            if connection.hold(position)
+            if connection.hold_until_durable(position)
                 && let Some(position) = position
             {
-                self.parked.push_back((position, connection.key()));
+                self.sync_waiters.push_back((position, connection.key()));
                 writes += 1;
             }
-            connection.time(began);
-            self.go_on(place);
+            connection.start_timing(began);
+            self.advance(index);
         }
         self.mostly_writes = 2 * writes > count;
         self.served = served;
 
         if position.is_some() {
             // The journal may have synced or stopped before these connections were queued to wait for it.
-            self.look_at_journal();
+            self.release_durable();
         }
     }
 
     /// Advances a connection and carries out the action that it returns.
-    fn go_on(&mut self, place: usize) {
+    fn advance(&mut self, index: usize) {
         let durable = self.shared.node().home().durable_position();
-        let Some(connection) = at_place(&mut self.connections, place) else { return };
-        match connection.go_on(durable, &self.shared, &mut self.outputs) {
-            Turn::Rest => {}
-            Turn::Serve => self.queue(place),
-            Turn::Blocked(progress) => {
-                if progress || connection.until.is_none() {
-                    self.limit(place, Instant::now() + WRITE_PATIENCE);
+        let Some(connection) = connection_at(&mut self.connections, index) else { return };
+        match connection.advance(durable, &self.shared, &mut self.outputs) {
+            NextAction::Idle => {}
+            NextAction::Serve => self.queue(index),
+            NextAction::WriteBlocked(progress) => {
+                if progress || connection.deadline.is_none() {
+                    self.set_deadline(index, Instant::now() + WRITE_TIMEOUT);
                 }
             }
-            Turn::Hold => {
+            NextAction::Hold => {
                 let retry = Instant::now() + RETRY_INTERVAL;
-                let retry = connection.until.map_or(retry, |until| until.min(retry));
-                self.limit(place, retry);
+                let retry = connection.deadline.map_or(retry, |deadline| deadline.min(retry));
+                self.set_deadline(index, retry);
             }
-            Turn::Linger => {
-                self.limit(place, Instant::now() + LINGER);
-                self.queue(place);
+            NextAction::Linger => {
+                self.set_deadline(index, Instant::now() + LINGER);
+                self.queue(index);
             }
-            Turn::Ask(wait) => self.ask(place, wait),
-            Turn::Block => self.block(place),
-            Turn::Drop => self.drop_connection(place),
+            NextAction::StartWait(wait) => self.start_wait(index, wait),
+            NextAction::Block => self.block(index),
+            NextAction::Drop => self.drop_connection(index),
         }
     }
 
     /// Spawns the task that waits for a write to replicate (`WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE`).
-    fn ask(&mut self, place: usize, wait: Wait) {
-        let Some(connection) = at_place(&mut self.connections, place) else { return };
+    fn start_wait(&mut self, index: usize, wait: Wait) {
+        let Some(connection) = connection_at(&mut self.connections, index) else { return };
         let node = self.shared.node().clone();
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
-        let mut interruptions = Interruptions::of(&connection.card);
-        let writes = connection.take_awaited();
-        connection.card.waits(true);
-        connection.asks(task::spawn(async move {
-            let find_out =
-                |deadline| Box::pin(writes.find_out(node.requests(), wait.until, deadline));
+        let mut interruptions = Interruptions::of(&connection.handle);
+        let writes = connection.take_wait_target();
+        connection.handle.set_blocked(true);
+        connection.set_wait_task(task::spawn(async move {
+            let wait_until =
+                |deadline| Box::pin(writes.wait(node.requests(), wait.until, deadline));
             let unblocked = async {
                 match interruptions.next().await {
                     true => Found::Unblocked.into(),
-                    false => find_out(Instant::now().checked_add(LAST_LOOK)).await,
+                    false => wait_until(Instant::now().checked_add(FINAL_QUERY_TIMEOUT)).await,
                 }
             };
-            let found = future::or(find_out(deadline), unblocked).await;
+            let result = future::or(wait_until(deadline), unblocked).await;
             interruptions.confirm();
-            completions.push(Completion::Found(key, found));
+            completions.push(Completion::WaitFinished(key, result));
         }));
-        if connection.is_left_asking() {
-            self.limit(place, Instant::now() + WAIT_LOOK);
+        if connection.hung_up_while_waiting() {
+            self.set_deadline(index, Instant::now() + HALF_CLOSE_GRACE);
         }
     }
 
     /// Runs a client's blocking command.
-    fn block(&mut self, place: usize) {
-        let Some(connection) = at_place(&mut self.connections, place) else {
+    fn block(&mut self, index: usize) {
+        let Some(connection) = connection_at(&mut self.connections, index) else {
             return;
         };
         let Some(blocking) = connection.take_blocking() else { return };
         let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
         let finished = blocking.start(self.shared.node().clone(), &self.shared.waiting);
-        connection.asks(task::spawn(async move {
+        connection.set_wait_task(task::spawn(async move {
             completions.push(Completion::Unblocked(key, finished.await))
         }));
-        if connection.is_left_asking() {
-            self.limit(place, Instant::now() + WAIT_LOOK);
+        if connection.hung_up_while_waiting() {
+            self.set_deadline(index, Instant::now() + HALF_CLOSE_GRACE);
         }
     }
 
     // --- connection table -----------------------------------------------------------------------
 
     /// Adds a connection to the ready queue, unless it is already queued.
-    fn queue(&mut self, place: usize) {
-        if let Some(connection) = at_place(&mut self.connections, place)
+    fn queue(&mut self, index: usize) {
+        if let Some(connection) = connection_at(&mut self.connections, index)
             && !std::mem::replace(&mut connection.queued, true)
         {
-            self.line.push_back(place);
+            self.ready_queue.push_back(index);
         }
     }
 
     /// Sets the deadline of a connection's current state, and schedules a timer if necessary.
-    fn limit(&mut self, place: usize, until: Instant) {
-        if let Some(connection) = at_place(&mut self.connections, place) {
-            connection.until = Some(until);
-            if connection.timer_at.is_none_or(|at| at > until) {
-                connection.timer_at = Some(until);
-                self.timers.push(Reverse((until, place, connection.card.id())));
+    fn set_deadline(&mut self, index: usize, deadline: Instant) {
+        if let Some(connection) = connection_at(&mut self.connections, index) {
+            connection.deadline = Some(deadline);
+            if connection.timer_at.is_none_or(|at| at > deadline) {
+                connection.timer_at = Some(deadline);
+                self.timers.push(Reverse((deadline, index, connection.handle.id())));
             }
         }
     }
 
     /// Closes a connection. It stays registered until its requests in flight have ended, which `CLIENT KILL` waits for.
-    fn drop_connection(&mut self, place: usize) {
-        match at_place(&mut self.connections, place) {
-            Some(connection) if connection.has_requests_under_way() => connection.card.close(),
-            _ => self.forget(place),
+    fn drop_connection(&mut self, index: usize) {
+        match connection_at(&mut self.connections, index) {
+            Some(connection) if connection.has_requests_in_flight() => connection.handle.close(),
+            _ => self.remove_connection(index),
         }
     }
 
-    fn forget(&mut self, place: usize) {
-        let Some(mut connection) = self.connections.get_mut(place).and_then(Option::take) else {
+    fn remove_connection(&mut self, index: usize) {
+        let Some(mut connection) = self.connections.get_mut(index).and_then(Option::take) else {
             return;
         };
-        for token in connection.outgoing.awaited() {
-            self.awaited.remove(&token);
+        for token in connection.outgoing.deferred_tokens() {
+            self.deferred.remove(&token);
         }
         if connection.queued {
             // The index may be reused for another connection before it is dequeued.
-            self.line.retain(|queued| *queued != place);
+            self.ready_queue.retain(|queued| *queued != index);
         }
         connection.end(&self.shared);
-        self.shared.clients().leave(&connection.card);
+        self.shared.clients().leave(&connection.handle);
         self.shared.thread.connections.fetch_sub(1, Ordering::Relaxed);
-        self.free.push(place);
+        self.free.push(index);
     }
 
     // --- shutdown -------------------------------------------------------------------------------
@@ -562,41 +566,47 @@ impl EventLoop {
     /// Starts a graceful shutdown: stops accepting, so that each connection can be closed once its replies are sent.
     fn close(&mut self) {
         self.listener = None;
-        self.closing.get_or_insert_with(|| Instant::now() + CLOSE_PATIENCE);
+        self.close_deadline.get_or_insert_with(|| Instant::now() + CLOSE_TIMEOUT);
     }
 
     /// During a shutdown, removes the idle connections. Returns whether none is left or the deadline has passed.
-    fn is_closed(&mut self) -> bool {
-        let Some(until) = self.closing else { return false };
-        for place in 0..self.connections.len() {
-            let at_rest = self.connections.get(place).and_then(Option::as_ref);
-            if at_rest.is_some_and(|connection| connection.is_at_rest()) {
-                self.forget(place);
+    fn poll_shutdown(&mut self) -> bool {
+        let Some(deadline) = self.close_deadline else { return false };
+        for index in 0..self.connections.len() {
+            let entry = self.connections.get(index).and_then(Option::as_ref);
+            if entry.is_some_and(|connection| connection.is_idle()) {
+                self.remove_connection(index);
             }
         }
-        self.free.len() == self.connections.len() || until <= Instant::now()
+        self.free.len() == self.connections.len() || deadline <= Instant::now()
     }
 }
 
 impl Drop for EventLoop {
     fn drop(&mut self) {
         // This loop has failed. Close the others too, or new connections would still be assigned to it.
-        if self.closing.is_none() {
+        if self.close_deadline.is_none() {
             self.shared.threads.close(true);
         }
         if let Some(failover) = self.failover.take() {
             task::spawn(failover.cancel());
         }
-        for place in 0..self.connections.len() {
-            self.forget(place);
+        for index in 0..self.connections.len() {
+            self.remove_connection(index);
         }
     }
 }
 
-fn at_place(connections: &mut [Option<Box<Connection>>], place: usize) -> Option<&mut Connection> {
-    connections.get_mut(place)?.as_deref_mut()
+fn connection_at(
+    connections: &mut [Option<Box<Connection>>],
+    index: usize,
+) -> Option<&mut Connection> {
+    connections.get_mut(index)?.as_deref_mut()
 }
 
-fn find(connections: &mut [Option<Box<Connection>>], key: Key) -> Option<&mut Connection> {
-    at_place(connections, key.place).filter(|connection| connection.card.id() == key.id)
+fn find(
+    connections: &mut [Option<Box<Connection>>],
+    key: ConnectionKey,
+) -> Option<&mut Connection> {
+    connection_at(connections, key.index).filter(|connection| connection.handle.id() == key.id)
 }

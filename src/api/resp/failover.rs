@@ -12,8 +12,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::completions::{Completion, Key};
-use super::sentinel::{self, View};
+use super::completions::{Completion, ConnectionKey};
+use super::sentinel::{self, SentinelView};
 use super::shared::Shared;
 use crate::net::tick;
 use crate::protocol::id::NodeId;
@@ -37,9 +37,9 @@ enum Health {
 }
 
 /// The failover state last announced to the clients at one address of the listener.
-struct Watch {
+struct FailoverState {
     /// The last stable master, and since when the reported master has differed from it.
-    named: (PeerListener, Option<Instant>),
+    stable_master: (PeerListener, Option<Instant>),
     peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -51,49 +51,52 @@ struct Peer {
 
 /// Watches the cluster for the listener's Sentinel clients until it is cancelled.
 pub(super) async fn watch(shared: Arc<Shared>) {
-    let mut watches = BTreeMap::<SocketAddr, Watch>::new();
+    let mut states = BTreeMap::<SocketAddr, FailoverState>::new();
     loop {
         tick(CHECK_INTERVAL).await;
         let node = shared.node();
         node.redis().learn_listeners().await;
         node.redis().check_shards().await;
-        let audiences = audiences(&shared);
-        watches.retain(|local, _| audiences.contains_key(local));
-        for (local, subscribers) in audiences {
-            let view = View::take(node, local, !subscribers.is_empty()).await;
-            let watch = watches
+        let subscribers_by_address = subscribers_by_address(&shared);
+        states.retain(|local, _| subscribers_by_address.contains_key(local));
+        for (local, subscribers) in subscribers_by_address {
+            let view = SentinelView::collect(node, local, !subscribers.is_empty()).await;
+            let state = states
                 .entry(local)
-                .or_insert_with(|| Watch::new(view.this, node.redis().recent_listeners()));
+                .or_insert_with(|| FailoverState::new(view.this, node.redis().recent_listeners()));
             let now = Instant::now();
-            let mut left = watch.failed_peers(now, &view, |peer| node.redis().has_link(peer));
-            left.extend(watch.replaced_master(now, &view));
-            if watch.is_demoted(now, &view) {
+            let mut old_masters =
+                state.failed_peers(now, &view, |peer| node.redis().has_link(peer));
+            old_masters.extend(state.replaced_master(now, &view));
+            if state.is_demoted(now, &view) {
                 disconnect(&shared, local, &subscribers);
             }
-            if let Some(new) = view.master().filter(|_| !left.is_empty()) {
-                let messages = left.iter().flat_map(|old| messages(&shared, *old, new.address));
+            if let Some(new) = view.master().filter(|_| !old_masters.is_empty()) {
+                let messages =
+                    old_masters.iter().flat_map(|old| messages(&shared, *old, new.address));
                 let messages: Vec<_> = messages.collect();
                 shared
                     .threads
-                    .broadcast(|| Completion::Announced(subscribers.clone(), messages.clone()));
+                    .broadcast(|| Completion::PublishedTo(subscribers.clone(), messages.clone()));
             }
         }
     }
 }
 
 /// Returns the listener's addresses that have Sentinel clients, each with its `+switch-master` subscribers.
-fn audiences(shared: &Shared) -> BTreeMap<SocketAddr, Vec<Key>> {
+fn subscribers_by_address(shared: &Shared) -> BTreeMap<SocketAddr, Vec<ConnectionKey>> {
     let referred = shared.clients().referrals.0.lock();
-    let mut all: BTreeMap<_, Vec<Key>> = referred.keys().map(|it| (*it, Vec::new())).collect();
+    let mut all: BTreeMap<_, Vec<ConnectionKey>> =
+        referred.keys().map(|it| (*it, Vec::new())).collect();
     drop(referred);
     // Count pattern subscribers only if there are Sentinel clients. Otherwise a `PSUBSCRIBE *` comes from an ordinary
     // application.
     let takes_patterns = !all.is_empty();
     for (key, pattern) in shared.subscriptions.receivers(CHANNEL) {
-        if let Some(card) =
+        if let Some(handle) =
             shared.clients().find(key.id).filter(|_| takes_patterns || pattern.is_none())
         {
-            all.entry(card.local_address()).or_default().push(key);
+            all.entry(handle.local_address()).or_default().push(key);
         }
     }
     all
@@ -109,7 +112,7 @@ fn messages(shared: &Shared, old: SocketAddr, new: SocketAddr) -> impl Iterator<
 
 /// Closes the connections at `local`, except `subscribers`, if Sentinel clients were sent there. Sentinel clients
 /// cannot be distinguished from the others.
-fn disconnect(shared: &Shared, local: SocketAddr, subscribers: &[Key]) {
+fn disconnect(shared: &Shared, local: SocketAddr, subscribers: &[ConnectionKey]) {
     if !shared.clients().referrals.0.lock().get_mut(&local).is_some_and(std::mem::take) {
         return;
     }
@@ -137,19 +140,19 @@ impl Health {
     }
 }
 
-impl Watch {
+impl FailoverState {
     /// Creates the state, tracking the `recent` peers because a client may have just chosen one of them.
     fn new(this: PeerListener, recent: Vec<(NodeId, SocketAddr)>) -> Self {
         let peer =
             |(node, address)| (node, Peer { address, health: Health::Unready, worse_since: None });
-        Self { named: (this, None), peers: recent.into_iter().map(peer).collect() }
+        Self { stable_master: (this, None), peers: recent.into_iter().map(peer).collect() }
     }
 
     /// Returns the peers whose health has dropped below the master's for long enough. Each drop is reported once.
     fn failed_peers(
         &mut self,
         now: Instant,
-        view: &View,
+        view: &SentinelView,
         has_link: impl Fn(NodeId) -> bool,
     ) -> BTreeSet<SocketAddr> {
         let mut reported = BTreeMap::new();
@@ -158,14 +161,14 @@ impl Watch {
             self.peers.entry(*node).or_insert(new).address = *address;
             reported.insert(*node, Health::of(listener));
         }
-        let (best, mut failed) =
+        let (master_health, mut failed) =
             (view.master().as_ref().map_or(Health::Gone, Health::of), BTreeSet::new());
         for (node, peer) in &mut self.peers {
             // A linked peer that did not respond may be on the majority side, so keep its health until the failure
             // detector declares it down.
-            let silent = if has_link(*node) { peer.health } else { Health::Gone };
-            let health = reported.get(node).copied().unwrap_or(silent);
-            if health >= peer.health || health >= best {
+            let health_if_silent = if has_link(*node) { peer.health } else { Health::Gone };
+            let health = reported.get(node).copied().unwrap_or(health_if_silent);
+            if health >= peer.health || health >= master_health {
                 (peer.health, peer.worse_since) = (peer.health.max(health), None);
             } else if has_lasted(&mut peer.worse_since, now) {
                 (peer.health, peer.worse_since) = (health, None);
@@ -177,21 +180,21 @@ impl Watch {
     }
 
     /// Returns the previous master's address, once this node has reported another master for long enough.
-    fn replaced_master(&mut self, now: Instant, view: &View) -> Option<SocketAddr> {
-        let (named, since) = &mut self.named;
-        if view.master().is_some_and(|it| it.node == named.node) {
+    fn replaced_master(&mut self, now: Instant, view: &SentinelView) -> Option<SocketAddr> {
+        let (stable_master, since) = &mut self.stable_master;
+        if view.master().is_some_and(|it| it.node == stable_master.node) {
             *since = None;
             return None;
         }
         let is_settled = has_lasted(since, now);
         let new = view.master().filter(|_| is_settled)?;
-        Some(std::mem::replace(&mut self.named, (new, None)).0.address)
+        Some(std::mem::replace(&mut self.stable_master, (new, None)).0.address)
     }
 
     /// Whether this node has stopped reporting itself as the master.
-    fn is_demoted(&self, now: Instant, view: &View) -> bool {
-        let (named, mut since) = self.named;
+    fn is_demoted(&self, now: Instant, view: &SentinelView) -> bool {
+        let (stable_master, mut since) = self.stable_master;
         view.master().is_none_or(|it| it.node != view.this.node)
-            && (named.node != view.this.node || has_lasted(&mut since, now))
+            && (stable_master.node != view.this.node || has_lasted(&mut since, now))
     }
 }

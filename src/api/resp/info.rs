@@ -37,34 +37,35 @@ const SECTIONS: [&str; 13] = [
 ];
 
 /// Returns the text for `INFO [section ...]`; `wanted` are the section names.
-pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> String {
-    let names = |word: &str| wanted.iter().any(|name| word.as_bytes().eq_ignore_ascii_case(name));
+pub(super) fn text(shared: &Shared, handle: &Card, wanted: Arguments<'_>) -> String {
+    let is_named =
+        |section: &str| wanted.iter().any(|name| section.as_bytes().eq_ignore_ascii_case(name));
     let (everything, default) =
-        (names("all") || names("everything"), wanted.is_empty() || names("default"));
-    let asked =
-        |section: &str| everything || names(section) || default && section != "commandstats";
-    let node = shared.node().status();
+        (is_named("all") || is_named("everything"), wanted.is_empty() || is_named("default"));
+    let is_requested =
+        |section: &str| everything || is_named(section) || default && section != "commandstats";
+    let status = shared.node().status();
     let is_partitioned = is_cluster(shared);
     let mut lines = Lines::default();
-    for section in SECTIONS.into_iter().filter(|section| asked(section)) {
+    for section in SECTIONS.into_iter().filter(|section| is_requested(section)) {
         lines.section(section);
         match section {
-            "server" => server(&mut lines, shared, &node),
+            "server" => server(&mut lines, shared, &status),
             "clients" => clients(&mut lines, shared),
-            "memory" => memory(&mut lines, shared, &node),
+            "memory" => memory(&mut lines, shared, &status),
             "persistence" => persistence(&mut lines, shared),
-            "stats" => stats(&mut lines, shared, &node),
-            "replication" => replication(&mut lines, &node),
+            "stats" => stats(&mut lines, shared, &status),
+            "replication" => replication(&mut lines, &status),
             "cpu" => cpu(&mut lines),
             "commandstats" => lines.extend(shared.threads.stats().command_lines()),
             "errorstats" => lines.extend(shared.threads.stats().error_lines()),
             // Cluster-aware clients check this field before they use the Redis Cluster commands.
             "cluster" => lines.line("cluster_enabled", u8::from(is_partitioned)),
             "keyspace" => keyspace(&mut lines, shared),
-            "gossip" => gossip(&mut lines, &node),
+            "gossip" => gossip(&mut lines, &status),
             // Each shard has a log of its own; `quorumor shards` shows them.
-            _ if is_partitioned => mode(&mut lines, card, mode_name(shared.node())),
-            _ => log(&mut lines, card, &node),
+            _ if is_partitioned => mode(&mut lines, handle, mode_name(shared.node())),
+            _ => log(&mut lines, handle, &status),
         }
     }
     lines.text
@@ -81,7 +82,7 @@ fn escaped(name: &str) -> String {
 }
 
 /// Formats a byte count as in Redis' `*_human` fields.
-fn human(bytes: u64) -> String {
+fn human_bytes(bytes: u64) -> String {
     let units = [("G", 30), ("M", 20), ("K", 10)];
     match units.into_iter().find(|(_, bits)| bytes >> bits > 0) {
         Some((unit, bits)) => format!("{:.2}{unit}", bytes as f64 / (1_u64 << bits) as f64),
@@ -118,8 +119,8 @@ impl Lines {
     }
 }
 
-fn server(lines: &mut Lines, shared: &Shared, node: &Status) {
-    let uptime = node.uptime_seconds.trunc();
+fn server(lines: &mut Lines, shared: &Shared, status: &Status) {
+    let uptime = status.uptime_seconds.trunc();
     lines.line("redis_version", REDIS_VERSION);
     lines.line("server_name", "quorumor");
     lines.line("quorumor_version", env!("CARGO_PKG_VERSION"));
@@ -127,7 +128,7 @@ fn server(lines: &mut Lines, shared: &Shared, node: &Status) {
     lines.line("os", system::platform());
     lines.line("arch_bits", usize::BITS);
     lines.line("process_id", std::process::id());
-    lines.line("run_id", &node.node);
+    lines.line("run_id", &status.node);
     lines.line("tcp_port", shared.address().port());
     lines.line("threads", shared.threads.serving().len());
     lines.line("uptime_in_seconds", uptime);
@@ -140,18 +141,18 @@ fn clients(lines: &mut Lines, shared: &Shared) {
     lines.line("blocked_clients", shared.clients().blocked());
 }
 
-fn memory(lines: &mut Lines, shared: &Shared, node: &Status) {
-    let limit = node.memory_bytes_max.unwrap_or(0);
-    lines.line("used_memory", node.memory_bytes);
-    lines.line("used_memory_human", human(node.memory_bytes as u64));
+fn memory(lines: &mut Lines, shared: &Shared, status: &Status) {
+    let limit = status.memory_bytes_max.unwrap_or(0);
+    lines.line("used_memory", status.memory_bytes);
+    lines.line("used_memory_human", human_bytes(status.memory_bytes as u64));
     if let Some(memory) = system::usage() {
         lines.line("used_memory_rss", memory.resident_bytes);
-        lines.line("used_memory_rss_human", human(memory.resident_bytes));
+        lines.line("used_memory_rss_human", human_bytes(memory.resident_bytes));
         lines.line("used_memory_peak", memory.resident_bytes_max);
-        lines.line("used_memory_peak_human", human(memory.resident_bytes_max));
+        lines.line("used_memory_peak_human", human_bytes(memory.resident_bytes_max));
     }
     lines.line("maxmemory", limit);
-    lines.line("maxmemory_human", human(limit as u64));
+    lines.line("maxmemory_human", human_bytes(limit as u64));
     lines.line("maxmemory_policy", shared.node().host().memory.budget().policy);
     lines.line("number_of_cached_scripts", shared.node().redis().scripts.count());
 }
@@ -162,15 +163,18 @@ fn persistence(lines: &mut Lines, shared: &Shared) {
     lines.line("aof_enabled", 0);
 }
 
-fn stats(lines: &mut Lines, shared: &Shared, node: &Status) {
+fn stats(lines: &mut Lines, shared: &Shared, status: &Status) {
     let counters = shared.counters();
     lines.line("total_connections_received", counters.connections);
     lines.line("total_commands_processed", counters.commands);
-    lines.line("instantaneous_ops_per_sec", shared.rate.of(Instant::now(), counters.commands));
+    lines.line(
+        "instantaneous_ops_per_sec",
+        shared.rate.per_second(Instant::now(), counters.commands),
+    );
     lines.line("rejected_connections", counters.rejected);
     lines.line("protocol_errors", counters.protocol_errors);
     lines.line("authentication_failures", counters.authentication_failures);
-    lines.line("expired_keys", node.counters.keys_expired);
+    lines.line("expired_keys", status.counters.keys_expired);
     lines.line("evicted_keys", shared.node().evictor().evicted());
     lines.line("keyspace_hits", shared.threads.sum(|it| &it.hits));
     lines.line("keyspace_misses", shared.threads.sum(|it| &it.misses));
@@ -178,16 +182,16 @@ fn stats(lines: &mut Lines, shared: &Shared, node: &Status) {
 }
 
 fn cpu(lines: &mut Lines) {
-    if let Some(processors) = system::usage() {
-        lines.line("used_cpu_sys", format_args!("{:.6}", processors.system_time.as_secs_f64()));
-        lines.line("used_cpu_user", format_args!("{:.6}", processors.user_time.as_secs_f64()));
+    if let Some(usage) = system::usage() {
+        lines.line("used_cpu_sys", format_args!("{:.6}", usage.system_time.as_secs_f64()));
+        lines.line("used_cpu_user", format_args!("{:.6}", usage.user_time.as_secs_f64()));
     }
 }
 
-fn replication(lines: &mut Lines, node: &Status) {
+fn replication(lines: &mut Lines, status: &Status) {
     lines.line("role", "master");
-    lines.line("connected_slaves", node.peers.len());
-    lines.line("consistency", &node.consistency);
+    lines.line("connected_slaves", status.peers.len());
+    lines.line("consistency", &status.consistency);
 }
 
 fn keyspace(lines: &mut Lines, shared: &Shared) {
@@ -203,17 +207,17 @@ fn keyspace(lines: &mut Lines, shared: &Shared) {
     }
 }
 
-fn mode(lines: &mut Lines, card: &Card, mode: &str) {
+fn mode(lines: &mut Lines, handle: &Card, mode: &str) {
     lines.line("mode", mode);
     // `reads` describes this connection. Local reads may return older data than other clients have seen.
-    let is_local = card.reads_locally() || mode != "strong";
+    let is_local = handle.reads_locally() || mode != "strong";
     lines.line("reads", if is_local { "local" } else { "linearizable" });
 }
 
 /// Writes the section on the replicated log and the mode.
-fn log(lines: &mut Lines, card: &Card, node: &Status) {
-    let strong = &node.strong;
-    mode(lines, card, &strong.mode);
+fn log(lines: &mut Lines, handle: &Card, status: &Status) {
+    let strong = &status.strong;
+    mode(lines, handle, &strong.mode);
     lines.line("epoch", strong.epoch);
     lines.line("posture", strong.posture);
     lines.line("switching", u8::from(strong.switching));
@@ -226,25 +230,28 @@ fn log(lines: &mut Lines, card: &Card, node: &Status) {
     lines.line("written", strong.written);
     lines.line("held", strong.held);
     lines.line("orphans", strong.orphans);
-    for (at, voter) in strong.voters.iter().enumerate() {
-        let up = match (voter.up, voter.joins) {
+    for (index, voter) in strong.voters.iter().enumerate() {
+        let state = match (voter.up, voter.joins) {
             (false, _) => "down",
             (true, true) => "joining",
             (true, false) => "up",
         };
         let behind = voter.behind.map_or_else(|| "?".to_owned(), |behind| behind.to_string());
-        let value =
-            format!("node={},name={},state={up},behind={behind}", voter.node, escaped(&voter.name));
-        lines.line(&format!("voter{at}"), value);
+        let value = format!(
+            "node={},name={},state={state},behind={behind}",
+            voter.node,
+            escaped(&voter.name)
+        );
+        lines.line(&format!("voter{index}"), value);
     }
 }
 
-fn gossip(lines: &mut Lines, node: &Status) {
-    lines.line("name", escaped(&node.name));
-    lines.line("cluster", escaped(&node.cluster));
-    lines.line("strategy", &node.strategy);
-    lines.line("peers", node.peers.len());
-    for (at, peer) in node.peers.iter().enumerate() {
+fn gossip(lines: &mut Lines, status: &Status) {
+    lines.line("name", escaped(&status.name));
+    lines.line("cluster", escaped(&status.cluster));
+    lines.line("strategy", &status.strategy);
+    lines.line("peers", status.peers.len());
+    for (index, peer) in status.peers.iter().enumerate() {
         let behind = peer.behind_writes.map_or_else(|| "?".to_owned(), |writes| writes.to_string());
         let seconds = peer.behind_seconds.unwrap_or_default();
         let value = format!(
@@ -252,20 +259,20 @@ fn gossip(lines: &mut Lines, node: &Status) {
             peer.node,
             escaped(&peer.name)
         );
-        lines.line(&format!("peer{at}"), value);
+        lines.line(&format!("peer{index}"), value);
     }
-    lines.line("cells", node.cells);
-    lines.line("writes_local", node.counters.writes_local);
-    lines.line("writes_remote", node.counters.writes_remote);
-    lines.line("writes_repeated", node.counters.writes_repeated);
-    lines.line("conflicts", node.counters.conflicts);
-    lines.line("rounds_opened", node.counters.rounds_opened);
-    lines.line("rounds_equal", node.counters.rounds_equal);
-    lines.line("deltas_filled", node.counters.deltas_filled);
-    lines.line("deltas_given_up", node.counters.deltas_given_up);
-    lines.line("damage", node.counters.damage);
-    lines.line("messages_refused", node.counters.messages_refused);
-    lines.line("quarantined", node.counters.quarantined);
+    lines.line("cells", status.cells);
+    lines.line("writes_local", status.counters.writes_local);
+    lines.line("writes_remote", status.counters.writes_remote);
+    lines.line("writes_repeated", status.counters.writes_repeated);
+    lines.line("conflicts", status.counters.conflicts);
+    lines.line("rounds_opened", status.counters.rounds_opened);
+    lines.line("rounds_equal", status.counters.rounds_equal);
+    lines.line("deltas_filled", status.counters.deltas_filled);
+    lines.line("deltas_given_up", status.counters.deltas_given_up);
+    lines.line("damage", status.counters.damage);
+    lines.line("messages_refused", status.counters.messages_refused);
+    lines.line("quarantined", status.counters.quarantined);
 }
 
 /// The reply to `QUORUMOR.MODE`.

@@ -13,14 +13,14 @@ use crate::server::requests::locks::Own;
 #[inline]
 pub(super) fn get<'a>(
     batch: &mut Batch<'a>,
-    own: Own<'a>,
+    replica: Own<'a>,
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) -> Result<(), Busy> {
     let key = arguments.at(1);
     let start = replies.len();
     let read = batch.read(
-        own,
+        replica,
         || [key],
         |reader, limit, now| {
             replies.truncate(start);
@@ -37,13 +37,13 @@ pub(super) fn get<'a>(
 /// `MGET key [key ...]`. A key of another type reads as null.
 pub(super) fn mget<'a>(
     batch: &mut Batch<'a>,
-    own: Own<'a>,
+    replica: Own<'a>,
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) -> Result<(), Busy> {
     let start = replies.len();
     let fits = batch.read(
-        own,
+        replica,
         || arguments.skip(1).iter(),
         |reader, limit, now| {
             replies.truncate(start);
@@ -74,9 +74,9 @@ pub(super) fn keys(
     loop {
         let now = batch.now;
         cursor = batch.lock().scan(cursor, SCANNED_MAX, now, |key, _| {
-            let (of, key) = Database::split(key);
+            let (key_database, key) = Database::split(key);
             // Skip glob matching for `*`, which matches everything.
-            if of == database && (pattern == b"*" || glob::matches(pattern, key)) {
+            if key_database == database && (pattern == b"*" || glob::matches(pattern, key)) {
                 found.bulk(key);
                 count += 1;
             }

@@ -16,9 +16,9 @@ use mio::net::TcpListener;
 
 use super::buffers::Buffers;
 use super::completions::{Completion, Completions};
-use super::event_loop::post::Post;
+use super::event_loop::post::SharedEventLoop;
 use super::event_loop::{COMPLETIONS, EventLoop};
-use super::notify::Notify;
+use super::notify::NotifyFlags;
 use super::outbox::Outbox;
 use super::parse::BULK_BYTES_MAX;
 use super::pubsub::Subscriptions;
@@ -26,7 +26,7 @@ use super::rate::Rate;
 use super::settings::Settings;
 use super::threads::Threads;
 use super::tls::Tls;
-use super::waiting::Waiting;
+use super::waiting::BlockedClients;
 use crate::protocol::message::Published;
 use crate::server::{Listener, Node};
 use crate::system::ExtraFiles;
@@ -106,26 +106,29 @@ impl RespListener {
         let outbox = Arc::<Outbox>::default();
         let (slowlog, monitors, thresholds) = Default::default();
         let (inputs, listener) = (Buffers::new(), listen(node, &threads, &subscriptions, &notify));
-        let waiting = Waiting::new(node.clone(), Arc::clone(&threads));
+        let waiting = BlockedClients::new(node.clone(), Arc::clone(&threads));
         let (rate, clients_max) =
             (Arc::new(Rate::new(Instant::now())), Arc::new(settings.clients_max.into()));
-        let loops = threads.all().iter().enumerate().map(|(number, thread)| {
-            let (queue, post) = (
+        let loops = threads.all().iter().enumerate().map(|(loop_index, thread)| {
+            let (queue, shared_loop) = (
                 Arc::clone(&thread.completions),
-                Arc::new(Post::new(Arc::clone(&thread.completions))),
+                Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions))),
             );
             let messages = Arc::clone(&outbox);
-            let take = move |token, mut outcome| {
+            let on_outcome = move |token, mut outcome| {
                 if messages.add_outcome(token, &mut outcome) {
-                    queue.note(Completion::Publish);
+                    queue.push_without_wake(Completion::Publish);
                 }
-                queue.note(Completion::Answer(token, outcome));
+                queue.push_without_wake(Completion::Answer(token, outcome));
             };
             let shared = Shared {
                 thread: Arc::clone(thread),
-                number,
+                loop_index,
                 inputs: inputs.sibling(),
-                answers: node.host().pending.taker(Box::new(take), Arc::clone(&post).into()),
+                answers: node
+                    .host()
+                    .pending
+                    .taker(Box::new(on_outcome), Arc::clone(&shared_loop).into()),
                 threads: Arc::clone(&threads),
                 node: node.clone(),
                 settings: settings.clone(),
@@ -144,21 +147,21 @@ impl RespListener {
                 thresholds: Arc::clone(&thresholds),
                 tls: tls.cloned(),
             };
-            (Arc::new(shared), post)
+            (Arc::new(shared), shared_loop)
         });
-        let (loops, (ending, ended)): (Vec<_>, _) = (loops.collect(), channel::bounded(1));
+        let (loops, (exit_guard, ended)): (Vec<_>, _) = (loops.collect(), channel::bounded(1));
 
         // If a thread fails to start, dropping `this` stops the others.
         let (this, mut socket) = (Self { shared: Arc::clone(&loops[0].0), ended }, Some(socket));
         node.router().register_redis(address);
         node.redis().scripts.open();
         node.redis().add_listener(Arc::<Shared>::downgrade(&this.shared));
-        for ((shared, post), poll) in loops.into_iter().zip(polls) {
+        for ((shared, shared_loop), poll) in loops.into_iter().zip(polls) {
             let event_loop = EventLoop::new(shared, poll.registry().try_clone()?, socket.take())?;
-            let held = (Arc::clone(&files), ending.clone());
+            let guards = (Arc::clone(&files), exit_guard.clone());
             thread::Builder::new().name("redis-door".to_owned()).spawn(move || {
-                let _held = held;
-                post.hold(event_loop, poll);
+                let _guards = guards;
+                shared_loop.run(event_loop, poll);
             })?;
         }
         Ok(this)
@@ -197,17 +200,17 @@ fn listen(
     node: &Node,
     threads: &Arc<Threads>,
     subscriptions: &Arc<Subscriptions>,
-    notify: &Arc<Notify>,
+    notify: &Arc<NotifyFlags>,
 ) -> Arc<Listener> {
     let (subscriptions, notify) = (Arc::clone(subscriptions), Arc::clone(notify));
     let (for_messages, for_changes) = (Arc::clone(threads), Arc::clone(threads));
-    let is_wanted = move |message: &Published| subscriptions.may_want(&message.channel);
+    let is_wanted = move |message: &Published| subscriptions.may_have_subscribers(&message.channel);
     let is_event_wanted = is_wanted.clone();
     node.listen(
         move |messages| {
             if messages.iter().any(&is_wanted) {
                 let messages = Arc::from(messages);
-                for_messages.offer(|| Completion::Published(Arc::clone(&messages)));
+                for_messages.broadcast_lossy(|| Completion::Published(Arc::clone(&messages)));
             }
         },
         move |changes| {
@@ -217,7 +220,9 @@ fn listen(
                 .any(|it| is_event_wanted(&it))
             {
                 let changes = Arc::new(changes);
-                for_changes.offer(|| Completion::Changed(Arc::clone(&changes), notify.snapshot()));
+                for_changes.broadcast_lossy(|| {
+                    Completion::Changed(Arc::clone(&changes), notify.snapshot())
+                });
             }
         },
     )

@@ -40,14 +40,14 @@ pub(super) struct LoadingGate {
 }
 
 impl LoadingGate {
-    /// Decides whether to execute, hold or refuse a request. `arguments` includes the command name.
+    /// Decides whether to execute, hold or refuse a request. `argument_count` includes the command name.
     #[inline]
     pub(super) fn admit(
         &mut self,
         batch: &mut Batch<'_>,
         client: &Card,
         command: &Command,
-        arguments: usize,
+        argument_count: usize,
     ) -> Gate {
         if may_grow(command) && batch.is_crowded() {
             self.last = Gate::Hold;
@@ -59,7 +59,7 @@ impl LoadingGate {
             return Gate::Execute;
         }
         let reads = command.flags.has(Flags::READONLY);
-        let overwrites = command.verb == Verb::Set && arguments == 3;
+        let overwrites = command.verb == Verb::Set && argument_count == 3;
         let updates = command.may_write() && !overwrites || command.verb == Verb::Exec;
         let need = match (reads, updates) {
             (false, false) => Need::Nothing,
@@ -68,7 +68,7 @@ impl LoadingGate {
         };
         self.last = match state.admit(need) {
             ServiceState::Wait(Wait::UnknownMode) if need == Need::Value => Gate::Hold,
-            ServiceState::Wait(Wait::CatchUp) => self.wait(),
+            ServiceState::Wait(Wait::CatchUp) => self.hold_or_refuse(),
             // For any other reason to wait, the shard itself holds or refuses the request.
             _ => Gate::Execute,
         };
@@ -80,7 +80,7 @@ impl LoadingGate {
         self.last == Gate::Hold
     }
 
-    fn wait(&mut self) -> Gate {
+    fn hold_or_refuse(&mut self) -> Gate {
         match self.held_since.get_or_insert_with(Instant::now).elapsed() < HOLD_MAX {
             true => Gate::Hold,
             false => Gate::Refuse,

@@ -18,9 +18,9 @@ const INVALID_PARTITIONED: &str = "ERR invalid stamp (see QUORUMOR.STAMP): expec
 
 /// The format of write ids, which depends on whether the cluster is partitioned.
 #[derive(Clone, Copy)]
-pub(super) struct Marks(Option<Layout>);
+pub(super) struct WriteIdFormat(Option<Layout>);
 
-impl Marks {
+impl WriteIdFormat {
     pub(super) fn of(node: &Node) -> Self {
         Self(node.layout())
     }
@@ -69,23 +69,23 @@ mod tests {
 
     /// A formatted write id parses back to its dot, and so does a bare dot.
     #[test]
-    fn marks_are_read_as_written() {
+    fn write_ids_round_trip() {
         let dot = Dot { origin: Origin(0x5f3a), seq: 12 };
         let stamp = Stamp { epoch: Epoch(3), lamport: Lamport(17), origin: dot.origin };
         let shards = |count| Layout::new(count, 1).ok();
         let write = Written { shard: ShardId(3), stamp, dot };
-        let [plain, sharded] = [None, shards(4)].map(|it| Marks(it).format(write));
+        let [plain, sharded] = [None, shards(4)].map(|it| WriteIdFormat(it).format(write));
         assert_eq!(plain, "3.17@0000000000005f3a#12");
-        assert_eq!(Marks(None).parse(plain.as_bytes()), Ok((ShardId(0), dot)));
-        assert_eq!(Marks(None).parse(dot.to_string().as_bytes()), Ok((ShardId(0), dot)));
-        assert_eq!(Marks(shards(4)).parse(sharded.as_bytes()), Ok((ShardId(3), dot)));
-        assert_eq!(Marks(shards(3)).parse(sharded.as_bytes()), Err(INVALID_PARTITIONED));
-        assert_eq!(Marks(shards(4)).parse(plain.as_bytes()), Err(INVALID_PARTITIONED));
-        assert_eq!(Marks(None).parse(sharded.as_bytes()), Err(INVALID));
+        assert_eq!(WriteIdFormat(None).parse(plain.as_bytes()), Ok((ShardId(0), dot)));
+        assert_eq!(WriteIdFormat(None).parse(dot.to_string().as_bytes()), Ok((ShardId(0), dot)));
+        assert_eq!(WriteIdFormat(shards(4)).parse(sharded.as_bytes()), Ok((ShardId(3), dot)));
+        assert_eq!(WriteIdFormat(shards(3)).parse(sharded.as_bytes()), Err(INVALID_PARTITIONED));
+        assert_eq!(WriteIdFormat(shards(4)).parse(plain.as_bytes()), Err(INVALID_PARTITIONED));
+        assert_eq!(WriteIdFormat(None).parse(sharded.as_bytes()), Err(INVALID));
     }
 
     #[test]
-    fn what_is_no_mark_is_refused() {
+    fn malformed_write_ids_are_rejected() {
         for text in [
             "",
             "#",
@@ -104,8 +104,8 @@ mod tests {
             "0.1@0000000000005f3a",
             "0.1@0.1@0000000000005f3a#12",
         ] {
-            assert_eq!(Marks(None).parse(text.as_bytes()), Err(INVALID), "{text}");
+            assert_eq!(WriteIdFormat(None).parse(text.as_bytes()), Err(INVALID), "{text}");
         }
-        assert_eq!(Marks(None).parse(b"\xff"), Err(INVALID));
+        assert_eq!(WriteIdFormat(None).parse(b"\xff"), Err(INVALID));
     }
 }

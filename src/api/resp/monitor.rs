@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::clients::Card;
 use super::command::{Command, Flags};
-use super::completions::{Completion, Key};
+use super::completions::{Completion, ConnectionKey};
 use super::parse::Arguments;
 use super::redact::redacted;
 use super::reply::Replies;
@@ -22,7 +22,7 @@ const COMMAND_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Monitors {
     is_active: AtomicBool,
-    state: Mutex<(Vec<Key>, Replies)>,
+    state: Mutex<(Vec<ConnectionKey>, Replies)>,
 }
 
 impl Monitors {
@@ -32,10 +32,10 @@ impl Monitors {
     }
 
     /// Starts or stops monitoring by a client.
-    pub(super) fn set(&self, client: Key, monitors: bool) {
+    pub(super) fn set(&self, client: ConnectionKey, is_monitoring: bool) {
         let (clients, lines) = &mut *self.state.lock();
         clients.retain(|it| *it != client);
-        clients.extend(monitors.then_some(client));
+        clients.extend(is_monitoring.then_some(client));
         if clients.is_empty() {
             *lines = Replies::default();
         }

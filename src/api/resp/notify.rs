@@ -17,23 +17,23 @@ const CLASSES: &str = "g$lshzxetd";
 
 const ALL: u16 = (1 << CLASSES.len()) - 1;
 
-const OF_KEY: u16 = 1 << 12;
-const OF_EVENT: u16 = 1 << 13;
+const KEYSPACE: u16 = 1 << 12;
+const KEYEVENT: u16 = 1 << 13;
 
 /// The `notify-keyspace-events` setting, as bit flags. By default nothing is published.
 #[derive(Debug, Default)]
-pub(super) struct Notify(AtomicU16);
+pub(super) struct NotifyFlags(AtomicU16);
 
-impl Notify {
+impl NotifyFlags {
     /// Changes the setting. Returns `false` and changes nothing if a letter is invalid.
     pub(super) fn set(&self, letters: &[u8]) -> bool {
         let mut flags = 0;
         for letter in letters {
-            flags |= match (letter, class(char::from(*letter))) {
-                (_, Some(at)) => 1 << at,
+            flags |= match (letter, class_bit(char::from(*letter))) {
+                (_, Some(bit)) => 1 << bit,
                 (b'A', _) => ALL,
-                (b'K', _) => OF_KEY,
-                (b'E', _) => OF_EVENT,
+                (b'K', _) => KEYSPACE,
+                (b'E', _) => KEYEVENT,
                 _ => return false,
             };
         }
@@ -49,18 +49,18 @@ impl Notify {
     /// Whether anything is published.
     pub(super) fn is_on(&self) -> bool {
         let flags = self.0.load(Ordering::Relaxed);
-        flags & (OF_KEY | OF_EVENT) != 0 && flags & ALL != 0
+        flags & (KEYSPACE | KEYEVENT) != 0 && flags & ALL != 0
     }
 
     /// Formats the setting as Redis does.
     pub(super) fn letters(&self) -> String {
         let flags = self.0.load(Ordering::Relaxed);
-        let is_set = |(at, _): &(usize, char)| flags & (1 << at) != 0;
+        let is_set = |(bit, _): &(usize, char)| flags & (1 << bit) != 0;
         let mut letters: String = match flags & ALL {
             ALL => "A".to_owned(),
             _ => CLASSES.chars().enumerate().filter(is_set).map(|(_, letter)| letter).collect(),
         };
-        for (flag, letter) in [(OF_KEY, 'K'), (OF_EVENT, 'E')] {
+        for (flag, letter) in [(KEYSPACE, 'K'), (KEYEVENT, 'E')] {
             if flags & flag != 0 {
                 letters.push(letter);
             }
@@ -71,7 +71,7 @@ impl Notify {
     /// Returns the messages to publish for a change to `key`.
     pub(super) fn messages(&self, key: &[u8], change: Change) -> impl Iterator<Item = Published> {
         let flags = self.0.load(Ordering::Relaxed);
-        let wanted = class(change.class).is_some_and(|at| flags & (1 << at) != 0);
+        let wanted = class_bit(change.class).is_some_and(|bit| flags & (1 << bit) != 0);
         let (database, key) = Database::split(key);
         let event = change.name.as_bytes();
         let message = |flag: u16, prefix: &str, channel: &[u8], message: &[u8]| {
@@ -80,13 +80,13 @@ impl Notify {
                 message: message.into(),
             })
         };
-        let of_key = message(OF_KEY, "keyspace", key, event);
-        let of_event = message(OF_EVENT, "keyevent", event, key);
-        of_key.into_iter().chain(of_event)
+        let keyspace = message(KEYSPACE, "keyspace", key, event);
+        let keyevent = message(KEYEVENT, "keyevent", event, key);
+        keyspace.into_iter().chain(keyevent)
     }
 }
 
-fn class(letter: char) -> Option<usize> {
+fn class_bit(letter: char) -> Option<usize> {
     CLASSES.find(letter)
 }
 
@@ -97,7 +97,7 @@ mod tests {
     /// The letters are formatted as in Redis 7: in its order, with `A` for all classes.
     #[test]
     fn letters_are_shown_as_in_redis() {
-        let notify = Notify::default();
+        let notify = NotifyFlags::default();
         for (given, shown, is_on) in [
             ("", "", false),
             ("KEA", "AKE", true),
@@ -117,20 +117,20 @@ mod tests {
 
     /// Only the enabled classes are published, and only on the enabled channels.
     #[test]
-    fn what_was_asked_for_is_told() {
-        let notify = Notify::default();
-        let told = |key: &[u8], change| -> Vec<String> {
+    fn only_enabled_events_are_published() {
+        let notify = NotifyFlags::default();
+        let published = |key: &[u8], change| -> Vec<String> {
             let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
             let messages = notify.messages(key, change);
             messages.map(|it| text(&it.channel) + " " + &text(&it.message)).collect()
         };
         let deleted = Change::DELETED;
-        assert!(told(b"k", deleted).is_empty());
+        assert!(published(b"k", deleted).is_empty());
         assert!(notify.set(b"KEg"));
-        assert_eq!(told(b"k", deleted), ["__keyspace@0__:k del", "__keyevent@0__:del k"]);
-        assert!(told(b"k", Change::EXPIRED).is_empty());
+        assert_eq!(published(b"k", deleted), ["__keyspace@0__:k del", "__keyevent@0__:del k"]);
+        assert!(published(b"k", Change::EXPIRED).is_empty());
         assert!(notify.set(b"Ex"));
-        assert_eq!(told(b"k", Change::EXPIRED), ["__keyevent@0__:expired k"]);
-        assert!(told(b"k", deleted).is_empty());
+        assert_eq!(published(b"k", Change::EXPIRED), ["__keyevent@0__:expired k"]);
+        assert!(published(b"k", deleted).is_empty());
     }
 }

@@ -3,7 +3,7 @@
 use super::command::{Command, Flags, Verb};
 use super::outbox::published_by;
 use super::reply::{Protocol, Replies};
-use super::session::{Next, Session};
+use super::session::{Session, SessionFlow};
 use super::shared::Shared;
 use super::{keys, scripts};
 use crate::protocol::command::context::Context;
@@ -32,29 +32,29 @@ impl Session {
         batch: &mut Batch<'_>,
         call: Call<'_, '_>,
         replies: &mut Replies,
-    ) -> Result<Next, Busy> {
+    ) -> Result<SessionFlow, Busy> {
         let access = Access::of_command(call.command);
-        let accepts_stale = access == Access::Read && self.card.reads_locally();
+        let accepts_stale = access == Access::Read && self.handle.reads_locally();
         let path = order::path(access, accepts_stale, batch.place());
-        let Some(under_way) = self.under_way.admit(access, path, batch.lock_number()) else {
-            return Ok(Next::NotYet);
+        let Some(in_flight) = self.in_flight.admit(access, path, batch.lock_number()) else {
+            return Ok(SessionFlow::Retry);
         };
-        let database = self.card.database();
+        let database = self.handle.database();
         let is_brief = (call.command.flags.has(Flags::FAST) || call.command.verb == Verb::Set)
             && call.arguments.len() <= BRIEF_ARGUMENTS_MAX;
         let client = Client {
-            id: self.card.id(),
+            id: self.handle.id(),
             accepts_stale,
-            is_writing: under_way.is_writing(),
+            is_writing: in_flight.is_writing(),
             is_brief,
         };
         if path != Path::Queue
             && database == Database::DEFAULT
-            && self.shortcut(batch, client, call, replies)?
+            && self.try_fast_path(batch, client, call, replies)?
         {
-            return Ok(Next::Go);
+            return Ok(SessionFlow::Continue);
         }
-        let is_later = match access {
+        let is_deferred = match access {
             Access::Transaction => self.exec(shared, batch, client, replies),
             Access::Watch => {
                 let context = self.context(batch);
@@ -62,27 +62,27 @@ impl Session {
             }
             _ => self
                 .with_task(shared, batch, call, replies, |session, batch, task, replies| {
-                    session.operate(shared, batch, client, task, replies)
+                    session.submit_task(shared, batch, client, task, replies)
                 })
                 .unwrap_or(Ok(false)),
         };
         // Only a deferred task counts as in flight. A refused write therefore does not delay the reads that follow it.
-        if is_later? {
-            self.under_way = under_way;
-            self.under_way.has_select = self.card.database() != database;
+        if is_deferred? {
+            self.in_flight = in_flight;
+            self.in_flight.has_select = self.handle.database() != database;
         }
-        Ok(Next::Go)
+        Ok(SessionFlow::Continue)
     }
 
     /// Returns the connection's settings that accompany each task.
     #[inline]
     pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
-        let is_copy = self.is_copying && batch.requests.wire_level() >= LEVEL_0_7;
+        let is_copy = self.is_importing && batch.requests.wire_level() >= LEVEL_0_7;
         Context {
-            database: self.card.database(),
+            database: self.handle.database(),
             // An import or restore evaluates its conditions locally, so they protect only the keys that this node knows
             // of.
-            decides_locally: self.is_copying
+            decides_locally: self.is_importing
                 || batch.requests.conditional_writes() == ConditionalWrites::Local,
             is_resp3: self.protocol() == Protocol::Resp3,
             level: is_copy.then_some(LEVEL_0_7),
@@ -101,14 +101,14 @@ impl Session {
         replies: &mut Replies,
         run: impl FnOnce(&mut Self, &mut Batch<'b>, &Task<'_>, &mut Replies) -> T,
     ) -> Option<T> {
-        let refuse = |misread: CommandError, replies: &mut Replies| {
-            replies.error(misread.text(call.command.name))
+        let refuse = |error: CommandError, replies: &mut Replies| {
+            replies.error(error.text(call.command.name))
         };
         let script =
-            scripts::named_by(shared, call).map_err(|misread| refuse(misread, replies)).ok()?;
+            scripts::script_of(shared, call).map_err(|error| refuse(error, replies)).ok()?;
         let context = self.context(batch);
-        let step = read(batch, context, call, script.as_deref(), replies)?
-            .map_err(|misread| refuse(misread, replies))
+        let step = parse_step(batch, context, call, script.as_deref(), replies)?
+            .map_err(|error| refuse(error, replies))
             .ok()?;
         let task = Task::new(context, step);
         Some(run(self, batch, &task, replies))
@@ -116,7 +116,7 @@ impl Session {
 
     /// Answers a plain `GET`, `MGET` or `SET` without a task. Returns whether it did.
     #[inline]
-    fn shortcut(
+    fn try_fast_path(
         &mut self,
         batch: &mut Batch<'_>,
         client: Client,
@@ -130,12 +130,12 @@ impl Session {
             Verb::Set if arguments.len() == 3 => Access::of_set(arguments.at(1), arguments.at(2)),
             _ => return Ok(false),
         };
-        let Some(own) = batch.replica_of(arguments.at(1)) else { return Ok(false) };
-        match order::path(access, client.accepts_stale, own.replica.place()) {
-            Path::Read if command.verb == Verb::Get => keys::get(batch, own, arguments, replies)?,
-            Path::Read => keys::mget(batch, own, arguments, replies)?,
+        let Some(local) = batch.replica_of(arguments.at(1)) else { return Ok(false) };
+        match order::path(access, client.accepts_stale, local.replica.place()) {
+            Path::Read if command.verb == Verb::Get => keys::get(batch, local, arguments, replies)?,
+            Path::Read => keys::mget(batch, local, arguments, replies)?,
             Path::Set => {
-                let Some(outcome) = batch.set(own, arguments.at(1), arguments.at(2))? else {
+                let Some(outcome) = batch.set(local, arguments.at(1), arguments.at(2))? else {
                     return Ok(false);
                 };
                 self.writes.note(&outcome);
@@ -148,7 +148,7 @@ impl Session {
 
     /// Submits a task, and either writes its reply or reserves its position. Returns whether the reply is deferred.
     #[inline]
-    fn operate(
+    fn submit_task(
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
@@ -183,7 +183,7 @@ impl Session {
 /// Parses a call into a step. If the current mode refuses it, writes the error and returns `None`. Argument errors are
 /// returned instead, because a transaction reports them only when it executes.
 #[inline]
-pub(super) fn read<'a>(
+pub(super) fn parse_step<'a>(
     batch: &Batch<'_>,
     context: Context,
     call: Call<'_, 'a>,
@@ -191,13 +191,14 @@ pub(super) fn read<'a>(
     replies: &mut Replies,
 ) -> Option<Result<Step<'a>, CommandError>> {
     let Some(parsed) = call.step(batch.now, script) else {
-        replies.error(not_in_transaction(&spelled(call.command)));
+        replies.error(not_in_transaction(&display_name(call.command)));
         return None;
     };
     if let Ok(step) = &parsed
         && batch.requests.router.mode() == Mode::Eventual
-        && let Some(text) =
-            step.refusal(context.decides_locally, || format!("'{}'", what(call.command, step)))
+        && let Some(text) = step.refusal(context.decides_locally, || {
+            format!("'{}'", name_with_option(call.command, step))
+        })
     {
         replies.error(text);
         return None;
@@ -211,7 +212,7 @@ pub(super) fn not_in_transaction(name: &str) -> String {
 }
 
 /// Names the command for a `NEEDSSTRONG` error, including the option that needs an order between peers.
-fn what(command: &Command, step: &Step<'_>) -> String {
+fn name_with_option(command: &Command, step: &Step<'_>) -> String {
     match step {
         Step::Operation(Operation::Text(Text::Set { when: When::Absent, .. })) => {
             "SET ... NX".to_owned()
@@ -222,12 +223,12 @@ fn what(command: &Command, step: &Step<'_>) -> String {
         Step::Operation(Operation::Text(Text::Set { get: true, .. })) if command.name == "set" => {
             "SET ... GET".to_owned()
         }
-        _ => spelled(command),
+        _ => display_name(command),
     }
 }
 
 /// Formats a command's name for messages, as in `CLIENT KILL`.
-fn spelled(command: &Command) -> String {
+fn display_name(command: &Command) -> String {
     command.name.to_ascii_uppercase().replace('|', " ")
 }
 
@@ -251,25 +252,25 @@ impl Answer {
             Self::NilArray => replies.null_array(),
             Self::Integer(number) => replies.integer(*number),
             Self::Double(number) => replies.double(*number),
-            Self::Status(word) => replies.simple(word),
+            Self::Status(status) => replies.simple(status),
             Self::Bulk(bytes) => replies.bulk(bytes),
-            Self::Array(all) => {
-                replies.array(all.len());
-                all.iter().for_each(|one| one.write(replies));
+            Self::Array(items) => {
+                replies.array(items.len());
+                items.iter().for_each(|item| item.write(replies));
             }
-            Self::Set(all) => {
-                replies.set(all.len());
-                all.iter().for_each(|one| one.write(replies));
+            Self::Set(items) => {
+                replies.set(items.len());
+                items.iter().for_each(|item| item.write(replies));
             }
-            Self::Map(all) => {
-                replies.map(all.len() / 2);
-                all.iter().for_each(|one| one.write(replies));
+            Self::Map(items) => {
+                replies.map(items.len() / 2);
+                items.iter().for_each(|item| item.write(replies));
             }
-            Self::Pairs(all) => {
-                replies.pairs(all.len() / 2);
-                for pair in all.chunks_exact(2) {
+            Self::Pairs(items) => {
+                replies.pairs(items.len() / 2);
+                for pair in items.chunks_exact(2) {
                     replies.pair();
-                    pair.iter().for_each(|one| one.write(replies));
+                    pair.iter().for_each(|item| item.write(replies));
                 }
             }
             Self::Refused(refused) => replies.error(refused.to_string()),

@@ -25,10 +25,10 @@ pub(super) struct Outbox {
     messages: Mutex<Vec<Published>>,
     /// Held while messages are being sent, to keep them in order.
     sending: Mutex<()>,
-    /// The messages of transactions that have no outcome yet. `has_promised` says without locking whether there are
+    /// The messages of transactions that have no outcome yet. `has_deferred` says without locking whether there are
     /// any.
-    promised: Mutex<BTreeMap<Token, Vec<Published>>>,
-    has_promised: AtomicBool,
+    deferred: Mutex<BTreeMap<Token, Vec<Published>>>,
+    has_deferred: AtomicBool,
 }
 
 impl Outbox {
@@ -37,22 +37,22 @@ impl Outbox {
     }
 
     /// Stores a transaction's messages until its outcome arrives. Call it before the batch ends.
-    pub(super) fn promise(&self, token: Token, messages: Vec<Published>) {
+    pub(super) fn defer(&self, token: Token, messages: Vec<Published>) {
         if !messages.is_empty() {
-            let mut promised = self.promised.lock();
-            promised.insert(token, messages);
-            self.has_promised.store(true, Ordering::Release);
+            let mut deferred = self.deferred.lock();
+            deferred.insert(token, messages);
+            self.has_deferred.store(true, Ordering::Release);
         }
     }
 
     /// Queues the messages of a task whose deferred outcome has arrived. Returns whether there were any.
     pub(super) fn add_outcome(&self, token: Token, outcome: &mut Outcome) -> bool {
         let mut messages = Vec::new();
-        if self.has_promised.load(Ordering::Acquire) {
-            let mut promised = self.promised.lock();
+        if self.has_deferred.load(Ordering::Acquire) {
+            let mut deferred = self.deferred.lock();
             let is_executed = matches!(outcome.answer, Ok(Answer::Array(_)));
-            messages = promised.remove(&token).filter(|_| is_executed).unwrap_or_default();
-            self.has_promised.store(!promised.is_empty(), Ordering::Release);
+            messages = deferred.remove(&token).filter(|_| is_executed).unwrap_or_default();
+            self.has_deferred.store(!deferred.is_empty(), Ordering::Release);
         }
         if outcome.effects.is_some() {
             messages.extend(published_by(outcome));
@@ -69,7 +69,7 @@ impl Outbox {
     pub(super) fn send(&self, shared: &Shared) {
         let _sending = self.sending.lock();
         let messages = Arc::<[_]>::from(std::mem::take(&mut *self.messages.lock()));
-        if messages.iter().any(|it| shared.subscriptions.may_want(&it.channel)) {
+        if messages.iter().any(|it| shared.subscriptions.may_have_subscribers(&it.channel)) {
             shared.threads.broadcast(|| Completion::Published(Arc::clone(&messages)));
         }
         if !messages.is_empty() {
@@ -83,8 +83,8 @@ pub(super) fn published_by(outcome: &mut Outcome) -> Vec<Published> {
     let published = outcome.effects.take().into_iter().flat_map(|effects| effects.published);
     let message = |(channel, message, is_sharded): (ByteBuf, ByteBuf, bool)| {
         let name: &[u8] = if is_sharded { b"spublish" } else { b"publish" };
-        let kept = OwnedArguments::from_iter([name, &channel[..], &message[..]]);
-        pubsub::published(kept.arguments(), &mut Replies::default())
+        let call = OwnedArguments::from_iter([name, &channel[..], &message[..]]);
+        pubsub::published(call.arguments(), &mut Replies::default())
     };
     published.filter_map(message).collect()
 }

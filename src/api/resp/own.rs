@@ -4,15 +4,15 @@
 //! `QUORUMOR.STAMP` returns the [id](Marks) of this connection's last write. At another node, `QUORUMOR.WAITFOR` waits
 //! until that write has arrived, so that a client that moves between nodes reads its own writes.
 
-use super::completions::{Found, Learned};
-use super::mark::Marks;
+use super::completions::{Found, WaitResult};
+use super::mark::WriteIdFormat;
 use super::shared::{Shared, is_cluster};
 use std::time::{Duration, Instant};
 
 use super::clients::Card;
 use super::parse::{Arguments, integer};
 use super::reply::Replies;
-use super::session::{Next, Session, Until, Wait};
+use super::session::{Session, SessionFlow, Until, Wait};
 use crate::protocol::id::ShardId;
 use crate::protocol::shard::Shard;
 use crate::protocol::why::{Loser, Why, Winner, Writer};
@@ -22,7 +22,7 @@ use crate::server::requests::batch::Batch;
 use crate::server::{Holder, Node};
 
 /// How long `QUORUMOR.TRACE` waits for the answers of peers: many round trips on any link.
-const TRACE_PATIENCE: Duration = Duration::from_secs(1);
+const TRACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Session {
     /// `QUORUMOR.STAMP`: replies with the id of this connection's last write.
@@ -30,8 +30,9 @@ impl Session {
         batch.unlock();
         shared.node().home().lock().send_pushes();
         batch.unlock();
-        let mark = self.writes.last().map(|write| Marks::of(shared.node()).format(write));
-        replies.bulk_or_null(mark.as_ref().map(String::as_bytes));
+        let write_id =
+            self.writes.last().map(|write| WriteIdFormat::of(shared.node()).format(write));
+        replies.bulk_or_null(write_id.as_ref().map(String::as_bytes));
     }
 
     /// `QUORUMOR.WAITFOR stamp milliseconds`: replies 1 once this node holds that write and all earlier writes of its
@@ -41,12 +42,14 @@ impl Session {
         node: &Node,
         arguments: Arguments<'_>,
         replies: &mut Replies,
-    ) -> Next {
-        let write = Marks::of(node).parse(arguments.at(1));
-        let Ok((shard, dot)) = write.map_err(|error| replies.error(error)) else { return Next::Go };
-        let Some(timeout) = timeout(arguments.at(2), replies) else { return Next::Go };
-        self.awaited.shard = Some(shard);
-        Next::Wait(Wait { until: Until::Here(dot), timeout })
+    ) -> SessionFlow {
+        let write = WriteIdFormat::of(node).parse(arguments.at(1));
+        let Ok((shard, dot)) = write.map_err(|error| replies.error(error)) else {
+            return SessionFlow::Continue;
+        };
+        let Some(timeout) = timeout(arguments.at(2), replies) else { return SessionFlow::Continue };
+        self.wait_target.shard = Some(shard);
+        SessionFlow::Wait(Wait { until: Until::Here(dot), timeout })
     }
 
     /// `QUORUMOR.TRACE [stamp]`: asks every member whether it holds a write.
@@ -55,19 +58,21 @@ impl Session {
         node: &Node,
         arguments: Arguments<'_>,
         replies: &mut Replies,
-    ) -> Next {
+    ) -> SessionFlow {
         let write = match arguments.len() {
             1 => self
                 .writes
                 .last()
                 .map(|write| (write.shard, write.dot))
                 .ok_or("ERR this connection has written nothing: name a write by its stamp"),
-            2 => Marks::of(node).parse(arguments.at(1)),
+            2 => WriteIdFormat::of(node).parse(arguments.at(1)),
             _ => Err("ERR wrong number of arguments for 'quorumor.trace' command"),
         };
-        let Ok((shard, dot)) = write.map_err(|error| replies.error(error)) else { return Next::Go };
-        self.awaited.shard = Some(shard);
-        Next::Wait(Wait { until: Until::Everywhere(dot), timeout: Some(TRACE_PATIENCE) })
+        let Ok((shard, dot)) = write.map_err(|error| replies.error(error)) else {
+            return SessionFlow::Continue;
+        };
+        self.wait_target.shard = Some(shard);
+        SessionFlow::Wait(Wait { until: Until::Everywhere(dot), timeout: Some(TRACE_TIMEOUT) })
     }
 }
 
@@ -119,7 +124,7 @@ pub(super) fn reply_holders(
 pub(super) fn why(
     shared: &Shared,
     batch: &mut Batch<'_>,
-    card: &Card,
+    handle: &Card,
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) {
@@ -127,11 +132,11 @@ pub(super) fn why(
         return replies.error("ERR wrong number of arguments for 'quorumor.why' command");
     }
     let (key, name, wall) = (arguments.at(1), arguments.get(2), batch.now);
-    let stored = card.database().stored(key);
+    let stored = handle.database().stored(key);
     let (node, shard) = (shared.node(), shared.node().host().shards().shard_of(key));
     batch.unlock();
     let Some(replica) = node.router().serving_replica(shard) else {
-        let topology = node.redis().topology(card.local_address());
+        let topology = node.redis().topology(handle.local_address());
         let holder =
             topology.and_then(|it| it.shards.get(usize::from(shard.0))?.reachable().next());
         let advice = match holder.and_then(|holder| holder.address) {
@@ -143,10 +148,16 @@ pub(super) fn why(
         ));
     };
     let why = replica.lock().shard().why(node.now(), wall, &stored, name);
-    reply_why(key, shard, Marks::of(node), &why, replies);
+    reply_why(key, shard, WriteIdFormat::of(node), &why, replies);
 }
 
-fn reply_why(key: &[u8], shard: ShardId, marks: Marks, why: &Why, replies: &mut Replies) {
+fn reply_why(
+    key: &[u8],
+    shard: ShardId,
+    id_format: WriteIdFormat,
+    why: &Why,
+    replies: &mut Replies,
+) {
     replies.map(4);
     replies.bulk("key");
     replies.bulk(key);
@@ -158,7 +169,7 @@ fn reply_why(key: &[u8], shard: ShardId, marks: Marks, why: &Why, replies: &mut 
         Some(Winner { stamp, dot, writer, bytes, ago }) => {
             replies.map(6);
             replies.bulk("stamp");
-            replies.bulk(marks.format(Written { shard, stamp: *stamp, dot: *dot }));
+            replies.bulk(id_format.format(Written { shard, stamp: *stamp, dot: *dot }));
             reply_writer(writer, replies);
             replies.bulk("bytes");
             match bytes {
@@ -278,21 +289,21 @@ fn reply_digest(shard: &Shard, replies: &mut Replies) {
 
 /// The details of a [`Wait`] beyond the single dot that it holds.
 #[derive(Debug, Default)]
-pub(super) struct Awaited {
+pub(super) struct WaitTarget {
     /// The shard of that dot.
     pub(super) shard: Option<ShardId>,
     /// For `WAIT`: all writes of the client.
     pub(super) writes: Vec<Written>,
 }
 
-impl Awaited {
+impl WaitTarget {
     /// Waits until the condition `until` holds or the deadline passes, and returns the result.
-    pub(super) async fn find_out(
+    pub(super) async fn wait(
         &self,
         requests: &Requests,
         until: Until,
         deadline: Option<Instant>,
-    ) -> Learned {
+    ) -> WaitResult {
         let shard = self.shard.unwrap_or(ShardId(0));
         match until {
             Until::Peers(_, count) => {
@@ -304,7 +315,7 @@ impl Awaited {
             Until::Everywhere(dot) => {
                 let (holders, arrivals) =
                     requests.trace(shard, dot, deadline).await.into_iter().unzip();
-                Learned { found: Found::Holders(holders), arrivals }
+                WaitResult { found: Found::Holders(holders), arrivals }
             }
         }
     }

@@ -62,7 +62,7 @@ const SPACE_BYTES_MIN: usize = 4 * 1024;
 
 /// A partial request up to this size moves to an exactly sized buffer while the connection waits for the rest, so that
 /// 10,000 slow clients do not hold 32 KiB each.
-const PARKED_BYTES_MAX: usize = BUFFER_BYTES / 4;
+const PARTIAL_BYTES_MAX: usize = BUFFER_BYTES / 4;
 
 /// The capacity that an idle connection may keep in its reused vectors: 512 bytes of ranges and 512 bytes of unquoted
 /// text.
@@ -70,7 +70,7 @@ const SPANS_KEPT_MAX: usize = 64;
 const SCRATCH_KEPT_BYTES_MAX: usize = 512;
 
 /// Look-ahead for prefetching stops at a request with more arguments, which is not worth parsing twice.
-const GLIMPSED_ARGUMENTS_MAX: u32 = 32;
+const LOOKAHEAD_ARGUMENTS_MAX: u32 = 32;
 
 /// Why a client's bytes are not a valid request. The texts match Redis'.
 ///
@@ -96,7 +96,7 @@ pub enum ProtocolError {
     #[error("Protocol error: too big bulk count string")]
     LengthTooBig,
     /// An argument is not a bulk string. Holds the byte that was found instead of `$`.
-    #[error("Protocol error: expected '$', got '{}'", Shown(*.0))]
+    #[error("Protocol error: expected '$', got '{}'", DisplayByte(*.0))]
     ExpectedBulk(u8),
     /// The length of an argument is not a number, is negative, or exceeds the configured limit.
     #[error("Protocol error: invalid bulk length")]
@@ -117,9 +117,9 @@ pub enum ProtocolError {
 
 /// Displays a client's byte in a one-line error: a printable byte as it is, CR or LF as a space (as Redis does), and
 /// anything else escaped.
-struct Shown(u8);
+struct DisplayByte(u8);
 
-impl std::fmt::Display for Shown {
+impl std::fmt::Display for DisplayByte {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             b'\r' | b'\n' => f.write_str(" "),
@@ -146,9 +146,9 @@ pub struct Requests {
     start: usize,
     end: usize,
     /// Where decoding resumes: the first byte of a request or of an argument's length line.
-    at: usize,
+    offset: usize,
     /// How many arguments of the request are still to come; 0 between requests.
-    missing: usize,
+    arguments_remaining: usize,
     /// Whether the request that was returned last is still at the front of the buffer.
     complete: bool,
     /// Whether the spans point into `scratch` rather than into `buffer`.
@@ -169,8 +169,8 @@ impl Requests {
             buffer: Vec::new(),
             start: 0,
             end: 0,
-            at: 0,
-            missing: 0,
+            offset: 0,
+            arguments_remaining: 0,
             complete: false,
             inline: false,
             spans: Vec::new(),
@@ -226,7 +226,7 @@ impl Requests {
     pub fn release(&mut self, pool: &Buffers) {
         pool.shrunk(std::mem::take(&mut self.grown_bytes));
         pool.give_back(std::mem::take(&mut self.buffer));
-        (self.start, self.at, self.end) = (0, 0, 0);
+        (self.start, self.offset, self.end) = (0, 0, 0);
     }
 
     /// Reports that a read put `count` bytes into [`Requests::space`].
@@ -250,7 +250,7 @@ impl Requests {
             return Ok(None);
         }
         let source =
-            if self.inline { &self.scratch[..] } else { &self.buffer[self.start..self.at] };
+            if self.inline { &self.scratch[..] } else { &self.buffer[self.start..self.offset] };
         Ok(Some(Arguments { source, spans: &self.spans }))
     }
 
@@ -259,31 +259,31 @@ impl Requests {
     #[inline]
     pub(super) fn upcoming(&self) -> impl Iterator<Item = Glimpse<'_>> {
         let input = &self.buffer[..self.end];
-        let mut at = if self.complete { self.at } else { self.start };
+        let mut offset = if self.complete { self.offset } else { self.start };
         std::iter::from_fn(move || {
-            let (count, mut next) = short_number_line(input, at + 1)
-                .filter(|(count, _)| input[at] == b'*' && *count <= GLIMPSED_ARGUMENTS_MAX)?;
-            let mut glimpse = Glimpse::default();
-            for place in 0..count {
+            let (count, mut next) = short_number_line(input, offset + 1)
+                .filter(|(count, _)| input[offset] == b'*' && *count <= LOOKAHEAD_ARGUMENTS_MAX)?;
+            let mut preview = Glimpse::default();
+            for index in 0..count {
                 let (length, body) = short_number_line(input, next + 1)?;
-                glimpse.last = input.get(body..body + length as usize)?;
-                match place {
-                    1 => glimpse.key = glimpse.last,
-                    2 => glimpse.next = glimpse.last,
+                preview.last = input.get(body..body + length as usize)?;
+                match index {
+                    1 => preview.key = preview.last,
+                    2 => preview.next = preview.last,
                     _ => {}
                 }
                 next = body + length as usize + 2;
             }
-            at = next;
-            Some(glimpse)
+            offset = next;
+            Some(preview)
         })
     }
 
     /// Makes [`Requests::next`] return the last request again.
     pub fn put_back(&mut self) {
         if std::mem::take(&mut self.complete) {
-            self.at = self.start;
-            self.missing = 0;
+            self.offset = self.start;
+            self.arguments_remaining = 0;
             self.spans.clear();
         }
     }
@@ -294,12 +294,12 @@ impl Requests {
     pub fn rest(&mut self, pool: &Buffers) {
         self.drop_consumed();
         let outstanding = self.end - self.start;
-        if self.buffer.len() < BUFFER_BYTES || outstanding > PARKED_BYTES_MAX {
+        if self.buffer.len() < BUFFER_BYTES || outstanding > PARTIAL_BYTES_MAX {
             return;
         }
-        let parked = self.buffer[self.start..self.end].to_vec();
+        let partial = self.buffer[self.start..self.end].to_vec();
         pool.shrunk(std::mem::take(&mut self.grown_bytes));
-        pool.give_back(std::mem::replace(&mut self.buffer, parked));
+        pool.give_back(std::mem::replace(&mut self.buffer, partial));
         self.rebase();
         if outstanding == 0 && self.spans.capacity() > SPANS_KEPT_MAX {
             self.spans = Vec::new();
@@ -311,7 +311,7 @@ impl Requests {
 
     /// Returns the number of received bytes that have not been returned as a request yet.
     pub fn outstanding(&self) -> usize {
-        self.end - if self.complete { self.at } else { self.start }
+        self.end - if self.complete { self.offset } else { self.start }
     }
 
     /// Returns the memory that the decoder holds, including its vectors.
@@ -321,7 +321,7 @@ impl Requests {
 
     /// Adjusts the offsets after the unconsumed bytes have moved to the start of the buffer.
     fn rebase(&mut self) {
-        self.at -= self.start;
+        self.offset -= self.start;
         self.end -= self.start;
         self.start = 0;
     }
@@ -330,7 +330,7 @@ impl Requests {
     fn drop_consumed(&mut self) {
         if self.complete {
             self.complete = false;
-            self.start = self.at;
+            self.start = self.offset;
             self.spans.clear();
         }
     }
@@ -338,41 +338,41 @@ impl Requests {
     /// Decodes until a request is complete (`true`) or the input runs out (`false`).
     #[inline]
     fn advance(&mut self, trust: Trust) -> Result<bool, ProtocolError> {
-        while self.missing == 0 {
+        while self.arguments_remaining == 0 {
             let input = &self.buffer[..self.end];
-            match input.get(self.at) {
+            match input.get(self.offset) {
                 None => return Ok(false),
                 Some(b'*') => {
-                    let Some((count, next)) = count_line(input, self.at)? else {
+                    let Some((count, next)) = count_line(input, self.offset)? else {
                         return Ok(false);
                     };
                     if count > ARGUMENTS_STRANGER_MAX && trust == Trust::Stranger {
                         return Err(ProtocolError::CountUnauthenticated);
                     }
-                    self.at = next;
+                    self.offset = next;
                     self.inline = false;
                     // Like Redis, ignore an array that is empty or has a negative count.
                     match usize::try_from(count) {
-                        Ok(count) if count > 0 => self.missing = count,
+                        Ok(count) if count > 0 => self.arguments_remaining = count,
                         _ => self.start = next,
                     }
                 }
                 Some(_) => match self.inline_request()? {
                     Some(true) => return Ok(true),
-                    Some(false) => self.start = self.at,
+                    Some(false) => self.start = self.offset,
                     None => return Ok(false),
                 },
             }
         }
-        self.bulks(trust)
+        self.read_bulk_strings(trust)
     }
 
     /// Reads the arguments that are still missing, as far as they have arrived.
     #[inline]
-    fn bulks(&mut self, trust: Trust) -> Result<bool, ProtocolError> {
+    fn read_bulk_strings(&mut self, trust: Trust) -> Result<bool, ProtocolError> {
         let input = &self.buffer[..self.end];
-        while self.missing > 0 {
-            let Some((length, body)) = length_line(input, self.at)? else { return Ok(false) };
+        while self.arguments_remaining > 0 {
+            let Some((length, body)) = length_line(input, self.offset)? else { return Ok(false) };
             if length > self.bulk_bytes_max {
                 return Err(ProtocolError::LengthInvalid);
             }
@@ -391,15 +391,15 @@ impl Requests {
             // Both offsets fit a `u32`: a request is at most `REQUEST_BYTES_MAX`, far below 4 GiB.
             let (start, end) = ((body - self.start) as u32, (end - self.start) as u32);
             self.spans.push(Span { start, end });
-            self.at = body + length + 2;
-            self.missing -= 1;
+            self.offset = body + length + 2;
+            self.arguments_remaining -= 1;
         }
         Ok(true)
     }
 
     /// Decodes one inline request. Returns whether the line had any arguments, or `None` if it is incomplete.
     fn inline_request(&mut self) -> Result<Option<bool>, ProtocolError> {
-        let input = &self.buffer[self.at..self.end];
+        let input = &self.buffer[self.offset..self.end];
         let window = &input[..input.len().min(LINE_BYTES_MAX + 1)];
         let Some(length) = memchr(b'\n', window) else {
             let too_big = window.len() > LINE_BYTES_MAX;
@@ -416,22 +416,22 @@ impl Requests {
             self.spans.push(Span { start, end: self.scratch.len() as u32 });
             rest = after;
         }
-        self.at += length + 1;
+        self.offset += length + 1;
         self.inline = true;
         Ok(Some(!self.spans.is_empty()))
     }
 }
 
-/// Parses the `*count` line at `at`. Returns the count and the offset of the next line, or `None` if the line is
+/// Parses the `*count` line at `offset`. Returns the count and the offset of the next line, or `None` if the line is
 /// incomplete.
 #[inline]
-fn count_line(input: &[u8], at: usize) -> Result<Option<(i64, usize)>, ProtocolError> {
-    if let Some((count, next)) = short_number_line(input, at + 1)
+fn count_line(input: &[u8], offset: usize) -> Result<Option<(i64, usize)>, ProtocolError> {
+    if let Some((count, next)) = short_number_line(input, offset + 1)
         && i64::from(count) <= ARGUMENTS_MAX
     {
         return Ok(Some((i64::from(count), next)));
     }
-    let line = full_line(input, at, ProtocolError::CountTooBig)?;
+    let line = full_line(input, offset, ProtocolError::CountTooBig)?;
     let Some((digits, next)) = line else { return Ok(None) };
     match integer(digits) {
         Some(count) if count <= ARGUMENTS_MAX => Ok(Some((count, next))),
@@ -439,24 +439,24 @@ fn count_line(input: &[u8], at: usize) -> Result<Option<(i64, usize)>, ProtocolE
     }
 }
 
-/// Parses the `$length` line at `at`. Returns the length and the offset of the argument, or `None` if the line is
+/// Parses the `$length` line at `offset`. Returns the length and the offset of the argument, or `None` if the line is
 /// incomplete.
 #[inline]
-fn length_line(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
-    if input.get(at) == Some(&b'$')
-        && let Some((length, next)) = short_number_line(input, at + 1)
+fn length_line(input: &[u8], offset: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
+    if input.get(offset) == Some(&b'$')
+        && let Some((length, next)) = short_number_line(input, offset + 1)
     {
         return Ok(Some((length as usize, next)));
     }
-    length_line_slow(input, at)
+    length_line_slow(input, offset)
 }
 
 /// The slow path of `length_line`, for lines that are incomplete, very long or invalid.
 #[cold]
-fn length_line_slow(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
-    let line = full_line(input, at, ProtocolError::LengthTooBig)?;
+fn length_line_slow(input: &[u8], offset: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
+    let line = full_line(input, offset, ProtocolError::LengthTooBig)?;
     let Some((digits, next)) = line else { return Ok(None) };
-    match input.get(at) {
+    match input.get(offset) {
         Some(b'$') => {}
         Some(&other) => return Err(ProtocolError::ExpectedBulk(other)),
         None => return Ok(None),
@@ -468,18 +468,18 @@ fn length_line_slow(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, P
 /// Parses a number of 1 to 9 digits, which cannot overflow, and its CRLF. Returns the number and the offset of the next
 /// line, or `None` for anything unusual, which the slow path handles.
 #[inline(always)]
-fn short_number_line(input: &[u8], at: usize) -> Option<(u32, usize)> {
-    let rest = input.get(at..)?;
+fn short_number_line(input: &[u8], offset: usize) -> Option<(u32, usize)> {
+    let rest = input.get(offset..)?;
     match *rest {
-        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Some((u32::from(ones - b'0'), at + 3)),
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Some((u32::from(ones - b'0'), offset + 3)),
         [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
-            Some((u32::from(10 * (tens - b'0') + (ones - b'0')), at + 4))
+            Some((u32::from(10 * (tens - b'0') + (ones - b'0')), offset + 4))
         }
-        _ => longer_number_line(rest, at),
+        _ => longer_number_line(rest, offset),
     }
 }
 
-fn longer_number_line(rest: &[u8], at: usize) -> Option<(u32, usize)> {
+fn longer_number_line(rest: &[u8], offset: usize) -> Option<(u32, usize)> {
     let mut number = 0_u32;
     for (index, &byte) in rest.iter().take(10).enumerate() {
         let digit = byte.wrapping_sub(b'0');
@@ -489,20 +489,20 @@ fn longer_number_line(rest: &[u8], at: usize) -> Option<(u32, usize)> {
         }
         let ended = byte == b'\r' && rest.get(index + 1) == Some(&b'\n');
         let canonical = index == 1 || (index > 1 && rest[0] != b'0');
-        return (ended && canonical).then_some((number, at + index + 2));
+        return (ended && canonical).then_some((number, offset + index + 2));
     }
     None
 }
 
-/// Returns the content of the line at `at`, without its type byte and CRLF, and the offset of the next line.
+/// Returns the content of the line at `offset`, without its type byte and CRLF, and the offset of the next line.
 ///
 /// A `\r` without `\n` yields empty content, which every caller rejects as an invalid number.
 fn full_line(
     input: &[u8],
-    at: usize,
+    offset: usize,
     too_big: ProtocolError,
 ) -> Result<Option<(&[u8], usize)>, ProtocolError> {
-    let rest = input.get(at..).unwrap_or_default();
+    let rest = input.get(offset..).unwrap_or_default();
     let window = &rest[..rest.len().min(LINE_BYTES_MAX + 1)];
     let Some(length) = memchr(b'\r', window) else {
         return if window.len() > LINE_BYTES_MAX { Err(too_big) } else { Ok(None) };
@@ -512,7 +512,7 @@ fn full_line(
         Some(b'\n') => window.get(1..length).unwrap_or_default(),
         Some(_) => &[],
     };
-    Ok(Some((digits, at + length + 2)))
+    Ok(Some((digits, offset + length + 2)))
 }
 
 #[cfg(test)]

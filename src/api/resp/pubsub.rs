@@ -15,7 +15,7 @@ use serde_bytes::ByteBuf;
 use twox_hash::XxHash3_64;
 
 use super::clients::Card;
-use super::completions::Key;
+use super::completions::ConnectionKey;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
@@ -55,16 +55,16 @@ pub(super) fn published(arguments: Arguments<'_>, replies: &mut Replies) -> Opti
     fits.then_some(published)
 }
 
-/// `PUBLISH` or `SPUBLISH`: appends the message to `turn`, and replies with the number of local receivers.
+/// `PUBLISH` or `SPUBLISH`: appends the message to `messages`, and replies with the number of local receivers.
 pub(super) fn publish(
     shared: &Shared,
-    turn: &mut Vec<Published>,
+    messages: &mut Vec<Published>,
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) {
     if let Some(published) = published(arguments, replies) {
         replies.count(shared.subscriptions.receivers(&published.channel).len());
-        turn.push(published);
+        messages.push(published);
     }
 }
 
@@ -92,24 +92,24 @@ impl Topic {
 
 type Name = Box<[u8]>;
 /// The subscribers of each channel or pattern, by client id.
-type Topics = BTreeMap<Name, BTreeMap<u64, Key>>;
+type Topics = BTreeMap<Name, BTreeMap<u64, ConnectionKey>>;
 
 /// The subscriptions of one client.
 #[derive(Debug, Default)]
-pub(super) struct Subscribed {
+pub(super) struct ClientSubscriptions {
     channels: BTreeSet<Name>,
     patterns: BTreeSet<Name>,
     shard_channels: BTreeSet<Name>,
 }
 
-impl Subscribed {
+impl ClientSubscriptions {
     /// Returns the total number of subscriptions.
     pub(super) fn count(&self) -> usize {
         self.channels.len() + self.patterns.len() + self.shard_channels.len()
     }
 
     /// Returns the count for a confirmation. Redis counts shard channels separately from the rest.
-    fn count_like(&self, topic: Topic) -> usize {
+    fn confirmation_count(&self, topic: Topic) -> usize {
         match topic {
             Topic::Shard => self.shard_channels.len(),
             Topic::Channel | Topic::Pattern => self.channels.len() + self.patterns.len(),
@@ -124,8 +124,12 @@ impl Subscribed {
         }
     }
 
-    fn tell(&self, card: &Card) {
-        card.subscribes([self.channels.len(), self.patterns.len(), self.shard_channels.len()]);
+    fn report_counts(&self, handle: &Card) {
+        handle.set_subscription_counts([
+            self.channels.len(),
+            self.patterns.len(),
+            self.shard_channels.len(),
+        ]);
     }
 }
 
@@ -151,7 +155,7 @@ impl Table {
     }
 
     /// Adds a subscription. Returns `false` if the table is full.
-    fn add(&mut self, topic: Topic, name: &Name, key: Key) -> bool {
+    fn add(&mut self, topic: Topic, name: &Name, key: ConnectionKey) -> bool {
         let bytes = SUBSCRIPTION_BYTES + 2 * name.len();
         if self.bytes + bytes > TABLE_BYTES_MAX {
             return false;
@@ -161,7 +165,7 @@ impl Table {
         true
     }
 
-    fn remove(&mut self, topic: Topic, name: &[u8], key: Key) {
+    fn remove(&mut self, topic: Topic, name: &[u8], key: ConnectionKey) {
         let topics = self.of(topic);
         let Some(clients) = topics.get_mut(name) else { return };
         if clients.remove(&key.id).is_none() {
@@ -177,7 +181,7 @@ impl Table {
 impl Subscriptions {
     /// Returns `false` if a channel certainly has no subscriber. It neither blocks nor matches patterns, so any thread
     /// may call it.
-    pub(super) fn may_want(&self, channel: &[u8]) -> bool {
+    pub(super) fn may_have_subscribers(&self, channel: &[u8]) -> bool {
         self.0.try_lock().is_none_or(|table| match channel.strip_prefix(SHARD_PREFIX) {
             Some(channel) => table.shard_channels.contains_key(channel),
             None => !table.patterns.is_empty() || table.channels.contains_key(channel),
@@ -186,7 +190,7 @@ impl Subscriptions {
 
     /// Returns the receivers of a message on `channel`, in Redis' order: first the channel's subscribers, then the
     /// subscribers of each matching pattern, with that pattern.
-    pub(super) fn receivers(&self, channel: &[u8]) -> Vec<(Key, Option<Name>)> {
+    pub(super) fn receivers(&self, channel: &[u8]) -> Vec<(ConnectionKey, Option<Name>)> {
         let table = self.0.lock();
         if let Some(channel) = channel.strip_prefix(SHARD_PREFIX) {
             let clients = table.shard_channels.get(channel).into_iter().flat_map(BTreeMap::values);
@@ -204,9 +208,9 @@ impl Subscriptions {
     pub(super) fn subscribe(
         &self,
         topic: Topic,
-        key: Key,
-        card: &Card,
-        own: &mut Subscribed,
+        key: ConnectionKey,
+        handle: &Card,
+        subscribed: &mut ClientSubscriptions,
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
@@ -221,19 +225,19 @@ impl Subscriptions {
                 break;
             }
             let name = Name::from(name);
-            if !own.of(topic).contains(&name) {
+            if !subscribed.of(topic).contains(&name) {
                 if !table.add(topic, &name, key) {
                     replies.error("ERR the subscriptions on this node use too much memory");
                     break;
                 }
-                own.of(topic).insert(name.clone());
+                subscribed.of(topic).insert(name.clone());
             }
             replies.push(3);
             replies.bulk(topic.confirmations().0);
             replies.bulk(&name);
-            replies.count(own.count_like(topic));
+            replies.count(subscribed.confirmation_count(topic));
         }
-        own.tell(card);
+        subscribed.report_counts(handle);
     }
 
     /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`. Without names, removes all of the client's subscriptions of
@@ -241,49 +245,54 @@ impl Subscriptions {
     pub(super) fn unsubscribe(
         &self,
         topic: Topic,
-        key: Key,
-        card: &Card,
-        own: &mut Subscribed,
+        key: ConnectionKey,
+        handle: &Card,
+        subscribed: &mut ClientSubscriptions,
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
-        let word = topic.confirmations().1;
+        let confirmation = topic.confirmations().1;
         let mut table = self.0.lock();
-        let mut leave = |name: &[u8], own: &mut Subscribed| {
-            if own.of(topic).remove(name) {
+        let mut unsubscribe_from = |name: &[u8], subscribed: &mut ClientSubscriptions| {
+            if subscribed.of(topic).remove(name) {
                 table.remove(topic, name, key);
             }
             replies.push(3);
-            replies.bulk(word);
+            replies.bulk(confirmation);
             replies.bulk(name);
-            replies.count(own.count_like(topic));
+            replies.count(subscribed.confirmation_count(topic));
         };
         if !names.is_empty() {
-            names.iter().for_each(|name| leave(name, own));
+            names.iter().for_each(|name| unsubscribe_from(name, subscribed));
         } else {
-            let all: Vec<Name> = own.of(topic).iter().cloned().collect();
-            all.iter().for_each(|name| leave(name, own));
+            let all: Vec<Name> = subscribed.of(topic).iter().cloned().collect();
+            all.iter().for_each(|name| unsubscribe_from(name, subscribed));
             if all.is_empty() {
                 replies.push(3);
-                replies.bulk(word);
+                replies.bulk(confirmation);
                 replies.null();
-                replies.count(own.count_like(topic));
+                replies.count(subscribed.confirmation_count(topic));
             }
         }
-        own.tell(card);
+        subscribed.report_counts(handle);
     }
 
     /// Removes all of a client's subscriptions.
-    pub(super) fn forget(&self, key: Key, card: &Card, own: &mut Subscribed) {
-        if own.count() == 0 {
+    pub(super) fn remove_client(
+        &self,
+        key: ConnectionKey,
+        handle: &Card,
+        subscribed: &mut ClientSubscriptions,
+    ) {
+        if subscribed.count() == 0 {
             return;
         }
         let mut table = self.0.lock();
-        let Subscribed { channels, patterns, shard_channels } = std::mem::take(own);
+        let ClientSubscriptions { channels, patterns, shard_channels } = std::mem::take(subscribed);
         channels.iter().for_each(|name| table.remove(Topic::Channel, name, key));
         patterns.iter().for_each(|name| table.remove(Topic::Pattern, name, key));
         shard_channels.iter().for_each(|name| table.remove(Topic::Shard, name, key));
-        own.tell(card);
+        subscribed.report_counts(handle);
     }
 
     /// Adds these subscriptions to the result of a `PUBSUB` query.
@@ -339,14 +348,14 @@ mod tests {
 
     /// After random additions and removals, the byte count and the names match a model, and end at zero.
     #[test]
-    fn the_books_are_kept() {
-        let mut random = fastrand::Rng::with_seed(7);
+    fn table_accounting_matches_a_model() {
+        let mut rng = fastrand::Rng::with_seed(7);
         let mut table = Table::default();
         let mut model = BTreeSet::new();
         for _ in 0..5_000 {
-            let topic = if random.bool() { Topic::Channel } else { Topic::Pattern };
-            let name = Name::from(&b"abcdef"[..random.usize(0..6)]);
-            let key = Key { thread: 0, place: 0, id: random.u64(0..4) };
+            let topic = if rng.bool() { Topic::Channel } else { Topic::Pattern };
+            let name = Name::from(&b"abcdef"[..rng.usize(0..6)]);
+            let key = ConnectionKey { thread: 0, index: 0, id: rng.u64(0..4) };
             let entry = (topic == Topic::Channel, name.clone(), key.id);
             if model.contains(&entry) {
                 table.remove(topic, &name, key);
@@ -363,16 +372,16 @@ mod tests {
         }
         for (is_channel, name, id) in model {
             let topic = if is_channel { Topic::Channel } else { Topic::Pattern };
-            table.remove(topic, &name, Key { thread: 0, place: 0, id });
+            table.remove(topic, &name, ConnectionKey { thread: 0, index: 0, id });
         }
         assert_eq!((table.bytes, table.channels.len(), table.patterns.len()), (0, 0, 0));
     }
 
     #[test]
-    fn asking_for_subscribers_does_not_wait_for_the_listener() {
+    fn subscriber_check_does_not_block_on_the_table_lock() {
         let subscriptions = Subscriptions::default();
-        assert!(!subscriptions.may_want(b"news"));
+        assert!(!subscriptions.may_have_subscribers(b"news"));
         let _matching = subscriptions.0.lock();
-        assert!(subscriptions.may_want(b"news"));
+        assert!(subscriptions.may_have_subscribers(b"news"));
     }
 }

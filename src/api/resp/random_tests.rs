@@ -17,13 +17,13 @@ use crate::protocol::store::Store;
 use crate::protocol::time::WallTime;
 
 /// A store that applies commands one at a time, as the replicated log would.
-struct Ours {
+struct SequentialStore {
     store: Store,
     lamport: u64,
 }
 
-impl Ours {
-    fn ask(&mut self, request: &[u8], now: u64) {
+impl SequentialStore {
+    fn execute(&mut self, request: &[u8], now: u64) {
         let request = first_request(request);
         let arguments = request.arguments();
         let mut replies = Replies::new(Vec::new(), Protocol::Resp2);
@@ -32,7 +32,7 @@ impl Ours {
             Ok(command) => {
                 let call = Call { command, arguments };
                 match call.step(WallTime(now), None).unwrap() {
-                    Err(misread) => replies.error(misread.text(command.name)),
+                    Err(error) => replies.error(error.text(command.name)),
                     Ok(step) => {
                         let is_faulty =
                             matches!(step, Step::Operation(Operation::Keys(Keys::Faulty { .. })));
@@ -76,9 +76,9 @@ impl Ours {
 #[test]
 fn commands_write_each_cell_once_and_only_as_their_flags_say() {
     for seed in 0..40 {
-        let mut ours = Ours { store: Store::new(1), lamport: 0 };
-        for (.., words) in random_commands::commands(seed) {
-            ours.ask(&random_commands::request(&words.join(" ")), 1_800_000_000_000);
+        let mut store = SequentialStore { store: Store::new(1), lamport: 0 };
+        for (.., arguments) in random_commands::commands(seed) {
+            store.execute(&random_commands::request(&arguments.join(" ")), 1_800_000_000_000);
         }
     }
 }

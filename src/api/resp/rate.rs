@@ -9,10 +9,10 @@ const RATE_TIME: Duration = Duration::from_secs(1);
 
 /// The recent growth rate of a counter. A query recomputes it if the last sample is at least a second old.
 #[derive(Debug)]
-pub(super) struct Rate(Mutex<Taken>);
+pub(super) struct Rate(Mutex<RateSample>);
 
 #[derive(Debug)]
-struct Taken {
+struct RateSample {
     at: Instant,
     count: u64,
     per_second: u64,
@@ -20,19 +20,19 @@ struct Taken {
 
 impl Rate {
     pub(super) fn new(now: Instant) -> Self {
-        Self(Mutex::new(Taken { at: now, count: 0, per_second: 0 }))
+        Self(Mutex::new(RateSample { at: now, count: 0, per_second: 0 }))
     }
 
     /// Returns the rate per second, given the counter's current value.
-    pub(super) fn of(&self, now: Instant, count: u64) -> u64 {
-        let mut taken = self.0.lock();
-        let time = now.saturating_duration_since(taken.at);
-        if time >= RATE_TIME {
-            let grown = count.saturating_sub(taken.count);
-            let per_second = (grown as f64 / time.as_secs_f64()).round() as u64;
-            *taken = Taken { at: now, count, per_second };
+    pub(super) fn per_second(&self, now: Instant, count: u64) -> u64 {
+        let mut sample = self.0.lock();
+        let elapsed = now.saturating_duration_since(sample.at);
+        if elapsed >= RATE_TIME {
+            let increase = count.saturating_sub(sample.count);
+            let per_second = (increase as f64 / elapsed.as_secs_f64()).round() as u64;
+            *sample = RateSample { at: now, count, per_second };
         }
-        taken.per_second
+        sample.per_second
     }
 }
 
@@ -41,10 +41,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_that_since_the_last_question() {
+    fn the_rate_covers_the_time_since_the_last_sample() {
         let start = Instant::now();
         let rate = Rate::new(start);
-        let at = |millis, count| rate.of(start + Duration::from_millis(millis), count);
+        let at = |millis, count| rate.per_second(start + Duration::from_millis(millis), count);
         assert_eq!(
             [at(500, 100), at(2_000, 400), at(2_100, 9_000), at(4_000, 400)],
             [0, 200, 200, 0]

@@ -22,7 +22,7 @@ const KEPT_MAX: usize = 16;
 
 /// How a request was handled.
 #[derive(Clone, Copy)]
-pub(super) enum Outcome {
+pub(super) enum RequestDisposition {
     /// Refused before execution. Holds the command, if it is known.
     Rejected(Option<&'static Command>),
     /// Passed to an open transaction, which may have refused it.
@@ -35,7 +35,7 @@ pub(super) enum Outcome {
 struct Pending {
     token: Token,
     command: &'static Command,
-    arguments: usize,
+    argument_count: usize,
     began: Instant,
     /// `None` while the slow log is off.
     excerpt: Option<Excerpt>,
@@ -57,7 +57,7 @@ impl Recorder {
     }
 
     /// Starts the clock. A connection's tick begins only when all replies of its previous tick are known.
-    pub(super) fn begin_turn(&mut self) {
+    pub(super) fn begin_tick(&mut self) {
         self.pending.clear();
         self.began = Instant::now();
     }
@@ -67,13 +67,13 @@ impl Recorder {
         self.began
     }
 
-    /// Reports a request whose reply was written at the [position](Replies::place) `start`.
+    /// Reports a request whose reply was written at the [position](Replies::position) `start`.
     #[inline]
     pub(super) fn record(
         &mut self,
         shared: &Shared,
         client: &Card,
-        outcome: Outcome,
+        disposition: RequestDisposition,
         arguments: Arguments<'_>,
         replies: &Replies,
         start: (usize, usize),
@@ -84,11 +84,15 @@ impl Recorder {
         let quoted = |command| {
             shared.monitors.is_active().then(|| monitor::quote(command, arguments)).flatten()
         };
-        let command = match outcome {
-            Outcome::Executed(command) => command,
-            Outcome::Queued(command) if is_error => return reject(shared, Some(command), reply),
-            Outcome::Queued(command) => return self.queued.push((command, quoted(command))),
-            Outcome::Rejected(command) => return reject(shared, command, reply),
+        let command = match disposition {
+            RequestDisposition::Executed(command) => command,
+            RequestDisposition::Queued(command) if is_error => {
+                return reject(shared, Some(command), reply);
+            }
+            RequestDisposition::Queued(command) => {
+                return self.queued.push((command, quoted(command)));
+            }
+            RequestDisposition::Rejected(command) => return reject(shared, command, reply),
         };
         if !self.queued.is_empty() {
             self.end_transaction(shared, client, command.verb, is_error);
@@ -96,11 +100,17 @@ impl Recorder {
         if let Some(quoted) = quoted(command) {
             shared.monitors.feed(client, &quoted);
         }
-        if let Some(token) = replies.later_token(start.1) {
+        if let Some(token) = replies.deferred_token(start.1) {
             let is_logged = shared.slowlog.threshold_micros() >= 0;
             let excerpt = is_logged.then(|| Excerpt::of(command, arguments));
             let arguments = arguments.len();
-            return self.pending.push_back(Pending { token, command, arguments, began, excerpt });
+            return self.pending.push_back(Pending {
+                token,
+                command,
+                argument_count: arguments,
+                began,
+                excerpt,
+            });
         }
         let took = self.began.saturating_duration_since(began);
         shared.thread.stats.finish(command, arguments.len(), took, reply);
@@ -114,7 +124,7 @@ impl Recorder {
         let position = self.pending.iter().position(|it| it.token == token);
         let Some(pending) = position.and_then(|at| self.pending.remove(at)) else { return };
         let took = pending.began.elapsed();
-        shared.thread.stats.finish(pending.command, pending.arguments, took, reply);
+        shared.thread.stats.finish(pending.command, pending.argument_count, took, reply);
         if let Some(excerpt) = pending.excerpt.filter(|_| shared.slowlog.is_slow(took)) {
             shared.slowlog.add(client, took, excerpt);
         }

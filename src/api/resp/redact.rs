@@ -11,17 +11,19 @@ pub(super) fn redacted<'a>(
     arguments: Arguments<'a>,
 ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let verb = command.verb;
-    let is = move |index: usize, word: &[u8]| arguments.at(index).eq_ignore_ascii_case(word);
+    let argument_is =
+        move |index: usize, keyword: &[u8]| arguments.at(index).eq_ignore_ascii_case(keyword);
     let is_secret = move |index: usize| match verb {
         Verb::Auth => index > 0,
         // Only what is known to be harmless is shown, so a misplaced password stays hidden too.
         Verb::Hello => {
-            let is_credential = (1..=2).any(|back| index > back && is(index - back, b"auth"));
+            let is_credential =
+                (1..=2).any(|back| index > back && argument_is(index - back, b"auth"));
             let is_harmless = index == 0
                 || index == 1 && arguments.at(1).len() == 1
-                || is(index, b"auth")
-                || is(index, b"setname")
-                || is(index - 1, b"setname");
+                || argument_is(index, b"auth")
+                || argument_is(index, b"setname")
+                || argument_is(index - 1, b"setname");
             is_credential || !is_harmless
         }
         Verb::ConfigSet if index > 2 => {

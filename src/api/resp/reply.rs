@@ -6,7 +6,7 @@
 //!
 //! An aggregate is written as a header followed by its elements: `map(2)` must be followed by two keys and two values.
 //! Only each command's tests check that. The replies of a whole batch accumulate here and are sent in one write. A
-//! *deferred* reply, whose outcome the shard delivers later, reserves its position with [`Replies::later`].
+//! *deferred* reply, whose outcome the shard delivers later, reserves its position with [`Replies::deferred`].
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 
@@ -29,37 +29,37 @@ pub enum Protocol {
 pub struct Replies {
     bytes: Vec<u8>,
     protocol: Protocol,
-    later: Vec<Later>,
+    deferred: Vec<DeferredReply>,
 }
 
 /// Encodes a deferred reply from its outcome.
-type WriteLater = Box<dyn FnOnce(Outcome, &mut Replies) + Send>;
+type EncodeDeferred = Box<dyn FnOnce(Outcome, &mut Replies) + Send>;
 
 /// A placeholder for a reply whose outcome has not arrived.
-pub(super) struct Later {
+pub(super) struct DeferredReply {
     /// The byte offset at which the reply will be inserted.
-    pub(super) at: usize,
+    pub(super) offset: usize,
     /// The request that it answers.
     pub(super) token: Token,
     protocol: Protocol,
-    write: WriteLater,
+    write: EncodeDeferred,
     /// Whether `CLIENT REPLY` has suppressed this reply.
-    is_silent: bool,
+    is_suppressed: bool,
 }
 
-impl Later {
+impl DeferredReply {
     /// Encodes the reply. The result is empty if the reply is suppressed.
     pub(super) fn write(self, outcome: Outcome) -> Vec<u8> {
         let mut replies = Replies::new(Vec::new(), self.protocol);
         // Run the callback even for a suppressed reply, because it may have side effects.
         (self.write)(outcome, &mut replies);
-        if self.is_silent { Vec::new() } else { replies.into_buffer() }
+        if self.is_suppressed { Vec::new() } else { replies.into_buffer() }
     }
 }
 
-impl std::fmt::Debug for Later {
+impl std::fmt::Debug for DeferredReply {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Later({:?} before byte {})", self.token, self.at)
+        write!(f, "Later({:?} before byte {})", self.token, self.offset)
     }
 }
 
@@ -67,7 +67,7 @@ impl Replies {
     /// Creates an empty reply buffer that reuses the allocation of `buffer`.
     pub fn new(mut buffer: Vec<u8>, protocol: Protocol) -> Self {
         buffer.clear();
-        Self { bytes: buffer, protocol, later: Vec::new() }
+        Self { bytes: buffer, protocol, deferred: Vec::new() }
     }
 
     /// Reserves the position of a deferred reply to the request with this token. `write` encodes the reply once the
@@ -82,14 +82,14 @@ impl Replies {
         token: Token,
         write: impl FnOnce(Outcome, &mut Self) + Send + 'static,
     ) {
-        let (at, protocol) = (self.bytes.len(), self.protocol);
+        let (offset, protocol) = (self.bytes.len(), self.protocol);
         let write = Box::new(write);
-        self.later.push(Later { at, token, protocol, write, is_silent: false });
+        self.deferred.push(DeferredReply { offset, token, protocol, write, is_suppressed: false });
     }
 
     /// Drains the deferred replies, in order.
-    pub(super) fn take_later(&mut self) -> impl Iterator<Item = Later> + '_ {
-        self.later.drain(..)
+    pub(super) fn take_deferred(&mut self) -> impl Iterator<Item = DeferredReply> + '_ {
+        self.deferred.drain(..)
     }
 
     /// Returns the protocol version in which replies are encoded.
@@ -123,27 +123,27 @@ impl Replies {
     }
 
     /// Returns the number of deferred replies.
-    pub(super) fn awaited(&self) -> usize {
-        self.later.len()
+    pub(super) fn deferred_count(&self) -> usize {
+        self.deferred.len()
     }
 
     /// Returns the token of the deferred reply at `index`.
     #[inline]
-    pub(super) fn later_token(&self, index: usize) -> Option<Token> {
-        self.later.get(index).map(|later| later.token)
+    pub(super) fn deferred_token(&self, index: usize) -> Option<Token> {
+        self.deferred.get(index).map(|deferred| deferred.token)
     }
 
-    /// Returns the position of the next reply as (byte offset, number of deferred replies), for [`Replies::silence`].
-    pub(super) fn place(&self) -> (usize, usize) {
-        (self.bytes.len(), self.later.len())
+    /// Returns the position of the next reply as (byte offset, number of deferred replies), for [`Replies::suppress`].
+    pub(super) fn position(&self) -> (usize, usize) {
+        (self.bytes.len(), self.deferred.len())
     }
 
     /// Suppresses all replies written since the given position. A suppressed deferred reply is still awaited, so that
     /// the client's next request stays ordered after it.
-    pub(super) fn silence(&mut self, (length, later): (usize, usize)) {
+    pub(super) fn suppress(&mut self, (length, deferred): (usize, usize)) {
         self.bytes.truncate(length);
-        for later in self.later.iter_mut().skip(later) {
-            (later.at, later.is_silent) = (length, true);
+        for deferred in self.deferred.iter_mut().skip(deferred) {
+            (deferred.offset, deferred.is_suppressed) = (length, true);
         }
     }
 
@@ -315,9 +315,9 @@ impl Replies {
     }
 
     /// Writes a boolean; in RESP2, 1 or 0.
-    pub fn boolean(&mut self, truth: bool) {
-        match (self.protocol, truth) {
-            (Protocol::Resp2, _) => self.integer(i64::from(truth)),
+    pub fn boolean(&mut self, value: bool) {
+        match (self.protocol, value) {
+            (Protocol::Resp2, _) => self.integer(i64::from(value)),
             (Protocol::Resp3, true) => self.bytes.extend_from_slice(b"#t\r\n"),
             (Protocol::Resp3, false) => self.bytes.extend_from_slice(b"#f\r\n"),
         }
@@ -381,7 +381,7 @@ mod tests {
     use super::*;
 
     /// Returns the output of `write` in RESP2 and in RESP3.
-    fn both(write: impl Fn(&mut Replies)) -> [String; 2] {
+    fn encode_in_both_versions(write: impl Fn(&mut Replies)) -> [String; 2] {
         [Protocol::Resp2, Protocol::Resp3].map(|protocol| {
             let mut replies = Replies::new(b"left over".to_vec(), protocol);
             write(&mut replies);
@@ -393,7 +393,7 @@ mod tests {
     #[test]
     fn common_replies() {
         let same = |write: fn(&mut Replies), expected: &str| {
-            assert_eq!(both(write), [expected, expected]);
+            assert_eq!(encode_in_both_versions(write), [expected, expected]);
         };
         same(Replies::ok, "+OK\r\n");
         same(|it| it.simple("PONG"), "+PONG\r\n");
@@ -409,7 +409,9 @@ mod tests {
     /// RESP3 types fall back to the RESP2 encoding that Redis uses.
     #[test]
     fn replies_by_version() {
-        let each = |write: fn(&mut Replies), expected: [&str; 2]| assert_eq!(both(write), expected);
+        let each = |write: fn(&mut Replies), expected: [&str; 2]| {
+            assert_eq!(encode_in_both_versions(write), expected)
+        };
         each(Replies::null, ["$-1\r\n", "_\r\n"]);
         each(Replies::null_array, ["*-1\r\n", "_\r\n"]);
         each(|it| it.bulk_or_null(None), ["$-1\r\n", "_\r\n"]);

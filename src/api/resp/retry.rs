@@ -6,14 +6,14 @@
 //! that was read has been answered.
 
 /// The codes on which clients retry.
-const RETRIED: [&[u8]; 3] = [b"-CLUSTERDOWN ", b"-TRYAGAIN ", b"-LOADING "];
+const RETRYABLE_CODES: [&[u8]; 3] = [b"-CLUSTERDOWN ", b"-TRYAGAIN ", b"-LOADING "];
 
 /// The most reply bytes that are withheld behind a retryable error: enough for about 30,000 further errors.
 const WITHHELD_BYTES_MAX: usize = 4 << 20;
 
 /// The part of a pipeline that has no replies yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rest {
+pub(super) enum PipelineRemainder {
     Nothing,
     Running,
     /// The remainder may block indefinitely, and write afterwards.
@@ -32,27 +32,35 @@ impl RetryGuard {
     /// Inspects replies that are about to be sent. If the pipeline's first reply is retryable, withholds them all until
     /// its error code can be decided. `has_effect` says whether a command had an effect since the last call.
     #[inline]
-    pub(super) fn filter(&mut self, replies: &mut Vec<u8>, has_effect: bool, rest: Rest) {
+    pub(super) fn filter(
+        &mut self,
+        replies: &mut Vec<u8>,
+        has_effect: bool,
+        remainder: PipelineRemainder,
+    ) {
         self.has_effect |= has_effect;
         if !self.withheld.is_empty()
-            || !self.has_replied && RETRIED.iter().any(|code| replies.starts_with(code))
+            || !self.has_replied && RETRYABLE_CODES.iter().any(|code| replies.starts_with(code))
         {
-            self.withhold(replies, rest);
+            self.withhold(replies, remainder);
         }
         self.has_replied |= !replies.is_empty();
-        if rest == Rest::Nothing {
+        if remainder == PipelineRemainder::Nothing {
             (self.has_replied, self.has_effect) = (false, false);
         }
     }
 
     #[cold]
-    fn withhold(&mut self, replies: &mut Vec<u8>, rest: Rest) {
+    fn withhold(&mut self, replies: &mut Vec<u8>, remainder: PipelineRemainder) {
         self.withheld.append(replies);
-        if !self.has_effect && rest == Rest::Running && self.withheld.len() < WITHHELD_BYTES_MAX {
+        if !self.has_effect
+            && remainder == PipelineRemainder::Running
+            && self.withheld.len() < WITHHELD_BYTES_MAX
+        {
             return;
         }
         *replies = std::mem::take(&mut self.withheld);
-        if self.has_effect || rest != Rest::Nothing {
+        if self.has_effect || remainder != PipelineRemainder::Nothing {
             replies.splice(1..1, *b"ERR ");
         }
     }

@@ -68,8 +68,9 @@ impl ScriptLookup {
         mut missing: Vec<Sha>,
         was_holding: bool,
     ) -> bool {
-        let is_asked = was_holding || missing.iter().all(|it| self.shas.binary_search(it).is_ok());
-        match self.ended.as_ref().filter(|_| is_asked).map(|ended| ended.get()) {
+        let is_already_requested =
+            was_holding || missing.iter().all(|it| self.shas.binary_search(it).is_ok());
+        match self.ended.as_ref().filter(|_| is_already_requested).map(|ended| ended.get()) {
             Some(None) => return true,
             Some(Some(ended)) if was_holding || ended.elapsed() < MISS_TIME => return false,
             _ if !scripts.are_shared() => return false,
@@ -89,7 +90,7 @@ impl ScriptLookup {
 
 /// Returns the script that a call runs, if it is `EVAL`, `EVALSHA` or a variant of them.
 #[inline]
-pub(super) fn named_by(
+pub(super) fn script_of(
     shared: &Shared,
     call: Call<'_, '_>,
 ) -> Result<Option<Arc<Script>>, CommandError> {
@@ -115,7 +116,9 @@ pub(super) fn answer(
     replies: &mut Replies,
 ) {
     let (scripts, rest) = (&shared.node().redis().scripts, arguments.skip(2));
-    let Some((message, answer)) = change(scripts, command, rest, replies) else { return };
+    let Some((message, answer)) = execute_subcommand(scripts, command, rest, replies) else {
+        return;
+    };
     if !scripts.are_shared() {
         return answer.write(replies);
     }
@@ -132,21 +135,22 @@ pub(super) fn answer(
 
 /// Executes a `SCRIPT` subcommand. If it changes the cache, returns the message for the peers and the reply. Otherwise
 /// writes the reply itself.
-fn change(
+fn execute_subcommand(
     scripts: &Scripts,
     command: &Command,
     rest: Arguments<'_>,
     replies: &mut Replies,
 ) -> Option<(Message, Answer)> {
-    let is_option =
-        |word: &[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
+    let is_option = |argument: &[u8]| {
+        argument.eq_ignore_ascii_case(b"sync") || argument.eq_ignore_ascii_case(b"async")
+    };
     match command.own_name() {
         "load" => match compile(scripts, rest.at(0)) {
             Ok(script) => {
                 let sha = Answer::bulk(script.sha());
                 return Some((scripts.insert(script, true), sha));
             }
-            Err(misread) => replies.error(misread.text(command.name)),
+            Err(error) => replies.error(error.text(command.name)),
         },
         "exists" => {
             replies.array(rest.len());

@@ -24,17 +24,17 @@ const NO_QUORUM: &[u8] =
     are lost for good with `quorumor retire`";
 
 /// The addresses and readiness of the Redis listeners, as this node reports them to a client.
-pub(super) struct View {
+pub(super) struct SentinelView {
     pub(super) this: PeerListener,
     /// The peers that have responded.
     pub(super) peers: Vec<PeerListener>,
     is_cut_off: bool,
 }
 
-impl View {
+impl SentinelView {
     /// Builds the view for a client that has connected to `local`. A ready node queries its peers only if
     /// `needs_peers`, because a peer that has just died would delay the reply.
-    pub(super) async fn take(node: &Node, local: SocketAddr, needs_peers: bool) -> Self {
+    pub(super) async fn collect(node: &Node, local: SocketAddr, needs_peers: bool) -> Self {
         let is_ready = node.redis().is_ready_for_clients().await;
         let this =
             PeerListener { node: node.id(), address: node.redis().own_listener(local), is_ready };
@@ -81,7 +81,7 @@ pub(super) fn answer(
     let referrals = shared.clients().referrals.clone();
     shared.reply_later(replies, async move {
         let needs_peers = matches!(subcommand, "replicas" | "slaves" | "sentinels");
-        let view = View::take(&node, local, needs_peers).await;
+        let view = SentinelView::collect(&node, local, needs_peers).await;
         let asks_for_master = !needs_peers && subcommand != "ckquorum";
         if asks_for_master && view.master() == Some(view.this) {
             referrals.add(local);
@@ -90,7 +90,7 @@ pub(super) fn answer(
     });
 }
 
-fn reply(node: &Node, subcommand: &str, names: &[String], view: &View) -> Answer {
+fn reply(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -> Answer {
     let (this, peers, is_down) = (view.this, &view.peers, view.master().is_none());
     let master = view.master().unwrap_or(this);
     // Like Sentinel, count members that are down: clients compare this with `min_other_sentinels`.
@@ -107,15 +107,15 @@ fn reply(node: &Node, subcommand: &str, names: &[String], view: &View) -> Answer
     let describe_replica = |replica: &PeerListener| {
         let (flags, link) =
             if replica.is_ready { ("slave", "ok") } else { ("s_down,slave", "err") };
-        let more = [
+        let extra_fields = [
             ("role-reported", "slave"),
             ("master-link-status", link),
             ("master-host", host.as_str()),
             ("master-port", port.as_str()),
             ("slave-priority", "100"),
         ];
-        let more = more.map(|(field, value)| (field, value.to_owned()));
-        describe(replica.address.to_string(), *replica, flags, more)
+        let extra_fields = extra_fields.map(|(field, value)| (field, value.to_owned()));
+        describe(replica.address.to_string(), *replica, flags, extra_fields)
     };
     match subcommand {
         "get-master-addr-by-name" if is_down => Answer::NilArray,
@@ -146,7 +146,7 @@ fn describe(
     name: String,
     listener: PeerListener,
     flags: &str,
-    more: impl IntoIterator<Item = (&'static str, String)>,
+    extra_fields: impl IntoIterator<Item = (&'static str, String)>,
 ) -> Answer {
     let common = [
         ("name", name),
@@ -158,5 +158,5 @@ fn describe(
     let pair = |(field, value): (&str, String)| {
         [Answer::bulk(field.as_bytes()), Answer::Bulk(value.into_bytes())]
     };
-    Answer::Map(common.into_iter().chain(more).flat_map(pair).collect())
+    Answer::Map(common.into_iter().chain(extra_fields).flat_map(pair).collect())
 }

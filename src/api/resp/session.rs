@@ -14,16 +14,18 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::ahead::Ahead;
-use super::blocked::{Blocking, UNBLOCKED};
+use super::ahead::ReplyWindow;
+use super::blocked::{BlockingCommand, UNBLOCKED};
 use super::blocking::{self};
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
-use super::command::{Command, Flags, Recent, Refusal, Variant, Verb, quoting};
-use super::completions::Key;
+use super::command::{
+    Command, CommandLookupCache, Flags, Refusal, Variant, Verb, error_with_argument,
+};
+use super::completions::ConnectionKey;
 use super::loading::{Gate, LoadingGate, loading_error};
-use super::own::{self, Awaited};
+use super::own::{self, WaitTarget};
 use super::parse::{Arguments, Requests, Trust, integer};
-use super::pubsub::{self, Subscribed, Topic};
+use super::pubsub::{self, ClientSubscriptions, Topic};
 use super::recorder::{self, Recorder};
 use super::reply::{Protocol, Replies};
 use super::scripts::{self, ScriptLookup};
@@ -45,7 +47,7 @@ use crate::server::requests::batch::{Batch, Busy};
 use crate::server::requests::writes::Writes;
 
 pub use super::completions::Found;
-use super::completions::Learned;
+use super::completions::WaitResult;
 
 /// Once the replies reach this size, they are sent before more is executed. A pipeline of large reads therefore buffers
 /// at most this much plus one reply.
@@ -96,7 +98,7 @@ pub enum Until {
 
 /// Whether the client gets replies, as it chose with `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Replying {
+enum ReplyMode {
     On,
     Off,
     /// Suppress the replies to the current command and the next.
@@ -106,92 +108,92 @@ enum Replying {
 }
 
 /// How the session continues after a command.
-pub(super) enum Next {
-    Go,
+pub(super) enum SessionFlow {
+    Continue,
     Wait(Wait),
     /// Run the command stored in [`Session::blocking`].
     Block,
     /// The next command waits for this one's reply.
-    Await,
+    AwaitReply,
     Close,
     /// The command was not executed and must be retried, for example after the tasks in flight are answered.
-    NotYet,
+    Retry,
 }
 
 /// One client's state.
 #[derive(Debug)]
 pub struct Session {
-    pub(super) card: Arc<Card>,
+    pub(super) handle: Arc<Card>,
     authenticated: bool,
     protocol: Protocol,
-    replying: Replying,
+    reply_mode: ReplyMode,
     /// Whether the client has identified itself as an import or a restore, with the library name [`COPY_LIBRARY`].
-    pub(super) is_copying: bool,
+    pub(super) is_importing: bool,
     pub(super) writes: Writes,
     /// The writes that the pending [`Wait`] refers to.
-    pub(super) awaited: Awaited,
+    pub(super) wait_target: WaitTarget,
     /// The tasks submitted in this tick that have no outcome yet.
-    pub(super) under_way: InFlightTasks,
+    pub(super) in_flight: InFlightTasks,
     /// The messages that the current command has published.
     pub(super) published: Vec<Published>,
     /// Whether any command of this tick has published.
     pub(super) has_published: bool,
-    pub(super) ahead: Ahead,
+    pub(super) reply_window: ReplyWindow,
     pub(super) transaction: Transaction,
     /// The blocking command that has to end before the next request.
-    pub(super) blocking: Option<Box<Blocking>>,
+    pub(super) blocking: Option<Box<BlockingCommand>>,
     pub(super) precedence: Precedence,
     /// Identifies the session's connection.
-    pub(super) key: Key,
+    pub(super) key: ConnectionKey,
     /// Whether the next request is waiting for a shard's lock.
-    pub(super) is_locked_out: bool,
-    subscribed: Subscribed,
-    recent: Recent,
+    pub(super) waits_for_lock: bool,
+    subscribed: ClientSubscriptions,
+    command_cache: CommandLookupCache,
     pub(super) recorder: Recorder,
     pub(super) loading: LoadingGate,
     script_lookup: ScriptLookup,
     /// The latency class of the commands executed in this tick, if any.
-    pub(super) executed: Option<CommandClass>,
+    pub(super) executed_class: Option<CommandClass>,
 }
 
 impl Session {
     /// Creates the session of a client that has just connected.
-    pub(super) fn new(shared: &Shared, card: Arc<Card>, key: Key) -> Self {
+    pub(super) fn new(shared: &Shared, handle: Arc<Card>, key: ConnectionKey) -> Self {
         Self {
-            card,
+            handle,
             authenticated: shared.settings().password.is_none(),
             protocol: Protocol::default(),
-            replying: Replying::On,
-            is_copying: false,
+            reply_mode: ReplyMode::On,
+            is_importing: false,
             writes: Writes::default(),
-            awaited: Awaited::default(),
-            under_way: InFlightTasks::default(),
+            wait_target: WaitTarget::default(),
+            in_flight: InFlightTasks::default(),
             published: Vec::new(),
             has_published: false,
-            ahead: Ahead::default(),
+            reply_window: ReplyWindow::default(),
             transaction: Transaction::default(),
             blocking: None,
             precedence: Precedence::default(),
             key,
-            is_locked_out: false,
-            subscribed: Subscribed::default(),
-            recent: Recent::default(),
+            waits_for_lock: false,
+            subscribed: ClientSubscriptions::default(),
+            command_cache: CommandLookupCache::default(),
             recorder: Recorder::new(),
             loading: LoadingGate::default(),
             script_lookup: ScriptLookup::default(),
-            executed: None,
+            executed_class: None,
         }
     }
 
     /// Ends the client's subscriptions and monitoring, on a disconnect or `RESET`.
     pub(super) fn end(&mut self, shared: &Shared) {
-        shared.subscriptions.forget(self.key, &self.card, &mut self.subscribed);
+        shared.subscriptions.remove_client(self.key, &self.handle, &mut self.subscribed);
         shared.monitors.set(self.key, false);
     }
 
     /// Whether the next request is held, and should be retried after a pause.
     pub(super) fn is_holding(&self) -> bool {
-        self.is_locked_out || self.loading.is_holding() || self.script_lookup.is_holding()
+        self.waits_for_lock || self.loading.is_holding() || self.script_lookup.is_holding()
     }
 
     /// Returns the client's protocol version.
@@ -209,40 +211,42 @@ impl Session {
         replies: &mut Replies,
     ) -> Pause {
         let mut executed = 0;
-        let mut last = None;
-        self.under_way = InFlightTasks::default();
-        self.recorder.begin_turn();
-        let mut foreseen = 0;
+        let mut last_command = None;
+        self.in_flight = InFlightTasks::default();
+        self.recorder.begin_tick();
+        let mut prefetched_until = 0;
         let pause = loop {
-            if replies.len() >= REPLIES_BYTES_MAX || replies.awaited() >= self.ahead.most() {
+            if replies.len() >= REPLIES_BYTES_MAX
+                || replies.deferred_count() >= self.reply_window.limit()
+            {
                 break Pause::Full;
             }
-            if executed >= foreseen {
-                foreseen = executed + self.prefetch(batch, requests).max(1);
+            if executed >= prefetched_until {
+                prefetched_until = executed + self.prefetch(batch, requests).max(1);
             }
             let arguments = match requests.next(self.trust()) {
                 Ok(Some(arguments)) => arguments,
                 Ok(None) => break Pause::Drained,
                 Err(error) => {
                     shared.thread.stats.counters.protocol_errors.add(1);
-                    log::debug!("client {}: {error}", self.card.id());
+                    log::debug!("client {}: {error}", self.handle.id());
                     replies.error(format!("ERR {error}"));
                     break Pause::Close;
                 }
             };
             executed += 1;
             batch.count(1);
-            let next = self.request(shared, batch, arguments, replies, &mut last);
+            let next = self.request(shared, batch, arguments, replies, &mut last_command);
             if !self.published.is_empty() {
                 shared.outbox.add(&mut self.published);
                 self.has_published = true;
             }
             match next {
-                Next::Go => {}
-                Next::Block | Next::Await => break Pause::Full,
-                Next::Wait(wait) => break Pause::Wait(wait),
-                Next::Close => break Pause::Close,
-                Next::NotYet => {
+                SessionFlow::Continue => {}
+                SessionFlow::Block | SessionFlow::AwaitReply => break Pause::Full,
+                SessionFlow::Wait(wait) => break Pause::Wait(wait),
+                SessionFlow::Close => break Pause::Close,
+                SessionFlow::Retry => {
                     requests.put_back();
                     executed -= 1;
                     break Pause::Full;
@@ -250,9 +254,9 @@ impl Session {
             }
         };
         shared.thread.stats.counters.commands.add(executed);
-        self.card.queues(self.transaction.length());
-        if let Some(command) = last {
-            self.card.active(command, self.protocol, self.recorder.now());
+        self.handle.set_queued_count(self.transaction.length());
+        if let Some(command) = last_command {
+            self.handle.active(command, self.protocol, self.recorder.now());
         }
         pause
     }
@@ -264,7 +268,7 @@ impl Session {
         // names.
         if !self.authenticated
             || batch.requests.router.mode() != Mode::Eventual
-            || self.card.database() != Database::DEFAULT
+            || self.handle.database() != Database::DEFAULT
         {
             return GROUP as u64;
         }
@@ -277,27 +281,31 @@ impl Session {
 
     /// Writes the reply to the replication wait that paused `Session::run`.
     pub fn found(&mut self, found: &Found, replies: &mut Replies) {
-        self.learn(&found.clone().into(), replies);
+        self.on_wait_finished(&found.clone().into(), replies);
     }
 
-    pub(super) fn learn(&mut self, Learned { found, arrivals }: &Learned, replies: &mut Replies) {
-        if self.replying == Replying::On {
+    pub(super) fn on_wait_finished(
+        &mut self,
+        WaitResult { found, arrivals }: &WaitResult,
+        replies: &mut Replies,
+    ) {
+        if self.reply_mode == ReplyMode::On {
             match found {
                 Found::Count(count) => replies.count(*count),
                 Found::Holders(holders) => own::reply_holders(holders, arrivals, replies),
                 Found::Unblocked => replies.error(UNBLOCKED),
             }
         }
-        self.replied();
+        self.advance_reply_mode();
     }
 
     /// Answers the blocking command.
-    pub(super) fn unblocked(&mut self, outcome: &Outcome, replies: &mut Replies) {
+    pub(super) fn on_unblocked(&mut self, outcome: &Outcome, replies: &mut Replies) {
         self.writes.note(outcome);
-        if self.replying == Replying::On {
+        if self.reply_mode == ReplyMode::On {
             outcome.write(replies);
         }
-        self.replied();
+        self.advance_reply_mode();
     }
 
     fn trust(&self) -> Trust {
@@ -312,53 +320,55 @@ impl Session {
         batch: &mut Batch<'_>,
         arguments: Arguments<'_>,
         replies: &mut Replies,
-        last: &mut Option<&'static str>,
-    ) -> Next {
-        let start = replies.place();
-        let found = self.recent.find(arguments);
+        last_command: &mut Option<&'static str>,
+    ) -> SessionFlow {
+        let start = replies.position();
+        let lookup = self.command_cache.find(arguments);
         // Subscription confirmations are sent regardless of `CLIENT REPLY`.
-        let is_done = self.authenticated && !self.transaction.is_open();
-        let tells = is_done && found.as_ref().is_ok_and(|command| command.verb.subscribes());
-        let admission = match found {
+        let executes_now = self.authenticated && !self.transaction.is_open();
+        let always_replies = executes_now
+            && lookup.as_ref().is_ok_and(|command| command.verb.changes_subscriptions());
+        let admission = match lookup {
             Ok(command) if self.authenticated => {
-                self.loading.admit(batch, &self.card, command, arguments.len())
+                self.loading.admit(batch, &self.handle, command, arguments.len())
             }
             _ => Gate::Execute,
         };
-        let admission = match found {
+        let admission = match lookup {
             Ok(command) if self.authenticated && admission == Gate::Execute => self
                 .script_lookup
                 .admit(&shared.node().redis().scripts, Call { command, arguments }),
             _ => admission,
         };
-        let mut outcome = recorder::Outcome::Rejected(match found {
+        let mut disposition = recorder::RequestDisposition::Rejected(match lookup {
             Ok(command) | Err(Refusal::Arity(command)) => Some(command),
             Err(_) => None,
         });
-        let next = match found {
-            _ if admission == Gate::Hold => Next::NotYet,
+        let next = match lookup {
+            _ if admission == Gate::Hold => SessionFlow::Retry,
             Ok(command) if admission == Gate::Refuse => {
                 self.transaction.abort(command);
                 replies.error(loading_error());
-                Next::Go
+                SessionFlow::Continue
             }
             Ok(command)
                 if self.subscribed.count() > 0
                     && self.protocol == Protocol::Resp2
-                    && !command.verb.is_for_subscribers() =>
+                    && !command.verb.is_allowed_while_subscribed() =>
             {
                 replies.error(not_for_subscribers(command.name));
-                Next::Go
+                SessionFlow::Continue
             }
             Ok(command) if self.authenticated || command.flags.has(Flags::NO_AUTH) => {
-                *last = Some(command.name);
-                outcome = match self.transaction.is_open() && !command.verb.ends_queueing() {
-                    true => recorder::Outcome::Queued(command),
-                    false => recorder::Outcome::Executed(command),
-                };
+                *last_command = Some(command.name);
+                disposition =
+                    match self.transaction.is_open() && !command.verb.bypasses_multi_queue() {
+                        true => recorder::RequestDisposition::Queued(command),
+                        false => recorder::RequestDisposition::Executed(command),
+                    };
                 let next = self.execute(shared, batch, command, arguments, replies);
-                if !matches!(next, Next::NotYet) {
-                    self.executed = self.executed.max(Some(timing::class_of(command)));
+                if !matches!(next, SessionFlow::Retry) {
+                    self.executed_class = self.executed_class.max(Some(timing::class_of(command)));
                 }
                 next
             }
@@ -366,52 +376,52 @@ impl Session {
             Err(Refusal::NotYet(name @ ("cluster" | "asking")))
                 if self.authenticated && is_cluster(shared) =>
             {
-                *last = Some(name);
+                *last_command = Some(name);
                 self.cluster(shared, name, arguments, replies);
-                Next::Go
+                SessionFlow::Continue
             }
             Err(Refusal::OtherProtocol) => {
                 shared.thread.stats.counters.protocol_errors.add(1);
-                log::debug!("client {} speaks HTTP; closing", self.card.id());
-                Next::Close
+                log::debug!("client {} speaks HTTP; closing", self.handle.id());
+                SessionFlow::Close
             }
             Err(refusal) if self.authenticated || refusal.precedes_authentication() => {
                 refusal.write(arguments, replies);
                 self.transaction.refuse(refusal);
-                Next::Go
+                SessionFlow::Continue
             }
             Ok(_) | Err(_) => {
                 replies.error(NOAUTH);
-                Next::Go
+                SessionFlow::Continue
             }
         };
-        if !matches!(next, Next::NotYet) {
-            self.recorder.record(shared, &self.card, outcome, arguments, replies, start);
+        if !matches!(next, SessionFlow::Retry) {
+            self.recorder.record(shared, &self.handle, disposition, arguments, replies, start);
         }
-        if self.replying != Replying::On {
-            if !tells {
-                replies.silence(start);
+        if self.reply_mode != ReplyMode::On {
+            if !always_replies {
+                replies.suppress(start);
             }
-            if !matches!(next, Next::Wait(_) | Next::Block | Next::NotYet) {
-                self.replied();
+            if !matches!(next, SessionFlow::Wait(_) | SessionFlow::Block | SessionFlow::Retry) {
+                self.advance_reply_mode();
             }
         }
         next
     }
 
     /// Advances the state of `CLIENT REPLY SKIP` by one command.
-    fn replied(&mut self) {
-        self.replying = match self.replying {
-            Replying::SkipNext => Replying::Skip,
-            Replying::Skip => Replying::On,
+    fn advance_reply_mode(&mut self) {
+        self.reply_mode = match self.reply_mode {
+            ReplyMode::SkipNext => ReplyMode::Skip,
+            ReplyMode::Skip => ReplyMode::On,
             other => other,
         };
     }
 
     /// Holds the request until its shard's lock is free.
-    fn park(&mut self) -> Next {
-        self.is_locked_out = true;
-        Next::NotYet
+    fn wait_for_lock(&mut self) -> SessionFlow {
+        self.waits_for_lock = true;
+        SessionFlow::Retry
     }
 
     #[inline]
@@ -422,37 +432,43 @@ impl Session {
         command: &'static Command,
         arguments: Arguments<'_>,
         replies: &mut Replies,
-    ) -> Next {
-        if self.transaction.is_open() && !command.verb.ends_queueing() {
+    ) -> SessionFlow {
+        if self.transaction.is_open() && !command.verb.bypasses_multi_queue() {
             let context = self.context(batch);
             self.transaction.queue(batch, context, command, arguments, replies);
-            return Next::Go;
+            return SessionFlow::Continue;
         }
-        if !shared.waiting.is_empty() && !self.is_next(shared, Call { command, arguments }) {
-            return Next::NotYet;
+        if !shared.waiting.is_empty() && !self.may_run_now(shared, Call { command, arguments }) {
+            return SessionFlow::Retry;
         }
         let call = Call { command, arguments };
         let may_wait = blocking::may_wait(command, arguments)
             || call.is_async_flush() && batch.requests.router.mode() == Mode::Eventual;
-        if self.under_way.has_select && (may_wait || command.verb == Verb::Select) {
-            return Next::NotYet;
+        if self.in_flight.has_select && (may_wait || command.verb == Verb::Select) {
+            return SessionFlow::Retry;
         } else if may_wait {
             self.block(shared, batch, call, replies);
-            return if self.blocking.is_some() { Next::Block } else { Next::Go };
+            return if self.blocking.is_some() {
+                SessionFlow::Block
+            } else {
+                SessionFlow::Continue
+            };
         } else if command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch) {
-            return self.submit(shared, batch, call, replies).unwrap_or_else(|Busy| self.park());
-        } else if !self.under_way.is_empty() && command.looks_at_state() {
-            return Next::NotYet;
+            return self
+                .submit(shared, batch, call, replies)
+                .unwrap_or_else(|Busy| self.wait_for_lock());
+        } else if !self.in_flight.is_empty() && command.waits_for_earlier_commands() {
+            return SessionFlow::Retry;
         } else if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err()
         {
-            return self.park();
+            return self.wait_for_lock();
         }
         match command.verb {
             Verb::Multi => self.transaction.begin(replies),
             Verb::Discard => self.transaction.discard(replies),
-            Verb::Select => match tools::database(arguments.at(1)) {
+            Verb::Select => match tools::parse_database(arguments.at(1)) {
                 Ok(database) => {
-                    self.card.select(database);
+                    self.handle.select(database);
                     replies.ok();
                 }
                 Err(text) => replies.error(text),
@@ -465,63 +481,63 @@ impl Session {
             Verb::OwnStamp => self.stamp(shared, batch, replies),
             Verb::OwnTrace => return self.trace(shared.node(), arguments, replies),
             Verb::OwnWaitfor => return self.wait_for(shared.node(), arguments, replies),
-            Verb::OwnWhy => own::why(shared, batch, &self.card, arguments, replies),
+            Verb::OwnWhy => own::why(shared, batch, &self.handle, arguments, replies),
             Verb::OwnDigest => own::digest(shared, batch, replies),
             Verb::Quit => {
                 replies.ok();
-                return Next::Close;
+                return SessionFlow::Close;
             }
             // The remaining commands query the node or other clients, which must not have to wait for this batch's
             // lock.
             _ => {
                 batch.unlock();
-                return self.administer(shared, command, arguments, replies);
+                return self.execute_keyless(shared, command, arguments, replies);
             }
         }
-        Next::Go
+        SessionFlow::Continue
     }
 
     /// Whether this command may run now, because no blocked client has to be served first.
-    fn is_next(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
+    fn may_run_now(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
         // A blocking command joins the wait queue itself, and a stale read must not wait for a quorum.
-        let is_stale = self.card.reads_locally() && call.command.flags.has(Flags::READONLY);
+        let is_stale = self.handle.reads_locally() && call.command.flags.has(Flags::READONLY);
         blocking::may_wait(call.command, call.arguments)
             || is_stale
             || self.precedence.admit(
                 &shared.waiting,
                 self.key,
-                self.card.database(),
+                self.handle.database(),
                 call,
                 self.transaction.calls(),
             )
     }
 
     /// Executes a command that concerns the connection or the node rather than keys.
-    pub(super) fn administer(
+    pub(super) fn execute_keyless(
         &mut self,
         shared: &Shared,
         command: &Command,
         arguments: Arguments<'_>,
         replies: &mut Replies,
-    ) -> Next {
+    ) -> SessionFlow {
         let rest = arguments.skip(2);
-        self.card.active(command.name, self.protocol, Instant::now());
+        self.handle.active(command.name, self.protocol, Instant::now());
         match command.verb {
             _ if command.variant == Variant::Monitor => {
                 shared.monitors.set(self.key, true);
                 replies.ok();
             }
             _ if command.variant == Variant::Sentinel => {
-                sentinel::answer(shared, self.card.local_address(), command, arguments, replies);
+                sentinel::answer(shared, self.handle.local_address(), command, arguments, replies);
             }
             Verb::Auth => self.auth(shared, arguments, replies),
             Verb::Hello => self.hello(shared, arguments, replies),
             Verb::Readonly | Verb::Readwrite => {
-                self.card.read_locally(command.verb == Verb::Readonly);
+                self.handle.set_reads_locally(command.verb == Verb::Readonly);
                 replies.ok();
             }
             Verb::Reset => self.reset(shared, replies),
-            Verb::Info => replies.verbatim(&info::text(shared, &self.card, arguments.skip(1))),
+            Verb::Info => replies.verbatim(&info::text(shared, &self.handle, arguments.skip(1))),
             _ if matches!(command.run, Some(Run::Script)) => {
                 scripts::answer(shared, Call { command, arguments }, false, replies)
             }
@@ -540,15 +556,15 @@ impl Session {
             Verb::CommandGetkeys => describe::reply_keys(rest, replies),
             Verb::CommandInfo => describe::reply_infos(rest, replies),
             Verb::CommandList => describe::reply_list(rest, replies),
-            Verb::ClientGetname => match self.card.name() {
+            Verb::ClientGetname => match self.handle.name() {
                 name if name.is_empty() => replies.null(),
                 name => replies.bulk(name),
             },
-            Verb::ClientId => replies.integer(i64::try_from(self.card.id()).unwrap_or(i64::MAX)),
-            Verb::ClientInfo => shared.clients().reply_one(&self.card, replies),
+            Verb::ClientId => replies.integer(i64::try_from(self.handle.id()).unwrap_or(i64::MAX)),
+            Verb::ClientInfo => shared.clients().reply_one(&self.handle, replies),
             // The target client's blocking command may be waiting for this client's writes to finish.
             Verb::ClientKill | Verb::ClientUnblock if self.precedence.is_feeding() => {
-                return Next::NotYet;
+                return SessionFlow::Retry;
             }
             Verb::ClientKill => return self.kill(shared, rest, replies),
             Verb::ClientUnblock => return self.unblock(shared, arguments, replies),
@@ -566,7 +582,7 @@ impl Session {
             },
             _ => tools::answer(shared, command, arguments, replies),
         }
-        Next::Go
+        SessionFlow::Continue
     }
 
     /// `CLUSTER` or `ASKING` in a partitioned cluster.
@@ -582,27 +598,34 @@ impl Session {
             replies.error(operate::not_in_transaction(&name.to_ascii_uppercase()));
         } else if self.subscribed.count() > 0 && self.protocol == Protocol::Resp2 {
             replies.error(not_for_subscribers(name));
-        } else if let Some(topology) = shared.node().redis().topology(self.card.local_address()) {
+        } else if let Some(topology) = shared.node().redis().topology(self.handle.local_address()) {
             cluster::answer(&topology, name, arguments, replies);
         }
     }
 
     /// `WAIT numreplicas timeout`.
-    fn wait(&mut self, batch: &Batch<'_>, arguments: Arguments<'_>, replies: &mut Replies) -> Next {
+    fn wait(
+        &mut self,
+        batch: &Batch<'_>,
+        arguments: Arguments<'_>,
+        replies: &mut Replies,
+    ) -> SessionFlow {
         let Some(peers) = integer(arguments.at(1)) else {
             replies.error("ERR value is not an integer or out of range");
-            return Next::Go;
+            return SessionFlow::Continue;
         };
-        let Some(timeout) = own::timeout(arguments.at(2), replies) else { return Next::Go };
+        let Some(timeout) = own::timeout(arguments.at(2), replies) else {
+            return SessionFlow::Continue;
+        };
         let dot = self.writes.last().map(|write| write.dot);
         // Routed writes may have gone to different replicas, so a copy of the last write does not imply copies of the
         // others.
-        self.awaited.writes = match batch.place() {
+        self.wait_target.writes = match batch.place() {
             Place::Remote => self.writes.all(),
             Place::Local | Place::Logged => self.writes.last().into_iter().collect(),
         };
         let until = Until::Peers(dot, usize::try_from(peers).unwrap_or(0));
-        Next::Wait(Wait { until, timeout })
+        SessionFlow::Wait(Wait { until, timeout })
     }
 
     /// `AUTH [username] password`.
@@ -628,14 +651,15 @@ impl Session {
         replies: &mut Replies,
     ) -> bool {
         // Always check both, so that the timing does not reveal which one was wrong.
-        let known = user == b"default";
-        let right = shared.settings().password.as_ref().is_none_or(|it| it.matches(password));
-        if known && right {
+        let is_known_user = user == b"default";
+        let is_right_password =
+            shared.settings().password.as_ref().is_none_or(|it| it.matches(password));
+        if is_known_user && is_right_password {
             self.authenticated = true;
             return true;
         }
         shared.thread.stats.counters.authentication_failures.add(1);
-        log::debug!("client {}: wrong user or password", self.card.id());
+        log::debug!("client {}: wrong user or password", self.handle.id());
         replies.error(WRONGPASS);
         false
     }
@@ -655,7 +679,7 @@ impl Session {
         let mut name = None;
         let mut options = arguments.skip(2);
         while let Some(option) = options.get(0) {
-            let taken = match (option.to_ascii_uppercase().as_slice(), options.len()) {
+            let consumed = match (option.to_ascii_uppercase().as_slice(), options.len()) {
                 (b"AUTH", 3..) => {
                     login = Some((options.at(1), options.at(2)));
                     3
@@ -664,9 +688,12 @@ impl Session {
                     name = Some(options.at(1));
                     2
                 }
-                _ => return replies.error(quoting("ERR Syntax error in HELLO option", option)),
+                _ => {
+                    return replies
+                        .error(error_with_argument("ERR Syntax error in HELLO option", option));
+                }
             };
-            options = options.skip(taken);
+            options = options.skip(consumed);
         }
         if let Some(name) = name.filter(|name| valid_name(name).is_none()) {
             return reply_bad_name("Client names", name, replies);
@@ -680,7 +707,7 @@ impl Session {
             return replies.error(NOAUTH_HELLO);
         }
         if let Some(name) = name.and_then(valid_name) {
-            self.card.rename(name);
+            self.handle.rename(name);
         }
         self.protocol = protocol;
         replies.speak(protocol);
@@ -699,7 +726,7 @@ impl Session {
             Protocol::Resp3 => 3,
         });
         replies.bulk("id");
-        replies.integer(i64::try_from(self.card.id()).unwrap_or(i64::MAX));
+        replies.integer(i64::try_from(self.handle.id()).unwrap_or(i64::MAX));
         replies.bulk("mode");
         replies.bulk(info::redis_mode(shared));
         replies.bulk("role");
@@ -710,12 +737,12 @@ impl Session {
 
     /// `RESET`.
     fn reset(&mut self, shared: &Shared, replies: &mut Replies) {
-        self.card.rename("");
-        self.card.read_locally(false);
-        self.card.select(Database::DEFAULT);
+        self.handle.rename("");
+        self.handle.set_reads_locally(false);
+        self.handle.select(Database::DEFAULT);
         self.authenticated = shared.settings().password.is_none();
         self.protocol = Protocol::Resp2;
-        self.replying = Replying::On;
+        self.reply_mode = ReplyMode::On;
         self.transaction = Transaction::default();
         self.end(shared);
         replies.speak(Protocol::Resp2);
@@ -754,21 +781,21 @@ impl Session {
                 shared.subscriptions.subscribe(
                     topic,
                     self.key,
-                    &self.card,
+                    &self.handle,
                     &mut self.subscribed,
                     names,
                     replies,
                 );
                 if topic == Topic::Shard
-                    && let Err(why) = names.iter().try_for_each(|name| watch::serve(shared, name))
+                    && let Err(error) = names.iter().try_for_each(|name| watch::serve(shared, name))
                 {
-                    replies.error(why);
+                    replies.error(error);
                 }
             }
             _ => shared.subscriptions.unsubscribe(
                 topic,
                 self.key,
-                &self.card,
+                &self.handle,
                 &mut self.subscribed,
                 names,
                 replies,
@@ -780,11 +807,11 @@ impl Session {
     fn client_reply(&mut self, rest: Arguments<'_>, replies: &mut Replies) {
         match rest.at(0).to_ascii_lowercase().as_slice() {
             b"on" => {
-                self.replying = Replying::On;
+                self.reply_mode = ReplyMode::On;
                 replies.ok();
             }
-            b"off" => self.replying = Replying::Off,
-            b"skip" if self.replying != Replying::Off => self.replying = Replying::SkipNext,
+            b"off" => self.reply_mode = ReplyMode::Off,
+            b"skip" if self.reply_mode != ReplyMode::Off => self.reply_mode = ReplyMode::SkipNext,
             b"skip" => {}
             _ => replies.error("ERR syntax error"),
         }
@@ -796,13 +823,13 @@ impl Session {
         let value = valid_name(rest.at(1));
         match (attribute.as_slice(), value) {
             (b"lib-name", Some(name)) => {
-                self.card.use_library(name);
-                self.is_copying = name == COPY_LIBRARY;
+                self.handle.use_library(name);
+                self.is_importing = name == COPY_LIBRARY;
             }
-            (b"lib-ver", Some(version)) => self.card.use_library_version(version),
+            (b"lib-ver", Some(version)) => self.handle.use_library_version(version),
             (b"lib-name", None) => return reply_bad_name("lib-name", rest.at(1), replies),
             (b"lib-ver", None) => return reply_bad_name("lib-ver", rest.at(1), replies),
-            _ => return replies.error(quoting("ERR Unrecognized option", &attribute)),
+            _ => return replies.error(error_with_argument("ERR Unrecognized option", &attribute)),
         }
         replies.ok();
     }
@@ -810,7 +837,7 @@ impl Session {
     /// Sets the client's name. If the name is invalid, writes the error and returns `false`.
     fn rename(&mut self, name: &[u8], replies: &mut Replies) -> bool {
         match valid_name(name) {
-            Some(name) => self.card.rename(name),
+            Some(name) => self.handle.rename(name),
             None => reply_bad_name("Client names", name, replies),
         }
         valid_name(name).is_some()
@@ -824,11 +851,11 @@ fn not_for_subscribers(name: &str) -> String {
     )
 }
 
-fn reply_bad_name(what: &str, name: &[u8], replies: &mut Replies) {
+fn reply_bad_name(subject: &str, name: &[u8], replies: &mut Replies) {
     replies.error(match name.len() {
         ..=NAME_BYTES_MAX => {
-            format!("ERR {what} cannot contain spaces, newlines or special characters.")
+            format!("ERR {subject} cannot contain spaces, newlines or special characters.")
         }
-        _ => format!("ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes."),
+        _ => format!("ERR {subject} cannot be longer than {NAME_BYTES_MAX} bytes."),
     });
 }

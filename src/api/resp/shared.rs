@@ -8,7 +8,7 @@ use super::buffers::Buffers;
 use super::clients::Clients;
 use super::completions::Completion;
 use super::monitor::Monitors;
-use super::notify::Notify;
+use super::notify::NotifyFlags;
 use super::outbox::Outbox;
 use super::pubsub::Subscriptions;
 use super::rate::Rate;
@@ -18,7 +18,7 @@ use super::slowlog::SlowLog;
 use super::threads::{Thread, Threads};
 use super::thresholds::Thresholds;
 use super::tls::Tls;
-use super::waiting::Waiting;
+use super::waiting::BlockedClients;
 use crate::protocol::command::operation::Answer;
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::redis::RedisListener;
@@ -28,9 +28,9 @@ use crate::task;
 
 /// One event loop's handle to the listener's shared state, together with the loop's own queue and buffers.
 pub struct Shared {
-    /// This event loop. `number` is its index in `threads`.
+    /// This event loop. `loop_index` is its index in `threads`.
     pub(super) thread: Arc<Thread>,
-    pub(super) number: usize,
+    pub(super) loop_index: usize,
     /// This loop's buffers for reading.
     pub(super) inputs: Buffers,
     pub(super) answers: Arc<Answers>,
@@ -45,12 +45,12 @@ pub struct Shared {
     pub(super) subscriptions: Arc<Subscriptions>,
     pub(super) outbox: Arc<Outbox>,
     /// The settings of keyspace notifications.
-    pub(super) notify: Arc<Notify>,
-    pub(super) watched: super::watch::Watched,
+    pub(super) notify: Arc<NotifyFlags>,
+    pub(super) watched: super::watch::WatchChannels,
     pub(super) clients_max: Arc<AtomicUsize>,
     /// The rate of commands, for `INFO`.
     pub(super) rate: Arc<Rate>,
-    pub(super) waiting: Arc<Waiting>,
+    pub(super) waiting: Arc<BlockedClients>,
     pub(super) slowlog: Arc<SlowLog>,
     pub(super) monitors: Arc<Monitors>,
     pub(super) thresholds: Arc<Thresholds>,
@@ -107,7 +107,7 @@ impl Shared {
     }
 
     /// Sets the limit on connected clients. Existing connections stay open.
-    pub(super) fn limit_clients(&self, count: usize) {
+    pub(super) fn set_clients_max(&self, count: usize) {
         self.clients_max.store(count, Ordering::Relaxed);
     }
 

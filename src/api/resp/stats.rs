@@ -130,9 +130,15 @@ impl Stats {
         self.commands.get(&address(command))
     }
 
-    /// Counts a call once its reply is known. `arguments` includes the command name.
+    /// Counts a call once its reply is known. `argument_count` includes the command name.
     #[inline]
-    pub(super) fn finish(&self, command: &Command, arguments: usize, took: Duration, reply: &[u8]) {
+    pub(super) fn finish(
+        &self,
+        command: &Command,
+        argument_count: usize,
+        took: Duration,
+        reply: &[u8],
+    ) {
         let Some(stats) = self.of(command) else { return };
         stats.calls.add(1);
         stats.nanos.add(u64::try_from(took.as_nanos()).unwrap_or(0));
@@ -140,10 +146,10 @@ impl Stats {
             stats.failed.add(1);
             return self.count_error(reply);
         }
-        let keys = arguments.saturating_sub(1) as u64;
+        let keys = argument_count.saturating_sub(1) as u64;
         let (keys, hits) = match stats.lookup {
             Lookup::None => return,
-            Lookup::One(miss) => (1, u64::from(!is_nothing(reply) && miss != Some(reply))),
+            Lookup::One(miss) => (1, u64::from(!is_null_or_empty(reply) && miss != Some(reply))),
             Lookup::Each => (keys, count_strings(reply)),
             Lookup::Count => (keys, header(reply).map_or(0, |(count, _)| count.unsigned_abs())),
         };
@@ -163,10 +169,10 @@ impl Stats {
     pub(super) fn count_error(&self, reply: &[u8]) {
         let Some(text) = reply.strip_prefix(b"-") else { return };
         self.error_replies.add(1);
-        let word = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
-        let is_code = (1..=ERROR_CODE_BYTES_MAX).contains(&word.len())
-            && word.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
-        let code = std::str::from_utf8(word).ok().filter(|_| is_code).unwrap_or("ERR");
+        let prefix = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+        let is_code = (1..=ERROR_CODE_BYTES_MAX).contains(&prefix.len())
+            && prefix.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+        let code = std::str::from_utf8(prefix).ok().filter(|_| is_code).unwrap_or("ERR");
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(code) {
             *count += 1;
@@ -216,8 +222,8 @@ impl Stats {
             protocol_errors,
             authentication_failures,
         } = &self.counters;
-        let of_commands = self.commands.values().flat_map(CommandStats::counters);
-        let all = of_commands.chain([
+        let per_command = self.commands.values().flat_map(CommandStats::counters);
+        let all = per_command.chain([
             connections,
             rejected,
             commands,
@@ -236,7 +242,7 @@ fn address(command: &Command) -> usize {
 
 /// Whether a reply is a null or an empty collection.
 #[inline]
-fn is_nothing(reply: &[u8]) -> bool {
+fn is_null_or_empty(reply: &[u8]) -> bool {
     matches!(reply, [b'_', ..] | [b'$' | b'*', b'-', ..] | [b'*' | b'%' | b'~', b'0', ..])
 }
 

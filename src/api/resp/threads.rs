@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::completions::{Completion, Completions, Key};
+use super::completions::{Completion, Completions, ConnectionKey};
 use super::stats::{Counter, Stats};
 use crate::lock::Mutex;
 
@@ -47,13 +47,13 @@ impl Threads {
         &self.all[usize::from(self.all.len() > 1)..]
     }
 
-    pub(super) fn close(&self, at_once: bool) {
-        self.all.iter().for_each(|it| it.completions.push(Completion::Close { at_once }));
+    pub(super) fn close(&self, immediately: bool) {
+        self.all.iter().for_each(|it| it.completions.push(Completion::Close { immediately }));
     }
 
     /// Returns the index of the serving loop with the fewest connections.
     pub(super) fn least_loaded(&self) -> usize {
-        let load = |at: &usize| self.all[*at].connections.load(Ordering::Relaxed);
+        let load = |index: &usize| self.all[*index].connections.load(Ordering::Relaxed);
         (self.all.len() - self.serving().len()..self.all.len()).min_by_key(load).unwrap_or_default()
     }
 
@@ -70,7 +70,7 @@ impl Threads {
     }
 
     /// Makes the given connections retry the commands that were held for blocked clients.
-    pub(super) fn resume(&self, keys: &[Key]) {
+    pub(super) fn resume(&self, keys: &[ConnectionKey]) {
         for keys in keys.chunk_by(|one, next| one.thread == next.thread) {
             self.all[keys[0].thread].completions.push(Completion::Resumed(keys.to_vec()));
         }
@@ -84,9 +84,9 @@ impl Threads {
     }
 
     /// Like `broadcast`, but a loop that is far behind drops the messages.
-    pub(super) fn offer(&self, completion: impl Fn() -> Completion) {
+    pub(super) fn broadcast_lossy(&self, completion: impl Fn() -> Completion) {
         let _order = self.order.lock();
-        self.serving().iter().for_each(|it| it.completions.offer(completion()));
+        self.serving().iter().for_each(|it| it.completions.push_lossy(completion()));
     }
 
     /// Whether publishers should be throttled, because a loop has many undelivered messages.

@@ -71,8 +71,8 @@ impl Threshold {
     /// Parses a new value, or returns Redis' error text.
     pub(super) fn parse(self, value: &[u8]) -> Result<i64, String> {
         match ALL[self.0].2 {
-            Range::Between(least, most) => bounded(value, least, most),
-            Range::Bytes => memory(value)
+            Range::Between(min, max) => parse_bounded(value, min, max),
+            Range::Bytes => parse_memory(value)
                 .and_then(|bytes| i64::try_from(bytes).ok())
                 .ok_or_else(|| "argument must be a memory value".to_owned()),
         }
@@ -80,16 +80,16 @@ impl Threshold {
 }
 
 /// Parses an integer in an inclusive range, or returns Redis' error text.
-pub(super) fn bounded(text: &[u8], least: i64, most: i64) -> Result<i64, String> {
+pub(super) fn parse_bounded(text: &[u8], min: i64, max: i64) -> Result<i64, String> {
     match integer(text) {
-        Some(number) if (least..=most).contains(&number) => Ok(number),
-        Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
+        Some(number) if (min..=max).contains(&number) => Ok(number),
+        Some(_) => Err(format!("argument must be between {min} and {max} inclusive")),
         None => Err("argument couldn't be parsed into an integer".to_owned()),
     }
 }
 
 /// Parses a memory size as Redis does: a number with an optional unit suffix.
-pub(super) fn memory(text: &[u8]) -> Option<usize> {
+pub(super) fn parse_memory(text: &[u8]) -> Option<usize> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (number, unit) = text.split_at(digits);
     let unit: usize = match unit.to_ascii_lowercase().as_slice() {

@@ -113,27 +113,28 @@ fn pause(arguments: Arguments<'_>, replies: &mut Replies) {
 }
 
 /// `MEMORY DOCTOR`.
-fn doctor(node: &Status) -> String {
-    let bytes = node.memory_bytes;
-    let told = "this counts keys, values and their metadata, and is not measured at the allocator";
-    match node.memory_bytes_max {
-        None => format!("{bytes} bytes, without a limit: {told}.\n"),
+fn doctor(status: &Status) -> String {
+    let bytes = status.memory_bytes;
+    let caveat =
+        "this counts keys, values and their metadata, and is not measured at the allocator";
+    match status.memory_bytes_max {
+        None => format!("{bytes} bytes, without a limit: {caveat}.\n"),
         Some(max) if bytes >= max - max / 10 => format!(
-            "{bytes} bytes of {max}: {told}. At the limit, writes are refused with OOM: delete \
+            "{bytes} bytes of {max}: {caveat}. At the limit, writes are refused with OOM: delete \
              keys, or raise maxmemory on every node.\n"
         ),
-        Some(max) => format!("{bytes} bytes of {max}: {told}.\n"),
+        Some(max) => format!("{bytes} bytes of {max}: {caveat}.\n"),
     }
 }
 
 /// `MEMORY STATS`: the subset of Redis' fields that Quorumor tracks.
-fn memory(node: &Status, replies: &mut Replies) {
-    let per_key = node.memory_bytes.checked_div(node.keys).unwrap_or(0);
+fn memory(status: &Status, replies: &mut Replies) {
+    let per_key = status.memory_bytes.checked_div(status.keys).unwrap_or(0);
     let figures = [
-        ("total.allocated", node.memory_bytes),
-        ("keys.count", node.keys),
+        ("total.allocated", status.memory_bytes),
+        ("keys.count", status.keys),
         ("keys.bytes-per-key", per_key),
-        ("dataset.bytes", node.memory_bytes),
+        ("dataset.bytes", status.memory_bytes),
     ];
     replies.map(figures.len());
     for (name, figure) in figures {
@@ -155,7 +156,7 @@ fn tracking(rest: Arguments<'_>, replies: &mut Replies) {
 }
 
 /// Parses a database index, or returns the error for the client.
-pub(super) fn database(index: &[u8]) -> Result<Database, &'static str> {
+pub(super) fn parse_database(index: &[u8]) -> Result<Database, &'static str> {
     match integer(index) {
         Some(index) if i32::try_from(index).is_err() => Err(NOT_INT32),
         Some(index) => Database::try_from(index).map_err(|_| "ERR DB index is out of range"),
@@ -169,7 +170,7 @@ fn swap(arguments: Arguments<'_>, replies: &mut Replies) {
     match (integer(arguments.at(1)), integer(arguments.at(2))) {
         (None, _) => replies.error("ERR invalid first DB index"),
         (_, None) => replies.error("ERR invalid second DB index"),
-        _ => match (database(arguments.at(1)), database(arguments.at(2))) {
+        _ => match (parse_database(arguments.at(1)), parse_database(arguments.at(2))) {
             (Ok(one), Ok(other)) if one == other => replies.ok(),
             (Ok(_), Ok(_)) => replies.error("ERR 'SWAPDB' is not supported by Quorumor: move keys with MOVE, or SELECT the other database"),
             (Err(text), _) | (_, Err(text)) => replies.error(text),

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use super::clients::Card;
 use super::command::{Command, Refusal, Verb, needs_strong};
-use super::operate::read;
+use super::operate::parse_step;
 use super::outbox::published_by;
 use super::parse::{Arguments, OwnedArguments};
 use super::reply::Replies;
@@ -55,7 +55,7 @@ const WATCH_FAILED: &str = "EXECABORT Transaction discarded because an earlier W
 const WATCHED_MAX: usize = 4_096;
 
 /// The maximum total size of the replies to a transaction's keyless commands.
-const ASIDES_BYTES_MAX: usize = 64 << 20;
+const KEYLESS_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// One client's `WATCH` state.
 #[derive(Debug, Default)]
@@ -80,7 +80,7 @@ struct Queue {
     requests: Vec<(&'static Command, OwnedArguments)>,
     bytes: usize,
     /// Whether a command was refused, so that `EXEC` must fail.
-    spoilt: bool,
+    is_aborted: bool,
 }
 
 /// How `EXEC` handles a queued command.
@@ -88,12 +88,12 @@ enum Planned {
     /// A step of the task, with its script if it has one.
     Step(Option<Arc<Script>>),
     Select(Database),
-    Aside,
+    Keyless,
 }
 
 /// The replies and effects that the listener produces itself, and merges with the task's outcome.
 #[derive(Default)]
-struct Asides {
+struct KeylessResults {
     /// The replies, each with its index in the reply to `EXEC`.
     replies: Vec<(usize, Replies)>,
     published: Vec<Published>,
@@ -117,14 +117,14 @@ impl Transaction {
     /// The queued commands.
     pub(super) fn calls(&self) -> impl Iterator<Item = Call<'static, '_>> {
         let requests = self.queued.iter().flat_map(|queue| &queue.requests);
-        requests.map(|(command, kept)| Call { command, arguments: kept.arguments() })
+        requests.map(|(command, request)| Call { command, arguments: request.arguments() })
     }
 
     /// Records that a command was refused before it could be queued. A refused `EXEC` ends the transaction.
     pub(super) fn refuse(&mut self, refusal: Refusal) {
         match (refusal, &mut self.queued) {
             (Refusal::Arity(command), _) if command.verb == Verb::Exec => *self = Self::default(),
-            (_, Some(queue)) => queue.spoilt = true,
+            (_, Some(queue)) => queue.is_aborted = true,
             (_, None) => {}
         }
     }
@@ -134,7 +134,7 @@ impl Transaction {
         if command.verb == Verb::Exec {
             *self = Self::default();
         } else if let Some(queue) = &mut self.queued {
-            queue.spoilt = true;
+            queue.is_aborted = true;
         } else if command.verb == Verb::Watch {
             self.watched.lock().failed = true;
         }
@@ -186,7 +186,7 @@ impl Transaction {
         let task = Task::new(context, Step::Operation(operation));
         let submitted = batch.submit(client, &task, || shared.answers().token())?;
         let watched = Arc::clone(&self.watched);
-        let note = move |outcome: Outcome, replies: &mut Replies| match outcome.answer {
+        let record_versions = move |outcome: Outcome, replies: &mut Replies| match outcome.answer {
             Ok(Answer::Array(versions)) => {
                 let entry = |(key, answer)| match answer {
                     Answer::Integer(version) => {
@@ -202,12 +202,12 @@ impl Transaction {
                 outcome.write(replies);
             }
         };
-        let is_later = matches!(submitted, Submitted::Later(_));
+        let is_deferred = matches!(submitted, Submitted::Later(_));
         match submitted {
-            Submitted::Later(token) => replies.reserve(token, note),
-            Submitted::Done(outcome) => note(outcome, replies),
+            Submitted::Later(token) => replies.reserve(token, record_versions),
+            Submitted::Done(outcome) => record_versions(outcome, replies),
         }
-        Ok(is_later)
+        Ok(is_deferred)
     }
 
     /// `UNWATCH`. Deferred `WATCH` replies still record their versions, but in the old, discarded state.
@@ -226,27 +226,29 @@ impl Transaction {
         replies: &mut Replies,
     ) {
         let Some(queue) = &mut self.queued else { return };
-        let kept = OwnedArguments::of(arguments);
-        queue.bytes += kept.bytes();
+        let request = OwnedArguments::of(arguments);
+        queue.bytes += request.bytes();
         if queue.bytes > WRITE_BYTES_MAX || queue.requests.len() >= BATCH_MAX {
-            queue.spoilt = true;
+            queue.is_aborted = true;
             return replies.error("ERR the transaction is too large");
         }
-        let is_taken = match command.verb {
+        let is_accepted = match command.verb {
             Verb::Publish => pubsub::published(arguments, replies).is_some(),
-            _ if is_aside(command) || matches!(command.run, Some(Run::Eval { .. })) => true,
-            _ => read(batch, context, Call { command, arguments }, None, replies).is_some(),
+            _ if is_allowed_keyless(command) || matches!(command.run, Some(Run::Eval { .. })) => {
+                true
+            }
+            _ => parse_step(batch, context, Call { command, arguments }, None, replies).is_some(),
         };
-        if is_taken {
-            queue.requests.push((command, kept));
+        if is_accepted {
+            queue.requests.push((command, request));
             replies.simple("QUEUED");
         }
-        queue.spoilt |= !is_taken;
+        queue.is_aborted |= !is_accepted;
     }
 }
 
 /// Whether this is a keyless command that a transaction accepts.
-fn is_aside(command: &Command) -> bool {
+fn is_allowed_keyless(command: &Command) -> bool {
     const CONTAINERS: [&str; 6] = ["acl", "command", "latency", "memory", "module", "script"];
     const NAMES: [&str; 18] = [
         "client|getname",
@@ -281,64 +283,64 @@ impl Session {
         client: Client,
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
-        let Some(Queue { requests, spoilt, bytes }) = self.transaction.queued.take() else {
+        let Some(Queue { requests, is_aborted, bytes }) = self.transaction.queued.take() else {
             return refuse(replies, "ERR EXEC without MULTI");
         };
         let watched = std::mem::take(&mut *self.transaction.watched.lock());
-        if spoilt || watched.failed {
-            return refuse(replies, if spoilt { EXECABORT } else { WATCH_FAILED });
+        if is_aborted || watched.failed {
+            return refuse(replies, if is_aborted { EXECABORT } else { WATCH_FAILED });
         }
         let context = self.context(batch);
-        let Some((plans, mut asides)) = self.plan(shared, batch, &requests) else {
+        let Some((plans, mut keyless)) = self.plan(shared, batch, &requests) else {
             return refuse(
                 replies,
                 "ERR the replies of the transaction are too large; nothing was changed",
             );
         };
         let (mut steps, mut database) = (Vec::with_capacity(plans.len()), context.database);
-        for (place, ((command, kept), plan)) in requests.iter().zip(&plans).enumerate() {
+        for (index, ((command, request), plan)) in requests.iter().zip(&plans).enumerate() {
             match plan {
-                Planned::Aside => {}
+                Planned::Keyless => {}
                 Planned::Select(selected) => {
                     database = *selected;
                     steps.push(Step::Select(database));
                 }
                 // Check the command again, because the mode may have changed since it was queued.
-                Planned::Step(script) => match read(
+                Planned::Step(script) => match parse_step(
                     batch,
                     context,
-                    Call { command, arguments: kept.arguments() },
+                    Call { command, arguments: request.arguments() },
                     script.as_deref(),
                     replies,
                 ) {
                     None => return Ok(false),
                     Some(Ok(step)) => steps.push(step),
-                    Some(Err(misread)) => asides.add(place, self).error(misread.text(command.name)),
+                    Some(Err(error)) => keyless.add(index, self).error(error.text(command.name)),
                 },
             }
         }
-        asides.replies.sort_by_key(|(place, _)| *place);
-        asides.undo_select =
-            (database != context.database).then(|| (Arc::clone(&self.card), context.database));
-        let submitted =
-            batch.submit(client, &together(context, steps, &watched), || shared.answers().token());
+        keyless.replies.sort_by_key(|(index, _)| *index);
+        keyless.undo_select =
+            (database != context.database).then(|| (Arc::clone(&self.handle), context.database));
+        let submitted = batch
+            .submit(client, &batch_task(context, steps, &watched), || shared.answers().token());
         let Ok(submitted) = submitted else {
             // The shard is busy, so `EXEC` will be retried. Repeating its keyless commands is harmless.
-            self.transaction.queued = Some(Queue { requests, bytes, spoilt });
+            self.transaction.queued = Some(Queue { requests, bytes, is_aborted });
             *self.transaction.watched.lock() = watched;
             return Err(Busy);
         };
-        self.card.select(database);
+        self.handle.select(database);
         match submitted {
             Submitted::Later(token) => {
-                shared.outbox.promise(token, std::mem::take(&mut asides.published));
-                replies.reserve(token, move |it, replies| drop(asides.write(it, replies)));
+                shared.outbox.defer(token, std::mem::take(&mut keyless.published));
+                replies.reserve(token, move |it, replies| drop(keyless.write(it, replies)));
                 Ok(true)
             }
             Submitted::Done(outcome) => {
                 self.writes.note(&outcome);
                 let outcome = verdict::explain(shared.node().admin(), outcome);
-                self.published.extend(asides.write(outcome, replies));
+                self.published.extend(keyless.write(outcome, replies));
                 Ok(false)
             }
         }
@@ -351,75 +353,75 @@ impl Session {
         shared: &Shared,
         batch: &mut Batch<'_>,
         requests: &[(&'static Command, OwnedArguments)],
-    ) -> Option<(Vec<Planned>, Asides)> {
-        let (mut asides, mut bytes) = (Asides::default(), 0);
+    ) -> Option<(Vec<Planned>, KeylessResults)> {
+        let (mut keyless, mut bytes) = (KeylessResults::default(), 0);
         let mut plans = Vec::with_capacity(requests.len());
-        for (place, (command, kept)) in requests.iter().enumerate() {
-            let arguments = kept.arguments();
+        for (index, (command, request)) in requests.iter().enumerate() {
+            let arguments = request.arguments();
             let planned = match command.verb {
                 Verb::Select => {
-                    tools::database(arguments.at(1)).map(Planned::Select).map_err(Vec::from)
+                    tools::parse_database(arguments.at(1)).map(Planned::Select).map_err(Vec::from)
                 }
                 _ if command.is_operation() => {
-                    scripts::named_by(shared, Call { command, arguments })
+                    scripts::script_of(shared, Call { command, arguments })
                         .map(Planned::Step)
                         .map_err(|it| it.text(command.name))
                 }
-                _ => Ok(Planned::Aside),
+                _ => Ok(Planned::Keyless),
             };
-            if matches!(planned, Ok(Planned::Aside) | Err(_)) {
-                let mut own = Replies::new(Vec::new(), self.protocol());
+            if matches!(planned, Ok(Planned::Keyless) | Err(_)) {
+                let mut reply = Replies::new(Vec::new(), self.protocol());
                 match (&planned, command.verb) {
-                    (Err(text), _) => own.error(text),
-                    (_, Verb::Unwatch) => own.ok(),
-                    (_, Verb::Ping) => self.ping(arguments, &mut own),
-                    (_, Verb::Echo) => own.bulk(arguments.at(1)),
+                    (Err(text), _) => reply.error(text),
+                    (_, Verb::Unwatch) => reply.ok(),
+                    (_, Verb::Ping) => self.ping(arguments, &mut reply),
+                    (_, Verb::Echo) => reply.bulk(arguments.at(1)),
                     (_, Verb::Publish) => {
-                        let published = pubsub::published(arguments, &mut own)?;
-                        own.count(shared.subscriptions.receivers(&published.channel).len());
-                        asides.published.push(published);
+                        let published = pubsub::published(arguments, &mut reply)?;
+                        reply.count(shared.subscriptions.receivers(&published.channel).len());
+                        keyless.published.push(published);
                     }
                     _ if matches!(command.run, Some(Run::Script)) => {
                         batch.unlock();
-                        scripts::answer(shared, Call { command, arguments }, true, &mut own);
+                        scripts::answer(shared, Call { command, arguments }, true, &mut reply);
                     }
                     _ => {
                         batch.unlock();
-                        self.administer(shared, command, arguments, &mut own);
+                        self.execute_keyless(shared, command, arguments, &mut reply);
                     }
                 }
-                bytes += own.len();
-                asides.replies.push((place, own));
+                bytes += reply.len();
+                keyless.replies.push((index, reply));
             }
-            plans.push(planned.unwrap_or(Planned::Aside));
-            if bytes > ASIDES_BYTES_MAX {
+            plans.push(planned.unwrap_or(Planned::Keyless));
+            if bytes > KEYLESS_REPLY_BYTES_MAX {
                 return None;
             }
         }
-        Some((plans, asides))
+        Some((plans, keyless))
     }
 }
 
-impl Asides {
+impl KeylessResults {
     /// Adds an empty reply buffer for the command at this index.
-    fn add(&mut self, place: usize, session: &Session) -> &mut Replies {
-        &mut self.replies.push_mut((place, Replies::new(Vec::new(), session.protocol()))).1
+    fn add(&mut self, index: usize, session: &Session) -> &mut Replies {
+        &mut self.replies.push_mut((index, Replies::new(Vec::new(), session.protocol()))).1
     }
 
     /// Writes the reply to `EXEC`. Returns the messages to publish, which are none if the transaction did not execute.
     fn write(mut self, mut outcome: Outcome, replies: &mut Replies) -> Vec<Published> {
         self.published.extend(published_by(&mut outcome));
         let Ok(Answer::Array(answers)) = outcome.answer else {
-            self.undo_select.into_iter().for_each(|(card, database)| card.select(database));
+            self.undo_select.into_iter().for_each(|(handle, database)| handle.select(database));
             outcome.write(replies);
             return Vec::new();
         };
         replies.array(answers.len() + self.replies.len());
         let (mut answers, mut next) = (answers.iter(), 0);
-        for (place, own) in &self.replies {
-            answers.by_ref().take(place - next).for_each(|answer| answer.write(replies));
-            replies.append(own);
-            next = place + 1;
+        for (index, reply) in &self.replies {
+            answers.by_ref().take(index - next).for_each(|answer| answer.write(replies));
+            replies.append(reply);
+            next = index + 1;
         }
         answers.for_each(|answer| answer.write(replies));
         self.published
@@ -433,7 +435,7 @@ fn refuse(replies: &mut Replies, error: &str) -> Result<bool, Busy> {
 }
 
 /// Combines the steps and the watched keys into one task.
-fn together<'a>(context: Context, steps: Vec<Step<'a>>, watched: &'a Watched) -> Task<'a> {
+fn batch_task<'a>(context: Context, steps: Vec<Step<'a>>, watched: &'a Watched) -> Task<'a> {
     let watched =
         watched.keys.iter().map(|(database, key, version)| (*database, Argument(key), *version));
     Task::new(context, Step::Batch { watched: watched.collect(), steps })

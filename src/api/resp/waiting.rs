@@ -24,10 +24,10 @@ use std::time::Duration;
 use async_std::channel::{self, Receiver};
 use foldhash::fast::RandomState;
 
-use self::table::{Append, Class, Name, Round, Table, Turn};
-use super::blocked::Blocking;
+use self::table::{Append, ArrivalNumber, AttemptRound, StoredKeyName, WaitTable, WaiterClass};
+use super::blocked::BlockingCommand;
 use super::command::{Command, Flags, Verb};
-use super::completions::Key;
+use super::completions::ConnectionKey;
 use super::parse::Arguments;
 use super::threads::Threads;
 use crate::lock::Mutex;
@@ -42,19 +42,19 @@ mod table;
 /// The size of the counting filter that lets commands on keys without waiters skip the table's lock.
 const BUCKETS: usize = 4096;
 /// The value of `owner` when no event loop is the owner.
-const NOBODY: usize = usize::MAX;
+const NO_OWNER: usize = usize::MAX;
 
 /// The blocked clients of one listener.
-pub(super) struct Waiting {
+pub(super) struct BlockedClients {
     node: Node,
     threads: Arc<Threads>,
-    table: Mutex<Table>,
+    table: Mutex<WaitTable>,
     count: AtomicUsize,
     /// The event loop whose current batch has commands on keys with waiters. It changes only while `excluded` is
     /// locked.
     owner: AtomicUsize,
     /// The connections of other loops that wait for the owner's batch to end.
-    excluded: Mutex<Vec<Key>>,
+    excluded: Mutex<Vec<ConnectionKey>>,
     /// The number of waiters per bucket of key hashes, across all databases.
     buckets: Box<[AtomicUsize]>,
     hasher: RandomState,
@@ -62,18 +62,18 @@ pub(super) struct Waiting {
 
 /// The result of one attempt.
 #[derive(Debug)]
-pub(super) enum Attempted {
+pub(super) enum AttemptResult {
     Done(Outcome),
     /// The attempt found nothing. Holds the command to wait with, and its timeout.
-    Blocked(Arc<Blocking>, Duration),
+    Blocked(Arc<BlockingCommand>, Duration),
 }
 
 /// A client's entry in the wait queues. Dropping it removes the client.
-pub(super) struct Place {
-    waiting: Arc<Waiting>,
-    turn: Turn,
+pub(super) struct WaitQueueEntry {
+    waiting: Arc<BlockedClients>,
+    arrival: ArrivalNumber,
     buckets: Vec<usize>,
-    outcomes: Receiver<Attempted>,
+    outcomes: Receiver<AttemptResult>,
 }
 
 /// Orders one connection's commands against the waiters.
@@ -81,20 +81,20 @@ pub(super) struct Place {
 pub(super) struct Precedence {
     /// The arrival number of the first waiter that came after this connection's buffered requests. Only earlier waiters
     /// can hold them.
-    arrival: Option<Turn>,
+    arrival: Option<ArrivalNumber>,
     /// The keys that this connection's unanswered writes may feed.
-    feeding: Vec<Name>,
+    feeding: Vec<StoredKeyName>,
     is_held: bool,
 }
 
-impl Waiting {
+impl BlockedClients {
     pub(super) fn new(node: Node, threads: Arc<Threads>) -> Arc<Self> {
         let buckets = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
         let (table, count, hasher, excluded) = Default::default();
         Arc::new(Self {
             node,
             threads,
-            owner: NOBODY.into(),
+            owner: NO_OWNER.into(),
             excluded,
             table,
             count,
@@ -109,21 +109,22 @@ impl Waiting {
     }
 
     /// Adds a client behind the other waiters and schedules its first attempt.
-    pub(super) fn join(self: &Arc<Self>, client: Blocking) -> Place {
-        let (words, database) = (client.words().to_owned_arguments(), client.database());
-        let mut wanted = Call::new(words.arguments()).map(wanted_by).unwrap_or_default();
+    pub(super) fn join(self: &Arc<Self>, client: BlockingCommand) -> WaitQueueEntry {
+        let (arguments, database) =
+            (client.argument_list().to_owned_arguments(), client.database());
+        let mut wanted = Call::new(arguments.arguments()).map(awaited_keys).unwrap_or_default();
         if wanted.is_empty() {
             // The arguments are invalid. Queue the client under a dummy key, so that its attempt reports the error.
-            wanted.push((b"", Class::Reader));
+            wanted.push((b"", WaiterClass::Reader));
         }
         let buckets: Vec<_> = wanted.iter().map(|(key, _)| self.bucket(key)).collect();
-        for count in buckets.iter().map(|at| &self.buckets[*at]).chain([&self.count]) {
+        for count in buckets.iter().map(|index| &self.buckets[*index]).chain([&self.count]) {
             count.fetch_add(1, Ordering::Relaxed);
         }
         let keys = wanted.into_iter().map(|(key, class)| (database.stored(key).into(), class));
         let (sender, outcomes) = channel::unbounded();
-        let turn = self.update(|table| table.join(Arc::new(client), keys.collect(), sender));
-        Place { waiting: Arc::clone(self), turn, buckets, outcomes }
+        let arrival = self.update(|table| table.join(Arc::new(client), keys.collect(), sender));
+        WaitQueueEntry { waiting: Arc::clone(self), arrival, buckets, outcomes }
     }
 
     #[inline]
@@ -133,9 +134,9 @@ impl Waiting {
 
     /// Tries to make the client's event loop the owner. If another loop is the owner, returns `false`, and the client
     /// is resumed when that loop's batch ends.
-    fn claim(&self, client: Key) -> bool {
+    fn try_become_owner(&self, client: ConnectionKey) -> bool {
         let mut excluded = self.excluded.lock();
-        let is_free = [NOBODY, client.thread].contains(&self.owner.load(Ordering::Relaxed));
+        let is_free = [NO_OWNER, client.thread].contains(&self.owner.load(Ordering::Relaxed));
         if is_free {
             self.owner.store(client.thread, Ordering::Relaxed);
         } else if !excluded.contains(&client) {
@@ -149,13 +150,13 @@ impl Waiting {
     pub(super) fn end_batch(&self, thread: usize) {
         if self.owner.load(Ordering::Relaxed) == thread {
             let mut excluded = self.excluded.lock();
-            self.owner.store(NOBODY, Ordering::Relaxed);
+            self.owner.store(NO_OWNER, Ordering::Relaxed);
             self.threads.resume(&std::mem::take(&mut *excluded));
         }
     }
 
     /// Applies a change to the table, then starts the rounds and resumes the connections that it unblocks.
-    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Table) -> T) -> T {
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut WaitTable) -> T) -> T {
         let mut table = self.table.lock();
         let result = change(&mut table);
         let (rounds, resumed) = (table.begin_rounds(), std::mem::take(&mut table.resumed));
@@ -165,11 +166,11 @@ impl Waiting {
         result
     }
 
-    fn spawn(self: &Arc<Self>, mut round: Round) {
+    fn spawn(self: &Arc<Self>, mut round: AttemptRound) {
         let this = Arc::clone(self);
         task::spawn(async move {
-            round.leave_out_gone();
-            let attempts: Vec<_> = round.clients().map(Blocking::attempt).collect();
+            round.drop_disconnected();
+            let attempts: Vec<_> = round.clients().map(BlockingCommand::attempt).collect();
             let tasks: Vec<_> = attempts.iter().map(|(client, task)| (*client, task)).collect();
             let replies = this.node.requests().submit_all(&tasks).await;
             drop(attempts);
@@ -178,34 +179,36 @@ impl Waiting {
     }
 }
 
-impl Place {
+impl WaitQueueEntry {
     /// Waits for the result of the next attempt that the client requested or that serves it. Returns `None` once the
     /// client has been removed.
-    pub(super) async fn outcome(&self) -> Option<Attempted> {
+    pub(super) async fn outcome(&self) -> Option<AttemptResult> {
         self.outcomes.recv().await.ok()
     }
 
     /// Requests another attempt.
     pub(super) fn wake(&self) {
-        self.waiting.update(|table| table.wake(self.turn));
+        self.waiting.update(|table| table.wake(self.arrival));
     }
 
     /// Stops waiting. Returns the outcome if an attempt already in flight serves the client.
     pub(super) async fn leave(&self) -> Option<Outcome> {
-        self.waiting.update(|table| table.leave(self.turn));
+        self.waiting.update(|table| table.leave(self.arrival));
         loop {
-            if let Attempted::Done(reply) = self.outcome().await? {
+            if let AttemptResult::Done(reply) = self.outcome().await? {
                 return Some(reply);
             }
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for WaitQueueEntry {
     fn drop(&mut self) {
         let waiting = &self.waiting;
-        waiting.update(|table| table.leave(self.turn));
-        for count in self.buckets.iter().map(|at| &waiting.buckets[*at]).chain([&waiting.count]) {
+        waiting.update(|table| table.leave(self.arrival));
+        for count in
+            self.buckets.iter().map(|index| &waiting.buckets[*index]).chain([&waiting.count])
+        {
             count.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -216,29 +219,29 @@ impl Precedence {
     /// commands that an `EXEC` would execute.
     pub(super) fn admit<'a>(
         &mut self,
-        waiting: &Waiting,
-        client: Key,
+        waiting: &BlockedClients,
+        client: ConnectionKey,
         database: Database,
         call: Call<'_, 'a>,
         queued: impl Iterator<Item = Call<'static, 'a>>,
     ) -> bool {
-        let mut touched = Touched::default();
+        let mut touched = TouchedKeys::default();
         match call.command.verb {
             Verb::Exec => queued.for_each(|call| touched.add(waiting, call)),
             _ => touched.add(waiting, call),
         }
-        if touched.keys.is_empty() && !touched.concerns_all {
+        if touched.keys.is_empty() && !touched.affects_all_keys {
             return true;
         }
         let mut table = waiting.table.lock();
         let databases = || Database::all().filter(|it| touched.spans_databases || *it == database);
-        let stored = |key| databases().map(move |it| Name::from(it.stored(key)));
-        let names: Vec<Name> = match touched.concerns_all {
+        let stored = |key| databases().map(move |it| StoredKeyName::from(it.stored(key)));
+        let names: Vec<StoredKeyName> = match touched.affects_all_keys {
             true => table.names(),
             false => touched.keys.iter().copied().flat_map(stored).collect(),
         };
-        let (arrival, append) = (self.arrival.unwrap_or(table.next_turn()), append_of(call));
-        self.is_held = !waiting.claim(client)
+        let (arrival, append) = (self.arrival.unwrap_or(table.next_arrival()), append_of(call));
+        self.is_held = !waiting.try_become_owner(client)
             || names.iter().any(|name| table.hold(name, arrival, client, append));
         if self.is_held {
             self.arrival = Some(arrival);
@@ -251,7 +254,7 @@ impl Precedence {
 
     /// Ends the connection's event loop tick, and returns whether its last command was held. `has_more` says whether
     /// buffered requests follow immediately.
-    pub(super) fn end_turn(&mut self, has_more: bool) -> bool {
+    pub(super) fn end_tick(&mut self, has_more: bool) -> bool {
         self.arrival = self.arrival.filter(|_| has_more);
         std::mem::take(&mut self.is_held)
     }
@@ -263,7 +266,7 @@ impl Precedence {
 
     /// Schedules rounds for the keys that the connection may have fed. Call it when its writes are answered or it
     /// closes.
-    pub(super) fn end_writes(&mut self, waiting: &Arc<Waiting>) {
+    pub(super) fn end_writes(&mut self, waiting: &Arc<BlockedClients>) {
         if self.is_feeding() {
             waiting.update(|table| table.end_write(std::mem::take(&mut self.feeding)));
         }
@@ -272,16 +275,16 @@ impl Precedence {
 
 /// What a command or transaction does to keys that may have waiters.
 #[derive(Default)]
-struct Touched<'a> {
+struct TouchedKeys<'a> {
     keys: Vec<&'a [u8]>,
     may_feed: bool,
     spans_databases: bool,
-    concerns_all: bool,
+    affects_all_keys: bool,
 }
 
-impl<'a> Touched<'a> {
+impl<'a> TouchedKeys<'a> {
     #[inline]
-    fn add(&mut self, waiting: &Waiting, call: Call<'_, 'a>) {
+    fn add(&mut self, waiting: &BlockedClients, call: Call<'_, 'a>) {
         let (command, known) = (call.command, self.keys.len());
         for key in call.keys().into_iter().flatten() {
             if waiting.buckets[waiting.bucket(key)].load(Ordering::Relaxed) > 0 {
@@ -293,7 +296,7 @@ impl<'a> Touched<'a> {
             self.spans_databases |= matches!(command.name, "move" | "copy");
         }
         self.spans_databases |= command.verb == Verb::Select;
-        self.concerns_all |= matches!(command.name, "flushall" | "flushdb" | "client|unblock");
+        self.affects_all_keys |= matches!(command.name, "flushall" | "flushdb" | "client|unblock");
     }
 }
 
@@ -305,10 +308,11 @@ fn may_feed(command: &Command) -> bool {
 }
 
 fn append_of(call: Call<'_, '_>) -> Option<Append> {
-    let word = |at| call.arguments.get(at).unwrap_or_default();
-    let trims_exactly = |at| {
-        (word(at).eq_ignore_ascii_case(b"maxlen") || word(at).eq_ignore_ascii_case(b"minid"))
-            && word(at + 1) != b"~"
+    let argument = |index| call.arguments.get(index).unwrap_or_default();
+    let trims_exactly = |index| {
+        (argument(index).eq_ignore_ascii_case(b"maxlen")
+            || argument(index).eq_ignore_ascii_case(b"minid"))
+            && argument(index + 1) != b"~"
     };
     match call.command.name {
         "lpush" => Some(Append::ListHead),
@@ -319,25 +323,26 @@ fn append_of(call: Call<'_, '_>) -> Option<Append> {
 }
 
 /// Returns the keys of a blocking command, each with the way in which the command uses it.
-fn wanted_by<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], Class)> {
+fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
     let Call { command, arguments } = call;
     let keys: Vec<_> = call.keys().into_iter().flatten().collect();
-    let end = |at| match arguments.get(at).is_some_and(|it| it.eq_ignore_ascii_case(b"left")) {
-        true => Class::ListHead,
-        false => Class::ListTail,
+    let end = |index| match arguments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(b"left"))
+    {
+        true => WaiterClass::ListHead,
+        false => WaiterClass::ListTail,
     };
     let class = match command.name {
-        "blpop" => Class::ListHead,
-        "brpop" | "brpoplpush" => Class::ListTail,
+        "blpop" => WaiterClass::ListHead,
+        "brpop" | "brpoplpush" => WaiterClass::ListTail,
         "blmove" => end(3),
         "blmpop" => end(3 + keys.len()),
-        "xread" => Class::Reader,
-        "xreadgroup" => Class::Group(group_of(arguments).into()),
-        _ => Class::Sorted,
+        "xread" => WaiterClass::Reader,
+        "xreadgroup" => WaiterClass::Group(group_of(arguments).into()),
+        _ => WaiterClass::Sorted,
     };
     let moves = matches!(command.name, "blmove" | "brpoplpush");
-    let class = |at| if moves && at == 1 { Class::Destination } else { class.clone() };
-    keys.into_iter().enumerate().map(|(at, key)| (key, class(at))).collect()
+    let class = |index| if moves && index == 1 { WaiterClass::Destination } else { class.clone() };
+    keys.into_iter().enumerate().map(|(index, key)| (key, class(index))).collect()
 }
 
 fn group_of(arguments: Arguments<'_>) -> &[u8] {

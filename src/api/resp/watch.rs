@@ -38,7 +38,7 @@ const WATCHES_MAX: usize = 256;
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Passes each `SSUBSCRIBE` to the task of its channel. Removing an entry ends the task.
-pub(super) type Watched = Arc<Mutex<BTreeMap<Vec<u8>, Sender<()>>>>;
+pub(super) type WatchChannels = Arc<Mutex<BTreeMap<Vec<u8>, Sender<()>>>>;
 
 /// Publishes the events of one watch on its channel.
 struct Publisher {
@@ -64,9 +64,10 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
         let _ = requests.try_send(());
         return Ok(());
     }
-    running.retain(|channel, _| shared.subscriptions.may_want(channel));
-    let is_alike = |it: &&Vec<u8>| it[SHARD_PREFIX.len()..].starts_with(CHANNEL_0_5) == is_0_5;
-    if running.keys().filter(is_alike).count() >= WATCHES_MAX {
+    running.retain(|channel, _| shared.subscriptions.may_have_subscribers(channel));
+    let has_same_prefix =
+        |it: &&Vec<u8>| it[SHARD_PREFIX.len()..].starts_with(CHANNEL_0_5) == is_0_5;
+    if running.keys().filter(has_same_prefix).count() >= WATCHES_MAX {
         return Err(format!(
             "ERR this node already serves {WATCHES_MAX} watches: end one, or use another node"
         ));
@@ -86,12 +87,12 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
 }
 
 /// Returns once the channel has no subscriber.
-async fn abandoned(watched: Watched, subscriptions: Weak<Subscriptions>, channel: Vec<u8>) {
+async fn abandoned(watched: WatchChannels, subscriptions: Weak<Subscriptions>, channel: Vec<u8>) {
     loop {
         task::sleep(HEARTBEAT_INTERVAL).await;
         // Lock before checking, so that a new subscriber either is seen here or starts a new task.
         let mut running = watched.lock();
-        if !subscriptions.upgrade().is_some_and(|it| it.may_want(&channel)) {
+        if !subscriptions.upgrade().is_some_and(|it| it.may_have_subscribers(&channel)) {
             running.remove(&channel);
             return;
         }
@@ -133,7 +134,7 @@ impl Publisher {
             let resumed = (update.has_gap && is_in_gap == Some(false)).then(Update::default);
             update.has_gap |= is_in_gap == Some(true);
             for update in [update].into_iter().chain(resumed) {
-                self.threads.offer(self.message(&(number, update)));
+                self.threads.broadcast_lossy(self.message(&(number, update)));
                 number += 1;
             }
             future::yield_now().await;
@@ -143,8 +144,8 @@ impl Publisher {
     /// Waits for the next events. Returns an empty list when a heartbeat is due, another `SSUBSCRIBE` arrives, or the
     /// watch ends.
     async fn next(&mut self) -> Vec<Event> {
-        let asked = async { self.requests.recv().await.ok().and(None) };
-        let events = timeout(HEARTBEAT_INTERVAL, future::or(self.events.next(), asked)).await;
+        let requested = async { self.requests.recv().await.ok().and(None) };
+        let events = timeout(HEARTBEAT_INTERVAL, future::or(self.events.next(), requested)).await;
         events.ok().flatten().unwrap_or_default()
     }
 

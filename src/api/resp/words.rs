@@ -19,11 +19,14 @@ pub(super) fn next<'a>(
     while let [b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c, tail @ ..] = rest {
         rest = tail;
     }
-    if rest.is_empty() { Ok(None) } else { word(rest, scratch).map(Some) }
+    if rest.is_empty() { Ok(None) } else { unquote_argument(rest, scratch).map(Some) }
 }
 
 /// Unquotes the argument at the start of `rest` into `scratch`, and returns the remaining input.
-fn word<'a>(mut rest: &'a [u8], scratch: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
+fn unquote_argument<'a>(
+    mut rest: &'a [u8],
+    scratch: &mut Vec<u8>,
+) -> Result<&'a [u8], ProtocolError> {
     while let [byte, tail @ ..] = rest {
         match byte {
             b' ' | b'\n' | b'\r' | b'\t' => return Ok(rest),

@@ -34,49 +34,49 @@ const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
 impl EventLoop {
     /// Accepts pending connections.
     pub(super) fn accept(&mut self) {
-        let Some(listener) = self.listener.as_ref().filter(|_| self.knocking) else {
-            self.knocking = false;
+        let Some(listener) = self.listener.as_ref().filter(|_| self.accept_pending) else {
+            self.accept_pending = false;
             return;
         };
         let mut arrived = Vec::new();
         let mut failed = None;
-        while arrived.len() < ACCEPTED_MAX && self.knocking {
+        while arrived.len() < ACCEPTED_MAX && self.accept_pending {
             match listener.accept() {
-                Ok(both) => arrived.push(both),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.knocking = false,
+                Ok(accepted) => arrived.push(accepted),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.accept_pending = false,
                 Err(error)
                     if matches!(
                         error.kind(),
                         ErrorKind::ConnectionAborted | ErrorKind::Interrupted
                     ) => {}
                 Err(error) => {
-                    self.knocking = false;
-                    self.accept_at = Some(Instant::now() + ACCEPT_PAUSE);
+                    self.accept_pending = false;
+                    self.accept_retry_at = Some(Instant::now() + ACCEPT_PAUSE);
                     failed = Some(error);
                 }
             }
         }
         for (stream, peer) in arrived {
-            self.deal(stream, peer);
+            self.assign(stream, peer);
         }
         // Log only the first failure, not ten a second for as long as the error lasts.
         if let Some(error) = failed
             && !std::mem::replace(&mut self.accepting_fails, true)
         {
             log::warn!("cannot accept a Redis client: {error}");
-        } else if self.accept_at.is_none() {
+        } else if self.accept_retry_at.is_none() {
             self.accepting_fails = false;
         }
     }
 
     /// Assigns a connection to the loop with the fewest connections, or rejects it.
-    fn deal(&mut self, stream: TcpStream, peer: SocketAddr) {
+    fn assign(&mut self, stream: TcpStream, peer: SocketAddr) {
         let settings = self.shared.settings();
         // The peer may have an IPv4-mapped IPv6 address.
-        let local = peer.ip().to_canonical().is_loopback();
-        if settings.protected && settings.password.is_none() && !local {
+        let is_loopback = peer.ip().to_canonical().is_loopback();
+        if settings.protected && settings.password.is_none() && !is_loopback {
             log::debug!("turned away {peer}: protected mode");
-            return turn_away(&self.shared, &stream, DENIED);
+            return reject(&self.shared, &stream, DENIED);
         }
         // Send replies without delay, and detect dead clients by keepalive. The socket still works if these options
         // fail.
@@ -86,34 +86,34 @@ impl EventLoop {
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
 
         let Some(file) = ClientFile::take() else {
-            return turn_away(&self.shared, &stream, TOO_MANY);
+            return reject(&self.shared, &stream, TOO_MANY);
         };
-        let number = self.shared.threads.least_loaded();
-        let thread = &self.shared.threads.all()[number];
+        let loop_index = self.shared.threads.least_loaded();
+        let thread = &self.shared.threads.all()[loop_index];
         thread.connections.fetch_add(1, Ordering::Relaxed);
-        match number == self.shared.number {
-            true => self.welcome(stream, peer, file),
+        match loop_index == self.shared.loop_index {
+            true => self.add_connection(stream, peer, file),
             false => thread.completions.push(Completion::Accepted(Box::new((stream, peer, file)))),
         }
     }
 
     /// Starts serving a connection that was assigned to this loop.
-    pub(super) fn welcome(&mut self, stream: TcpStream, peer: SocketAddr, file: ClientFile) {
-        let place = self.free.pop().unwrap_or_else(|| {
+    pub(super) fn add_connection(&mut self, stream: TcpStream, peer: SocketAddr, file: ClientFile) {
+        let index = self.free.pop().unwrap_or_else(|| {
             self.connections.push(None);
             self.connections.len() - 1
         });
-        let connection = self.connect(stream, peer, file, place);
-        self.connections[place] = connection
+        let connection = self.connect(stream, peer, file, index);
+        self.connections[index] = connection
             .inspect_err(|error| log::warn!("cannot serve a Redis client: {error}"))
             .ok()
             .flatten();
-        if self.connections[place].is_some() {
+        if self.connections[index].is_some() {
             self.shared.thread.stats.counters.connections.add(1);
-            self.queue(place);
+            self.queue(index);
         } else {
             self.shared.thread.connections.fetch_sub(1, Ordering::Relaxed);
-            self.free.push(place);
+            self.free.push(index);
         }
     }
 
@@ -123,19 +123,21 @@ impl EventLoop {
         mut stream: TcpStream,
         peer: SocketAddr,
         file: ClientFile,
-        place: usize,
+        index: usize,
     ) -> io::Result<Option<Box<Connection>>> {
         let tls =
             self.shared.tls.as_ref().map(Tls::accept).transpose().map_err(io::Error::other)?;
         self.registry.register(
             &mut stream,
-            Source(place),
+            Source(index),
             Interest::READABLE | Interest::WRITABLE,
         )?;
-        match self.shared.clients().join(stream, peer, self.shared.clients_max()) {
-            Ok(card) => Ok(Some(Box::new(Connection::new(&self.shared, card, place, file, tls)))),
+        match self.shared.clients().register(stream, peer, self.shared.clients_max()) {
+            Ok(handle) => {
+                Ok(Some(Box::new(Connection::new(&self.shared, handle, index, file, tls))))
+            }
             Err(mut stream) => {
-                turn_away(&self.shared, &stream, TOO_MANY);
+                reject(&self.shared, &stream, TOO_MANY);
                 // Ignore errors, because closing the socket deregisters it anyway.
                 let _ = self.registry.deregister(&mut stream);
                 Ok(None)
@@ -145,11 +147,11 @@ impl EventLoop {
 }
 
 /// Sends an error and closes the connection. As in Redis, delivery of the error is best effort.
-fn turn_away(shared: &Shared, mut stream: &TcpStream, why: &str) {
+fn reject(shared: &Shared, mut stream: &TcpStream, error: &str) {
     shared.thread.stats.counters.rejected.add(1);
     // A TLS client would report plain text as a broken handshake.
     if shared.tls.is_none() {
-        let _ = stream.write(why.as_bytes());
+        let _ = stream.write(error.as_bytes());
     }
     let _ = stream.shutdown(Shutdown::Write);
 }

@@ -1,7 +1,7 @@
 //! Delivers messages to an event loop's subscribers and monitors.
 
 use super::{EventLoop, find};
-use crate::api::resp::completions::{Completion, Key};
+use crate::api::resp::completions::{Completion, ConnectionKey};
 use crate::api::resp::pubsub;
 use crate::api::resp::reply::Replies;
 use crate::protocol::message::Published;
@@ -11,7 +11,7 @@ impl EventLoop {
     pub(super) fn deliver(&mut self, messages: Completion) {
         match messages {
             Completion::Published(messages) => self.deliver_to(&messages, |_| true),
-            Completion::Announced(keys, messages) => {
+            Completion::PublishedTo(keys, messages) => {
                 self.deliver_to(&messages, |key| keys.contains(&key))
             }
             Completion::Changed(changes, notify) => {
@@ -21,44 +21,45 @@ impl EventLoop {
                 }
             }
             Completion::Monitored(keys, lines) => {
-                keys.into_iter().for_each(|key| self.hand(key, &lines, "monitor"))
+                keys.into_iter().for_each(|key| self.deliver_to_client(key, &lines, "monitor"))
             }
             other => unreachable!("{other:?} has no messages"),
         }
     }
 
-    fn deliver_to(&mut self, messages: &[Published], is_meant: impl Fn(Key) -> bool) {
+    fn deliver_to(&mut self, messages: &[Published], is_recipient: impl Fn(ConnectionKey) -> bool) {
         for Published { channel, message } in messages {
             // Clients with the same pattern and protocol get the same bytes.
-            let mut written: Option<(Option<Box<[u8]>>, Replies)> = None;
+            let mut last_encoded: Option<(Option<Box<[u8]>>, Replies)> = None;
             for (key, pattern) in self.shared.subscriptions.receivers(channel) {
-                let Some(connection) = find(&mut self.connections, key).filter(|_| is_meant(key))
+                let Some(connection) =
+                    find(&mut self.connections, key).filter(|_| is_recipient(key))
                 else {
                     continue;
                 };
                 let protocol = connection.protocol();
-                let fits = written
-                    .take()
-                    .filter(|(of, bytes)| bytes.protocol() == protocol && *of == pattern);
-                let (_, bytes) = written.insert(fits.unwrap_or_else(|| {
+                let reusable = last_encoded.take().filter(|(last_pattern, bytes)| {
+                    bytes.protocol() == protocol && *last_pattern == pattern
+                });
+                let (_, bytes) = last_encoded.insert(reusable.unwrap_or_else(|| {
                     let mut bytes = Replies::new(Vec::new(), protocol);
                     pubsub::write_message(pattern.as_deref(), channel, message, &mut bytes);
                     (pattern, bytes)
                 }));
-                self.hand(key, bytes, "subscriber");
+                self.deliver_to_client(key, bytes, "subscriber");
             }
         }
     }
 
     /// Queues an encoded message for one client, and disconnects the client if it exceeds its output buffer limits.
     /// `role` is for the log.
-    fn hand(&mut self, key: Key, bytes: &Replies, role: &str) {
+    fn deliver_to_client(&mut self, key: ConnectionKey, bytes: &Replies, role: &str) {
         let Some(connection) = find(&mut self.connections, key) else { return };
         if connection.deliver(bytes, &mut self.outputs) {
             log::warn!("disconnecting {role} {}: output buffer limit exceeded", key.id);
-            self.drop_connection(key.place);
+            self.drop_connection(key.index);
         } else {
-            self.notified.insert(key.place);
+            self.has_unsent_messages.insert(key.index);
         }
     }
 }

@@ -25,31 +25,31 @@ const EVENTS_MAX: usize = 256;
 
 /// Holds an event loop while its thread is parked. It is also the waker that is called when the shard has delivered
 /// outcomes.
-pub(in crate::api::resp) struct Post {
+pub(in crate::api::resp) struct SharedEventLoop {
     event_loop: Mutex<Option<EventLoop>>,
     completions: Arc<Completions>,
 }
 
-impl Post {
+impl SharedEventLoop {
     pub(in crate::api::resp) fn new(completions: Arc<Completions>) -> Self {
         Self { event_loop: Mutex::new(None), completions }
     }
 
     /// Runs the event loop on the current thread until the listener closes.
-    pub(in crate::api::resp) fn hold(&self, mut event_loop: EventLoop, mut poll: Poll) {
+    pub(in crate::api::resp) fn run(&self, mut event_loop: EventLoop, mut poll: Poll) {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
-            let timeout = event_loop.doze();
+            let timeout = event_loop.prepare_to_park();
             *self.event_loop.lock() = Some(event_loop);
-            let slept = poll.poll(&mut events, timeout);
+            let polled = poll.poll(&mut events, timeout);
             event_loop = self.event_loop.lock().take().expect("nobody else takes it away");
-            if let Err(error) = slept
+            if let Err(error) = polled
                 && error.kind() != ErrorKind::Interrupted
             {
                 // Clients cannot cause this error.
                 return log::error!("the Redis listener is closing: {error}");
             }
-            if !event_loop.turn(&events) {
+            if !event_loop.tick(&events) {
                 return;
             }
         }
@@ -57,22 +57,24 @@ impl Post {
 
     /// Sends a reply from the calling thread, if a single short answer is all that is queued. Returns whether the
     /// listener thread may stay parked.
-    fn stand_in(&self) -> bool {
-        let mut post = self.event_loop.try_lock();
-        let Some(Some(event_loop)) = post.as_deref_mut() else { return false };
-        let Some((token, reply)) = self.completions.take_lone_answer() else { return false };
-        let timers = event_loop.timers.len();
-        event_loop.answer(token, reply);
-        event_loop.line.is_empty()
-            && event_loop.timers.len() == timers
-            && event_loop.closing.is_none()
+    fn try_run_inline(&self) -> bool {
+        let mut guard = self.event_loop.try_lock();
+        let Some(Some(event_loop)) = guard.as_deref_mut() else { return false };
+        let Some((token, reply)) = self.completions.take_single_short_answer() else {
+            return false;
+        };
+        let timer_count = event_loop.timers.len();
+        event_loop.on_outcome(token, reply);
+        event_loop.ready_queue.is_empty()
+            && event_loop.timers.len() == timer_count
+            && event_loop.close_deadline.is_none()
     }
 }
 
-impl Wake for Post {
+impl Wake for SharedEventLoop {
     fn wake(self: Arc<Self>) {
-        if !self.stand_in() {
-            self.completions.rouse();
+        if !self.try_run_inline() {
+            self.completions.unpark();
         }
     }
 }

@@ -11,16 +11,16 @@ type Request = Vec<Vec<u8>>;
 /// decoder.
 fn decode(
     bytes: &[u8],
-    cuts: &[usize],
+    chunk_sizes: &[usize],
     trust: Trust,
 ) -> (Vec<Request>, Option<ProtocolError>, Requests) {
     let pool = Buffers::new();
     let mut requests = Requests::new(BULK_BYTES_MAX);
-    let mut found = Vec::new();
+    let mut decoded = Vec::new();
     let mut rest = bytes;
-    let mut cuts = cuts.iter().cycle();
+    let mut chunk_sizes = chunk_sizes.iter().cycle();
     while !rest.is_empty() {
-        let wanted = cuts.next().copied().unwrap_or(usize::MAX).max(1);
+        let wanted = chunk_sizes.next().copied().unwrap_or(usize::MAX).max(1);
         let space = requests.space(&pool).unwrap();
         let count = wanted.min(rest.len()).min(space.len());
         assert!(count > 0, "there is always room for the next read");
@@ -29,28 +29,28 @@ fn decode(
         rest = &rest[count..];
         loop {
             match requests.next(trust) {
-                Ok(Some(arguments)) => found.push(arguments.iter().map(<[u8]>::to_vec).collect()),
+                Ok(Some(arguments)) => decoded.push(arguments.iter().map(<[u8]>::to_vec).collect()),
                 Ok(None) => break,
-                Err(error) => return (found, Some(error), requests),
+                Err(error) => return (decoded, Some(error), requests),
             }
         }
         requests.rest(&pool);
     }
-    (found, None, requests)
+    (decoded, None, requests)
 }
 
-fn whole(bytes: &[u8]) -> (Vec<Request>, Option<ProtocolError>) {
-    let (found, error, _) = decode(bytes, &[], Trust::Authenticated);
-    (found, error)
+fn decode_whole(bytes: &[u8]) -> (Vec<Request>, Option<ProtocolError>) {
+    let (decoded, error, _) = decode(bytes, &[], Trust::Authenticated);
+    (decoded, error)
 }
 
 /// The first request in `bytes`.
 pub(crate) fn first_request(bytes: &[u8]) -> OwnedArguments {
-    whole(bytes).0[0].iter().map(Vec::as_slice).collect()
+    decode_whole(bytes).0[0].iter().map(Vec::as_slice).collect()
 }
 
 fn error_of(bytes: &[u8]) -> Option<ProtocolError> {
-    whole(bytes).1
+    decode_whole(bytes).1
 }
 
 fn encode(request: &[Vec<u8>]) -> Vec<u8> {
@@ -64,7 +64,7 @@ fn encode(request: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// Generates a mix of valid and invalid protocol fragments, to reach the decoder's edge cases.
-fn soup() -> impl Strategy<Value = Vec<u8>> {
+fn protocol_fragments() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         vec(any::<u8>(), 0..12),
         vec(vec(any::<u8>(), 0..6), 1..5).prop_map(|request| encode(&request)),
@@ -93,60 +93,60 @@ proptest! {
     #[test]
     fn requests_round_trip(
         requests in vec(vec(vec(any::<u8>(), 0..40), 1..6), 0..8),
-        cuts in vec(1_usize..20, 1..6),
+        chunk_sizes in vec(1_usize..20, 1..6),
     ) {
         let bytes: Vec<u8> = requests.iter().flat_map(|request| encode(request)).collect();
-        let (found, error, rest) = decode(&bytes, &cuts, Trust::Authenticated);
-        prop_assert_eq!(found, requests);
+        let (decoded, error, rest) = decode(&bytes, &chunk_sizes, Trust::Authenticated);
+        prop_assert_eq!(decoded, requests);
         prop_assert_eq!(error, None);
         prop_assert_eq!(rest.outstanding(), 0);
     }
 
     /// Look-ahead returns the keys of the complete requests and consumes nothing.
     #[test]
-    fn upcoming_requests_are_those_that_follow(
+    fn lookahead_previews_the_next_requests(
         sent in vec(vec(vec(any::<u8>(), 0..40), 2..6), 1..8),
-        rest in soup(),
+        rest in protocol_fragments(),
     ) {
         let bytes: Vec<u8> = sent.iter().flat_map(|request| encode(request)).chain(rest).collect();
         let mut requests = Requests::new(BULK_BYTES_MAX);
         requests.space(&Buffers::new()).unwrap()[..bytes.len()].copy_from_slice(&bytes);
         requests.filled(bytes.len());
         for done in 0..sent.len() {
-            let glimpsed: Vec<_> = requests.upcoming().map(|it| (it.key, it.last)).collect();
+            let previewed: Vec<_> = requests.upcoming().map(|it| (it.key, it.last)).collect();
             let expected = sent[done..].iter().map(|it| (&it[1][..], &it[it.len() - 1][..]));
-            prop_assert!(glimpsed.starts_with(&expected.collect::<Vec<_>>()));
+            prop_assert!(previewed.starts_with(&expected.collect::<Vec<_>>()));
             prop_assert_eq!(requests.next(Trust::Authenticated).unwrap().unwrap().at(1), &sent[done][1]);
         }
     }
 
     /// How the input is split changes neither the requests nor the error.
     #[test]
-    fn cuts_change_nothing(
-        bytes in soup(),
-        cuts in vec(1_usize..9, 1..6),
-        stranger in any::<bool>(),
+    fn chunking_does_not_affect_decoding(
+        bytes in protocol_fragments(),
+        chunk_sizes in vec(1_usize..9, 1..6),
+        is_unauthenticated in any::<bool>(),
     ) {
-        let trust = if stranger { Trust::Stranger } else { Trust::Authenticated };
-        let (found, error, _) = decode(&bytes, &[], trust);
-        let (found_cut, error_cut, _) = decode(&bytes, &cuts, trust);
-        prop_assert_eq!(found, found_cut);
-        prop_assert_eq!(error, error_cut);
+        let trust = if is_unauthenticated { Trust::Stranger } else { Trust::Authenticated };
+        let (decoded, error, _) = decode(&bytes, &[], trust);
+        let (decoded_chunked, error_chunked, _) = decode(&bytes, &chunk_sizes, trust);
+        prop_assert_eq!(decoded, decoded_chunked);
+        prop_assert_eq!(error, error_chunked);
     }
 
     /// Arbitrary input never panics, and memory is proportional to the bytes received.
     #[test]
-    fn any_bytes_are_harmless(
-        bytes in prop_oneof![soup(), vec(any::<u8>(), 0..300)],
-        cuts in vec(1_usize..50, 1..6),
+    fn arbitrary_input_uses_bounded_memory(
+        bytes in prop_oneof![protocol_fragments(), vec(any::<u8>(), 0..300)],
+        chunk_sizes in vec(1_usize..50, 1..6),
     ) {
-        let (_, _, requests) = decode(&bytes, &cuts, Trust::Authenticated);
+        let (_, _, requests) = decode(&bytes, &chunk_sizes, Trust::Authenticated);
         prop_assert!(requests.memory_bytes() <= BUFFER_BYTES + 16 * bytes.len() + 256);
     }
 
     /// An integer is accepted only in the form in which Rust prints it.
     #[test]
-    fn integers_have_one_spelling(number in any::<i64>(), text in "[-+0-9 ]{0,21}") {
+    fn only_canonical_integers_are_accepted(number in any::<i64>(), text in "[-+0-9 ]{0,21}") {
         prop_assert_eq!(integer(number.to_string().as_bytes()), Some(number));
         let expected = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
         prop_assert_eq!(integer(text.as_bytes()), expected);
@@ -155,8 +155,8 @@ proptest! {
 
 /// Each malformed request gets the error text that Redis 7 gives for the same bytes.
 #[test]
-fn errors_read_as_in_redis() {
-    let told = |bytes: &[u8]| error_of(bytes).map(|error| error.to_string());
+fn error_texts_match_redis() {
+    let error_text = |bytes: &[u8]| error_of(bytes).map(|error| error.to_string());
     for (bytes, text) in [
         (&b"*4294967295\r\n"[..], "Protocol error: invalid multibulk length"),
         (b"*1048577\r\n", "Protocol error: invalid multibulk length"),
@@ -179,13 +179,18 @@ fn errors_read_as_in_redis() {
         (b"get \"a\"b\r\n", "Protocol error: unbalanced quotes in request"),
         (b"get 'a\r\n", "Protocol error: unbalanced quotes in request"),
     ] {
-        assert_eq!(told(bytes).as_deref(), Some(text), "{:?}", bytes.escape_ascii().to_string());
+        assert_eq!(
+            error_text(bytes).as_deref(),
+            Some(text),
+            "{:?}",
+            bytes.escape_ascii().to_string()
+        );
     }
 }
 
 /// An unauthenticated client is limited to small requests, as in Redis.
 #[test]
-fn strangers_send_little() {
+fn unauthenticated_clients_have_lower_limits() {
     let error = |bytes: &[u8]| decode(bytes, &[], Trust::Stranger).1;
     assert_eq!(error(b"*11\r\n"), Some(ProtocolError::CountUnauthenticated));
     assert_eq!(error(b"*10\r\n"), None);
@@ -203,32 +208,32 @@ fn endless_lines_are_refused() {
         (b"*1", ProtocolError::CountTooBig),
         (b"*1\r\n$1", ProtocolError::LengthTooBig),
     ] {
-        for cut in [1000, usize::MAX] {
+        for chunk_size in [1000, usize::MAX] {
             let mut bytes = head.to_vec();
             bytes.resize(head.len() + LINE_BYTES_MAX + 1, b'1');
-            let (found, error, requests) = decode(&bytes, &[cut], Trust::Authenticated);
-            assert_eq!((found, error), (vec![], Some(expected)));
+            let (decoded, error, requests) = decode(&bytes, &[chunk_size], Trust::Authenticated);
+            assert_eq!((decoded, error), (vec![], Some(expected)));
             assert!(requests.memory_bytes() <= 4 * BUFFER_BYTES);
         }
     }
     let mut longest = vec![b'x'; LINE_BYTES_MAX];
     longest.extend(b"\n");
-    assert_eq!(whole(&longest), (vec![vec![vec![b'x'; LINE_BYTES_MAX]]], None));
+    assert_eq!(decode_whole(&longest), (vec![vec![vec![b'x'; LINE_BYTES_MAX]]], None));
 }
 
 /// 100,000 nested arrays fail at the second array, without recursion.
 #[test]
 fn nesting_is_an_error_at_once() {
     let bytes = b"*1\r\n".repeat(100_000);
-    assert_eq!(whole(&bytes), (vec![], Some(ProtocolError::ExpectedBulk(b'*'))));
+    assert_eq!(decode_whole(&bytes), (vec![], Some(ProtocolError::ExpectedBulk(b'*'))));
 }
 
 /// A declared length allocates nothing; only received bytes take memory.
 #[test]
-fn claims_reserve_nothing() {
+fn declared_lengths_allocate_nothing() {
     let bytes = b"*1048576\r\n$67108864\r\nabc";
-    let (found, error, requests) = decode(bytes, &[], Trust::Authenticated);
-    assert_eq!((found, error), (vec![], None));
+    let (decoded, error, requests) = decode(bytes, &[], Trust::Authenticated);
+    assert_eq!((decoded, error), (vec![], None));
     assert_eq!(requests.outstanding(), bytes.len());
     assert!(requests.memory_bytes() < 256, "parked at its own size");
 }
@@ -268,7 +273,7 @@ fn requests_are_bounded() {
 fn long_requests_share_a_bound() {
     let pool = Buffers::new();
     assert!(pool.may_grow(crate::api::resp::buffers::GROWTH_BYTES_MAX - BUFFER_BYTES));
-    let long = |requests: &mut Requests| {
+    let feed_until_error = |requests: &mut Requests| {
         let mut bytes = &b"*1\r\n$1000000\r\n"[..];
         loop {
             match requests.space(&pool) {
@@ -285,26 +290,26 @@ fn long_requests_share_a_bound() {
         }
     };
     let (mut one, mut two) = (Requests::new(BULK_BYTES_MAX), Requests::new(BULK_BYTES_MAX));
-    assert_eq!(long(&mut one), ProtocolError::Crowded);
-    assert_eq!(long(&mut two), ProtocolError::Crowded);
+    assert_eq!(feed_until_error(&mut one), ProtocolError::Crowded);
+    assert_eq!(feed_until_error(&mut two), ProtocolError::Crowded);
     assert_eq!((one.buffer.len(), two.buffer.len()), (2 * BUFFER_BYTES, BUFFER_BYTES));
     one.release(&pool);
     two.release(&pool);
     let mut three = Requests::new(BULK_BYTES_MAX);
-    assert_eq!(long(&mut three), ProtocolError::Crowded);
+    assert_eq!(feed_until_error(&mut three), ProtocolError::Crowded);
     assert_eq!(three.buffer.len(), 2 * BUFFER_BYTES, "the first one's share is free again");
 }
 
 /// A 64 MiB value is decoded from chunks, and its buffer is released afterwards.
 #[test]
-fn the_longest_value_passes_and_leaves_nothing() {
+fn the_longest_value_is_decoded_and_its_buffer_released() {
     let mut bytes = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108864\r\n".to_vec();
     bytes.resize(bytes.len() + BULK_BYTES_MAX, b'v');
     bytes.extend(b"\r\n*1\r\n$4\r\nPI");
-    let (found, error, requests) = decode(&bytes, &[1_000_003], Trust::Authenticated);
+    let (decoded, error, requests) = decode(&bytes, &[1_000_003], Trust::Authenticated);
     assert_eq!(error, None);
-    assert_eq!(found.len(), 1);
-    assert_eq!(found[0][2].len(), BULK_BYTES_MAX);
+    assert_eq!(decoded.len(), 1);
+    assert_eq!(decoded[0][2].len(), BULK_BYTES_MAX);
     assert!(requests.memory_bytes() < 256, "{}", requests.memory_bytes());
 }
 
@@ -313,20 +318,20 @@ fn the_longest_value_passes_and_leaves_nothing() {
 fn empty_requests_are_skipped() {
     let mut bytes = b"*0\r\n*-1\r\n\r\n   \n".repeat(50_000);
     bytes.extend(b"PING\r\n");
-    assert_eq!(whole(&bytes), (vec![vec![b"PING".to_vec()]], None));
+    assert_eq!(decode_whole(&bytes), (vec![vec![b"PING".to_vec()]], None));
 }
 
 /// Inline requests support quotes and escapes, and end with LF or CRLF.
 #[test]
-fn people_type_lines() {
-    let words = |line: &[u8]| whole(line).0.into_iter().flatten().collect::<Vec<_>>();
-    assert_eq!(words(b"  SET k\tv \r\n"), [&b"SET"[..], b"k", b"v"]);
-    assert_eq!(words(b"set \"a b\" 'c d'\n"), [&b"set"[..], b"a b", b"c d"]);
+fn inline_requests_support_quoting() {
+    let arguments = |line: &[u8]| decode_whole(line).0.into_iter().flatten().collect::<Vec<_>>();
+    assert_eq!(arguments(b"  SET k\tv \r\n"), [&b"SET"[..], b"k", b"v"]);
+    assert_eq!(arguments(b"set \"a b\" 'c d'\n"), [&b"set"[..], b"a b", b"c d"]);
     assert_eq!(
-        words(b"x \"\\x41\\xfF\\n\\r\\t\\b\\a\\q\\\"\"\n"),
+        arguments(b"x \"\\x41\\xfF\\n\\r\\t\\b\\a\\q\\\"\"\n"),
         [&b"x"[..], b"A\xff\n\r\t\x08\x07q\""]
     );
-    assert_eq!(words(b"x \"\\xzz\" 'it\\'s' ''\n"), [&b"x"[..], b"xzz", b"it's", b""]);
-    assert_eq!(words(b"x fo\"o\"\n"), [&b"x"[..], b"foo"]);
-    assert_eq!(words(b"\xff\xfe k\n"), [&b"\xff\xfe"[..], b"k"]);
+    assert_eq!(arguments(b"x \"\\xzz\" 'it\\'s' ''\n"), [&b"x"[..], b"xzz", b"it's", b""]);
+    assert_eq!(arguments(b"x fo\"o\"\n"), [&b"x"[..], b"foo"]);
+    assert_eq!(arguments(b"\xff\xfe k\n"), [&b"\xff\xfe"[..], b"k"]);
 }

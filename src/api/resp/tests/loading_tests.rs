@@ -16,17 +16,17 @@ fn no_request_sees_a_partial_store() {
         ("BLMOVE k other LEFT RIGHT 0.01", "-WRONGTYPE"),
     ] {
         for is_request_first in [false, true] {
-            let heard = race_with_resync(is_request_first, |node| {
+            let received = race_with_resync(is_request_first, |node| {
                 let listener = open_at(node, Settings::default());
-                let mut client = Client::to(&listener);
-                client.says("CONFIG SET conditional-writes local", "+OK\r\n");
+                let mut client = Client::connect(&listener);
+                client.check("CONFIG SET conditional-writes local", "+OK\r\n");
                 move || {
                     let _open = listener;
-                    client.send(format!("{request}\r\n")).line()
+                    client.send(format!("{request}\r\n")).read_line()
                 }
             });
-            if !heard.starts_with(reply) && !heard.starts_with("-LOADING ") {
-                wrong.push((request, is_request_first, heard));
+            if !received.starts_with(reply) && !received.starts_with("-LOADING ") {
+                wrong.push((request, is_request_first, received));
             }
         }
     }
@@ -34,33 +34,33 @@ fn no_request_sees_a_partial_store() {
 }
 
 #[test]
-fn a_stalled_disk_holds_writes_at_the_share_of_the_limit_but_no_reads_or_deletes() {
+fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
     config.storage = Some(StorageConfig::new(folder.path()));
     config.memory_bytes_max = Some(100 << 20);
     let node = task::block_on(Node::start(config)).unwrap();
     let listener = open_at(&node, Settings::default());
-    let [mut writer, mut other] = [(); 2].map(|()| Client::to(&listener));
+    let [mut writer, mut other] = [(); 2].map(|()| Client::connect(&listener));
 
     let stall = stall_disk(&node);
     node.enter().set(b"large", &vec![0; 9 << 20]);
     assert!(node.is_crowded());
     writer.send("SET k 2\r\n");
     for _ in 0..10 {
-        other.says("GET k", "$1\r\n1\r\n");
+        other.check("GET k", "$1\r\n1\r\n");
     }
     other.send("DEL large\r\n");
-    until("the delete", || node.get("large").is_none());
+    wait_until("the delete", || node.get("large").is_none());
     assert_eq!(node.get("k").as_deref(), Some(&b"1"[..]));
     drop(stall);
-    writer.hears("+OK\r\n", "the held write");
-    other.hears(":1\r\n", "the delete").says("GET k", "$1\r\n2\r\n");
+    writer.expect_reply("+OK\r\n", "the held write");
+    other.expect_reply(":1\r\n", "the delete").check("GET k", "$1\r\n2\r\n");
     task::block_on(node.close());
 }
 
 #[test]
-fn a_delta_waits_for_a_stalled_disk_and_then_goes_on() {
+fn a_delta_resumes_after_a_disk_stall() {
     let folder = tempfile::tempdir().unwrap();
     let [source, node] = [None, Some(StorageConfig::new(folder.path()))].map(|storage| {
         let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
@@ -72,12 +72,12 @@ fn a_delta_waits_for_a_stalled_disk_and_then_goes_on() {
     }
     let stall = stall_disk(&node);
     node.dial(source.address());
-    until("a full queue", || node.is_crowded());
+    wait_until("a full queue", || node.is_crowded());
     // Give the delta chunks in flight time to arrive.
     std::thread::sleep(Duration::from_millis(500));
     assert!(node.status().keys < 90, "{}", node.status().keys);
     drop(stall);
-    until("all keys", || node.status().keys == 129 && node.status().fill.is_none());
+    wait_until("all keys", || node.status().keys == 129 && node.status().fill.is_none());
     assert_eq!(node.status().counters.deltas_given_up, 0);
     [source, node].iter().for_each(|it| task::block_on(it.close()));
 }
@@ -93,6 +93,6 @@ fn stall_disk(node: &Node) -> impl Sized + use<> {
     });
     node.enter().set(b"k", b"1");
     node.home().sync();
-    stalls.recv_timeout(PATIENCE).unwrap();
+    stalls.recv_timeout(TIMEOUT).unwrap();
     (resume, hook)
 }

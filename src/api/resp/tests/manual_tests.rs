@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::resp::describe::chapter;
+use crate::api::resp::describe::docs_group;
 use crate::protocol::command::parse::{Call, Command, Flags, OwnedArguments, SERVED};
 use crate::protocol::time::WallTime;
 
@@ -17,9 +17,9 @@ command below. In eventual mode, *conditional* ones need [`--conditional-writes 
 ";
 
 /// Whether eventual mode refuses a call; `None` if it does not parse.
-fn is_refused(words: &[&str]) -> Option<bool> {
-    let kept: OwnedArguments = words.iter().map(|word| word.as_bytes()).collect();
-    let step = Call::new(kept.arguments()).ok()?.step(WallTime(0), None)?.ok()?;
+fn is_refused(arguments: &[&str]) -> Option<bool> {
+    let call: OwnedArguments = arguments.iter().map(|argument| argument.as_bytes()).collect();
+    let step = Call::new(call.arguments()).ok()?.step(WallTime(0), None)?.ok()?;
     Some(step.refusal(false, String::new).is_some())
 }
 
@@ -31,7 +31,7 @@ fn classify(command: &Command) -> (usize, Vec<String>) {
     }
     let required = command.usage.split('[').next().unwrap_or_default().split_whitespace();
     let mut plain = vec![command.name];
-    plain.extend(required.map(|word| if word.starts_with("LEFT") { "left" } else { "1" }));
+    plain.extend(required.map(|argument| if argument.starts_with("LEFT") { "left" } else { "1" }));
     plain.resize(
         command.arity.unsigned_abs().into(),
         if command.name == "lmpop" { "left" } else { "1" },
@@ -67,7 +67,7 @@ fn the_manual_lists_every_command() {
     let mut groups: BTreeMap<&str, [BTreeSet<String>; 3]> = BTreeMap::new();
     for command in SERVED {
         let (columns, (column, forms)) =
-            (groups.entry(chapter(command)).or_default(), classify(command));
+            (groups.entry(docs_group(command)).or_default(), classify(command));
         columns[column].insert(format!("`{}`", command.name.to_ascii_uppercase()));
         columns[1].extend(forms);
     }

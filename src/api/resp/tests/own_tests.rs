@@ -11,58 +11,58 @@ fn a_client_reads_its_writes_at_another_peer() {
     let second = node(vec![first.address()]);
     let (here, there) =
         (open_at(&first, Settings::default()), open_at(&second, Settings::default()));
-    let (mut writer, mut reader) = (Client::to(&here), Client::to(&there));
-    writer.says("QUORUMOR.STAMP", "$-1\r\n");
-    reader.says(
+    let (mut writer, mut reader) = (Client::connect(&here), Client::connect(&there));
+    writer.check("QUORUMOR.STAMP", "$-1\r\n");
+    reader.check(
         "QUORUMOR.TRACE",
         "-ERR this connection has written nothing: name a write by its stamp\r\n",
     );
     for n in 0..20 {
-        writer.says(&format!("SET k {n}"), "+OK\r\n");
-        let mark = writer.asks("QUORUMOR.STAMP");
+        writer.check(&format!("SET k {n}"), "+OK\r\n");
+        let write_id = writer.query("QUORUMOR.STAMP");
         let value = n.to_string();
         reader
-            .says(&format!("QUORUMOR.WAITFOR {mark} 20000"), ":1\r\n")
-            .says("GET k", &format!("${}\r\n{value}\r\n", value.len()));
+            .check(&format!("QUORUMOR.WAITFOR {write_id} 20000"), ":1\r\n")
+            .check("GET k", &format!("${}\r\n{value}\r\n", value.len()));
     }
-    let mark = writer.asks("QUORUMOR.STAMP");
-    let never = format!("{}#999", mark.split_once('#').unwrap().0);
+    let write_id = writer.query("QUORUMOR.STAMP");
+    let unwritten_id = format!("{}#999", write_id.split_once('#').unwrap().0);
     reader
-        .says(&format!("QUORUMOR.WAITFOR {never} 1\r\nPING"), ":0\r\n+PONG\r\n")
-        .says("QUORUMOR.WAITFOR x 1", "-ERR invalid stamp (see QUORUMOR.STAMP): expected <epoch>.<counter>@<origin>#<number>\r\n")
-        .says(&format!("QUORUMOR.WAITFOR {mark} -1"), "-ERR timeout is negative\r\n")
-        .says(&format!("QUORUMOR.WAITFOR {mark} x"), "-ERR timeout is not an integer or out of range\r\n");
+        .check(&format!("QUORUMOR.WAITFOR {unwritten_id} 1\r\nPING"), ":0\r\n+PONG\r\n")
+        .check("QUORUMOR.WAITFOR x 1", "-ERR invalid stamp (see QUORUMOR.STAMP): expected <epoch>.<counter>@<origin>#<number>\r\n")
+        .check(&format!("QUORUMOR.WAITFOR {write_id} -1"), "-ERR timeout is negative\r\n")
+        .check(&format!("QUORUMOR.WAITFOR {write_id} x"), "-ERR timeout is not an integer or out of range\r\n");
     // A client that disconnects during an endless wait is cleaned up.
-    reader.send(format!("QUORUMOR.WAITFOR {never} 0\r\n"));
+    reader.send(format!("QUORUMOR.WAITFOR {unwritten_id} 0\r\n"));
     drop(reader);
-    until("it leaves", || there.clients() == 0);
+    wait_until("it leaves", || there.clients() == 0);
     // Both the queried node and its peer hold the write.
-    let holds = |node: &Node| {
+    let holder_reply = |node: &Node| {
         format!(
             "*10\r\n$4\r\nnode\r\n$32\r\n{}\r\n$4\r\nname\r\n$4\r\ntest\r\n$5\r\nstate\r\n$5\r\nholds\r\n$17\r\nanswered-after-us\r\n",
             node.id()
         )
     };
-    let own = format!("*2\r\n{}$-1\r\n$14\r\narrived-us-ago\r\n:", holds(&first));
-    writer.says("QUORUMOR.TRACE", &own).line();
-    writer.hears(&format!("{}:", holds(&second)), "the other holder");
+    let expected = format!("*2\r\n{}$-1\r\n$14\r\narrived-us-ago\r\n:", holder_reply(&first));
+    writer.check("QUORUMOR.TRACE", &expected).read_line();
+    writer.expect_reply(&format!("{}:", holder_reply(&second)), "the other holder");
 }
 
 /// A node reports its mode, its digest and the members.
 #[test]
-fn a_peer_describes_itself() {
+fn mode_digest_and_members_are_reported() {
     let node = node(Vec::new());
     let listener = open_at(&node, Settings::default());
     let (digest, fingerprint) = node.enter().shard().summary();
     let id = node.id();
-    let mut client = Client::to(&listener);
+    let mut client = Client::connect(&listener);
     client
-        .says("QUORUMOR.MODE", "$8\r\neventual\r\n")
-        .says("QUORUMOR.DIGEST", &format!(
+        .check("QUORUMOR.MODE", "$8\r\neventual\r\n")
+        .check("QUORUMOR.DIGEST", &format!(
             "*8\r\n$6\r\ndigest\r\n$16\r\n{digest}\r\n$11\r\nfingerprint\r\n$32\r\n{fingerprint}\r\n\
              $7\r\ncounter\r\n$1\r\n0\r\n$7\r\norigins\r\n*0\r\n"
         ))
-        .says("QUORUMOR.MEMBERS", &format!(
+        .check("QUORUMOR.MEMBERS", &format!(
             "*1\r\n*10\r\n$4\r\nnode\r\n$32\r\n{id}\r\n$4\r\nname\r\n$4\r\ntest\r\n$5\r\nstate\r\n$2\r\nup\r\n\
              $4\r\nthis\r\n:1\r\n$7\r\naddress\r\n"
         ));
@@ -70,63 +70,66 @@ fn a_peer_describes_itself() {
 
 /// `INFO` shows whether a connection's reads are local or linearizable, and how far voters and peers lag.
 #[test]
-fn reads_say_what_they_are() {
+fn info_reports_read_consistency_and_lag() {
     let (nodes, [listener, _other]) = pubsub_tests::pair();
-    let mut client = Client::to(&listener);
+    let mut client = Client::connect(&listener);
     let line = |text: &str, name: &str| {
         let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         found.unwrap_or_else(|| panic!("{name} is missing in {text}")).to_owned()
     };
-    assert_eq!(line(&client.asks("INFO log"), "reads"), "local");
+    assert_eq!(line(&client.query("INFO log"), "reads"), "local");
     let options = SwitchOptions::default();
     let switched = task::block_on(nodes[0].switch_mode(Mode::Strong, &options)).unwrap();
     assert_eq!(switched.outcome, "done", "{}", switched.text);
-    let log = client.asks("INFO log");
+    let log = client.query("INFO log");
     assert_eq!((line(&log, "mode"), line(&log, "epoch")), ("strong".into(), "1".into()));
     assert_eq!(line(&log, "reads"), "linearizable");
     assert!(line(&log, "voter0").contains(",state=up,behind="));
-    client.says("READONLY", "+OK\r\n");
-    assert_eq!(line(&client.asks("INFO log"), "reads"), "local");
-    until("the other one says what it holds", || {
-        line(&client.asks("INFO gossip"), "peer0").contains(",behind=0,")
+    client.check("READONLY", "+OK\r\n");
+    assert_eq!(line(&client.query("INFO log"), "reads"), "local");
+    wait_until("the other one says what it holds", || {
+        line(&client.query("INFO gossip"), "peer0").contains(",behind=0,")
     });
 }
 
 /// `QUORUMOR.WHY` reports a key's winning write and its writer, or that the key does not exist.
 #[test]
-fn a_key_explains_itself() {
+fn why_reports_the_winning_write() {
     let node = node(Vec::new());
     let listener = open_at(&node, Settings::default());
     let origin = node.enter().shard().config().origin;
     let id = node.id();
-    let mut client = Client::to(&listener);
-    let explains = |client: &mut Client, line: &str, kind: &str, stamp: &str, bytes: &str| {
+    let mut client = Client::connect(&listener);
+    let assert_why = |client: &mut Client, line: &str, kind: &str, stamp: &str, bytes: &str| {
         let expected = format!(
             "*8\r\n$3\r\nkey\r\n$1\r\nk\r\n$4\r\nkind\r\n$4\r\n{kind}\r\n\
              $6\r\nwinner\r\n*12\r\n$5\r\nstamp\r\n${}\r\n{stamp}\r\n$6\r\norigin\r\n$16\r\n{origin}\r\n\
              $4\r\nnode\r\n$32\r\n{id}\r\n$4\r\nname\r\n$4\r\ntest\r\n$5\r\nbytes\r\n{bytes}$11\r\nseen-ms-ago\r\n:",
             stamp.len()
         );
-        let ago: u64 = client.says(line, &expected).line().parse().expect("a number");
+        let ago: u64 = client.check(line, &expected).read_line().parse().expect("a number");
         assert!(ago < 60_000, "{ago}");
-        client.hears("$6\r\nlosers\r\n*0\r\n", line);
+        client.expect_reply("$6\r\nlosers\r\n*0\r\n", line);
     };
-    client.says(
+    client.check(
         "QUORUMOR.WHY k",
         "*8\r\n$3\r\nkey\r\n$1\r\nk\r\n$4\r\nkind\r\n$4\r\nnone\r\n$6\r\nwinner\r\n$-1\r\n$6\r\nlosers\r\n*0\r\n",
     );
-    client.says("HSET k a 1\r\nHSET k b 22", ":1\r\n:1\r\n");
-    let second = client.asks("QUORUMOR.STAMP");
+    client.check("HSET k a 1\r\nHSET k b 22", ":1\r\n:1\r\n");
+    let second = client.query("QUORUMOR.STAMP");
     let first = format!("0.1@{origin}#1");
-    explains(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
-    explains(&mut client, "quorumor.why k a", "hash", &first, ":1\r\n");
+    assert_why(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
+    assert_why(&mut client, "quorumor.why k a", "hash", &first, ":1\r\n");
     // Setting a TTL does not change which write the value comes from.
-    client.says("EXPIRE k 1000", ":1\r\n");
-    explains(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
-    client.says("DEL k", ":1\r\n");
-    let third = client.asks("QUORUMOR.STAMP");
-    explains(&mut client, "QUORUMOR.WHY k a", "none", &third, "$-1\r\n");
+    client.check("EXPIRE k 1000", ":1\r\n");
+    assert_why(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
+    client.check("DEL k", ":1\r\n");
+    let third = client.query("QUORUMOR.STAMP");
+    assert_why(&mut client, "QUORUMOR.WHY k a", "none", &third, "$-1\r\n");
     client
-        .says("QUORUMOR.WHY k a b", "-ERR wrong number of arguments for 'quorumor.why' command\r\n")
-        .says("COMMAND GETKEYS QUORUMOR.WHY k a", "*1\r\n$1\r\nk\r\n");
+        .check(
+            "QUORUMOR.WHY k a b",
+            "-ERR wrong number of arguments for 'quorumor.why' command\r\n",
+        )
+        .check("COMMAND GETKEYS QUORUMOR.WHY k a", "*1\r\n$1\r\nk\r\n");
 }

@@ -8,28 +8,29 @@ use super::*;
 fn transactions_are_one_write() {
     let listener = open(Settings::default());
     let abort = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-    let strong = |what: &str, why: &str| {
+    let strong = |command: &str, reason: &str| {
         format!(
-            "-NEEDSSTRONG '{what}' {why}. It needs strong mode: run `quorumor mode \
+            "-NEEDSSTRONG '{command}' {reason}. It needs strong mode: run `quorumor mode \
              strong`, or accept that risk with `--conditional-writes local`\r\n"
         )
     };
-    let take = "gives an element to one client only, and two peers could pop it at the same time";
-    let together =
+    let pop_reason =
+        "gives an element to one client only, and two peers could pop it at the same time";
+    let watch_reason =
         "makes several commands atomic, and another peer's writes could fall between them";
-    Client::to(&listener)
-        .says("MULTI\r\nSET k v\r\nGET k\r\nINCR n\r\nINCR k\r\nEXEC", "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*4\r\n+OK\r\n$1\r\nv\r\n:1\r\n-ERR value is not an integer or out of range\r\n")
-        .says("MULTI\r\nSET k w\r\nDISCARD\r\nGET k", "+OK\r\n+QUEUED\r\n+OK\r\n$1\r\nv\r\n")
-        .says("MULTI\r\nRESET\r\nGET k", "+OK\r\n+RESET\r\n$1\r\nv\r\n")
-        .says("MULTI\r\nGET\r\nSET k w\r\nEXEC", &format!("+OK\r\n-ERR wrong number of arguments for 'get' command\r\n+QUEUED\r\n{abort}"))
-        .says("MULTI\r\nLPOP l\r\nEXEC\r\nGET k", &format!("+OK\r\n{}{abort}$1\r\nv\r\n", strong("LPOP", take)))
-        .says("MULTI\r\nMULTI\r\nEXEC", "+OK\r\n-ERR MULTI calls can not be nested\r\n*0\r\n")
-        .says("MULTI\r\nSUBSCRIBE c\r\nEXEC", &format!("+OK\r\n-ERR 'SUBSCRIBE' cannot be part of a transaction here: send it outside MULTI\r\n{abort}"))
-        .says("MULTI\r\nSET y 1\r\nINCRBY y abc\r\nSET z 1 EX 0\r\nSELECT 16\r\nSET z 1\r\nEXEC", &format!("+OK\r\n{}*5\r\n+OK\r\n-ERR value is not an integer or out of range\r\n-ERR invalid expire time in 'set' command\r\n-ERR DB index is out of range\r\n+OK\r\n", "+QUEUED\r\n".repeat(5)))
-        .says("MULTI\r\nEXPIRE y abc\r\nEXEC\r\nMGET y z", "+OK\r\n+QUEUED\r\n*1\r\n-ERR value is not an integer or out of range\r\n*2\r\n$1\r\n1\r\n$1\r\n1\r\n")
-        .says("EXEC", "-ERR EXEC without MULTI\r\n")
-        .says("DISCARD", "-ERR DISCARD without MULTI\r\n")
-        .says("WATCH k", &strong("WATCH", together));
+    Client::connect(&listener)
+        .check("MULTI\r\nSET k v\r\nGET k\r\nINCR n\r\nINCR k\r\nEXEC", "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*4\r\n+OK\r\n$1\r\nv\r\n:1\r\n-ERR value is not an integer or out of range\r\n")
+        .check("MULTI\r\nSET k w\r\nDISCARD\r\nGET k", "+OK\r\n+QUEUED\r\n+OK\r\n$1\r\nv\r\n")
+        .check("MULTI\r\nRESET\r\nGET k", "+OK\r\n+RESET\r\n$1\r\nv\r\n")
+        .check("MULTI\r\nGET\r\nSET k w\r\nEXEC", &format!("+OK\r\n-ERR wrong number of arguments for 'get' command\r\n+QUEUED\r\n{abort}"))
+        .check("MULTI\r\nLPOP l\r\nEXEC\r\nGET k", &format!("+OK\r\n{}{abort}$1\r\nv\r\n", strong("LPOP", pop_reason)))
+        .check("MULTI\r\nMULTI\r\nEXEC", "+OK\r\n-ERR MULTI calls can not be nested\r\n*0\r\n")
+        .check("MULTI\r\nSUBSCRIBE c\r\nEXEC", &format!("+OK\r\n-ERR 'SUBSCRIBE' cannot be part of a transaction here: send it outside MULTI\r\n{abort}"))
+        .check("MULTI\r\nSET y 1\r\nINCRBY y abc\r\nSET z 1 EX 0\r\nSELECT 16\r\nSET z 1\r\nEXEC", &format!("+OK\r\n{}*5\r\n+OK\r\n-ERR value is not an integer or out of range\r\n-ERR invalid expire time in 'set' command\r\n-ERR DB index is out of range\r\n+OK\r\n", "+QUEUED\r\n".repeat(5)))
+        .check("MULTI\r\nEXPIRE y abc\r\nEXEC\r\nMGET y z", "+OK\r\n+QUEUED\r\n*1\r\n-ERR value is not an integer or out of range\r\n*2\r\n$1\r\n1\r\n$1\r\n1\r\n")
+        .check("EXEC", "-ERR EXEC without MULTI\r\n")
+        .check("DISCARD", "-ERR DISCARD without MULTI\r\n")
+        .check("WATCH k", &strong("WATCH", watch_reason));
 }
 
 /// Pipelined pushes give the same replies and lists whether they are sent as arrays or as inline commands, which
@@ -38,101 +39,108 @@ fn transactions_are_one_write() {
 fn pushes_in_a_pipeline_are_answered_one_by_one() {
     let listeners = [open(Settings::default()), open(Settings::default())];
     let long = "x".repeat(1_025);
-    let mut random = fastrand::Rng::with_seed(7);
+    let mut rng = fastrand::Rng::with_seed(7);
     for round in 0..60 {
         let (mut requests, mut last) = (vec!["SET s v".to_owned()], String::new());
-        for number in 0..random.usize(1..200) {
+        for number in 0..rng.usize(1..200) {
             let push = ["RPUSH l", "LPUSH l", "rpush l", "RPUSH m", "RPUSH l y", "LPUSH s"];
-            let same = random.u8(..) < 220 && !last.is_empty();
-            last = if same { last } else { random.choice(push).unwrap().to_owned() };
-            let element = if random.u8(..) < 3 { &long } else { &format!("{round}.{number}") };
+            let same = rng.u8(..) < 220 && !last.is_empty();
+            last = if same { last } else { rng.choice(push).unwrap().to_owned() };
+            let element = if rng.u8(..) < 3 { &long } else { &format!("{round}.{number}") };
             requests.push(format!("{last} {element}"));
             let other = ["LLEN l", "CLIENT REPLY SKIP", "DEL l", "SET l v", "RPUSH", "GET s"];
-            requests.extend((random.u8(..) < 9).then(|| random.choice(other).unwrap().to_owned()));
+            requests.extend((rng.u8(..) < 9).then(|| rng.choice(other).unwrap().to_owned()));
         }
-        let ends = ["LRANGE l 0 -1", "LRANGE m 0 -1", "QUORUMOR.STAMP", "FLUSHALL", "PING"];
-        requests.extend(ends.map(str::to_owned));
-        let in_lines: String = requests.iter().map(|line| format!("{line}\r\n")).collect();
-        let in_bulks = requests
+        let final_commands =
+            ["LRANGE l 0 -1", "LRANGE m 0 -1", "QUORUMOR.STAMP", "FLUSHALL", "PING"];
+        requests.extend(final_commands.map(str::to_owned));
+        let inline_requests: String = requests.iter().map(|line| format!("{line}\r\n")).collect();
+        let array_requests = requests
             .iter()
             .flat_map(|it| crate::api::resp::random_tests::random_commands::request(it))
             .collect();
-        let heard =
-            listeners.iter().zip([in_lines.into_bytes(), in_bulks]).map(|(listener, sent)| {
-                let mut client = Client::to(listener);
+        let results = listeners.iter().zip([inline_requests.into_bytes(), array_requests]).map(
+            |(listener, sent)| {
+                let mut client = Client::connect(listener);
                 client.send(sent);
-                let mut lines = vec![client.line()];
+                let mut lines = vec![client.read_line()];
                 while lines.last().is_some_and(|line| line != "+PONG") {
-                    lines.push(client.line());
+                    lines.push(client.read_line());
                 }
                 let stamp = lines.drain(lines.len() - 4..).nth(1).unwrap();
                 let numbers = [stamp.split(['.', '@']).nth(1), stamp.rsplit('#').next()];
                 (lines, numbers.map(|it| it.unwrap().parse::<u64>().unwrap()))
-            });
-        let [(one, ours), (other, theirs)] = &heard.collect::<Vec<_>>()[..] else { unreachable!() };
+            },
+        );
+        let [(one, inline_counters), (other, array_counters)] = &results.collect::<Vec<_>>()[..]
+        else {
+            unreachable!()
+        };
         assert_eq!(one, other, "round {round}");
         // Allow a difference of 1, because a node also makes a write of its own on a timer.
         assert!(
-            ours.iter().zip(theirs).all(|(a, b)| a.abs_diff(*b) <= 1),
-            "round {round}: {ours:?} {theirs:?}"
+            inline_counters.iter().zip(array_counters).all(|(a, b)| a.abs_diff(*b) <= 1),
+            "round {round}: {inline_counters:?} {array_counters:?}"
         );
     }
 }
 
 /// Every data type can be written and deleted, and commands for another type get `WRONGTYPE`.
 #[test]
-fn values_have_kinds() {
+fn every_data_type_is_stored_and_type_checked() {
     let listener = open(Settings::default());
     let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
-    Client::to(&listener)
-        .says(
+    Client::connect(&listener)
+        .check(
             "HSET h a 1 b 2\r\nHSET h a 3\r\nHGETALL h",
             ":2\r\n:0\r\n*4\r\n$1\r\na\r\n$1\r\n3\r\n$1\r\nb\r\n$1\r\n2\r\n",
         )
-        .says("SADD s x y x\r\nSREM s y z\r\nSMEMBERS s", ":2\r\n:1\r\n*1\r\n$1\r\nx\r\n")
-        .says(
+        .check("SADD s x y x\r\nSREM s y z\r\nSMEMBERS s", ":2\r\n:1\r\n*1\r\n$1\r\nx\r\n")
+        .check(
             "RPUSH l a b\r\nLPUSH l c d\r\nLRANGE l 0 -1",
             ":2\r\n:4\r\n*4\r\n$1\r\nd\r\n$1\r\nc\r\n$1\r\na\r\n$1\r\nb\r\n",
         )
-        .says(
+        .check(
             "ZADD z 2 b 1 a\r\nZRANGE z 0 -1 WITHSCORES",
             ":2\r\n*4\r\n$1\r\na\r\n$1\r\n1\r\n$1\r\nb\r\n$1\r\n2\r\n",
         )
-        .says("SET n 5\r\nINCRBY n 10\r\nDECR n\r\nGET n", "+OK\r\n:15\r\n:14\r\n$2\r\n14\r\n")
-        .says("GET h", wrong)
-        .says("INCR h", wrong)
-        .says("LPUSH h x", wrong)
-        .says("HGET s x", wrong)
-        .says("TYPE h\r\nTYPE s\r\nTYPE l\r\nTYPE z", "+hash\r\n+set\r\n+list\r\n+zset\r\n")
-        .says("SCAN 0 TYPE list", "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nl\r\n")
-        .says("SET h now\r\nGET h\r\nHGETALL h", &format!("+OK\r\n$3\r\nnow\r\n{wrong}"))
-        .says("EXPIRE l 100\r\nTTL l\r\nPERSIST l\r\nTTL l", ":1\r\n:100\r\n:1\r\n:-1\r\n")
-        .says("EXPIRE l -1\r\nEXISTS l", ":1\r\n:0\r\n")
-        .says(
+        .check("SET n 5\r\nINCRBY n 10\r\nDECR n\r\nGET n", "+OK\r\n:15\r\n:14\r\n$2\r\n14\r\n")
+        .check("GET h", wrong)
+        .check("INCR h", wrong)
+        .check("LPUSH h x", wrong)
+        .check("HGET s x", wrong)
+        .check("TYPE h\r\nTYPE s\r\nTYPE l\r\nTYPE z", "+hash\r\n+set\r\n+list\r\n+zset\r\n")
+        .check("SCAN 0 TYPE list", "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nl\r\n")
+        .check("SET h now\r\nGET h\r\nHGETALL h", &format!("+OK\r\n$3\r\nnow\r\n{wrong}"))
+        .check("EXPIRE l 100\r\nTTL l\r\nPERSIST l\r\nTTL l", ":1\r\n:100\r\n:1\r\n:-1\r\n")
+        .check("EXPIRE l -1\r\nEXISTS l", ":1\r\n:0\r\n")
+        .check(
             "SET big 9223372036854775807\r\nINCR big",
             "+OK\r\n-ERR increment or decrement would overflow\r\n",
         )
-        .says("DBSIZE\r\nFLUSHALL\r\nDBSIZE", ":5\r\n+OK\r\n:0\r\n");
+        .check("DBSIZE\r\nFLUSHALL\r\nDBSIZE", ":5\r\n+OK\r\n:0\r\n");
 }
 
 /// A write at one node is readable at another once `WAIT` returns.
 #[test]
 fn writes_reach_the_peer() {
     let (nodes, [here, there]) = pubsub_tests::pair();
-    let (mut writer, mut reader) = (Client::to(&here), Client::to(&there));
-    until("the peers find each other", || nodes.iter().all(|node| node.status().peers.len() == 1));
-    writer.says("WAIT 1 20000", ":1\r\n");
+    let (mut writer, mut reader) = (Client::connect(&here), Client::connect(&there));
+    wait_until("the peers find each other", || {
+        nodes.iter().all(|node| node.status().peers.len() == 1)
+    });
+    writer.check("WAIT 1 20000", ":1\r\n");
     for n in 0..20 {
-        writer.says(&format!("SET k {n}\r\nWAIT 1 20000"), "+OK\r\n:1\r\n");
-        reader.says("GET k", &format!("${}\r\n{n}\r\n", n.to_string().len()));
+        writer.check(&format!("SET k {n}\r\nWAIT 1 20000"), "+OK\r\n:1\r\n");
+        reader.check("GET k", &format!("${}\r\n{n}\r\n", n.to_string().len()));
     }
-    writer.says("WAIT 2 30", ":1\r\n");
+    writer.check("WAIT 2 30", ":1\r\n");
     let value = "v".repeat(VALUE_BYTES_MAX / 256);
     writer.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()));
-    writer.hears("+OK\r\n", "a long value").says("WAIT 1 20000", ":1\r\n");
-    reader.says("STRLEN k", &format!(":{}\r\n", value.len()));
-    reader.says("DEL k\r\nWAIT 1 20000", ":1\r\n:1\r\n");
-    writer.says("EXISTS k", ":0\r\n");
+    writer.expect_reply("+OK\r\n", "a long value").check("WAIT 1 20000", ":1\r\n");
+    reader.check("STRLEN k", &format!(":{}\r\n", value.len()));
+    reader.check("DEL k\r\nWAIT 1 20000", ":1\r\n:1\r\n");
+    writer.check("EXISTS k", ":0\r\n");
 }
 
 /// A write that is too large to replicate is refused by the node that receives it.
@@ -149,15 +157,15 @@ fn writes_are_bounded() {
         "*5\r\n$4\r\nMSET\r\n$1\r\na\r\n$1\r\n1\r\n${}\r\n{long}\r\n$1\r\nv\r\n",
         long.len()
     );
-    let mut client = Client::to(&listener);
-    client.send(set(&long)).hears(&refused, "SET").send(mset).hears(&refused, "MSET");
-    client.says("EXISTS a", ":0\r\n");
-    client.send(set(&long[1..])).hears("+OK\r\n", "the longest key");
+    let mut client = Client::connect(&listener);
+    client.send(set(&long)).expect_reply(&refused, "SET").send(mset).expect_reply(&refused, "MSET");
+    client.check("EXISTS a", ":0\r\n");
+    client.send(set(&long[1..])).expect_reply("+OK\r\n", "the longest key");
     let half = "v".repeat(VALUE_BYTES_MAX / 2 + (3 << 20));
     let pair = |key: &str| format!("$1\r\n{key}\r\n${}\r\n{half}\r\n", half.len());
     client.send(format!("*5\r\n$4\r\nMSET\r\n{}{}", pair("a"), pair("b")));
-    client.hears(&refused, "two values");
-    client.says("EXISTS a b", ":0\r\n");
+    client.expect_reply(&refused, "two values");
+    client.check("EXISTS a b", ":0\r\n");
 }
 
 /// `GET` reads a key atomically: during concurrent sets and deletes, it returns either the string or null.
@@ -172,7 +180,7 @@ fn a_get_never_sees_half_of_a_write() {
             node.enter().delete(&[b"key"]);
         }
     });
-    let mut client = Client::to(&listener);
+    let mut client = Client::connect(&listener);
     while !writer.is_finished() {
         client.send("GET key\r\n".repeat(100));
         let mut lines = 0;
