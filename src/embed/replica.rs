@@ -132,11 +132,11 @@ impl Replica {
         }
         let perform = async {
             if operation.may_grow() {
-                node.home().uncrowded().await;
+                node.home().disk_caught_up().await;
             }
             let outcome =
                 verdict::explain(node.admin(), node.requests().execute(operation.clone()).await);
-            self.writes.lock().note(&outcome);
+            self.writes.lock().record(&outcome);
             let written = outcome.last_write();
             outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)
         };

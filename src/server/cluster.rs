@@ -20,7 +20,7 @@ use serde::Serialize;
 use super::admin::members::MemberState;
 use super::measure;
 use super::node::Node;
-use super::rpc::member::{Command, CommandResult, Done, Outcome, PeerError, Timed};
+use super::rpc::member::{Command, CommandOutput, CommandResult, Outcome, PeerError, Timed};
 use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Operation;
@@ -159,7 +159,7 @@ impl Cluster {
         let Timed { result, served } =
             self.call_timed(peer, None, Command::execute(operation)?).await;
         match result? {
-            Done::Executed(outcome) => Ok((outcome, served)),
+            CommandOutput::Executed(outcome) => Ok((outcome, served)),
             _ => Err(PeerError::Unreachable),
         }
     }

@@ -27,7 +27,7 @@ use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use crate::storage::{Position, Stopped};
 
 /// How often [`Node::meet`] counts the peers.
-const MEET_INTERVAL: Duration = Duration::from_millis(500);
+const PEER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why a write failed. The message says so if the write may have taken effect.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -117,15 +117,16 @@ impl Node {
 
     /// Registers a callback for the shard's deferred replies, until the returned handle is dropped.
     ///
-    /// `take` runs under the shard's lock and must not block. `waker` is woken once per batch of replies.
+    /// `on_reply` runs under the shard's lock and must not block. `waker` is woken once per batch of replies.
     pub fn answers(
         &self,
-        take: impl Fn(Token, Reply) + Send + Sync + 'static,
+        on_reply: impl Fn(Token, Reply) + Send + Sync + 'static,
         waker: Waker,
     ) -> Arc<Answers> {
-        self.host()
-            .pending
-            .taker(Box::new(move |token, outcome| take(token, outcome.into())), waker)
+        self.host().pending.register_handler(
+            Box::new(move |token, outcome| on_reply(token, outcome.into())),
+            waker,
+        )
     }
 
     /// Returns the wall-clock time against which TTLs are checked.
@@ -170,14 +171,14 @@ impl Node {
             if peers >= count || left.is_zero() {
                 return peers;
             }
-            task::sleep(left.min(MEET_INTERVAL)).await;
+            task::sleep(left.min(PEER_POLL_INTERVAL)).await;
         }
     }
 
     /// Waits until this node holds `dot` and all earlier dots of its origin, or until `deadline` (`None`: forever).
     /// Returns whether it holds them.
     pub async fn hold(&self, dot: Dot, deadline: Option<Instant>) -> bool {
-        self.home().hold(dot, deadline).await
+        self.home().await_dot(dot, deadline).await
     }
 
     /// Asks every live peer once whether it holds `dot` and all earlier dots of its origin. Returns an entry for each
@@ -204,44 +205,44 @@ impl Node {
         self.home().is_durable(position)
     }
 
-    /// Calls `tell` after every sync and change of the journal's state, until the result is dropped. It must not block.
+    /// Calls `callback` after every sync and change of the journal's state, until the result is dropped. It must not block.
     pub fn when_journaled(
         &self,
-        tell: impl Fn() + Send + std::marker::Sync + 'static,
+        callback: impl Fn() + Send + std::marker::Sync + 'static,
     ) -> Arc<Journaled> {
-        self.home().when_journaled(tell)
+        self.home().when_journaled(callback)
     }
 
     /// Whether the disk is so far behind that clients should wait.
     pub fn is_crowded(&self) -> bool {
-        self.home().is_crowded()
+        self.home().is_disk_behind()
     }
 
     /// Waits until the disk has caught up.
     pub async fn uncrowded(&self) {
-        self.home().uncrowded().await;
+        self.home().disk_caught_up().await;
     }
 }
 
 impl ShardGuard<'_> {
     /// Sets a string.
     pub fn set(&mut self, key: &[u8], value: &[u8]) -> Reply {
-        self.ask_at_once(Request::Set { key, value })
+        self.execute_now(Request::Set { key, value })
     }
 
     /// Sets strings as one write.
     pub fn set_all(&mut self, pairs: &[(&[u8], &[u8])]) -> Reply {
-        self.ask_at_once(Request::SetAll(pairs))
+        self.execute_now(Request::SetAll(pairs))
     }
 
     /// Deletes keys as one write.
     pub fn delete(&mut self, keys: &[&[u8]]) -> Reply {
-        self.ask_at_once(Request::Delete(keys))
+        self.execute_now(Request::Delete(keys))
     }
 
     /// Executes a client's operation.
     pub fn operate(&mut self, operation: &Operation<'_>, moment: Moment) -> Reply {
-        self.ask_at_once(Request::Operate { operation, moment })
+        self.execute_now(Request::Operate { operation, moment })
     }
 
     /// Pushes elements to an existing list; see [`Request::Push`].
@@ -252,7 +253,7 @@ impl ShardGuard<'_> {
         end: End,
         moment: Moment,
     ) -> Reply {
-        self.ask_at_once(Request::Push { key, elements, end, moment })
+        self.execute_now(Request::Push { key, elements, end, moment })
     }
 
     /// Submits an operation. Returns the reply if it is available at once. Otherwise the reply is delivered later under
@@ -284,13 +285,14 @@ impl ShardGuard<'_> {
     }
 
     /// Executes a client's request synchronously, which only eventual mode allows.
-    fn ask_at_once(&mut self, request: Request<'_>) -> Reply {
-        let looks = matches!(request, Request::Operate { operation, .. } if !operation.is_write());
+    fn execute_now(&mut self, request: Request<'_>) -> Reply {
+        let is_read =
+            matches!(request, Request::Operate { operation, .. } if !operation.is_write());
         let grows = match request {
             Request::Operate { operation, .. } => operation.may_grow(),
             request => !matches!(request, Request::Delete(_)),
         };
-        if !looks && !self.takes_writes() || grows && self.is_short_of_space() {
+        if !is_read && !self.takes_writes() || grows && self.is_short_of_space() {
             return Reply::Unwritable;
         } else if !self.is_direct() {
             return Reply::Refused(Refusal::Later);

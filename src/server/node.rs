@@ -23,7 +23,7 @@ use super::placement::partition::Partition;
 use super::placement::{Router, Unpartitioned};
 use super::redis::Redis;
 use super::replica::convergence::Sampler;
-use super::replica::durable::open::Risen;
+use super::replica::durable::open::RecoveredNode;
 use super::replica::eviction::Evictor;
 use super::replica::list::Replicas;
 use super::replica::{Guarded, Replica, durable};
@@ -106,12 +106,18 @@ impl Node {
                 let recovered = task::spawn_blocking(move || {
                     let random = random()? as u32;
                     let shard_config = |id, part| shard_config(&config, id, part);
-                    let recovered =
-                        durable::rise(&storage, &config.identity, wanted, shard_config, random)?;
+                    let recovered = durable::recover_node(
+                        &storage,
+                        &config.identity,
+                        wanted,
+                        shard_config,
+                        random,
+                    )?;
                     Ok::<_, StartError>((config, recovered))
                 });
                 let (mut config, recovered) = recovered.await?;
-                let Risen { durable, directory, identity, layout, home, others } = recovered;
+                let RecoveredNode { durable, directory, identity, layout, home, others } =
+                    recovered;
                 config.identity = identity;
                 (config, layout, home, others, Some((Arc::new(durable), directory)))
             }
@@ -195,17 +201,17 @@ impl Node {
         stored
             .addresses()
             .for_each(|(member, address)| home.host.net().dial_remembered(member, address));
-        task::spawn(cluster_file::keep_recorded(Arc::downgrade(&parts.cluster_file)));
-        task::spawn(conflicts::keep_saved(Arc::downgrade(&parts.admin.conflict_file)));
-        task::spawn(absence::keep_shared(Arc::downgrade(&parts.admin.replicas)));
-        task::spawn(super::admin::verdict::keep_logged(Arc::downgrade(&parts.admin)));
+        task::spawn(cluster_file::record_periodically(Arc::downgrade(&parts.cluster_file)));
+        task::spawn(conflicts::save_periodically(Arc::downgrade(&parts.admin.conflict_file)));
+        task::spawn(absence::share_totals_periodically(Arc::downgrade(&parts.admin.replicas)));
+        task::spawn(super::admin::verdict::log_changes(Arc::downgrade(&parts.admin)));
         Ok(Self(parts))
     }
 
     /// Notifies the peers, stops the node and unlocks the data directory. Other handles can still read. A node without
     /// a data directory also leaves the cluster, unless it votes.
     pub async fn close(&self) {
-        self.admin().members.leave_for_good();
+        self.admin().members.leave_if_ephemeral();
         if !self.host().close() {
             return;
         }

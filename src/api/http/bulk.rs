@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::response::{Body, json, text, with_content_type};
 use super::shared::{Caller, HttpPermit, Lease};
-use crate::server::admin::backup::NotBegun;
+use crate::server::admin::backup::BeginBackupError;
 use crate::server::admin::orphans::{self, apply::Apply};
 use crate::server::{Node, OrphanStatus, RestoreError, Restored};
 
@@ -84,8 +84,8 @@ pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Respo
         }
         Err(error) => {
             let status = match error {
-                NotBegun::Partial(_) => StatusCode::SERVICE_UNAVAILABLE,
-                NotBegun::Random(_) => StatusCode::INTERNAL_SERVER_ERROR,
+                BeginBackupError::Partial(_) => StatusCode::SERVICE_UNAVAILABLE,
+                BeginBackupError::Random(_) => StatusCode::INTERNAL_SERVER_ERROR,
             };
             text(status, format!("{error}\n"))
         }

@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use self::format::Format;
 use super::response::{Body, respond};
 use crate::protocol::membership::PeerState;
-use crate::server::admin::absence::{self, BacklogStatus, SetAside};
+use crate::server::admin::absence::{self, BacklogStatus, MemberOrphans};
 use crate::server::admin::partitioned::counts::ShardCounts;
 use crate::server::redis::latency::CommandLatency;
 use crate::server::replica::convergence::samples::ConvergenceMetrics;
@@ -30,7 +30,7 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
         status: node.status(),
         packet_loss: super::status::packet_loss(node),
         backlog: absence::backlog(node.replicas()),
-        set_aside: absence::set_aside(node.replicas()),
+        set_aside: absence::orphan_counts(node.replicas()),
         shards: node.admin().procedures.shard_counts(),
         convergence: node.replicas().sampler.metrics(),
         commands: node.redis().latency.clone(),
@@ -48,7 +48,7 @@ struct Scrape {
     status: Status,
     packet_loss: std::collections::BTreeMap<String, f32>,
     backlog: BacklogStatus,
-    set_aside: Vec<SetAside>,
+    set_aside: Vec<MemberOrphans>,
     shards: ShardCounts,
     convergence: ConvergenceMetrics,
     commands: CommandLatency,
@@ -148,7 +148,7 @@ fn shards(counts: ShardCounts, out: &mut MetricWriter<'_>) -> fmt::Result {
 
 fn absent_members(
     backlog: &BacklogStatus,
-    set_aside: &[SetAside],
+    set_aside: &[MemberOrphans],
     out: &mut MetricWriter<'_>,
 ) -> fmt::Result {
     let past = backlog.members.iter().filter(|it| it.past).count();

@@ -6,15 +6,15 @@ use hyper::{Response, StatusCode};
 
 use super::response::{Body, json};
 use crate::net::{RelayedPeer, UnlinkedPeer};
-use crate::server::admin::absence::{self, BacklogStatus, SetAside};
+use crate::server::admin::absence::{self, BacklogStatus, MemberOrphans};
 use crate::server::admin::holding::{self, Holding};
-use crate::server::admin::verdict::{self, VerdictStatus};
+use crate::server::admin::verdict::{self, DiagnosisStatus};
 use crate::server::{Layout, Node, Status, WireStatus};
 
 /// The body of `/status`. The released [`Status`] is exhaustive and cannot gain fields, so newer fields are added here.
 #[derive(serde::Serialize)]
 struct FullStatus {
-    verdict: VerdictStatus,
+    verdict: DiagnosisStatus,
     #[serde(flatten)]
     status: Status,
     wire: WireStatus,
@@ -23,7 +23,7 @@ struct FullStatus {
     /// The share of lost packets by peer id, where it is known.
     packet_loss: BTreeMap<String, f32>,
     backlog: BacklogStatus,
-    set_aside: Vec<SetAside>,
+    set_aside: Vec<MemberOrphans>,
     holding: Vec<Holding>,
     conflict_records: usize,
     /// Set if this node is in a minority that would become a separate cluster by continuing without the others.
@@ -48,7 +48,7 @@ pub(super) fn packet_loss(node: &Node) -> BTreeMap<String, f32> {
 pub(super) fn answer(node: &Node) -> Response<Body> {
     let (status, wire, layout) = (node.status(), node.wire_status(), node.layout());
     let (backlog, set_aside) =
-        (absence::backlog(node.replicas()), absence::set_aside(node.replicas()));
+        (absence::backlog(node.replicas()), absence::orphan_counts(node.replicas()));
     let (unlinked, relayed) = (node.net().unlinked(), node.net().relayed());
     let (holding, verdict) = (holding::of(node.admin()), verdict::of(node.admin()).into());
     let listener = node.redis().redis_listeners().pop();

@@ -278,7 +278,7 @@ impl Connection {
 
     /// Fills in a deferred reply with the shard's outcome.
     pub(super) fn on_outcome(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
-        self.session.writes.note(&outcome);
+        self.session.writes.record(&outcome);
         let bytes = self.outgoing.answer(token, shared.node().redis().explain(outcome));
         self.session.reply_window.record(bytes.len());
         self.session.recorder.answered(shared, &self.handle, token, bytes);
@@ -294,7 +294,7 @@ impl Connection {
         on_deferred: impl FnMut(Token),
     ) -> bool {
         let replies_start = self.outgoing.cursor();
-        let uses = batch.uses();
+        let uses = batch.possible_writes();
         let replies = self.outgoing.replies(outputs);
         let pause = self.session.run(shared, batch, &mut self.requests, replies);
         self.outgoing.add_deferred_barriers(on_deferred);
@@ -304,7 +304,7 @@ impl Connection {
         let is_throttled =
             (has_published || shared.monitors.is_active()) && shared.threads.is_behind();
 
-        self.replies_start = (batch.uses() != uses).then_some(replies_start);
+        self.replies_start = (batch.possible_writes() != uses).then_some(replies_start);
         let has_more = pause == Pause::Full && self.session.blocking.is_none();
         let is_held = self.session.precedence.end_tick(has_more);
         self.state = match pause {

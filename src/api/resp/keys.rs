@@ -7,13 +7,13 @@ use crate::protocol::model::database::Database;
 use crate::protocol::operation::{ANSWER_BYTES_MAX, Refused, SCANNED_MAX};
 use crate::protocol::store::Text;
 use crate::server::requests::batch::{Batch, Busy};
-use crate::server::requests::locks::Own;
+use crate::server::requests::locks::BatchReplica;
 
 /// `GET key`.
 #[inline]
 pub(super) fn get<'a>(
     batch: &mut Batch<'a>,
-    replica: Own<'a>,
+    replica: BatchReplica<'a>,
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) -> Result<(), Busy> {
@@ -37,7 +37,7 @@ pub(super) fn get<'a>(
 /// `MGET key [key ...]`. A key of another type reads as null.
 pub(super) fn mget<'a>(
     batch: &mut Batch<'a>,
-    replica: Own<'a>,
+    replica: BatchReplica<'a>,
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) -> Result<(), Busy> {

@@ -128,7 +128,7 @@ impl RespListener {
                 answers: node
                     .host()
                     .pending
-                    .taker(Box::new(on_outcome), Arc::clone(&shared_loop).into()),
+                    .register_handler(Box::new(on_outcome), Arc::clone(&shared_loop).into()),
                 threads: Arc::clone(&threads),
                 node: node.clone(),
                 settings: settings.clone(),

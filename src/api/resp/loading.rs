@@ -49,7 +49,7 @@ impl LoadingGate {
         command: &Command,
         argument_count: usize,
     ) -> Gate {
-        if may_grow(command) && batch.is_crowded() {
+        if may_grow(command) && batch.is_disk_behind() {
             self.last = Gate::Hold;
             return Gate::Hold;
         }

@@ -138,7 +138,7 @@ impl Session {
                 let Some(outcome) = batch.set(local, arguments.at(1), arguments.at(2))? else {
                     return Ok(false);
                 };
-                self.writes.note(&outcome);
+                self.writes.record(&outcome);
                 outcome.write(replies);
             }
             Path::Execute | Path::Queue | Path::Route => return Ok(false),
@@ -165,7 +165,7 @@ impl Session {
         }
         match batch.submit(client, task, || shared.answers().token())? {
             Submitted::Done(mut outcome) => {
-                self.writes.note(&outcome);
+                self.writes.record(&outcome);
                 if outcome.effects.is_some() {
                     self.published.extend(published_by(&mut outcome));
                 }

@@ -301,7 +301,7 @@ impl Session {
 
     /// Answers the blocking command.
     pub(super) fn on_unblocked(&mut self, outcome: &Outcome, replies: &mut Replies) {
-        self.writes.note(outcome);
+        self.writes.record(outcome);
         if self.reply_mode == ReplyMode::On {
             outcome.write(replies);
         }

@@ -338,7 +338,7 @@ impl Session {
                 Ok(true)
             }
             Submitted::Done(outcome) => {
-                self.writes.note(&outcome);
+                self.writes.record(&outcome);
                 let outcome = verdict::explain(shared.node().admin(), outcome);
                 self.published.extend(keyless.write(outcome, replies));
                 Ok(false)

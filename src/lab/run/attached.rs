@@ -24,9 +24,10 @@ use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Profile;
 use crate::protocol::transfer::VALUE_BYTES_MIN;
-use crate::server::rpc::member::{self, Done, Snapshot};
+use crate::server::rpc::member::{self, CommandOutput, Snapshot};
 use crate::server::rpc::probe::{
-    Command, Description, LEASE, OPERATIONS_MAX, Structure, Terms, VALUES_BYTES_MAX, Variation,
+    Command, Description, LEASE, OPERATIONS_MAX, SessionTerms, Structure, VALUES_BYTES_MAX,
+    Variation,
 };
 use crate::server::rpc::{Request, Response, Responses};
 use disks::Disks;
@@ -53,7 +54,9 @@ pub(crate) trait Relay {
         let requests = nodes.iter().map(|it| (*it, Request::Cluster(member::Command::Snapshot)));
         let responses = self.call_all(requests.collect()).await?.each.into_iter();
         Ok(Vec::from_iter(responses.map(|response| match response?.0 {
-            Response::Cluster(Ok(Done::Snapshot(it) | Done::MeasuredSnapshot(it, _))) => Some(*it),
+            Response::Cluster(Ok(
+                CommandOutput::Snapshot(it) | CommandOutput::MeasuredSnapshot(it, _),
+            )) => Some(*it),
             _ => None,
         })))
     }
@@ -269,7 +272,7 @@ impl Attached<'_> {
         let restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
         let keys = self.config.keys + READ_KEYS;
         let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
-        let terms = Terms { coordinator: self.coordinator, keys, restore, absent };
+        let terms = SessionTerms { coordinator: self.coordinator, keys, restore, absent };
         // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
         // decode.
         let open = match session.reports_dots() {

@@ -37,7 +37,7 @@ pub(crate) struct Absent {
 
 /// A member's number of orphans, as it last reported. The member need not be up.
 #[derive(Debug, Serialize)]
-pub(crate) struct SetAside {
+pub(crate) struct MemberOrphans {
     pub(crate) node: String,
     pub(crate) name: String,
     pub(crate) count: usize,
@@ -64,16 +64,17 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     BacklogStatus { members: retired.into_values().collect(), ..status }
 }
 
-pub(crate) fn set_aside(replicas: &Replicas) -> Vec<SetAside> {
+pub(crate) fn orphan_counts(replicas: &Replicas) -> Vec<MemberOrphans> {
     let (host, own) = (&replicas.home.host, own_orphans(replicas));
     let guard = replicas.home.lock();
     let others = guard.shard().orphans_by_member().filter(|(node, _)| *node != host.id);
-    let others = others.map(|(node, count)| SetAside {
+    let others = others.map(|(node, count)| MemberOrphans {
         node: node.to_string(),
         name: name_in(guard.shard(), node).unwrap_or_default().to_owned(),
         count,
     });
-    let own = SetAside { node: host.id.to_string(), name: host.config.name.clone(), count: own };
+    let own =
+        MemberOrphans { node: host.id.to_string(), name: host.config.name.clone(), count: own };
     [own].into_iter().chain(others).filter(|it| it.count > 0).collect()
 }
 
@@ -83,14 +84,14 @@ fn own_orphans(replicas: &Replicas) -> usize {
 
 /// Periodically passes each replica the other replicas' backlog size, and publishes this node's orphan count in the
 /// roster. Runs until the node closes.
-pub(crate) async fn keep_shared(replicas: Weak<Replicas>) {
+pub(crate) async fn share_totals_periodically(replicas: Weak<Replicas>) {
     let running = || replicas.upgrade().filter(|it| !it.home.host.is_closed());
-    while running().map(|replicas| share(&replicas)).is_some() {
+    while running().map(|replicas| share_totals(&replicas)).is_some() {
         tick(SHARE_INTERVAL).await;
     }
 }
 
-fn share(replicas: &Replicas) {
+fn share_totals(replicas: &Replicas) {
     let all = replicas.all();
     let bytes: Vec<_> = all.iter().map(|it| backlog_bytes(it.lock().shard())).collect();
     let total: usize = bytes.iter().sum();

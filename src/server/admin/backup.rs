@@ -43,7 +43,7 @@ use crate::system;
 const SLICE_BYTES: usize = 256 * 1024;
 
 /// How many bytes are read from a file at a time.
-const PORTION_BYTES: usize = 256 * 1024;
+const READ_BYTES: usize = 256 * 1024;
 
 /// The suffix of a data directory's name while it is being restored.
 const UNFINISHED_SUFFIX: &str = "restoring";
@@ -103,17 +103,17 @@ pub(crate) fn warning(description: &[u8]) -> Option<String> {
 #[derive(Debug)]
 pub struct Backup {
     admin: Arc<Admin>,
-    _node: Owner,
+    _node: NodeKeepAlive,
     writer: Option<BackupWriter>,
     next: Next,
     /// The shards to read, if the cluster is partitioned.
     collector: Option<Collector>,
     /// The node's number of resyncs when the backup began.
-    rebuilds: u64,
+    resyncs: u64,
 }
 
 /// Keeps a node running while its backup or restore lasts.
-type Owner = Arc<dyn Any + Send + std::marker::Sync>;
+type NodeKeepAlive = Arc<dyn Any + Send + std::marker::Sync>;
 
 /// The part of the backup to produce next.
 #[derive(Debug)]
@@ -172,14 +172,14 @@ pub enum RestoreError {
 #[derive(Debug)]
 pub struct Restore {
     admin: Arc<Admin>,
-    _node: Owner,
-    reader: Checked,
+    _node: NodeKeepAlive,
+    reader: BackupDecoder,
     counts: Restored,
 }
 
 /// Decodes a backup and its records.
 #[derive(Debug, Default)]
-struct Checked {
+struct BackupDecoder {
     reader: BackupReader,
     about: Option<About>,
     provenance: Provenance,
@@ -200,7 +200,7 @@ impl Provenance {
     }
 }
 
-impl Checked {
+impl BackupDecoder {
     fn push(&mut self, bytes: &[u8]) {
         self.reader.push(bytes);
     }
@@ -258,18 +258,18 @@ pub enum BackupRefused {
 
 /// A [`BackupRefused`] with its details.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotBegun {
+pub(crate) enum BeginBackupError {
     #[error(transparent)]
     Partial(#[from] fitness::Partial),
     #[error(transparent)]
     Random(IdentityError),
 }
 
-impl From<NotBegun> for BackupRefused {
-    fn from(error: NotBegun) -> Self {
+impl From<BeginBackupError> for BackupRefused {
+    fn from(error: BeginBackupError) -> Self {
         match error {
-            NotBegun::Partial(_) => Self::Filling,
-            NotBegun::Random(error) => Self::Random(error),
+            BeginBackupError::Partial(_) => Self::Filling,
+            BeginBackupError::Random(error) => Self::Random(error),
         }
     }
 }
@@ -291,10 +291,14 @@ fn reachable(admin: &Admin, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> 
 
 impl Backup {
     /// Begins a backup of all shards; with `is_local`, of this node's replicas only.
-    pub(crate) fn begin(admin: &Arc<Admin>, is_local: bool, node: Owner) -> Result<Self, NotBegun> {
+    pub(crate) fn begin(
+        admin: &Arc<Admin>,
+        is_local: bool,
+        node: NodeKeepAlive,
+    ) -> Result<Self, BeginBackupError> {
         let (layout, config) = (admin.host.layout, &admin.host.config);
         let collector = layout.map(|_| Collector::new(Arc::clone(admin), is_local));
-        let warning = fitness::judge(admin, collector.is_none(), is_local)?;
+        let warning = fitness::check(admin, collector.is_none(), is_local)?;
         warning.iter().for_each(|warning| log::warn!("{warning}"));
         let source = match collector {
             Some(_) => BackupSource::default(),
@@ -312,7 +316,7 @@ impl Backup {
         let about = Description { about: &about, source, layout, shards, warning };
         let about = serde_json::to_vec(&about).expect("strings and numbers have a JSON");
         let mut id = [0; 16];
-        getrandom::fill(&mut id).map_err(|error| NotBegun::Random(error.into()))?;
+        getrandom::fill(&mut id).map_err(|error| BeginBackupError::Random(error.into()))?;
         let (writer, beginning) = BackupWriter::begin(id, &about);
         let next = Next::Beginning(beginning);
         Ok(Self {
@@ -321,7 +325,7 @@ impl Backup {
             writer: Some(writer),
             next,
             collector,
-            rebuilds: 0,
+            resyncs: 0,
         })
     }
 
@@ -363,13 +367,13 @@ impl Backup {
     fn head(&mut self) -> Slice {
         let (guard, mut append) = (self.admin.replicas.home.lock(), Append::default());
         guard.shard().export_head(&mut append);
-        self.rebuilds = guard.shard().counters().rebuilds;
+        self.resyncs = guard.shard().counters().rebuilds;
         Slice { records: append.records.into(), cells: 0, next: Some(Cursor::default()) }
     }
 
     fn cells(&self, from: &Cursor) -> Result<Slice, BackupAborted> {
         let guard = self.admin.replicas.home.lock();
-        if guard.shard().counters().rebuilds != self.rebuilds {
+        if guard.shard().counters().rebuilds != self.resyncs {
             // The version vector at the start of the backup no longer matches this node's data.
             return Err(BackupAborted("this node started a resync".to_owned()));
         }
@@ -380,7 +384,7 @@ impl Backup {
 }
 
 impl Restore {
-    pub(crate) fn begin(admin: &Arc<Admin>, node: Owner) -> Self {
+    pub(crate) fn begin(admin: &Arc<Admin>, node: NodeKeepAlive) -> Self {
         let (reader, counts) = Default::default();
         Self { admin: Arc::clone(admin), _node: node, reader, counts }
     }
@@ -474,17 +478,17 @@ pub enum MakeError {
 /// # Errors
 /// If the backup cannot be read, or is damaged or incomplete.
 pub fn check(source: impl Read, progress: impl FnMut(u64)) -> Result<Made, MakeError> {
-    read(source, progress, |_, _, _| Ok(())).map(|(made, _)| made)
+    read(source, progress, |_, _, _| Ok(())).map(|(summary, _)| summary)
 }
 
-/// Passes the cells of each piece of a backup to `take`; no key spans two pieces. Returns the backup's [`warning`].
+/// Passes the cells of each piece of a backup to `on_piece`; no key spans two pieces. Returns the backup's [`warning`].
 #[cfg(feature = "cli")]
 pub(crate) fn each_piece<E: From<MakeError>>(
     source: impl Read,
     progress: impl FnMut(u64),
-    mut take: impl FnMut(&[BackedUp]) -> Result<(), E>,
+    mut on_piece: impl FnMut(&[BackedUp]) -> Result<(), E>,
 ) -> Result<Option<String>, E> {
-    read(source, progress, |_, _, cells| take(cells)).map(|(_, provenance)| provenance.warning)
+    read(source, progress, |_, _, cells| on_piece(cells)).map(|(_, provenance)| provenance.warning)
 }
 
 /// Creates a data directory from a backup, with a new node identity. Blocks.
@@ -513,7 +517,7 @@ pub fn make_directory(
     if unfinished.exists() {
         return Err(MakeError::Unfinished { path: unfinished });
     }
-    let made = fill_directory(&unfinished, source, progress).and_then(|made| {
+    let summary = write_directory(&unfinished, source, progress).and_then(|summary| {
         let rename = |source| MakeError::Rename { path: path.to_owned(), source };
         clutter.iter().try_for_each(fs::remove_file).map_err(rename)?;
         // Windows does not rename onto an empty directory.
@@ -521,16 +525,16 @@ pub fn make_directory(
         system::rename(&unfinished, path)
             .and_then(|()| system::sync_parent(path))
             .map_err(rename)?;
-        Ok(made)
+        Ok(summary)
     });
-    if made.is_err() {
+    if summary.is_err() {
         // Ignore errors: the directory may not have been created.
         let _ = fs::remove_dir_all(&unfinished);
     }
-    made
+    summary
 }
 
-fn fill_directory(
+fn write_directory(
     path: &Path,
     source: impl Read,
     progress: impl FnMut(u64),
@@ -541,7 +545,7 @@ fn fill_directory(
     let (journal, _) = Journal::open(&directory, options, &mut |_| Ok(()), &mut |_| {})?;
     let mut writer = journal.begin_snapshot()?;
     let mut extent = Extent::default();
-    let (made, provenance) = read(source, progress, |provenance, records, cells| {
+    let (summary, provenance) = read(source, progress, |provenance, records, cells| {
         provenance.check_unpartitioned()?;
         extent.add(records, cells);
         writer.write(records).map_err(MakeError::from)
@@ -553,31 +557,31 @@ fn fill_directory(
     writer.write(&append.records)?;
     writer.finish()?;
     journal.close();
-    Ok(made)
+    Ok(summary)
 }
 
 fn read<E: From<MakeError>>(
     mut source: impl Read,
     mut progress: impl FnMut(u64),
-    mut take: impl FnMut(&Provenance, &[u8], &[BackedUp]) -> Result<(), E>,
+    mut on_piece: impl FnMut(&Provenance, &[u8], &[BackedUp]) -> Result<(), E>,
 ) -> Result<(Made, Provenance), E> {
-    let mut reader = Checked::default();
-    let mut portion = vec![0; PORTION_BYTES];
+    let mut reader = BackupDecoder::default();
+    let mut buffer = vec![0; READ_BYTES];
     let (mut live, mut deleted, mut bytes) = (0, 0, 0);
     loop {
-        let count = match source.read(&mut portion) {
+        let count = match source.read(&mut buffer) {
             Ok(0) => break,
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(MakeError::Read(error).into()),
         };
         bytes += count as u64;
-        reader.push(portion.get(..count).unwrap_or_default());
+        reader.push(buffer.get(..count).unwrap_or_default());
         while let Some((records, cells)) = reader.next_part().map_err(MakeError::from)? {
             for cell in cells.iter().filter(|it| !it.0.cell.key.is_internal()) {
                 *(if cell.is_deletion() { &mut deleted } else { &mut live }) += 1;
             }
-            take(&reader.provenance, &records, &cells)?;
+            on_piece(&reader.provenance, &records, &cells)?;
         }
         progress(bytes);
     }

@@ -65,7 +65,7 @@ struct Open {
     directory: Directory,
     latest: ClusterRecord,
     /// Whether the last write failed.
-    is_behind: bool,
+    write_failed: bool,
 }
 
 impl ClusterFile {
@@ -75,7 +75,7 @@ impl ClusterFile {
         directory: Option<Directory>,
         latest: ClusterRecord,
     ) -> Self {
-        let open = directory.map(|directory| Open { directory, latest, is_behind: false });
+        let open = directory.map(|directory| Open { directory, latest, write_failed: false });
         Self { home, open: Mutex::new(open) }
     }
 
@@ -114,30 +114,30 @@ impl ClusterFile {
     /// previous ones.
     fn changed(
         &self,
-        Open { latest, is_behind, .. }: &Open,
+        Open { latest, write_failed, .. }: &Open,
         membership: Membership,
         active: &BTreeMap<NodeId, Vec<SocketAddr>>,
     ) -> Option<ClusterRecord> {
-        let addresses = active.iter().filter_map(|(&id, now)| match now.is_empty() {
+        let addresses = active.iter().filter_map(|(&id, current)| match current.is_empty() {
             true => Some((id, latest.addresses.get(&id)?.clone())),
-            false => Some((id, now.iter().map(ToString::to_string).collect())),
+            false => Some((id, current.iter().map(ToString::to_string).collect())),
         });
         let had_secret = latest.had_secret() || self.home.host.config.secret.is_some();
         let record = ClusterRecord { membership, addresses: addresses.collect(), had_secret };
-        (record != *latest || *is_behind).then_some(record)
+        (record != *latest || *write_failed).then_some(record)
     }
 
     /// Writes the file if it has changed. Blocks.
     fn update(&self, membership: Membership, active: &BTreeMap<NodeId, Vec<SocketAddr>>) {
         let Some(open) = &mut *self.open.lock() else { return };
         let Some(record) = self.changed(open, membership, active) else { return };
-        let Open { directory, latest, is_behind } = open;
+        let Open { directory, latest, write_failed } = open;
         let bytes = rmp_serde::to_vec_named(&record).expect("ids and text can be encoded");
         let written = directory.write_blob(BLOB, &bytes);
-        if let (Err(error), false) = (&written, *is_behind) {
+        if let (Err(error), false) = (&written, *write_failed) {
             log::warn!("cannot save the members' addresses: {error}; retrying");
         }
-        (*latest, *is_behind) = (record, written.is_err());
+        (*latest, *write_failed) = (record, written.is_err());
     }
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn other_members(home: &Shard) -> BTreeSet<NodeId> {
 }
 
 /// Updates the network layer and the file until the node closes.
-pub(crate) async fn keep_recorded(file: Weak<ClusterFile>) {
+pub(crate) async fn record_periodically(file: Weak<ClusterFile>) {
     let running = || file.upgrade().filter(|file| !file.home.host.is_closed());
     while let Some(recorded) = running().map(|file| file.record()) {
         recorded.await;

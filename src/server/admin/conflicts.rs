@@ -79,7 +79,7 @@ impl ConflictFile {
 
     /// Saves the records and releases the directory. Blocks.
     pub(crate) fn close(&self) {
-        settle(&self.replicas, Duration::ZERO);
+        confirm_pending(&self.replicas, Duration::ZERO);
         self.save_or_warn();
         self.directory.lock().take();
     }
@@ -119,7 +119,7 @@ impl ConflictFile {
 
     /// Drops the records of one key or of all, also from the file.
     pub(crate) async fn clear(self: &Arc<Self>, key: Option<&Key>) -> Result<(), String> {
-        settle(&self.replicas, Duration::ZERO);
+        confirm_pending(&self.replicas, Duration::ZERO);
         {
             let conflicts = &mut *self.host().conflicts.lock();
             let dropped = conflicts.records.dropped;
@@ -159,22 +159,23 @@ fn name_writers(replicas: &Replicas) {
     };
     let names = BTreeMap::from_iter(unnamed.into_iter().filter_map(name));
     let conflicts = &mut *conflicts.lock();
-    let noted = conflicts.take_writers();
+    let cached_names = conflicts.take_writers();
     for (_, stamp, writer) in conflicts.records.unnamed() {
-        *writer = names.get(&stamp.origin).cloned().or_else(|| noted.get(&stamp.origin)?.clone());
+        *writer =
+            names.get(&stamp.origin).cloned().or_else(|| cached_names.get(&stamp.origin)?.clone());
     }
 }
 
 /// Turns pending losses (values that were deleted or hidden) into records once they are `age` old, unless the value is
 /// visible again.
-fn settle(replicas: &Replicas, age: Duration) {
+fn confirm_pending(replicas: &Replicas, age: Duration) {
     let (host, now) = (&replicas.home.host, wall().0);
     let until =
         WallTime(if age.is_zero() { u64::MAX } else { now.saturating_sub(age.as_millis() as u64) });
-    let is_back =
+    let is_visible_again =
         |it: &Record| replicas.of_key(&it.key).is_some_and(|at| at.reader.shows_loser(it));
     let limit = host.memory.limit();
-    host.conflicts.lock().settle(until, limit, is_back);
+    host.conflicts.lock().confirm_pending(until, limit, is_visible_again);
 }
 
 /// Removes the expired values. A key can get its TTL after the conflict.
@@ -187,7 +188,7 @@ fn expire(replicas: &Replicas) {
 
 /// Returns a page of this node's records, newest first.
 pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
-    settle(replicas, Duration::ZERO);
+    confirm_pending(replicas, Duration::ZERO);
     name_writers(replicas);
     expire(replicas);
     let (now, conflicts) = (wall(), replicas.home.host.conflicts.lock());
@@ -209,13 +210,13 @@ pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
 }
 
 /// Expires, reports and saves the records until the node closes.
-pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
+pub(crate) async fn save_periodically(file: Weak<ConflictFile>) {
     let (mut reports_at, mut pause) = (Instant::now(), INTERVAL);
     loop {
         tick(INTERVAL).await;
         let Some(file) = file.upgrade().filter(|it| !it.host().is_closed()) else { return };
         let now = Instant::now();
-        settle(&file.replicas, INTERVAL);
+        confirm_pending(&file.replicas, INTERVAL);
         expire(&file.replicas);
         let (is_changed, lost) = {
             let conflicts = &mut *file.host().conflicts.lock();

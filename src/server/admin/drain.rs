@@ -38,11 +38,11 @@ pub(super) enum Handover {
 /// without it.
 pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
     let home = &members.home;
-    let handover = copy_out(home, deadline).await;
+    let handover = await_copy(home, deadline).await;
     if handover == Handover::Confirmed
         && home.durable.is_none()
         && is_needed_for_quorum(home)
-        && let Err(error) = members.leave(patience(deadline)).await
+        && let Err(error) = members.leave(leave_timeout(deadline)).await
     {
         log::warn!("stopping without passing the vote on: {error}");
     }
@@ -51,7 +51,7 @@ pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
     while home.lock().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
         task::sleep(CONFIRM_TIME / 10).await;
     }
-    rest(home).await;
+    announce_stop(home).await;
     handover
 }
 
@@ -91,20 +91,20 @@ pub(super) fn report(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
 }
 
 /// Returns how long a stopping node may take to leave the roster.
-pub(super) fn patience(deadline: Instant) -> Duration {
+pub(super) fn leave_timeout(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).min(IDLE_TIME)
 }
 
 /// Announces a graceful stop to this replica's peers, if they confirm all its writes.
-pub(super) async fn rest(replica: &Replica) {
+pub(super) async fn announce_stop(replica: &Replica) {
     // The first pass waits for a copy of the data, and the second for a copy of the announcement.
-    for is_told in [false, true] {
+    for is_announced in [false, true] {
         let (vector, has_peer) = {
             let guard = replica.lock();
             (guard.shard().vector().clone(), guard.shard().peers().next().is_some())
         };
         let deadline = Instant::now() + 2 * CONFIRM_TIME;
-        if !has_peer || !replica.is_copied(&vector, || deadline).await || is_told {
+        if !has_peer || !replica.is_copied(&vector, || deadline).await || is_announced {
             return;
         }
         replica.lock().change(|shard, now, output| shard.rest(now, output));
@@ -112,7 +112,7 @@ pub(super) async fn rest(replica: &Replica) {
 }
 
 /// Waits until a peer holds all of this replica's writes, for as long as data is moving.
-pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> Handover {
+pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover {
     let (vector, has_open_link) = {
         let guard = replica.lock();
         (guard.shard().vector().clone(), guard.shard().startup_view().has_open_link)
@@ -136,8 +136,8 @@ pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> Handover {
             break;
         }
         let round_trip = replica.host.net().peers().iter().map(|it| it.round_trip).max();
-        let patience = CONFIRM_TIME + 2 * round_trip.unwrap_or_default();
-        if replica.is_copied(&vector, || deadline.min(Instant::now() + patience)).await {
+        let confirm_timeout = CONFIRM_TIME + 2 * round_trip.unwrap_or_default();
+        if replica.is_copied(&vector, || deadline.min(Instant::now() + confirm_timeout)).await {
             return Handover::Confirmed;
         }
         if !std::mem::replace(&mut has_waited, true) {

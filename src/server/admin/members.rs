@@ -15,7 +15,7 @@ use crate::server::replica::Replica;
 const CANDIDATES_MAX: usize = 10;
 
 /// How often a leaving node checks whether it is still a voter.
-const VOTE_LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const VOTE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A member's state, as this node sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -158,9 +158,9 @@ pub(crate) struct Members {
 }
 
 /// Cancels a leave when dropped, unless it was disarmed by setting it to `None`.
-struct Stays<'a>(Option<&'a Replica>);
+struct CancelLeaveGuard<'a>(Option<&'a Replica>);
 
-impl Drop for Stays<'_> {
+impl Drop for CancelLeaveGuard<'_> {
     fn drop(&mut self) {
         if let Some(home) = self.0 {
             home.lock().request(Request::Stay);
@@ -261,9 +261,9 @@ impl Members {
             return Err(LeaveError::Leaving);
         }
         // If the caller is cancelled, the node stays.
-        let mut stays = Stays(Some(&self.home));
+        let mut cancel_guard = CancelLeaveGuard(Some(&self.home));
         self.hand_over(within).await?;
-        stays.0 = None;
+        cancel_guard.0 = None;
         stopping.finish_leave();
         Ok(())
     }
@@ -279,7 +279,7 @@ impl Members {
     /// Removes this node from the roster if it is an in-memory non-voter, because it would return under a new id.
     ///
     /// This relies on an eager push, which is flushed when the node closes. Nothing waits for a confirmation.
-    pub(crate) fn leave_for_good(&self) {
+    pub(crate) fn leave_if_ephemeral(&self) {
         if self.home.durable.is_none() && self.home.takes_writes() {
             let mut guard = self.home.lock();
             if !guard.shard().has_vote() && guard.shard().peers().next().is_some() {
@@ -298,8 +298,8 @@ impl Members {
             return Err(LeaveError::Needed { missed });
         }
         // Wait twice for a copy: of this node's writes before it leaves the roster, and then of the roster entry.
-        for says_so in [false, true] {
-            if says_so {
+        for announces_leave in [false, true] {
+            if announces_leave {
                 self.home.lock().request(Request::Leave);
             }
             // This includes earlier incarnations, and writes of others that only this node holds.
@@ -313,7 +313,7 @@ impl Members {
             if Instant::now() >= deadline {
                 return Err(LeaveError::StillVotes { within });
             }
-            Timer::after(VOTE_LOOK_INTERVAL).await;
+            Timer::after(VOTE_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -362,7 +362,7 @@ mod tests {
 
     /// A member is found by its name, or by a unique prefix of its id.
     #[test]
-    fn members_are_found_by_name_or_beginning() {
+    fn members_are_found_by_name_or_id_prefix() {
         let members = vec![member(0xab << 120, "ada"), member(0xac << 120, "eve")];
         let found = |wanted: &str| find(members.clone(), wanted).map(|member| member.name);
         assert_eq!(found("ab").as_deref(), Ok("ada"));

@@ -55,7 +55,7 @@ pub(crate) struct Admin {
 }
 
 /// The future of a procedure.
-type Running<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+type ProcedureFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The steps that differ between the layouts.
 pub(crate) trait Procedures: Send + Sync {
@@ -72,20 +72,22 @@ pub(crate) trait Procedures: Send + Sync {
     fn shard_counts(&self) -> ShardCounts;
 
     /// Runs the layout's part of the readiness check. If the result is undecided, the replicas decide.
-    fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness>;
+    fn startup<'a>(&'a self, admin: &'a Admin) -> ProcedureFuture<'a, Readiness>;
 
     /// Waits until the live replicas of every shard hold the same data, or until `deadline`.
-    fn agreement(&self, deadline: Instant) -> Running<'_, Agreement>;
+    fn agreement(&self, deadline: Instant) -> ProcedureFuture<'_, Agreement>;
 
-    fn switch<'a>(&'a self, order: &'a SwitchOrder) -> Running<'a, SwitchReport>;
+    fn switch<'a>(&'a self, order: &'a SwitchOrder) -> ProcedureFuture<'a, SwitchReport>;
 
-    fn leave(&self, within: Duration) -> Running<'_, Result<(), LeaveError>>;
+    fn leave(&self, timeout: Duration) -> ProcedureFuture<'_, Result<(), LeaveError>>;
 
     /// Replicates the writes that only this node has, before it stops.
-    fn drain(&self, deadline: Instant) -> Running<'_, ()>;
+    fn drain(&self, deadline: Instant) -> ProcedureFuture<'_, ()>;
 
-    fn recover(&self, options: RecoverOptions)
-    -> Running<'_, Result<RecoveryReport, RecoverError>>;
+    fn recover(
+        &self,
+        options: RecoverOptions,
+    ) -> ProcedureFuture<'_, Result<RecoveryReport, RecoverError>>;
 
     /// Writes cells of a backup, and adds their results to `counts`.
     fn restore<'a>(
@@ -93,7 +95,7 @@ pub(crate) trait Procedures: Send + Sync {
         admin: &'a Arc<Admin>,
         cells: Vec<BackedUp>,
         counts: &'a mut Restored,
-    ) -> Running<'a, Result<(), RestoreError>>;
+    ) -> ProcedureFuture<'a, Result<(), RestoreError>>;
 
     /// Returns this node's view of the shard placement, in a partitioned cluster.
     fn overview(&self) -> Option<Overview> {

@@ -200,7 +200,7 @@ pub(crate) async fn switch(
     let mut report = admin.procedures.switch(&order).await;
     match (report.outcome, options.voters) {
         ("done" | "already", Some(voters)) => {
-            let odd = match voters.is_multiple_of(2) {
+            let rounding_note = match voters.is_multiple_of(2) {
                 true => format!(
                     " ({} will vote: an even number adds no fault tolerance)",
                     voters.saturating_sub(1)
@@ -208,7 +208,7 @@ pub(crate) async fn switch(
                 false => String::new(),
             };
             report.text += &format!(
-                ". Voters wanted: {voters}{odd}; `quorumor mode` shows the current voters"
+                ". Voters wanted: {voters}{rounding_note}; `quorumor mode` shows the current voters"
             );
         }
         ("possible", Some(voters)) if voters != report.voters.len() => {
@@ -238,11 +238,11 @@ pub(crate) fn absent_members(
     report: &SwitchReport,
 ) -> Vec<AbsentMember> {
     let all = members.list();
-    let is_missed = |member: &&MemberStatus| {
+    let is_blocking = |member: &&MemberStatus| {
         member.state == MemberState::Down
             && member.node.parse().is_ok_and(|id| report.nodes.contains(&named(&member.name, id)))
     };
-    let mut absent: Vec<_> = all.iter().filter(is_missed).cloned().collect();
+    let mut absent: Vec<_> = all.iter().filter(is_blocking).cloned().collect();
     if report.outcome != "unreachable" || absent.len() < report.nodes.len() {
         return Vec::new();
     }
@@ -288,7 +288,7 @@ impl SwitchReport {
             Switched::NoMember { node } => vec![node.to_string()],
             _ => Vec::new(),
         };
-        let who = nodes.join(", ");
+        let node_names = nodes.join(", ");
         let mut report = Self {
             outcome: "unknown",
             to: to.to_string(),
@@ -308,11 +308,11 @@ impl SwitchReport {
             }
             Switched::Possible { voters, .. } => {
                 report.voters = named(&voters);
-                let vote = report.voters.join(", ");
+                let voter_names = report.voters.join(", ");
                 (
                     "possible",
                     format!(
-                        "the switch is possible with {who}; voters: {vote}. Nothing was changed"
+                        "the switch is possible with {node_names}; voters: {voter_names}. Nothing was changed"
                     ),
                 )
             }
@@ -324,7 +324,7 @@ impl SwitchReport {
                         .to_owned(),
                 };
                 let text = format!(
-                    "cannot reach {who}; nothing was changed. Start them, or leave them out with \
+                    "cannot reach {node_names}; nothing was changed. Start them, or leave them out with \
                      --without NODE{effect}"
                 );
                 ("unreachable", text)
@@ -332,7 +332,7 @@ impl SwitchReport {
             Switched::CannotLeaveOut { .. } => (
                 "cannot-leave-out",
                 format!(
-                    "{who} cannot be left out: it is up, or the node that you ask; nothing \
+                    "{node_names} cannot be left out: it is up, or the node that you ask; nothing \
                      was changed. Stop it first; if it has just stopped, try again in a few \
                      seconds"
                 ),
@@ -346,11 +346,11 @@ impl SwitchReport {
                 ("underway", text.to_owned())
             }
             Switched::LeavesOut { nodes } => {
-                let who = if nodes.is_empty() { "nobody" } else { &who };
+                let node_names = if nodes.is_empty() { "nobody" } else { &node_names };
                 (
                     "underway",
                     format!(
-                        "another switch is under way, which leaves out {who}; nothing was changed, try \
+                        "another switch is under way, which leaves out {node_names}; nothing was changed, try \
                          again when it is done"
                     ),
                 )
@@ -363,11 +363,11 @@ impl SwitchReport {
             }
             Switched::Aborted { epoch, nodes } => {
                 report.epoch = Some(epoch.0);
-                let who = if nodes.is_empty() { "a member" } else { &who };
+                let node_names = if nodes.is_empty() { "a member" } else { &node_names };
                 (
                     "aborted",
                     format!(
-                        "the switch was aborted because {who} went down, joined meanwhile or took \
+                        "the switch was aborted because {node_names} went down, joined meanwhile or took \
                          too long; nothing is lost, eventual mode continues as epoch {}. \
                          `quorumor status` shows who is down or behind",
                         epoch.0

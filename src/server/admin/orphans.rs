@@ -53,10 +53,10 @@ impl Exact {
     /// Chooses the encoding. Text with control characters uses base64, because JSON would take six bytes for each of
     /// them.
     pub(crate) fn of(bytes: Vec<u8>) -> Self {
-        let is_odd = |byte: &u8| byte.is_ascii_control() && !b"\t\r\n".contains(byte);
+        let is_control = |byte: &u8| byte.is_ascii_control() && !b"\t\r\n".contains(byte);
         let encoded = |bytes: &[u8]| Self::Bytes { base64: BASE64.encode(bytes) };
         match String::from_utf8(bytes) {
-            Ok(text) if text.as_bytes().iter().any(is_odd) => encoded(text.as_bytes()),
+            Ok(text) if text.as_bytes().iter().any(is_control) => encoded(text.as_bytes()),
             Ok(text) => Self::Text(text),
             Err(error) => encoded(error.as_bytes()),
         }
@@ -74,12 +74,12 @@ impl Exact {
 impl OrphanStatus {
     fn of(orphan: &Orphan) -> Self {
         let Orphan { stamp, cell, adopted, .. } = orphan;
-        let told = Told::of(&cell.field, &cell.content);
+        let decoded = Told::of(&cell.field, &cell.content);
         Self {
             key: Exact::of(cell.key.to_vec()),
-            change: told.change,
-            field: told.name.map(Exact::of),
-            value: told.value.map(Exact::of),
+            change: decoded.change,
+            field: decoded.name.map(Exact::of),
+            value: decoded.value.map(Exact::of),
             stamp: stamp.to_string(),
             adopted: *adopted,
         }
@@ -123,14 +123,14 @@ mod tests {
 
     /// Text stays readable, other bytes are encoded without loss, and neither grows much in JSON.
     #[test]
-    fn bytes_are_told_exactly() {
-        let told = |bytes: &[u8]| serde_json::to_string(&Exact::of(bytes.to_vec())).unwrap();
-        assert_eq!(told("grüße\n\"".as_bytes()), r#""grüße\n\"""#);
-        assert_eq!(told(b""), r#""""#);
-        assert_eq!(told(b"\xff\xfe"), r#"{"base64":"//4="}"#);
-        assert_eq!(told(b"a\0"), r#"{"base64":"YQA="}"#);
+    fn bytes_are_encoded_without_loss() {
+        let json = |bytes: &[u8]| serde_json::to_string(&Exact::of(bytes.to_vec())).unwrap();
+        assert_eq!(json("grüße\n\"".as_bytes()), r#""grüße\n\"""#);
+        assert_eq!(json(b""), r#""""#);
+        assert_eq!(json(b"\xff\xfe"), r#"{"base64":"//4="}"#);
+        assert_eq!(json(b"a\0"), r#"{"base64":"YQA="}"#);
         for byte in 0..=u8::MAX {
-            assert!(told(&[byte; 300]).len() <= 620, "{byte}");
+            assert!(json(&[byte; 300]).len() <= 620, "{byte}");
         }
     }
 }

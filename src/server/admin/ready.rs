@@ -31,7 +31,7 @@ const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long after its start a node is unready if it has not synced with any peer. The wait is short, because no peer
 /// may be up.
-const UNMET_SECONDS_MAX: f64 = 2.0;
+const FIRST_SYNC_SECONDS_MAX: f64 = 2.0;
 
 /// Whether a node has linked with its peers and has all the data that it can get, but lacks a quorum. Another node may
 /// have to start first.
@@ -85,18 +85,18 @@ impl Status {
     ///
     /// A node that expects peers is not ready until its first round, for at most two seconds.
     pub fn unready(&self) -> Option<String> {
-        if let Some(fill) = &self.fill {
-            let SyncStatus { from, percent, .. } = fill;
+        if let Some(sync) = &self.fill {
+            let SyncStatus { from, percent, .. } = sync;
             return Some(format!("syncing from {from}: {percent} % received"));
         }
         if self.filling {
-            let patience = LONELY_MAX.as_secs();
+            let timeout_seconds = LONELY_MAX.as_secs();
             return Some(format!(
                 "is resyncing and waits for an up-to-date peer; if all peers are resyncing, they \
-                 continue with their own data after {patience} seconds"
+                 continue with their own data after {timeout_seconds} seconds"
             ));
         }
-        if self.unmet && self.uptime_seconds < UNMET_SECONDS_MAX {
+        if self.unmet && self.uptime_seconds < FIRST_SYNC_SECONDS_MAX {
             return Some("has just been started and has met no peer yet".to_owned());
         }
         if !self.strong.reaches_voters {
@@ -177,7 +177,7 @@ pub(crate) async fn halted(replicas: &Replicas) -> String {
 }
 
 /// Whether a shard in strong mode is unavailable because too few voters are up to remove a departed one.
-pub(crate) fn needs_who_is_gone(admin: &Admin) -> bool {
+pub(crate) fn is_blocked_by_departed_voter(admin: &Admin) -> bool {
     admin.requests.router.serving().iter().chain([&admin.replicas.home]).any(|replica| {
         let guard = replica.lock();
         guard.shard().mode() == Mode::Strong && !guard.shard().votes_of_gone().is_empty()

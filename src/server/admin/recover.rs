@@ -15,7 +15,7 @@ use crate::protocol::strong::{RecoveryPlan, RecoveryRefused};
 use crate::protocol::time::Time;
 use crate::server::host::wall;
 use crate::server::replica::Replica;
-use crate::server::replica::advice::called;
+use crate::server::replica::advice::display_name;
 use crate::server::replica::list::Replicas;
 use crate::server::rpc::recovery::MERGE_TIME;
 
@@ -140,7 +140,7 @@ pub(super) fn report(
     let lines: String = shards.iter().flatten().map(|shard| shard.line(dry_run)).collect();
     let guard = replicas.home.lock();
     let names = |nodes: &[NodeId]| -> Vec<_> {
-        nodes.iter().map(|node| called(guard.shard(), *node)).collect()
+        nodes.iter().map(|node| display_name(guard.shard(), *node)).collect()
     };
     let (survivors, lost) = (names(&plan.survivors), names(&plan.lost));
     let (generation, mode) = (plan.generation, plan.mode);

@@ -22,7 +22,7 @@ use crate::server::config::NodeConfig;
 use crate::server::host::counters::MessageCount;
 use crate::server::host::detect::Liveness;
 use crate::server::host::wall;
-use crate::server::replica::advice::{called, name_in};
+use crate::server::replica::advice::{display_name, name_in};
 use crate::server::replica::durable::Durable;
 
 /// The progress of a full sync.
@@ -48,7 +48,7 @@ impl SyncStatus {
     pub(crate) fn of(shard: &Shard, progress: &Progress, now: Time) -> Self {
         let Progress { from, brought, expected, since } = progress;
         Self {
-            from: called(shard, *from),
+            from: display_name(shard, *from),
             percent: progress.percent(),
             cells: brought.cells,
             cells_expected: expected.cells,
@@ -330,16 +330,16 @@ fn without_data(admin: &Admin) -> Status {
         }
     });
     let peers = peers.collect();
-    let (gone, stay): (Vec<_>, Vec<_>) = admin
+    let (gone, active): (Vec<_>, Vec<_>) = admin
         .members
         .list()
         .into_iter()
         .partition(|it| matches!(it.state, MemberState::Left | MemberState::Retired));
     // Members that are gone are not expected to answer.
-    let stays = |it: &Liveness| gone.iter().all(|member| member.node != it.node);
+    let is_active = |it: &Liveness| gone.iter().all(|member| member.node != it.node);
     let mut liveness: Vec<_> =
-        liveness.into_iter().map(|(_, liveness)| liveness).filter(stays).collect();
-    for member in stay.into_iter().filter(|member| member.state == MemberState::Down) {
+        liveness.into_iter().map(|(_, liveness)| liveness).filter(is_active).collect();
+    for member in active.into_iter().filter(|member| member.state == MemberState::Down) {
         // The detector knows only the members that have had a link since this node started.
         if liveness.iter().all(|known| known.node != member.node) {
             let (state, state_seconds) = (PeerState::Down, uptime_seconds);
@@ -444,7 +444,7 @@ mod tests {
     /// A node is unready while it lacks data or voters, or refuses writes. It is also unready just after its start,
     /// unless it expects no peers.
     #[test]
-    fn who_lacks_something_is_not_ready() {
+    fn a_node_that_cannot_serve_is_not_ready() {
         let status = |peers: Vec<std::net::SocketAddr>| {
             let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
             config.peers = peers;
@@ -454,8 +454,8 @@ mod tests {
         assert_eq!(alone.unready(), None);
         let unmet = Status { uptime_seconds: 0.0, ..status(vec![([127, 0, 0, 1], 9).into()]) };
         assert!(unmet.unready().unwrap().contains("no peer yet"));
-        let waited_in_vain = Status { uptime_seconds: 2.0, ..unmet };
-        assert_eq!(waited_in_vain.unready(), None);
+        let timed_out = Status { uptime_seconds: 2.0, ..unmet };
+        assert_eq!(timed_out.unready(), None);
         let filling = Status { filling: true, ..alone.clone() };
         assert!(filling.unready().unwrap().contains("is resyncing"));
         let mut cut_off = alone.clone();

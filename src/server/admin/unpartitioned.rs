@@ -12,7 +12,7 @@ use super::members::{LeaveError, Members};
 use super::mode::{StrongStatus, SwitchReport};
 use super::partitioned::counts::ShardCounts;
 use super::recover::{self, RecoverError, RecoverOptions, RecoveryReport};
-use super::{Admin, Procedures, Running, drain};
+use super::{Admin, ProcedureFuture, Procedures, drain};
 use crate::protocol::strong::SwitchOrder;
 use crate::server::replica::advice;
 use crate::server::replica::ask::Agreement;
@@ -41,15 +41,15 @@ impl Procedures for SingleShard {
         ShardCounts { total: 1, held: 1, ..ShardCounts::default() }
     }
 
-    fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness> {
+    fn startup<'a>(&'a self, admin: &'a Admin) -> ProcedureFuture<'a, Readiness> {
         Box::pin(std::future::ready(super::ready::startup(admin)))
     }
 
-    fn agreement(&self, deadline: Instant) -> Running<'_, Agreement> {
+    fn agreement(&self, deadline: Instant) -> ProcedureFuture<'_, Agreement> {
         Box::pin(self.replicas.home.agreement(deadline))
     }
 
-    fn switch<'a>(&'a self, order: &'a SwitchOrder) -> Running<'a, SwitchReport> {
+    fn switch<'a>(&'a self, order: &'a SwitchOrder) -> ProcedureFuture<'a, SwitchReport> {
         Box::pin(async move {
             let outcome = self.replicas.home.switch(order).await;
             let report = SwitchReport::of(&self.members, order.to, outcome);
@@ -60,11 +60,11 @@ impl Procedures for SingleShard {
         })
     }
 
-    fn leave(&self, within: Duration) -> Running<'_, Result<(), LeaveError>> {
+    fn leave(&self, within: Duration) -> ProcedureFuture<'_, Result<(), LeaveError>> {
         Box::pin(self.members.leave(within))
     }
 
-    fn drain(&self, deadline: Instant) -> Running<'_, ()> {
+    fn drain(&self, deadline: Instant) -> ProcedureFuture<'_, ()> {
         Box::pin(async move {
             let (home, handover) = (&self.members.home, drain::home(&self.members, deadline).await);
             drain::report(home, &[(Arc::clone(home), handover)]);
@@ -76,14 +76,14 @@ impl Procedures for SingleShard {
         _: &'a Arc<Admin>,
         cells: Vec<BackedUp>,
         counts: &'a mut Restored,
-    ) -> Running<'a, Result<(), RestoreError>> {
+    ) -> ProcedureFuture<'a, Result<(), RestoreError>> {
         Box::pin(async { write(&self.replicas.home, &mut cells.into(), counts).await })
     }
 
     fn recover(
         &self,
         options: RecoverOptions,
-    ) -> Running<'_, Result<RecoveryReport, RecoverError>> {
+    ) -> ProcedureFuture<'_, Result<RecoveryReport, RecoverError>> {
         Box::pin(recover::single_shard(&self.replicas, options))
     }
 }

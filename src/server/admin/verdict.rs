@@ -16,16 +16,16 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The diagnosis in `/status`.
 #[derive(Serialize)]
-pub(crate) struct VerdictStatus {
+pub(crate) struct DiagnosisStatus {
     service: Service,
     text: String,
     situation: String,
     advice: String,
 }
 
-impl From<Verdict> for VerdictStatus {
-    fn from(verdict: Verdict) -> Self {
-        let (text, Verdict { service, situation, advice, .. }) = (verdict.to_string(), verdict);
+impl From<Verdict> for DiagnosisStatus {
+    fn from(diagnosis: Verdict) -> Self {
+        let (text, Verdict { service, situation, advice, .. }) = (diagnosis.to_string(), diagnosis);
         Self { service, text, situation, advice }
     }
 }
@@ -36,15 +36,15 @@ pub(crate) fn of(admin: &Admin) -> Verdict {
         return Verdict::stalled(time);
     }
     let (home, overview) = (&admin.replicas.home, admin.procedures.overview());
-    let mut judge = Judge::new(home.lock().shard(), overview.as_ref(), admin.host.now());
+    let mut diagnoser = Judge::new(home.lock().shard(), overview.as_ref(), admin.host.now());
     for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
-        judge.add_replica(replica.lock().shard());
+        diagnoser.add_replica(replica.lock().shard());
     }
     let limit = home.refuses_writes().map(|why| format!("reads: {why}"));
     let limit = limit.or_else(|| Some(format!("reads and deletes: {}", home.shortage()?)));
-    let verdict = judge.conclude(limit.as_deref());
-    *admin.outage.lock() = (verdict.service == Service::Blocked).then(|| verdict.to_string());
-    verdict
+    let diagnosis = diagnoser.conclude(limit.as_deref());
+    *admin.outage.lock() = (diagnosis.service == Service::Blocked).then(|| diagnosis.to_string());
+    diagnosis
 }
 
 /// Replaces the fixed text of a refusal by the last diagnosis, if that explains it. Takes no replica's lock.
@@ -52,30 +52,31 @@ pub(crate) fn of(admin: &Admin) -> Verdict {
 pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     if let Err(failure) = &mut outcome.answer
         && let Some(opening) = failure.outage()
-        && let Some(verdict) = &*admin.outage.lock()
+        && let Some(diagnosis) = &*admin.outage.lock()
     {
-        *failure = Failure::Reported(format!("{opening} {verdict}"));
+        *failure = Failure::Reported(format!("{opening} {diagnosis}"));
     }
     outcome
 }
 
 /// Logs each new diagnosis, and alerts the watches, until the node closes.
-pub(crate) async fn keep_logged(admin: Weak<Admin>) {
+pub(crate) async fn log_changes(admin: Weak<Admin>) {
     let (mut last, mut clock) = (None, (Instant::now(), wall()));
     loop {
         tick(INTERVAL).await;
         let Some(admin) = admin.upgrade().filter(|it| !it.host.is_closed()) else { return };
-        let verdict = of(&admin);
-        admin.replicas.alert_watches(&mut clock, verdict.is_serving());
-        let news = Some((verdict.service, verdict.lasting.clone(), verdict.advice.clone()));
-        if last != news {
-            let level = if verdict.service == Service::Blocked {
+        let diagnosis = of(&admin);
+        admin.replicas.alert_watches(&mut clock, diagnosis.is_serving());
+        let current =
+            Some((diagnosis.service, diagnosis.lasting.clone(), diagnosis.advice.clone()));
+        if last != current {
+            let level = if diagnosis.service == Service::Blocked {
                 log::Level::Warn
             } else {
                 log::Level::Info
             };
-            log::log!(level, "{verdict}");
-            last = news;
+            log::log!(level, "{diagnosis}");
+            last = current;
         }
     }
 }

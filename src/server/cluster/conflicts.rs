@@ -17,7 +17,7 @@ use crate::protocol::model::conflict::{Omitted, Record, Side};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::stamp::Dot;
-use crate::server::rpc::member::{Command, Done, PeerError, RecordsQuery, Version};
+use crate::server::rpc::member::{Command, CommandOutput, PeerError, RecordsQuery, Version};
 
 /// The recent conflicts of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -129,7 +129,7 @@ impl Cluster {
         found: &Mutex<Found>,
     ) -> Result<u64, PeerError> {
         loop {
-            let Done::Records(page) =
+            let CommandOutput::Records(page) =
                 self.call_for_records(peer, Command::Records(query.clone())).await?
             else {
                 return Err(PeerError::Unreachable);
@@ -152,7 +152,11 @@ impl Cluster {
         }
     }
 
-    async fn call_for_records(&self, peer: &Peer, command: Command) -> Result<Done, PeerError> {
+    async fn call_for_records(
+        &self,
+        peer: &Peer,
+        command: Command,
+    ) -> Result<CommandOutput, PeerError> {
         match self.observer().and_then(|node| node.net().level(peer.id)) {
             Some(level) if level < LEVEL_0_7 => Err(PeerError::Invalid(
                 "it runs an older release, which keeps no records: upgrade it".to_owned(),

@@ -18,7 +18,7 @@ use crate::server::rpc::member::{Inspection, PeerError, Version};
 
 /// How long a replica in strong mode gets to catch up with the others.
 const APPLY_TIME: Duration = Duration::from_secs(2);
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A key at one replica.
 #[derive(Debug)]
@@ -47,15 +47,15 @@ impl Cluster {
     /// Returns the copies of `key`, in the order of [`Cluster::inspect`].
     pub(crate) async fn copies(&self, key: &[u8]) -> Vec<KeyCopy> {
         let deadline = Instant::now() + APPLY_TIME;
-        let first = compared(self.inspect_peers(key, None).await);
+        let first = compare_all(self.inspect_peers(key, None).await);
         let is_strong = self.nodes().iter().any(|node| node.router().mode() == Mode::Strong);
         let differs = |copies: &[KeyCopy]| copies.iter().any(|it| it.likeness == Likeness::Differs);
         let mut latest: Option<Vec<KeyCopy>> = None;
         while is_strong && differs(latest.as_ref().unwrap_or(&first)) && Instant::now() < deadline {
-            Timer::after(LOOK_PAUSE).await;
+            Timer::after(POLL_INTERVAL).await;
             let left = deadline.saturating_duration_since(Instant::now());
             if let Ok(results) = timeout(left, Box::pin(self.inspect_peers(key, None))).await {
-                latest = Some(excuse_trailing(&first, compared(results)));
+                latest = Some(mark_trailing(&first, compare_all(results)));
             }
         }
         latest.unwrap_or(first)
@@ -72,12 +72,12 @@ impl Cluster {
     }
 }
 
-fn compared(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCopy> {
+fn compare_all(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCopy> {
     let found: Vec<_> = results.iter().map(|(_, result)| result.as_ref().ok()).collect();
     let answers = || found.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?)));
     // The first of several with the highest stamp.
     let newest = answers().rev().max_by_key(|(_, it)| stamp(it));
-    let judge = |(at, copy): (usize, &Option<&Inspection>)| {
+    let classify = |(at, copy): (usize, &Option<&Inspection>)| {
         let Some((copy, (newest_at, newest))) = copy.zip(newest) else {
             return (None, Likeness::Silent);
         };
@@ -85,14 +85,14 @@ fn compared(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCopy>
         let likeness = if at == newest_at { Likeness::Same } else { compare(copy, newest) };
         (group.map(|(at, _)| at), likeness)
     };
-    let verdicts: Vec<_> = found.iter().enumerate().map(judge).collect();
+    let classes: Vec<_> = found.iter().enumerate().map(classify).collect();
     let copy = |((peer, result), (group, likeness))| KeyCopy { peer, result, group, likeness };
-    results.into_iter().zip(verdicts).map(copy).collect()
+    results.into_iter().zip(classes).map(copy).collect()
 }
 
 /// Marks as trailing the `later` copies that have changed since the `first` poll, and are at least as new as any was
 /// then.
-fn excuse_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
+fn mark_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
     let newest = first.iter().filter_map(|it| stamp(it.result.as_ref().ok()?)).max();
     for copy in later.iter_mut().filter(|it| it.likeness == Likeness::Differs) {
         let has_changed = first.iter().any(|it| it.peer == copy.peer && it.result != copy.result);
@@ -130,7 +130,7 @@ mod tests {
     use crate::server::cluster::Presence;
 
     /// Returns an inspection with a truncated preview.
-    fn held(kind: &str, lamport: u64, fingerprint: Option<u64>) -> Option<Inspection> {
+    fn inspection(kind: &str, lamport: u64, fingerprint: Option<u64>) -> Option<Inspection> {
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: Origin(1) };
         let winner = (lamport > 0).then(|| Version { stamp, writer: "bob".to_owned() });
         let (kind, preview) = (kind.to_owned(), "v".to_owned());
@@ -140,19 +140,19 @@ mod tests {
     #[test]
     fn copies_are_compared_with_the_newest() {
         for (copies, expected) in [
-            ([held("hash", 5, Some(1)), held("hash", 5, Some(2))], [Same, Differs]),
+            ([inspection("hash", 5, Some(1)), inspection("hash", 5, Some(2))], [Same, Differs]),
             // Only one still has the tombstone of a field.
-            ([held("hash", 5, Some(1)), held("hash", 6, Some(1))], [Same, Same]),
-            ([held("none", 0, Some(0)), held("none", 6, Some(0))], [Same, Same]),
-            ([held("none", 0, Some(0)), held("string", 6, Some(1))], [Differs, Same]),
-            ([held("hash", 5, None), held("hash", 5, Some(1))], [Same, Unsure]),
-            ([held("hash", 5, None), held("hash", 6, None)], [Differs, Same]),
-            ([held("string", 5, None), held("string", 5, None)], [Same, Same]),
-            ([None, held("hash", 5, None)], [Silent, Same]),
+            ([inspection("hash", 5, Some(1)), inspection("hash", 6, Some(1))], [Same, Same]),
+            ([inspection("none", 0, Some(0)), inspection("none", 6, Some(0))], [Same, Same]),
+            ([inspection("none", 0, Some(0)), inspection("string", 6, Some(1))], [Differs, Same]),
+            ([inspection("hash", 5, None), inspection("hash", 5, Some(1))], [Same, Unsure]),
+            ([inspection("hash", 5, None), inspection("hash", 6, None)], [Differs, Same]),
+            ([inspection("string", 5, None), inspection("string", 5, None)], [Same, Same]),
+            ([None, inspection("hash", 5, None)], [Silent, Same]),
         ] {
             let peer = Peer { id: NodeId(1), name: String::new(), presence: Presence::Up };
             let results = copies.map(|it| (peer.clone(), it.ok_or(PeerError::Unreachable)));
-            let copies = compared(results.into());
+            let copies = compare_all(results.into());
             assert!(copies.iter().map(|it| it.likeness).eq(expected), "{copies:?}");
             let is_one_group = !expected.iter().any(|it| matches!(it, Differs | Silent));
             assert_eq!(copies[0].group == copies[1].group, is_one_group, "{copies:?}");
@@ -161,12 +161,12 @@ mod tests {
 
     #[test]
     fn only_a_replica_that_catches_up_is_trailing() {
-        let look = |stamps: [u64; 2]| {
+        let poll = |stamps: [u64; 2]| {
             let copy = |(id, lamport)| {
                 let peer = Peer { id: NodeId(id), name: String::new(), presence: Presence::Up };
-                (peer, Ok(held("string", lamport, Some(lamport)).unwrap()))
+                (peer, Ok(inspection("string", lamport, Some(lamport)).unwrap()))
             };
-            compared((0..).zip(stamps).map(copy).collect())
+            compare_all((0..).zip(stamps).map(copy).collect())
         };
         for (later, expected) in [
             ([5, 5], [Same, Same]),
@@ -175,7 +175,7 @@ mod tests {
             ([7, 4], [Same, Differs]),
             ([5, 7], [Differs, Same]),
         ] {
-            let copies = excuse_trailing(&look([5, 3]), look(later));
+            let copies = mark_trailing(&poll([5, 3]), poll(later));
             assert!(copies.iter().map(|it| it.likeness).eq(expected), "{copies:?}");
         }
     }
@@ -183,8 +183,8 @@ mod tests {
     /// The encoding is positional, and a peer of 0.6.0 takes exactly 5 fields.
     #[test]
     fn an_inspection_without_a_fingerprint_keeps_its_encoding() {
-        let bytes = rmp_serde::to_vec(&held("hash", 5, None)).unwrap();
+        let bytes = rmp_serde::to_vec(&inspection("hash", 5, None)).unwrap();
         assert_eq!(rmp_serde::from_slice::<Vec<serde::de::IgnoredAny>>(&bytes).unwrap().len(), 5);
-        assert_eq!(rmp_serde::from_slice(&bytes).ok(), held("hash", 5, None));
+        assert_eq!(rmp_serde::from_slice(&bytes).ok(), inspection("hash", 5, None));
     }
 }

@@ -11,7 +11,7 @@ use serde_bytes::ByteBuf;
 use super::{Cluster, Peer};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::server::rpc::member::{Command, Done, Inspection, PeerError, Snapshot};
+use crate::server::rpc::member::{Command, CommandOutput, Inspection, PeerError, Snapshot};
 use crate::server::rpc::timeline::Timeline;
 use crate::task;
 
@@ -43,7 +43,7 @@ impl Cluster {
         let results = self.call_these(holders, shard, command).await.into_iter();
         results
             .map(|(peer, result)| match result {
-                Ok(Done::Inspected(inspection)) => (peer, Ok(inspection)),
+                Ok(CommandOutput::Inspected(inspection)) => (peer, Ok(inspection)),
                 other => (peer, Err(other.err().unwrap_or(PeerError::Unreachable))),
             })
             .collect()
@@ -60,7 +60,7 @@ impl Cluster {
         let peers = self.peers();
         let notes_max = NOTES_MAX / peers.len().max(1);
         let links = self.observer().map(|node| node.net().peers()).unwrap_or_default();
-        let ask = async |peer: NodeId| {
+        let fetch = async |peer: NodeId| {
             let local = self.local_node(peer).ok();
             if local.is_none() && self.observer()?.net().level(peer)? < LEVEL_0_3 {
                 return None;
@@ -68,24 +68,26 @@ impl Cluster {
             let round_trip =
                 links.iter().find(|it| it.id == peer).map_or(Duration::ZERO, |it| it.round_trip);
             let command = Command::Timeline { cursor: cursors.get(&peer).copied(), notes_max };
-            let (cluster, asked) = (self.clone(), Instant::now());
+            let (cluster, sent_at) = (self.clone(), Instant::now());
             let call = task::spawn(async move { cluster.call_at(peer, shard, command).await });
-            let Ok(Ok(Done::Timeline(timeline))) =
+            let Ok(Ok(CommandOutput::Timeline(timeline))) =
                 timeout(TIMELINE_WAIT + 2 * round_trip, call).await
             else {
                 return None;
             };
             let exact = local.map(|node| node.host().epoch + timeline.now);
-            Some((peer, exact.unwrap_or_else(|| asked + asked.elapsed() / 2), timeline))
+            Some((peer, exact.unwrap_or_else(|| sent_at + sent_at.elapsed() / 2), timeline))
         };
-        join_all(peers.iter().map(|peer| ask(peer.id))).await.into_iter().flatten().collect()
+        join_all(peers.iter().map(|peer| fetch(peer.id))).await.into_iter().flatten().collect()
     }
 
     /// Returns the state of a member, if it responds.
     pub(crate) async fn snapshot(&self, peer: NodeId) -> Option<Snapshot> {
         match self.call(peer, Command::Snapshot).await {
-            Ok(Done::Snapshot(snapshot)) => Some(*snapshot),
-            Ok(Done::MeasuredSnapshot(snapshot, links)) => Some(Snapshot { links, ..*snapshot }),
+            Ok(CommandOutput::Snapshot(snapshot)) => Some(*snapshot),
+            Ok(CommandOutput::MeasuredSnapshot(snapshot, links)) => {
+                Some(Snapshot { links, ..*snapshot })
+            }
             _ => None,
         }
     }

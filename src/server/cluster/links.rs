@@ -12,7 +12,7 @@ use super::{Cluster, Peer};
 use crate::net::LinkFault;
 use crate::protocol::id::NodeId;
 use crate::server::measure::faults::FaultError;
-use crate::server::rpc::member::{Command, Done, PeerError};
+use crate::server::rpc::member::{Command, CommandOutput, PeerError};
 use crate::task;
 
 /// How long [`Cluster::heal`] waits for members behind a cut that it has just removed.
@@ -60,7 +60,7 @@ impl Cluster {
     pub async fn links(&self) -> Vec<Link> {
         let mut ends = Vec::new();
         for (peer, result) in self.call_each(Command::Faults).await {
-            if let Ok(Done::Faults(faults)) = result {
+            if let Ok(CommandOutput::Faults(faults)) = result {
                 ends.extend(faults.into_iter().map(|(to, fault)| (peer.id, to, fault)));
             }
         }
@@ -122,7 +122,7 @@ impl Cluster {
             let mut missed = Vec::new();
             for (peer, result) in self.call_each(Command::Heal).await {
                 match result {
-                    Ok(Done::Faults(removed)) if !removed.is_empty() => {
+                    Ok(CommandOutput::Faults(removed)) if !removed.is_empty() => {
                         deadline = Instant::now() + RELINK_TIME;
                     }
                     Ok(_) => {}

@@ -30,7 +30,7 @@ const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 
 /// How long a node that looks for peers by mDNS holds requests unless it finds one. A responder answers at
 /// most once a second, and the cluster that it belongs to may be in strong mode.
-const DISCOVERY_HESITATION: Duration = Duration::from_secs(2);
+const DISCOVERY_HOLD_TIME: Duration = Duration::from_secs(2);
 
 static DIALECT: LazyLock<Dialect> =
     LazyLock::new(|| Dialect { platform: system::platform(), fingerprint: script::fingerprint() });
@@ -43,7 +43,7 @@ pub(crate) fn launch(
 ) -> Result<Launch, StartError> {
     let mut address = config.listen;
     if address.ip().is_unspecified() {
-        let mut own = interfaces().into_iter().flatten().flat_map(|card| card.addresses);
+        let mut own = interfaces().into_iter().flatten().flat_map(|interface| interface.addresses);
         address.set_ip(own.next().unwrap_or(address.ip()));
     }
     let directory = config.storage.as_ref().map(|storage| {
@@ -106,7 +106,7 @@ pub(crate) fn shard_config(
         (false, false) => Some(Duration::ZERO),
     };
     shard.hesitates =
-        if config.discovery { Some(DISCOVERY_HESITATION) } else { has_peers.then_some(HESITATION) };
+        if config.discovery { Some(DISCOVERY_HOLD_TIME) } else { has_peers.then_some(HESITATION) };
     shard.voters = config.voters;
     shard.value_bytes_max = config.value_bytes_max;
     let is_control = part.is_some_and(|(_, id)| id == CONTROL);
@@ -139,7 +139,7 @@ pub(crate) fn net_config(config: &NodeConfig, level_max: u8) -> NetConfig {
 pub(crate) fn supported_levels(options: &StartOptions) -> Result<Levels, NetError> {
     let build =
         options.simulated_wire_levels.map_or(Levels::BUILD, |(min, max)| Levels { min, max });
-    let max = options.wire_level.map_or(build.max, |held| held.min(build.max));
+    let max = options.wire_level.map_or(build.max, |pinned| pinned.min(build.max));
     if max < build.min {
         return Err(unusable(max, "this release no longer speaks it; start without --wire-level"));
     }

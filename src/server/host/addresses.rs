@@ -40,7 +40,7 @@ const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Addresses {
     advertised: Mutex<BTreeMap<NodeId, Vec<SocketAddr>>>,
     /// Whether `--advertise` is set.
-    is_named: AtomicBool,
+    has_advertise_flag: AtomicBool,
     follows_interfaces: AtomicBool,
 }
 
@@ -126,7 +126,7 @@ impl Addresses {
 pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) {
     let running = || node.upgrade().filter(|node| !node.is_closed());
     let resolve = || Some(running()?.net.get()?.resolve(&host, port));
-    running().inspect(|node| node.addresses.is_named.store(true, Ordering::Relaxed));
+    running().inspect(|node| node.addresses.has_advertise_flag.store(true, Ordering::Relaxed));
     let mut was_failing = false;
     while let Some(lookup) = resolve() {
         let resolved = lookup.await;
@@ -142,10 +142,11 @@ pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) 
 
 /// Advertises the addresses of the interfaces that carry IPv6 links, until the node closes.
 async fn keep_advertising_interfaces(node: Weak<Host>) {
-    let is_wanted =
-        |node: &Arc<Host>| !node.is_closed() && !node.addresses.is_named.load(Ordering::Relaxed);
+    let is_wanted = |node: &Arc<Host>| {
+        !node.is_closed() && !node.addresses.has_advertise_flag.load(Ordering::Relaxed)
+    };
     while let Some(node) = node.upgrade().filter(is_wanted) {
-        let found = node.net.get().map(beside_links).unwrap_or_default();
+        let found = node.net.get().map(interface_addresses).unwrap_or_default();
         if !found.is_empty() {
             advertise(&node, found.into_iter());
         }
@@ -156,23 +157,25 @@ async fn keep_advertising_interfaces(node: Weak<Host>) {
 
 /// Returns the routable addresses of the interfaces that carry IPv6 links. IPv4 addresses get at most half of
 /// `ADVERTISED_MAX`.
-fn beside_links(net: &Net) -> Vec<SocketAddr> {
+fn interface_addresses(net: &Net) -> Vec<SocketAddr> {
     let (listen, links) = (net.local_address(), net.dialable_addresses());
     if !listen.ip().is_unspecified() && !is_link_local(listen.ip()) {
         return Vec::new();
     }
-    let carries = |card: &Interface, link: &SocketAddr| {
+    let carries = |interface: &Interface, link: &SocketAddr| {
         match link {
-        SocketAddr::V6(link) if link.scope_id() != 0 => link.scope_id() == card.index,
-        SocketAddr::V6(link) => card.addresses.iter().any(
+        SocketAddr::V6(link) if link.scope_id() != 0 => link.scope_id() == interface.index,
+        SocketAddr::V6(link) => interface.addresses.iter().any(
             |own| matches!(own, IpAddr::V6(own) if own.segments()[..4] == link.ip().segments()[..4]),
         ),
         SocketAddr::V4(_) => false,
     }
     };
-    let cards = interfaces().into_iter().flatten();
-    let cards = cards.filter(|card| links.iter().any(|(_, link)| carries(card, link)));
-    let routable = cards.flat_map(|card| card.addresses).filter(|ip| !is_link_local(*ip));
+    let link_interfaces = interfaces().into_iter().flatten();
+    let link_interfaces =
+        link_interfaces.filter(|interface| links.iter().any(|(_, link)| carries(interface, link)));
+    let routable =
+        link_interfaces.flat_map(|interface| interface.addresses).filter(|ip| !is_link_local(*ip));
     let (mut all, v6): (Vec<_>, Vec<_>) = routable.partition(IpAddr::is_ipv4);
     all.truncate(ADVERTISED_MAX / 2);
     all.into_iter().chain(v6).map(|ip| SocketAddr::new(ip, listen.port())).collect()

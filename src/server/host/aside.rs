@@ -4,7 +4,7 @@
 //! including heartbeats. Invariants:
 //! - A large message travels on the stream of its exchange. Later messages of that exchange are sent after it, because
 //!   the last one closes the stream.
-//! - Offloaded work is bounded. Beyond [`ASIDE_BYTES_MAX`] the caller does the work inline, which applies backpressure
+//! - Offloaded work is bounded. Beyond [`OFFLOADED_BYTES_MAX`] the caller does the work inline, which applies backpressure
 //!   to the sending peer.
 
 use std::collections::{HashMap, VecDeque};
@@ -24,76 +24,76 @@ use crate::task;
 pub(in crate::server) const LARGE_BYTES: usize = 1 << 20;
 
 /// The most bytes of messages that are offloaded at once: a few of the largest.
-const ASIDE_BYTES_MAX: usize = 256 << 20;
+const OFFLOADED_BYTES_MAX: usize = 256 << 20;
 
 /// The offloaded work in progress.
 #[derive(Default)]
-pub(super) struct Aside {
+pub(super) struct Offload {
     bytes: AtomicUsize,
     /// For each exchange whose large message is being encoded, the messages queued behind it.
-    lines: Mutex<HashMap<Line, VecDeque<Send>>>,
+    queues: Mutex<HashMap<ExchangeKey, VecDeque<Send>>>,
 }
 
 /// Identifies an exchange with a peer.
-type Line = (NodeId, RoundId);
+type ExchangeKey = (NodeId, RoundId);
 
 impl Host {
     /// Sends a message, from a background thread if it is large or must follow a large one. Calls must not overlap.
-    pub(in crate::server) fn send_aside(self: &Arc<Self>, send: Send) {
+    pub(in crate::server) fn send_or_offload(self: &Arc<Self>, send: Send) {
         let (Lane::Exchange { round, .. }, [peer]) = (send.lane, &send.to[..]) else {
             return self.send_one(send);
         };
-        let (line, bytes) = ((*peer, round), send.bytes());
+        let (exchange, bytes) = ((*peer, round), send.bytes());
         // With no bytes offloaded, no exchange has a queue, so the lock is not needed.
-        if bytes <= LARGE_BYTES && self.aside.bytes.load(Ordering::Acquire) == 0 {
+        if bytes <= LARGE_BYTES && self.offload.bytes.load(Ordering::Acquire) == 0 {
             return self.send_one(send);
         }
-        let mut lines = self.aside.lines.lock();
-        if let Some(followers) = lines.get_mut(&line) {
-            return followers.push_back(send);
+        let mut queues = self.offload.queues.lock();
+        if let Some(queue) = queues.get_mut(&exchange) {
+            return queue.push_back(send);
         }
         if bytes <= LARGE_BYTES {
-            drop(lines);
+            drop(queues);
             return self.send_one(send);
         }
-        lines.insert(line, VecDeque::new());
-        drop(lines);
-        self.aside(bytes, move |host| host.send_line(line, send));
+        queues.insert(exchange, VecDeque::new());
+        drop(queues);
+        self.offload(bytes, move |host| host.send_queued(exchange, send));
     }
 
     /// Sends a message, and then the messages queued behind it.
-    fn send_line(&self, line: Line, first: Send) {
+    fn send_queued(&self, exchange: ExchangeKey, first: Send) {
         let mut next = Some(first);
         while let Some(send) = next {
             self.send_one(send);
-            let mut lines = self.aside.lines.lock();
-            next = lines.get_mut(&line).and_then(VecDeque::pop_front);
+            let mut queues = self.offload.queues.lock();
+            next = queues.get_mut(&exchange).and_then(VecDeque::pop_front);
             if next.is_none() {
-                lines.remove(&line);
+                queues.remove(&exchange);
             }
         }
     }
 
-    /// Whether a received frame should be decoded by [`Self::aside`].
+    /// Whether a received frame should be decoded by [`Self::offload`].
     pub(in crate::server) fn is_large(lane: Link, bytes: usize) -> bool {
         matches!(lane, Link::Exchange { id, .. } if bytes > LARGE_BYTES && id != URGENT_EXCHANGE)
     }
 
     /// Runs `work` on a message of `bytes` on another thread, or inline if too much is offloaded already.
-    pub(in crate::server) fn aside(
+    pub(in crate::server) fn offload(
         self: &Arc<Self>,
         bytes: usize,
         work: impl FnOnce(&Self) + marker::Send + 'static,
     ) {
-        let before = self.aside.bytes.fetch_add(bytes, Ordering::AcqRel);
+        let before = self.offload.bytes.fetch_add(bytes, Ordering::AcqRel);
         let host = Arc::clone(self);
-        let done = move || {
+        let job = move || {
             work(&host);
-            host.aside.bytes.fetch_sub(bytes, Ordering::AcqRel);
+            host.offload.bytes.fetch_sub(bytes, Ordering::AcqRel);
         };
-        match before + bytes <= ASIDE_BYTES_MAX {
-            true => drop(task::spawn_blocking(done)),
-            false => done(),
+        match before + bytes <= OFFLOADED_BYTES_MAX {
+            true => drop(task::spawn_blocking(job)),
+            false => job(),
         }
     }
 }

@@ -97,8 +97,8 @@ impl Host {
             return Timed::failed(PeerError::Unreachable);
         };
         let length = |(start, end): (Duration, Duration)| end.saturating_sub(start);
-        let way = one_way(length(caller).saturating_sub(length(callee)), self.round_trip(peer));
-        Timed { result, served: self.epoch + caller.0 + way..self.epoch + caller.1 - way }
+        let transit = one_way(length(caller).saturating_sub(length(callee)), self.round_trip(peer));
+        Timed { result, served: self.epoch + caller.0 + transit..self.epoch + caller.1 - transit }
     }
 
     /// Returns the round trip of the link to `peer`, if there is one; zero for this node.

@@ -105,7 +105,7 @@ impl ChangeQueues {
             return;
         }
         let all = self.0.read();
-        let room = QUEUE_BYTES_MAX.min(SHARED_BYTES_MAX / all.len().max(1));
+        let bytes_max = QUEUE_BYTES_MAX.min(SHARED_BYTES_MAX / all.len().max(1));
         for queue in all.iter().filter(|it| it.shards.contains(&shard.config().shard)) {
             let (query, mut unread) = (&queue.query, queue.unread.lock());
             let bytes_before = unread.bytes;
@@ -114,10 +114,10 @@ impl ChangeQueues {
                 unread.add_keys(
                     keys.filter(|key| query.name(key).is_some()),
                     shard.expired_until(),
-                    room,
+                    bytes_max,
                 );
             } else {
-                unread.add_changes(query, shard.store().reader(), changes, room);
+                unread.add_changes(query, shard.store().reader(), changes, bytes_max);
             }
             if unread.bytes > bytes_before || unread.has_loss {
                 queue.wake();
@@ -137,7 +137,7 @@ impl ChangeQueues {
     }
 
     /// Reports a gap to a shard's watches: its replica has changed, or was deleted, without events.
-    pub(crate) fn lose(&self, shard: ShardId) {
+    pub(crate) fn report_gap(&self, shard: ShardId) {
         for queue in self.0.read().iter().filter(|it| it.shards.contains(&shard)) {
             queue.unread.lock().has_loss = true;
             queue.wake();
@@ -214,10 +214,15 @@ impl Unread {
             .map_or(Duration::ZERO, |it| it.saturating_duration_since(now + PAUSE_CREDIT))
     }
 
-    fn add_keys<'a>(&mut self, keys: impl Iterator<Item = &'a Key>, now: WallTime, room: usize) {
+    fn add_keys<'a>(
+        &mut self,
+        keys: impl Iterator<Item = &'a Key>,
+        now: WallTime,
+        bytes_max: usize,
+    ) {
         self.expired_until = if self.queued.is_empty() { now } else { now.max(self.expired_until) };
         for key in keys {
-            if self.has_loss || self.bytes > room {
+            if self.has_loss || self.bytes > bytes_max {
                 // The mirror starts over, and needs none of the keys.
                 *self = Self { has_loss: true, ..Self::default() };
                 return;
@@ -229,17 +234,19 @@ impl Unread {
         }
     }
 
-    fn add_changes(&mut self, query: &Query, reader: &Reader, changes: &Changes, room: usize) {
+    fn add_changes(&mut self, query: &Query, reader: &Reader, changes: &Changes, bytes_max: usize) {
         // The store shows the state after all of these changes, so only a key's last write has its value.
-        let (mut later, has_values) = (HashSet::new(), query.detail == Detail::Changes);
+        let (mut written_later, has_values) = (HashSet::new(), query.detail == Detail::Changes);
         let wanted = changes.iter().rev().filter_map(|(key, change)| {
             let name = query.name(key)?;
-            let has_value =
-                has_values && change.name != "expire" && later.insert(name) && change.class == '$';
+            let has_value = has_values
+                && change.name != "expire"
+                && written_later.insert(name)
+                && change.class == '$';
             Some((key, name, change.name, has_value))
         });
         for (key, name, event, has_value) in Vec::from_iter(wanted).into_iter().rev() {
-            self.has_loss |= self.bytes > room || !has_values && self.events.len() >= KEYS_MAX;
+            self.has_loss |= self.bytes > bytes_max || !has_values && self.events.len() >= KEYS_MAX;
             if self.has_loss {
                 return;
             }

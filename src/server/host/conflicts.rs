@@ -12,7 +12,7 @@ use crate::protocol::time::WallTime;
 use crate::server::rpc::member::Version;
 
 /// The most bytes of pending records.
-const DOUBTED_BYTES_MAX: usize = 1 << 20;
+const PENDING_BYTES_MAX: usize = 1 << 20;
 
 /// A node's conflict records. Their lock is taken after a shard's, never before.
 #[derive(Default)]
@@ -26,8 +26,8 @@ pub(crate) struct Conflicts {
     ///
     /// They are rechecked later, because the value may return. The delete's writer may be writing the same value again,
     /// as a set-up script does, and the rest of a delta may make the hidden type visible again.
-    doubted: Vec<(Record, bool)>,
-    doubted_bytes: usize,
+    pending: Vec<(Record, bool)>,
+    pending_bytes: usize,
     /// Whether the records differ from their file.
     pub(crate) is_changed: bool,
     /// How many lost writes this node has yet to log, and the key and writer of the latest.
@@ -36,17 +36,17 @@ pub(crate) struct Conflicts {
 
 impl Conflicts {
     /// Rechecks the pending records made up to `until`, and keeps those whose value is still missing.
-    pub(crate) fn settle(
+    pub(crate) fn confirm_pending(
         &mut self,
         until: WallTime,
         limit: Option<usize>,
-        is_back: impl Fn(&Record) -> bool,
+        is_visible_again: impl Fn(&Record) -> bool,
     ) {
         for (record, is_reported) in
-            Vec::from_iter(self.doubted.extract_if(.., |it| it.0.at <= until))
+            Vec::from_iter(self.pending.extract_if(.., |it| it.0.at <= until))
         {
-            self.doubted_bytes -= record.bytes();
-            if !is_back(&record) {
+            self.pending_bytes -= record.bytes();
+            if !is_visible_again(&record) {
                 self.add(record, is_reported, limit);
             }
         }
@@ -54,7 +54,7 @@ impl Conflicts {
 
     /// Returns the cached names of writers. Clears the cache unless a pending record may still need it.
     pub(crate) fn take_writers(&mut self) -> BTreeMap<Origin, Option<String>> {
-        if self.doubted.is_empty() {
+        if self.pending.is_empty() {
             std::mem::take(&mut self.writers)
         } else {
             self.writers.clone()
@@ -78,7 +78,9 @@ impl Host {
         let (now, limit) = (wall(), self.memory.limit());
         let conflicts = &mut *self.conflicts.lock();
         conflicts.is_changed |= !ttls.is_empty();
-        ttls.iter().for_each(|(key, stamp, end)| conflicts.records.add_ttl(key, *stamp, *end));
+        ttls.iter().for_each(|(key, stamp, expires_at)| {
+            conflicts.records.add_ttl(key, *stamp, *expires_at)
+        });
         for (mut record, is_reported) in records {
             record.at = now;
             for origin in [record.winner.stamp.origin, record.loser.stamp.origin] {
@@ -86,9 +88,9 @@ impl Host {
             }
             let is_deleted = record.winner.field.is_whole_key() && !record.winner.has_value();
             let may_return = is_deleted || shard.store().may_uncover(&record);
-            if may_return && conflicts.doubted_bytes + record.bytes() <= DOUBTED_BYTES_MAX {
-                conflicts.doubted_bytes += record.bytes();
-                conflicts.doubted.push((record, is_reported));
+            if may_return && conflicts.pending_bytes + record.bytes() <= PENDING_BYTES_MAX {
+                conflicts.pending_bytes += record.bytes();
+                conflicts.pending.push((record, is_reported));
             } else {
                 conflicts.add(record, is_reported, limit);
             }

@@ -1,7 +1,7 @@
 //! Runs a node's failure detector with real datagrams and the node's clock.
 //!
 //! The detector itself is [`Membership`], a state machine without I/O. This file feeds it link events and timers
-//! ([`keep_time`]), and carries out its output. A peer that is declared down loses its link at once, so that the shard
+//! ([`run_timers`]), and carries out its output. A peer that is declared down loses its link at once, so that the shard
 //! stops waiting for it. It is then redialled as usual.
 //!
 //! Invariants: nothing blocks while the detector's lock is held, and no caller holds a shard's lock.
@@ -33,13 +33,13 @@ const OFFLINE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The failure detector of one node.
 pub(crate) struct Detector {
-    slot: Mutex<Slot>,
+    inner: Mutex<DetectorState>,
     /// The next wake-up, in nanoseconds of the node's clock. Any input may change it.
     wake_at: AtomicU64,
     wakeup: Wakeup,
 }
 
-struct Slot {
+struct DetectorState {
     membership: Membership,
     output: MembershipOutput,
     /// The names of the peers that the detector tracks.
@@ -67,21 +67,25 @@ impl Detector {
         let renewal = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let renewal = renewal.map_or(1, |since| since.as_millis().try_into().unwrap_or(1));
         let membership = Membership::new(me, renewal, getrandom::u64()?, now);
-        let slot = Slot { membership, output: MembershipOutput::default(), names: BTreeMap::new() };
-        Ok(Self { slot: Mutex::new(slot), wake_at: AtomicU64::new(NEVER), wakeup: Wakeup::new() })
+        let inner = DetectorState {
+            membership,
+            output: MembershipOutput::default(),
+            names: BTreeMap::new(),
+        };
+        Ok(Self { inner: Mutex::new(inner), wake_at: AtomicU64::new(NEVER), wakeup: Wakeup::new() })
     }
 
-    /// Makes [`keep_time`] check whether the host is closed.
+    /// Makes [`run_timers`] check whether the host is closed.
     pub(crate) fn interrupt(&self) {
         self.wakeup.interrupt();
     }
 
     /// Handles a link coming up.
     pub(crate) fn linked(&self, net: &Net, now: Time, peer: NodeId, name: &str) {
-        let mut slot = self.slot.lock();
-        slot.names.insert(peer, name.to_owned());
-        self.take(&mut slot, net, now, MembershipInput::Linked(peer));
-        let Slot { membership, names, .. } = &mut *slot;
+        let mut inner = self.inner.lock();
+        inner.names.insert(peer, name.to_owned());
+        self.handle(&mut inner, net, now, MembershipInput::Linked(peer));
+        let DetectorState { membership, names, .. } = &mut *inner;
         if names.len() > membership.peers().count() {
             names.retain(|node, _| membership.peers().any(|(known, ..)| known == *node));
         }
@@ -89,12 +93,12 @@ impl Detector {
 
     /// Handles a link going down.
     pub(crate) fn unlinked(&self, net: &Net, now: Time, peer: NodeId) {
-        self.take(&mut self.slot.lock(), net, now, MembershipInput::Unlinked(peer));
+        self.handle(&mut self.inner.lock(), net, now, MembershipInput::Unlinked(peer));
     }
 
     /// Handles a peer's datagram.
     pub(crate) fn datagram(&self, net: &Net, now: Time, from: NodeId, bytes: &[u8]) {
-        self.take(&mut self.slot.lock(), net, now, MembershipInput::Datagram { from, bytes });
+        self.handle(&mut self.inner.lock(), net, now, MembershipInput::Datagram { from, bytes });
     }
 
     /// Runs the timers that are due.
@@ -104,26 +108,26 @@ impl Detector {
             // An offline node acts like a stopped process: it must not suspect peers because it receives nothing.
             return self.wake_at.store((now + OFFLINE_INTERVAL).as_nanos(), Ordering::SeqCst);
         }
-        let heard = net.heard();
+        let last_seen = net.heard();
         let round_trips = Vec::from_iter(
-            heard.iter().filter_map(|(peer, _)| Some((*peer, host.round_trip(*peer)?))),
+            last_seen.iter().filter_map(|(peer, _)| Some((*peer, host.round_trip(*peer)?))),
         );
-        let mut slot = self.slot.lock();
-        let heard = heard.into_iter().map(|(from, at)| {
+        let mut inner = self.inner.lock();
+        let last_seen = last_seen.into_iter().map(|(from, at)| {
             let at = at.saturating_duration_since(epoch).as_nanos();
             (from, Time::from_nanos(u64::try_from(at).unwrap_or(u64::MAX)))
         });
-        let Slot { membership, output, .. } = &mut *slot;
-        membership.on_traffic_from_all(now, heard, output);
+        let DetectorState { membership, output, .. } = &mut *inner;
+        membership.on_traffic_from_all(now, last_seen, output);
         membership.set_round_trips(round_trips);
-        self.take(&mut slot, net, now, MembershipInput::Wake);
+        self.handle(&mut inner, net, now, MembershipInput::Wake);
     }
 
     /// Returns the state of each peer that has had a link since this node started.
     pub(crate) fn liveness(&self, now: Time) -> Vec<(NodeId, Liveness)> {
-        let slot = self.slot.lock();
-        let peers = slot.membership.peers().map(|(node, state, since)| {
-            let name = slot.names.get(&node).cloned().unwrap_or_default();
+        let inner = self.inner.lock();
+        let peers = inner.membership.peers().map(|(node, state, since)| {
+            let name = inner.names.get(&node).cloned().unwrap_or_default();
             let state_seconds = now.since(since).as_secs_f64();
             (node, Liveness { node: node.to_string(), name, state, state_seconds })
         });
@@ -131,12 +135,12 @@ impl Detector {
     }
 
     pub(crate) fn counters(&self) -> MembershipCounters {
-        self.slot.lock().membership.counters()
+        self.inner.lock().membership.counters()
     }
 
     /// Feeds one input to the detector, and carries out its output.
-    fn take(&self, slot: &mut Slot, net: &Net, now: Time, input: MembershipInput<'_>) {
-        let Slot { membership, output, names } = slot;
+    fn handle(&self, inner: &mut DetectorState, net: &Net, now: Time, input: MembershipInput<'_>) {
+        let DetectorState { membership, output, names } = inner;
         membership.handle(now, input, output);
         for (to, bytes) in output.send.drain(..) {
             // Ignore failures: any datagram may be lost, and the links count those dropped at a full queue.
@@ -166,9 +170,9 @@ impl Detector {
 }
 
 /// Wakes the detector at its deadlines until the host is closed or dropped.
-pub(crate) async fn keep_time(host: Weak<Host>) {
+pub(crate) async fn run_timers(host: Weak<Host>) {
     while let Some(host) = host.upgrade() {
-        let (detector, sooner) = (&host.detector, host.detector.wakeup.listen());
+        let (detector, interrupted) = (&host.detector, host.detector.wakeup.listen());
         let Some(net) = host.net.get().filter(|_| !host.is_closed()) else { return };
         let wake_at = detector.wake_at.load(Ordering::SeqCst);
         if wake_at <= host.now().as_nanos() {
@@ -182,8 +186,8 @@ pub(crate) async fn keep_time(host: Weak<Host>) {
             let timer = host.instant(wake_at).map(Alarm::new);
             drop(host);
             match timer {
-                Some(timer) => future::or(timer, sooner).await,
-                None => sooner.await,
+                Some(timer) => future::or(timer, interrupted).await,
+                None => interrupted.await,
             }
         }
     }

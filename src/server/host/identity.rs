@@ -63,22 +63,22 @@ pub(crate) fn identify(
 
 /// A replacement identity that is not yet stored.
 #[derive(Debug)]
-pub(crate) struct Unkept(Mutex<Option<(Directory, NodeIdentity)>>);
+pub(crate) struct UnsavedIdentity(Mutex<Option<(Directory, NodeIdentity)>>);
 
-impl Unkept {
+impl UnsavedIdentity {
     pub(crate) fn new(directory: &Directory, identity: &NodeIdentity, is_substitute: bool) -> Self {
         Self(Mutex::new(is_substitute.then(|| (directory.clone(), identity.clone()))))
     }
 
     /// Saves the replacement identity. Call this once a snapshot has recorded the replacement.
-    pub(crate) fn keep(&self) {
-        let mut unkept = self.0.lock();
-        let Some((directory, identity)) = &*unkept else { return };
-        let kept = directory
+    pub(crate) fn save(&self) {
+        let mut unsaved = self.0.lock();
+        let Some((directory, identity)) = &*unsaved else { return };
+        let saved = directory
             .set_aside_blob(IDENTITY_BLOB)
             .and_then(|()| directory.write_blob(IDENTITY_BLOB, identity.seed()));
-        match kept {
-            Ok(()) => *unkept = None,
+        match saved {
+            Ok(()) => *unsaved = None,
             Err(error) => log::error!(
                 "the node's new identity could not be saved: {error}; trying again with the next \
                  snapshot, until then a restart needs --salvage again"
@@ -138,7 +138,7 @@ mod tests {
     /// A first start that is interrupted after any step leaves a usable directory. A directory that lacks an earlier
     /// step's file is refused.
     #[test]
-    fn a_first_start_that_is_cut_short() {
+    fn an_interrupted_first_start_can_be_repeated() {
         let folder = tempfile::tempdir().unwrap();
         let (whole, part) = (folder.path().join("whole"), folder.path().join("part"));
         let fresh = NodeIdentity::fresh().unwrap();
@@ -148,7 +148,7 @@ mod tests {
         drop(directory);
         begin(&whole, &fresh).unwrap();
         let steps = ["journal.blob", "format", "identity.blob", "segment-000000000001"];
-        let take = |names: &[&str]| {
+        let start_with_files = |names: &[&str]| {
             let _ = fs::remove_dir_all(&part);
             fs::create_dir(&part).unwrap();
             for name in names {
@@ -161,11 +161,12 @@ mod tests {
             examine(&part).map(drop).and_then(|()| begin(&part, &fresh))
         };
         for count in 0..=steps.len() {
-            take(&steps[..count]).unwrap_or_else(|error| panic!("{count} steps: {error}"));
+            start_with_files(&steps[..count])
+                .unwrap_or_else(|error| panic!("{count} steps: {error}"));
         }
         for missing in 0..steps.len() - 1 {
             let names = [&steps[..missing], &steps[missing + 1..]].concat();
-            let error = take(&names).unwrap_err();
+            let error = start_with_files(&names).unwrap_err();
             assert!(
                 matches!(error, StartError::Storage(StorageError::Incomplete { .. })),
                 "without {}: {error}",

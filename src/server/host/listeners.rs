@@ -13,7 +13,7 @@ use crate::protocol::message::Published;
 pub struct Listener {
     published: Box<dyn Fn(Vec<Published>) + Send + Sync>,
     changed: Box<dyn Fn(Changes) + Send + Sync>,
-    hears_changes: AtomicBool,
+    wants_changes: AtomicBool,
 }
 
 /// All listeners of a node.
@@ -27,7 +27,7 @@ impl Listeners {
         published: Box<dyn Fn(Vec<Published>) + Send + Sync>,
         changed: Box<dyn Fn(Changes) + Send + Sync>,
     ) -> Arc<Listener> {
-        let listener = Arc::new(Listener { published, changed, hears_changes: false.into() });
+        let listener = Arc::new(Listener { published, changed, wants_changes: false.into() });
         let mut all = self.0.write();
         all.retain(|listener| listener.strong_count() > 0);
         all.push(Arc::downgrade(&listener));
@@ -35,8 +35,8 @@ impl Listeners {
     }
 
     /// Whether any listener subscribes to key changes.
-    pub(crate) fn hear_changes(&self) -> bool {
-        self.all().iter().any(|it| it.hears_changes.load(Ordering::Acquire))
+    pub(crate) fn any_wants_changes(&self) -> bool {
+        self.all().iter().any(|it| it.wants_changes.load(Ordering::Acquire))
     }
 
     /// Delivers messages to all but `except`.
@@ -53,7 +53,7 @@ impl Listeners {
         if changes.is_empty() {
             return;
         }
-        for listener in self.all().iter().filter(|it| it.hears_changes.load(Ordering::Acquire)) {
+        for listener in self.all().iter().filter(|it| it.wants_changes.load(Ordering::Acquire)) {
             (listener.changed)(changes.clone());
         }
     }
@@ -64,8 +64,8 @@ impl Listeners {
 }
 
 impl Listener {
-    pub(crate) fn set_hears_changes(&self, hears: bool) {
-        self.hears_changes.store(hears, Ordering::Release);
+    pub(crate) fn set_wants_changes(&self, wants: bool) {
+        self.wants_changes.store(wants, Ordering::Release);
     }
 }
 

@@ -45,14 +45,14 @@ impl Memory {
         self.is_due.load(Relaxed)
     }
 
-    /// Sets the callback with which [`Self::relieve`] evicts keys.
+    /// Sets the callback with which [`Self::evict_if_due`] evicts keys.
     pub(crate) fn evict_with(&self, evict: impl Fn() + Send + Sync + 'static) {
         self.evict.get_or_init(|| Box::new(evict));
     }
 
     /// Evicts keys if memory use is above the target. The caller has just unlocked a data replica.
     #[inline]
-    pub(crate) fn relieve(&self) {
+    pub(crate) fn evict_if_due(&self) {
         if self.is_due() {
             self.evict.get().inspect(|evict| evict());
         }

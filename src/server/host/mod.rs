@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use self::addresses::Addresses;
-use self::aside::Aside;
+use self::aside::Offload;
 use self::calls::Calls;
 use self::change_queues::ChangeQueues;
 use self::conflicts::Conflicts;
@@ -88,7 +88,7 @@ pub(crate) struct Host {
     recorder: Mutex<Option<Arc<dyn Recording>>>,
     is_recording: AtomicBool,
     damaged: Damaged,
-    aside: Aside,
+    offload: Offload,
     closed: AtomicBool,
 }
 
@@ -125,7 +125,7 @@ impl Host {
             sent: Sent::default(),
             in_flight: in_flight::InFlight::default(),
             damaged: Damaged::default(),
-            aside: Aside::default(),
+            offload: Offload::default(),
             closed: AtomicBool::new(false),
         };
         host.limit_memory(host.config.memory_bytes_max);

@@ -18,27 +18,27 @@ use crate::net::Cork;
 use crate::protocol::wire::outcome::{Outcome, Token};
 
 /// The low bits of a token count within one [`Answers`]; the high bits identify it.
-const TAKER_SHIFT: u32 = 48;
+const HANDLER_SHIFT: u32 = 48;
 
 /// The tasks of a node that have no outcome yet.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     futures: Mailboxes<Outcome>,
-    takers: RwLock<Vec<Taker>>,
+    handlers: RwLock<Vec<HandlerSlot>>,
 }
 
 /// A slot for one [`Answers`], and how many tokens it has issued.
 #[derive(Debug)]
-struct Taker {
+struct HandlerSlot {
     answers: Weak<Answers>,
-    handed_out: Arc<AtomicU64>,
+    issued: Arc<AtomicU64>,
 }
 
 /// Issues tokens for requests that the shard answers later, and passes those answers to a callback.
 pub struct Answers {
     first: u64,
     next: Arc<AtomicU64>,
-    take: Box<dyn Fn(Token, Outcome) + Send + Sync>,
+    on_outcome: Box<dyn Fn(Token, Outcome) + Send + Sync>,
     waker: Waker,
 }
 
@@ -78,34 +78,34 @@ impl Pending {
 
     /// Delivers an outcome to its token's mailbox or callback. Drops it if that is gone.
     pub(crate) fn answer(&self, token: Token, outcome: Outcome) {
-        let Some(place) = (token.0 >> TAKER_SHIFT).checked_sub(1) else {
+        let Some(index) = (token.0 >> HANDLER_SHIFT).checked_sub(1) else {
             return self.futures.send(token, outcome);
         };
-        let taker = self.takers.read().get(place as usize).and_then(|it| it.answers.upgrade());
-        if let Some(taker) = taker {
-            (taker.take)(token, outcome);
-            Cork::defer_wake(&taker.waker);
+        let handler = self.handlers.read().get(index as usize).and_then(|it| it.answers.upgrade());
+        if let Some(handler) = handler {
+            (handler.on_outcome)(token, outcome);
+            Cork::defer_wake(&handler.waker);
         }
     }
 
-    /// Registers `take` for the outcomes of the returned handle's tokens. `waker` is woken once per batch of outcomes.
-    pub(crate) fn taker(
+    /// Registers `on_outcome` for the outcomes of the returned handle's tokens. `waker` is woken once per batch of outcomes.
+    pub(crate) fn register_handler(
         &self,
-        take: Box<dyn Fn(Token, Outcome) + Send + Sync>,
+        on_outcome: Box<dyn Fn(Token, Outcome) + Send + Sync>,
         waker: Waker,
     ) -> Arc<Answers> {
-        let mut takers = self.takers.write();
+        let mut handlers = self.handlers.write();
         // Reuse the slot of a dropped handle. Its counter continues, so no token is reused.
-        let free = takers.iter().position(|taker| taker.answers.strong_count() == 0);
-        let place = free.unwrap_or_else(|| {
-            takers.push(Taker { answers: Weak::new(), handed_out: Arc::default() });
-            takers.len() - 1
+        let free = handlers.iter().position(|handler| handler.answers.strong_count() == 0);
+        let index = free.unwrap_or_else(|| {
+            handlers.push(HandlerSlot { answers: Weak::new(), issued: Arc::default() });
+            handlers.len() - 1
         });
-        let taker = takers.get_mut(place).expect("found or made above");
-        let first = (place as u64 + 1) << TAKER_SHIFT;
-        let next = Arc::clone(&taker.handed_out);
-        let answers = Arc::new(Answers { first, next, take, waker });
-        taker.answers = Arc::downgrade(&answers);
+        let handler = handlers.get_mut(index).expect("found or made above");
+        let first = (index as u64 + 1) << HANDLER_SHIFT;
+        let next = Arc::clone(&handler.issued);
+        let answers = Arc::new(Answers { first, next, on_outcome, waker });
+        handler.answers = Arc::downgrade(&answers);
         answers
     }
 }
@@ -117,10 +117,10 @@ impl<T> Default for Mailboxes<T> {
 }
 
 impl<T> Mailboxes<T> {
-    /// Opens a mailbox for up to `room` messages. Its buffer is allocated at once.
-    pub(crate) fn open(&self, room: usize) -> Mailbox<'_, T> {
+    /// Opens a mailbox for up to `capacity` messages. Its buffer is allocated at once.
+    pub(crate) fn open(&self, capacity: usize) -> Mailbox<'_, T> {
         let token = Token(self.next.fetch_add(1, Ordering::Relaxed));
-        let (sender, receiver) = channel::bounded(room);
+        let (sender, receiver) = channel::bounded(capacity);
         self.open.lock().insert(token, sender);
         Mailbox { all: self, token, opened: Instant::now(), receiver }
     }
@@ -154,32 +154,32 @@ mod tests {
 
     /// An outcome goes to the callback whose handle issued its token, and is dropped once that handle is gone.
     #[test]
-    fn answers_find_their_taker() {
+    fn outcomes_reach_their_handler() {
         let pending = Pending::default();
-        let taken = Arc::new(Mutex::new(Vec::new()));
-        let taker = |name: &'static str| {
-            let taken = Arc::clone(&taken);
-            pending.taker(
-                Box::new(move |token, _| taken.lock().push((name, token))),
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let handler = |name: &'static str| {
+            let received = Arc::clone(&received);
+            pending.register_handler(
+                Box::new(move |token, _| received.lock().push((name, token))),
                 Waker::noop().clone(),
             )
         };
-        let (first, second) = (taker("first"), taker("second"));
+        let (first, second) = (handler("first"), handler("second"));
         let tokens = [first.token(), second.token(), first.token()];
         for token in tokens {
             pending.answer(token, Outcome::answered(Answer::Ok));
         }
         let [one, two, three] = tokens;
-        assert_eq!(*taken.lock(), [("first", one), ("second", two), ("first", three)]);
+        assert_eq!(*received.lock(), [("first", one), ("second", two), ("first", three)]);
         drop(first);
         pending.answer(pending.open().token, Outcome::answered(Answer::Ok));
         pending.answer(one, Outcome::answered(Answer::Ok));
-        assert_eq!(taken.lock().len(), 3);
+        assert_eq!(received.lock().len(), 3);
         // A new handle reuses the slot, but not the tokens.
-        let third = taker("third");
+        let third = handler("third");
         let four = third.token();
         assert!(!tokens.contains(&four));
         pending.answer(four, Outcome::answered(Answer::Ok));
-        assert_eq!(taken.lock().last(), Some(&("third", four)));
+        assert_eq!(received.lock().last(), Some(&("third", four)));
     }
 }

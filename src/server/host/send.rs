@@ -37,7 +37,7 @@ impl Host {
     }
 
     /// Registers a new link with `Transfers`.
-    pub(in crate::server) fn note_link(&self, net: &Net, peer: NodeId, round_trip: Duration) {
+    pub(in crate::server) fn on_link_up(&self, net: &Net, peer: NodeId, round_trip: Duration) {
         let level = net.level(peer).unwrap_or_default();
         let is_direct = net.is_direct_network_link(peer);
         self.transfers.link_up(peer, LinkFacts { round_trip, level, is_direct });
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_takes_what_it_is_long() {
+    fn a_frame_has_no_spare_capacity() {
         let envelope = wrap(Message::Members { members: Vec::new() });
         for _ in 0..2 {
             let frame = frame(&envelope);

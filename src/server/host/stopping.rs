@@ -27,21 +27,21 @@ pub struct GaveWay {
 pub(crate) struct Stopping {
     is_leaving: AtomicBool,
     has_left: AtomicBool,
-    twin: OnceLock<String>,
+    duplicate: OnceLock<String>,
     changed: Signal,
 }
 
 impl Stopping {
     #[inline]
     pub(crate) fn has_begun(&self) -> bool {
-        self.is_leaving() || self.twin.get().is_some()
+        self.is_leaving() || self.duplicate.get().is_some()
     }
 
     /// Returns why clients' writes are refused, if they are.
     pub(crate) fn refusal(&self) -> Option<String> {
         match self.is_leaving() {
             true => Some("the node is leaving the cluster".to_owned()),
-            false => self.twin.get().map(|why| format!("the node is stopping: {why}")),
+            false => self.duplicate.get().map(|why| format!("the node is stopping: {why}")),
         }
     }
 
@@ -71,15 +71,15 @@ impl Stopping {
     }
 
     /// Marks the node as stopping because another node has its identity. The first reason is kept.
-    pub(crate) fn give_way(&self, why: String) {
-        self.twin.get_or_init(|| why);
+    pub(crate) fn stop_as_duplicate(&self, why: String) {
+        self.duplicate.get_or_init(|| why);
         self.changed.notify(usize::MAX);
     }
 
     /// Waits until the node must stop because another node has its identity.
-    pub(crate) async fn gave_way(&self, config: &NodeConfig) -> GaveWay {
-        until(&self.changed, || self.twin.get().is_some()).await;
-        let why = self.twin.get().cloned().unwrap_or_default();
+    pub(crate) async fn stopped_as_duplicate(&self, config: &NodeConfig) -> GaveWay {
+        until(&self.changed, || self.duplicate.get().is_some()).await;
+        let why = self.duplicate.get().cloned().unwrap_or_default();
         let remedy = match &config.storage {
             Some(storage) => format!(
                 "if the data directory {} is the copy, remove it or start with another one; if it \

@@ -13,16 +13,16 @@ pub(crate) const NEVER: u64 = u64::MAX;
 /// again. It sleeps only if that is unchanged, so no [`Self::request`] is missed.
 pub(crate) struct Wakeup {
     armed_at: AtomicU64,
-    sooner: Event,
+    interrupted: Event,
 }
 
 impl Wakeup {
     pub(crate) fn new() -> Self {
-        Self { armed_at: AtomicU64::new(NEVER), sooner: Event::new() }
+        Self { armed_at: AtomicU64::new(NEVER), interrupted: Event::new() }
     }
 
     pub(crate) fn listen(&self) -> EventListener {
-        self.sooner.listen()
+        self.interrupted.listen()
     }
 
     /// Records until when the task is about to sleep.
@@ -40,7 +40,7 @@ impl Wakeup {
 
     /// Wakes the task now.
     pub(crate) fn interrupt(&self) {
-        self.sooner.notify(usize::MAX);
+        self.interrupted.notify(usize::MAX);
     }
 }
 

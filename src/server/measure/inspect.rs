@@ -27,16 +27,17 @@ const CONFLICTS_MAX: usize = 50;
 pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspection {
     let (now, moment, guard) = (replica.host.now(), moment(), replica.lock());
     let shard = guard.shard();
-    let why = shard.why(now, moment.wall, key, field);
-    let answer = preview_read(why.kind, key, field).map(|read| look(shard.store(), &read, moment));
-    let winner = why.winner.map(|winner| Version::of(shard, winner.stamp));
-    let losers = why.losers.iter().take(CONFLICTS_MAX);
+    let provenance = shard.why(now, moment.wall, key, field);
+    let answer =
+        preview_read(provenance.kind, key, field).map(|read| look(shard.store(), &read, moment));
+    let winner = provenance.winner.map(|winner| Version::of(shard, winner.stamp));
+    let losers = provenance.losers.iter().take(CONFLICTS_MAX);
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
     let fingerprint =
         (shard.wire_level() >= LEVEL_0_7).then(|| shard.reader().version(key, moment.wall).0);
     drop(guard);
-    let (preview, truncated) = answer.map(|it| preview(why.kind, it)).unwrap_or_default();
-    Inspection { kind: why.kind.to_owned(), preview, truncated, winner, losers, fingerprint }
+    let (preview, truncated) = answer.map(|it| preview(provenance.kind, it)).unwrap_or_default();
+    Inspection { kind: provenance.kind.to_owned(), preview, truncated, winner, losers, fingerprint }
 }
 
 /// Returns a node's latest conflicts, in the form for members below wire level 26.
@@ -92,8 +93,8 @@ fn preview(kind: &str, answer: Answer) -> (String, bool) {
             _ => {}
         }
     }
-    let (text, is_cut) = escaped(&bytes);
-    (text, is_cut || has_more)
+    let (text, is_truncated) = escaped(&bytes);
+    (text, is_truncated || has_more)
 }
 
 /// Returns the start of `bytes` as text, and whether it is truncated.

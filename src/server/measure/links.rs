@@ -14,7 +14,7 @@ use crate::server::rpc::probe::{Echoes, LEASE, OPERATIONS_MAX, Outcome, PING_TIM
 const RESERVED: &str = "a link test is running: try again when it has ended";
 
 /// A packet counts as lost after this time and two round trips.
-const ECHO_PATIENCE: Duration = Duration::from_millis(500);
+const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -57,9 +57,9 @@ pub(super) async fn ping(
     let (began, mut sent) = (Instant::now(), Vec::new());
     for (number, (at, peer)) in (0..).zip(peers.iter().enumerate().cycle().take(packets)) {
         task::sleep((began + pause * number).saturating_duration_since(Instant::now())).await;
-        let patience = ECHO_PATIENCE + 2 * host.round_trip(*peer).unwrap_or_default();
+        let time_limit = ECHO_TIMEOUT + 2 * host.round_trip(*peer).unwrap_or_default();
         let echo = host.net().ping(*peer);
-        sent.extend(echo.map(|it| (at, task::spawn(timeout(patience, it)))));
+        sent.extend(echo.map(|it| (at, task::spawn(timeout(time_limit, it)))));
     }
     let mut all = Vec::from_iter(peers.iter().map(|peer| match host.net().is_direct(*peer) {
         Some(true) => Echoes::Direct(Vec::new()),

@@ -18,7 +18,7 @@ use super::admin::{Admin, conflicts};
 use super::requests::Requests;
 use super::requests::copies::SURVEY_TIME;
 use super::rpc::member::{
-    Command, CommandResult, Done, EXECUTION_MAX, Outcome, PeerError, check_size,
+    Command, CommandOutput, CommandResult, EXECUTION_MAX, Outcome, PeerError, check_size,
 };
 use crate::net::LinkFault;
 use crate::protocol::id::ShardId;
@@ -41,43 +41,49 @@ pub(crate) async fn serve(
     };
     Ok(match command {
         Command::Snapshot if home.lock().shard().wire_level() >= LEVEL_0_9 => {
-            Done::MeasuredSnapshot(Box::new(snapshot::of(admin)), admin.host.transfers.qualities())
+            CommandOutput::MeasuredSnapshot(
+                Box::new(snapshot::of(admin)),
+                admin.host.transfers.qualities(),
+            )
         }
-        Command::Snapshot => Done::Snapshot(Box::new(snapshot::of(admin))),
-        Command::Replicas(_) => Done::Replicas(report::own(&*admin.requests.router)),
-        Command::Execute(bytes) => Done::Executed(execute(&admin.requests, &bytes).await?),
-        Command::Inspect(key, field) => {
-            Done::Inspected(inspect::key(&replica, &key, field.as_ref().map(|it| it.as_slice())))
-        }
-        Command::Conflicts => Done::Conflicts(inspect::conflicts(&admin.replicas)),
-        Command::Records(query) => Done::Records(conflicts::page(&admin.replicas, &query)),
+        Command::Snapshot => CommandOutput::Snapshot(Box::new(snapshot::of(admin))),
+        Command::Replicas(_) => CommandOutput::Replicas(report::own(&*admin.requests.router)),
+        Command::Execute(bytes) => CommandOutput::Executed(execute(&admin.requests, &bytes).await?),
+        Command::Inspect(key, field) => CommandOutput::Inspected(inspect::key(
+            &replica,
+            &key,
+            field.as_ref().map(|it| it.as_slice()),
+        )),
+        Command::Conflicts => CommandOutput::Conflicts(inspect::conflicts(&admin.replicas)),
+        Command::Records(query) => CommandOutput::Records(conflicts::page(&admin.replicas, &query)),
         Command::ClearRecords(key) => {
             admin.conflict_file.clear(key.as_ref()).await.map_err(PeerError::Refused)?;
-            Done::Cleared
+            CommandOutput::Cleared
         }
         Command::Survey { dot, enough, within } => {
             let enough = usize::try_from(enough).unwrap_or(usize::MAX);
-            Done::Surveyed(replica.survey(dot, enough, within.min(SURVEY_TIME)).await)
+            CommandOutput::Surveyed(replica.survey(dot, enough, within.min(SURVEY_TIME)).await)
         }
         Command::Hold(dot, within) => {
-            let holds = replica.hold(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
+            let holds =
+                replica.await_dot(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
             match holds && replica.lock().shard().wire_level() >= LEVEL_0_6 {
-                true => Done::Arrived(replica.arrived_ago(dot)),
-                false => Done::Holds(holds),
+                true => CommandOutput::Arrived(replica.arrived_ago(dot)),
+                false => CommandOutput::Holds(holds),
             }
         }
         Command::Timeline { cursor, notes_max } => {
-            Done::Timeline(replica.timeline(cursor, notes_max))
+            CommandOutput::Timeline(replica.timeline(cursor, notes_max))
         }
-        Command::Faults => Done::Faults(net.faults()),
+        Command::Faults => CommandOutput::Faults(net.faults()),
         Command::SetLink(peer, fault) => {
             set_link(peer, fault)?;
-            Done::Faults(net.faults())
+            CommandOutput::Faults(net.faults())
         }
         Command::Heal => {
             let faults = net.faults();
             faults.iter().try_for_each(|(peer, _)| set_link(*peer, LinkFault::default()))?;
-            Done::Faults(faults)
+            CommandOutput::Faults(faults)
         }
     })
 }

@@ -24,8 +24,8 @@ use crate::server::host::{Host, Recording};
 use crate::server::replica::Replica;
 use crate::server::requests::Client;
 use crate::server::rpc::probe::{
-    Named, OPERATIONS_MAX, Plan, Progress, Records, Refusal, ShardRecords, Step, VALUE_HEAD_BYTES,
-    VALUES_BYTES_MAX, Writes, key_name, key_prefix, value,
+    OPERATIONS_MAX, Plan, ProbeWrite, Progress, Records, Refusal, ShardRecords, Step,
+    VALUE_HEAD_BYTES, VALUES_BYTES_MAX, Writes, key_name, key_prefix, value,
 };
 use crate::task;
 
@@ -208,7 +208,7 @@ impl Phase {
                 || admin.requests.wait_copies(&outcome.written, copies, deadline).await >= copies)
         {
             self.records.lock().acked.push((step.write, written.stamp, admin.host.uptime()));
-            let named = Named { write: step.write, shard: written.shard, dot: written.dot };
+            let named = ProbeWrite { write: step.write, shard: written.shard, dot: written.dot };
             self.writes.lock().own.push(named);
         }
     }
@@ -235,7 +235,7 @@ impl Phase {
     pub(super) fn received(
         &self,
         admin: &Admin,
-        writes: &[Named],
+        writes: &[ProbeWrite],
     ) -> Vec<(usize, Option<Duration>)> {
         let shards: Vec<_> = admin.requests.router.serving().iter().map(|it| it.id).collect();
         let mut receipts = self.receipts.lock();
@@ -255,11 +255,11 @@ impl Phase {
             let own = rmp_serde::to_vec(&own.map(|(stamp, _)| stamp).collect::<Vec<_>>());
             XxHash3_64::oneshot(&own.expect("stamps can be encoded"))
         };
-        let (placed, whole): (Vec<_>, _) =
+        let (placed, unpartitioned): (Vec<_>, _) =
             admin.requests.router.serving().into_iter().partition(|it| it.is_placed);
         Progress {
             pending,
-            state: whole.first().map_or(0, |replica| state(replica)),
+            state: unpartitioned.first().map_or(0, |replica| state(replica)),
             sent: (messages - before.0, bytes - before.1),
             shards: placed.iter().map(|replica| (replica.id, state(replica))).collect(),
         }

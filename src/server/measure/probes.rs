@@ -27,7 +27,7 @@ use crate::server::admin::{Admin, ready};
 use crate::server::host::{Recording, wall};
 use crate::server::replica::Replica;
 use crate::server::rpc::probe::{
-    Command, Description, LEASE, OPERATIONS_MAX, Outcome, Refusal, Structure, Syncs, Terms,
+    Command, Description, LEASE, OPERATIONS_MAX, Outcome, Refusal, SessionTerms, Structure, Syncs,
     Variation,
 };
 use crate::server::rpc::{Request, Response};
@@ -60,12 +60,12 @@ pub(crate) struct Probes {
 struct Session {
     id: u64,
     database: Database,
-    terms: Terms,
+    terms: SessionTerms,
     /// When the lease ends; `None` once it has ended, which is final.
     expires: Mutex<Option<Instant>>,
     /// The last time that the session was known to be running, or that this node was cut off from it. `None` once it is
     /// closed.
-    heard: Mutex<Option<Instant>>,
+    last_active: Mutex<Option<Instant>>,
     in_flight: Arc<AtomicUsize>,
     /// Whether an operator has chosen a mode during the session.
     keeps_mode: AtomicBool,
@@ -168,7 +168,7 @@ impl Probes {
         self: &Arc<Self>,
         id: u64,
         database: Database,
-        terms: Terms,
+        terms: SessionTerms,
     ) -> Result<(), Refusal> {
         let level = self.admin.replicas.home.lock().shard().wire_level();
         if !terms.absent.is_empty() && level < LEVEL_0_3 {
@@ -190,7 +190,7 @@ impl Probes {
         self: &Arc<Self>,
         id: u64,
         database: Database,
-        terms: Terms,
+        terms: SessionTerms,
     ) -> Result<Arc<Session>, Refusal> {
         let mut current = self.session.lock();
         if current.is_some() {
@@ -204,7 +204,7 @@ impl Probes {
             database,
             terms,
             expires,
-            heard: Mutex::new(Some(Instant::now())),
+            last_active: Mutex::new(Some(Instant::now())),
             in_flight: Arc::default(),
             keeps_mode: AtomicBool::new(false),
         });
@@ -246,19 +246,19 @@ impl Session {
 
     /// Extends the lease. Cleanup waits until the result is dropped.
     fn renew(&self) -> Result<InFlight, Refusal> {
-        self.hear();
+        self.mark_active();
         let mut expires = self.expires.lock();
         *expires.as_mut().ok_or(Refusal::NoSession)? = Instant::now() + LEASE;
         Ok(InFlight::new(&self.in_flight))
     }
 
-    fn hear(&self) {
-        self.heard.lock().iter_mut().for_each(|at| *at = Instant::now());
+    fn mark_active(&self) {
+        self.last_active.lock().iter_mut().for_each(|at| *at = Instant::now());
     }
 
     fn close(&self) {
         *self.expires.lock() = None;
-        *self.heard.lock() = None;
+        *self.last_active.lock() = None;
     }
 
     /// Whether the session could be running without this node's knowledge.
@@ -272,8 +272,8 @@ impl Session {
 
     /// Whether the session was closed, or has expired here and at all linked peers.
     async fn is_over(&self, admin: &Admin) -> bool {
-        let Some(heard) = *self.heard.lock() else { return true };
-        if heard.elapsed() < LEASE {
+        let Some(last_active) = *self.last_active.lock() else { return true };
+        if last_active.elapsed() < LEASE {
             return false;
         }
         let peers = links::levels(&admin.host).into_iter().filter(|it| it.1 >= LEVEL_0_9);
@@ -288,11 +288,11 @@ impl Session {
     async fn pause(&self, probes: &Weak<Probes>, time: Duration) {
         let began = Instant::now();
         task::sleep(time).await;
-        let is_quiet = self.heard.lock().is_some_and(|at| at.elapsed() > LEASE / 5);
+        let is_quiet = self.last_active.lock().is_some_and(|at| at.elapsed() > LEASE / 5);
         let is_cut_off =
             |it: Arc<Probes>| it.admin.host.net.get().is_some() && self.is_cut_off(&it.admin);
         if is_quiet && (began.elapsed() > LEASE / 5 || probes.upgrade().is_some_and(is_cut_off)) {
-            self.hear();
+            self.mark_active();
         }
     }
 
@@ -307,7 +307,8 @@ impl Session {
         while !self.has_ended() {
             self.pause(&probes, CHECK_INTERVAL).await;
         }
-        let (mut is_turn, mut has_deleted, mut last_error) = (is_coordinator, false, String::new());
+        let (mut may_clean_up, mut has_deleted, mut last_error) =
+            (is_coordinator, false, String::new());
         let runs =
             |it: &Arc<Probes>| it.admin.host.net.get().is_some() && !it.admin.host.is_closed();
         let weak = probes;
@@ -317,7 +318,7 @@ impl Session {
             probes.replace_phase(None);
             retune(admin, None, &Variation::default(), admin.host.config.trace);
             let is_over = self.is_over(admin).await;
-            if std::mem::replace(&mut is_turn, true) && is_idle && is_over {
+            if std::mem::replace(&mut may_clean_up, true) && is_idle && is_over {
                 match self.undo(admin, &mut has_deleted).await {
                     Ok(()) => {
                         *probes.session.lock() = None;
@@ -349,20 +350,20 @@ impl Session {
             )
         };
         if let Some((mode, epoch)) = self.terms.restore {
-            let now = describe(admin).await;
-            now.unready.map_or(Ok(()), Err)?;
+            let current = describe(admin).await;
+            current.unready.map_or(Ok(()), Err)?;
             // Switch back only if the session's switch is still the latest. Otherwise the mode was restored, or an
             // operator has chosen one since. An aborted switch to strong mode uses up epochs, so that case compares the
             // last strong epoch.
             let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
             let is_switched = match mode {
                 // One shard's aborted attempt uses up epochs. The marker stays until the mode is restored.
-                _ if now.structure.is_some_and(|it| it.layout.is_some()) => {
-                    now.mode != mode
-                        && (now.epoch.checked_sub(epoch) == Some(1) || is_marked().await?)
+                _ if current.structure.is_some_and(|it| it.layout.is_some()) => {
+                    current.mode != mode
+                        && (current.epoch.checked_sub(epoch) == Some(1) || is_marked().await?)
                 }
-                Mode::Strong => now.epoch > epoch && last_strong == Some(epoch),
-                Mode::Eventual => now.epoch.checked_sub(epoch) == Some(1),
+                Mode::Strong => current.epoch > epoch && last_strong == Some(epoch),
+                Mode::Eventual => current.epoch.checked_sub(epoch) == Some(1),
             };
             if is_switched && !self.keeps_mode.load(Ordering::SeqCst) {
                 self.switch(admin, mode).await?;
@@ -429,11 +430,11 @@ fn syncs(home: &Replica) -> Syncs {
     Syncs { count, time, is_always: durable.durability == Durability::Always }
 }
 
-fn decode(marker: &[u8]) -> Option<(u64, Terms)> {
+fn decode(marker: &[u8]) -> Option<(u64, SessionTerms)> {
     msgpack::decode(marker).ok()
 }
 
-fn stored_marker(replica: &Replica) -> Option<(Database, (u64, Terms))> {
+fn stored_marker(replica: &Replica) -> Option<(Database, (u64, SessionTerms))> {
     [Database::PROBES, Database::DEFAULT].into_iter().find_map(|database| {
         let key = database.stored(MARKER);
         Some((

@@ -62,7 +62,7 @@ impl Parts {
         if let Some((name, port)) = options.advertise {
             task::spawn(addresses::keep_advertising(Arc::downgrade(host), name, port));
         }
-        net::spawn(detect::keep_time(Arc::downgrade(host)));
+        net::spawn(detect::run_timers(Arc::downgrade(host)));
         Ok(())
     }
 
@@ -72,9 +72,9 @@ impl Parts {
         match event {
             // The network layer has already logged the refusal.
             NetEvent::Refused { .. } => {}
-            NetEvent::GivesWay { why } => host.stopping.give_way(why),
+            NetEvent::GivesWay { why } => host.stopping.stop_as_duplicate(why),
             NetEvent::Up { peer, name, round_trip, .. } => {
-                host.note_link(net, peer, round_trip);
+                host.on_link_up(net, peer, round_trip);
                 replicas.home.handle(Input::PeerUp(peer, round_trip));
                 requests.router.follow_link(peer, Some(round_trip));
                 host.detector.linked(net, host.now(), peer, &name);
@@ -109,7 +109,7 @@ impl Parts {
             }
             NetEvent::Frame { peer, lane, bytes } if Host::is_large(lane, bytes.len()) => {
                 let (parts, net) = (Arc::clone(&self), net.clone());
-                host.aside(bytes.len(), move |_| parts.receive(&net, peer, &bytes));
+                host.offload(bytes.len(), move |_| parts.receive(&net, peer, &bytes));
             }
             NetEvent::Frame { peer, bytes, .. } => self.receive(net, peer, &bytes),
         }
@@ -125,7 +125,7 @@ impl Parts {
                 self.receive(net, from, &message.restore());
             } else {
                 let (parts, net) = (Arc::clone(self), net.clone());
-                host.aside(bytes, move |_| parts.receive(&net, from, &message.restore()));
+                host.offload(bytes, move |_| parts.receive(&net, from, &message.restore()));
             }
         }
         if let Some(replica) = wake.and_then(|shard| replicas.get(shard)) {

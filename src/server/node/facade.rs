@@ -11,7 +11,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::message::Published;
 use crate::protocol::operation::Mode;
 use crate::protocol::time::Time;
-use crate::server::admin::backup::{Backup, BackupRefused, NotBegun, Restore};
+use crate::server::admin::backup::{Backup, BackupRefused, BeginBackupError, Restore};
 use crate::server::admin::levels::WireStatus;
 use crate::server::admin::members::{LeaveError, MemberError, MemberStatus};
 use crate::server::admin::mode::{self, AbsentMember, SwitchOptions, SwitchReport};
@@ -168,7 +168,7 @@ impl Node {
     /// Whether strong mode is stuck because too few voters are up to remove a departed one.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn needs_who_is_gone(&self) -> bool {
-        ready::needs_who_is_gone(self.admin())
+        ready::is_blocked_by_departed_voter(self.admin())
     }
 
     /// Describes the members that strong mode needs before it begins, and the remedy, if this node serves no client
@@ -218,7 +218,7 @@ impl Node {
     /// Waits until an older node turns out to have this node's identity. This node then refuses writes, and the caller
     /// should close it.
     pub async fn gave_way(&self) -> GaveWay {
-        self.host().stopping.gave_way(self.config()).await
+        self.host().stopping.stopped_as_duplicate(self.config()).await
     }
 
     /// Hands the writes that only this node has over to a linked peer, for at most `within`. Call it before
@@ -277,7 +277,7 @@ impl Node {
     }
 
     /// Like [`Node::backup`]; with `is_local`, of this node's replicas, even if they are damaged or stale.
-    pub(crate) fn begin_backup(&self, is_local: bool) -> Result<Backup, NotBegun> {
+    pub(crate) fn begin_backup(&self, is_local: bool) -> Result<Backup, BeginBackupError> {
         Backup::begin(self.admin(), is_local, Arc::clone(&self.0) as _)
     }
 
@@ -300,9 +300,9 @@ impl Node {
 
     /// Turns a listener's notifications of key changes on or off.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
-    pub fn hear_changes(&self, listener: &Listener, hears: bool) {
-        listener.set_hears_changes(hears);
-        self.replicas().tell_changes(hears);
+    pub fn hear_changes(&self, listener: &Listener, enabled: bool) {
+        listener.set_wants_changes(enabled);
+        self.replicas().update_change_events(enabled);
     }
 
     /// Publishes messages to all peers, and to all local listeners other than `except`.

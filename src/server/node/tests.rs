@@ -61,7 +61,7 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
 
 /// A deferred reply, such as one to a request that a switch has held, is not delivered before its write is durable.
 #[test]
-fn an_answer_that_comes_later_waits_for_the_disk() {
+fn a_deferred_reply_waits_for_the_disk() {
     async_std::task::block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
@@ -70,8 +70,8 @@ fn an_answer_that_comes_later_waits_for_the_disk() {
         let node = Node::start(config).await.unwrap();
         let (home, (sender, receiver)) = (node.home(), mpsc::channel());
         let journal = home.durable.as_ref().unwrap().journal.unguarded();
-        let take = move |_, reply| sender.send((reply, journal.durable())).unwrap();
-        let answers = node.answers(take, std::task::Waker::noop().clone());
+        let on_reply = move |_, reply| sender.send((reply, journal.durable())).unwrap();
+        let answers = node.answers(on_reply, std::task::Waker::noop().clone());
         for _ in 0..100 {
             let before = home.durable.as_ref().unwrap().journal.appended();
             home.lock().change(|shard, now, output| {
@@ -88,7 +88,7 @@ fn an_answer_that_comes_later_waits_for_the_disk() {
 
 /// Polling a node's status in a tight loop does not starve its timers: rounds continue and deliver the write.
 #[test]
-fn who_looks_does_not_stop_the_clock() {
+fn polling_does_not_starve_the_timers() {
     let (first, second) = pair();
     let deadline = Instant::now() + Duration::from_secs(30);
     while second.enter().shard().peers().count() == 0 {
@@ -142,7 +142,7 @@ fn a_receipt_is_recorded_together_with_its_effect() {
 }
 
 #[test]
-fn agreement_takes_somebody_to_agree_with() {
+fn agreement_requires_a_live_peer() {
     let (first, second) = pair();
     let soon = || Instant::now() + Duration::from_secs(30);
     assert!(async_std::task::block_on(first.agreement(soon())).is_unanimous());
@@ -159,8 +159,8 @@ fn agreement_takes_somebody_to_agree_with() {
 fn loading_and_resyncing_are_read_without_the_lock() {
     let (node, _peer) = pair();
     let (answers, answered) = mpsc::channel();
-    let (guard, asker) = (node.enter(), node.clone());
-    std::thread::spawn(move || answers.send((asker.is_loading(), asker.is_filling())));
+    let (guard, caller) = (node.enter(), node.clone());
+    std::thread::spawn(move || answers.send((caller.is_loading(), caller.is_filling())));
     assert!(answered.recv_timeout(Duration::from_secs(10)).is_ok(), "they wait for the shard");
     drop(guard);
 }
@@ -227,7 +227,7 @@ fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
 }
 
 #[test]
-fn peers_with_one_name_are_told_apart() {
+fn peers_with_the_same_name_are_distinguished() {
     let (first, second) = pair();
     let (cluster, deadline) =
         (crate::server::Cluster::of(first.clone()), Instant::now() + Duration::from_secs(30));

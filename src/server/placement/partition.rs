@@ -55,7 +55,7 @@ pub(crate) struct Partition {
     pub(super) stored: RwLock<Arc<StoredTable>>,
     pub(super) is_eventual: AtomicBool,
     /// Triggers the next pass over the table early.
-    pub(super) hurry: Signal,
+    pub(super) pass_requested: Signal,
     pub(super) template: Template,
     pub(super) this: Weak<Self>,
 }
@@ -80,7 +80,7 @@ impl Partition {
             agent: Mutex::new(NodeAgent::new(host.id, layout, flag, fastrand::u64(..))),
             stored: RwLock::default(),
             is_eventual: AtomicBool::new(false),
-            hurry: Signal::new(),
+            pass_requested: Signal::new(),
             template,
             this: this.clone(),
         })
@@ -114,7 +114,7 @@ impl Partition {
 
     /// Handles a routing message without blocking.
     fn receive(&self, from: NodeId, shard: ShardId, message: Message) {
-        host::receive(&mut Driven(self), from, shard, message);
+        host::receive(&mut PartitionHost(self), from, shard, message);
     }
 
     /// Runs `change` on a route, and then delivers the replies and messages that it produced.
@@ -128,8 +128,9 @@ impl Partition {
         change(&mut route.lock(), &mut out);
         // The listener is woken once for all replies.
         let _cork = Cork::new();
-        let whole = out.replies.into_iter().filter_map(|(asker, outcome)| asker.complete(outcome));
-        whole.for_each(|(token, outcome)| self.host.pending.answer(token, outcome));
+        let completed =
+            out.replies.into_iter().filter_map(|(requester, outcome)| requester.complete(outcome));
+        completed.for_each(|(token, outcome)| self.host.pending.answer(token, outcome));
         out.send.into_iter().for_each(|it| self.send(it.to, shard, it.message));
     }
 }
@@ -154,7 +155,7 @@ impl Outbox for Partition {
             }
             (Sent::QueueFull, Message::Replies { .. } | Message::Declined { .. }) => {
                 self.unsent.lock().push(to, frame);
-                self.hurry.notify(1);
+                self.pass_requested.notify(1);
             }
             // Other losses need no action: a check is repeated, and the sender of a batch notices a lost link.
             _ => {}
@@ -210,7 +211,7 @@ impl Router for Partition {
             Some(round_trip) => links.insert(peer, round_trip),
             None => links.remove(&peer),
         };
-        host::on_link_change(&mut Driven(self), &self.table().table, &links, peer);
+        host::on_link_change(&mut PartitionHost(self), &self.table().table, &links, peer);
     }
 
     fn take_frame(&self, peer: NodeId, frame: &[u8]) -> bool {
@@ -224,7 +225,7 @@ impl Router for Partition {
 
     fn register_redis(&self, address: SocketAddr) {
         self.agent.lock().redis = Some(address);
-        self.hurry.notify(1);
+        self.pass_requested.notify(1);
     }
 
     fn partition(&self) -> Option<&Partition> {
@@ -233,9 +234,9 @@ impl Router for Partition {
 }
 
 /// Adapts a `Partition` to the trait through which `protocol::cluster::host` drives it.
-pub(super) struct Driven<'a>(pub(super) &'a Partition);
+pub(super) struct PartitionHost<'a>(pub(super) &'a Partition);
 
-impl host::Host for Driven<'_> {
+impl host::Host for PartitionHost<'_> {
     fn now(&self) -> Time {
         self.0.host.now()
     }
@@ -251,7 +252,7 @@ impl host::Host for Driven<'_> {
     }
 
     fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition> {
-        self.0.replicas.get(shard)?.tend(draft)
+        self.0.replicas.get(shard)?.reconcile(draft)
     }
 
     fn delete(&mut self, shard: ShardId) {
@@ -288,6 +289,6 @@ impl host::Host for Driven<'_> {
     }
 
     fn request_pass(&mut self) {
-        self.0.hurry.notify(1);
+        self.0.pass_requested.notify(1);
     }
 }

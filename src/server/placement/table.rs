@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 use futures_lite::future;
 
-use super::partition::{Driven, Partition};
+use super::partition::{Partition, PartitionHost};
 use crate::protocol::boundary::Output;
 use crate::protocol::cluster::agent::PASS_INTERVAL_MIN;
 use crate::protocol::cluster::host::{self, Host as _};
@@ -24,7 +24,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::strong::Refusal;
 use crate::server::config::error::StartError;
 use crate::server::config::setup::{entropy, random, shard_config};
-use crate::server::replica::advice::called;
+use crate::server::replica::advice::display_name;
 use crate::server::replica::placed::Placed;
 use crate::server::replica::{Guarded, Replica};
 
@@ -61,7 +61,7 @@ impl Partition {
         let stored = Arc::clone(agent.stored());
         drop((agent, control));
         self.publish(stored);
-        task::spawn(keep_placed(self.this.clone()));
+        task::spawn(reconcile_periodically(self.this.clone()));
     }
 
     /// Applies `edit` to the latest table and commits the result; `edit` may run several times.
@@ -115,8 +115,8 @@ impl Partition {
         let (now, control) = (self.host.now(), self.replicas.home.lock());
         let pass = self.agent.lock().begin(now, control.shard());
         drop(control);
-        let draft = host::follow_table(&mut Driven(self), pass);
-        self.agent.lock().propose(now, draft, &Driven(self).held())
+        let draft = host::follow_table(&mut PartitionHost(self), pass);
+        self.agent.lock().propose(now, draft, &PartitionHost(self).held())
     }
 
     /// Updates the routes from a new table.
@@ -125,7 +125,7 @@ impl Partition {
             !stored.table.shards.is_empty() && stored.table.settled_mode() == Some(Mode::Eventual);
         self.is_eventual.store(is_eventual, Ordering::Relaxed);
         let before = std::mem::replace(&mut *self.stored.write(), Arc::clone(&stored));
-        host::update_routes(&mut Driven(self), &stored.table, &self.links.lock());
+        host::update_routes(&mut PartitionHost(self), &stored.table, &self.links.lock());
         self.log_change(&before.table, &stored.table);
     }
 
@@ -185,7 +185,7 @@ impl Partition {
             log::warn!(
                 "strong mode begins without {}. It rejoins by itself, and the writes that only it \
                  holds are applied then, unless they conflict",
-                called(self.replicas.home.lock().shard(), node)
+                display_name(self.replicas.home.lock().shard(), node)
             );
         }
     }
@@ -193,22 +193,22 @@ impl Partition {
     /// Retries and times out requests. Returns whether any request still needs a replica, or any reply is still unsent.
     fn tick_routes(&self) -> bool {
         let has_unsent = self.unsent.lock().retry(|to, frame| self.host.send_routed(to, frame));
-        host::tick_routes(&mut Driven(self)) || has_unsent
+        host::tick_routes(&mut PartitionHost(self)) || has_unsent
     }
 }
 
 /// Makes passes over the table until the node is closed or dropped.
-async fn keep_placed(weak: Weak<Partition>) {
+async fn reconcile_periodically(weak: Weak<Partition>) {
     while let Some(partition) = weak.upgrade().filter(|it| !it.host.is_closed()) {
-        let hurry = partition.hurry.listen();
+        let pass_requested = partition.pass_requested.listen();
         if let Some(proposal) = partition.pass() {
             task::spawn(propose(Arc::clone(&partition), proposal));
         }
         let is_searching = partition.tick_routes();
-        let rest = partition.agent.lock().interval(is_searching);
+        let interval = partition.agent.lock().interval(is_searching);
         drop(partition);
         let earliest = Alarm::new(Instant::now() + PASS_INTERVAL_MIN);
-        future::or(hurry, tick(rest)).await;
+        future::or(pass_requested, tick(interval)).await;
         earliest.await;
     }
 }
@@ -218,6 +218,6 @@ async fn propose(partition: Arc<Partition>, proposal: Proposal) {
     let is_committed = Proposal::is_committed(&outcome);
     partition.agent.lock().on_proposal_result(partition.host.now(), &proposal, is_committed);
     if is_committed {
-        partition.hurry.notify(1);
+        partition.pass_requested.notify(1);
     }
 }

@@ -28,7 +28,7 @@ use crate::server::rpc::redis::{Request, Response};
 use crate::task;
 
 /// How many peers are asked for their listeners at a time, so that a large cluster forms undisturbed.
-const ASKED_MAX: usize = 4;
+const QUERIES_MAX: usize = 4;
 
 /// How often a peer is asked on one link. Its listener may open after the link does, or never.
 const TRIES_MAX: u8 = 8;
@@ -128,7 +128,7 @@ impl Redis {
     pub(crate) async fn learn_listeners(&self) {
         let (links, members, now) =
             (self.host.net().addresses(), self.active_members(), Instant::now());
-        let mut asked = Vec::new();
+        let mut queried = Vec::new();
         {
             let mut peers = self.known.peers.lock();
             peers.retain(|node, _| members.contains(node) || links.contains_key(node));
@@ -138,13 +138,13 @@ impl Redis {
             for (node, known) in peers.iter_mut() {
                 if !links.contains_key(node) {
                     known.tries = 0;
-                } else if known.tries < TRIES_MAX && asked.len() < ASKED_MAX {
+                } else if known.tries < TRIES_MAX && queried.len() < QUERIES_MAX {
                     known.tries += 1;
-                    asked.push(*node);
+                    queried.push(*node);
                 }
             }
         }
-        self.remember_listeners(&self.ask_some(asked, Request::Health).await);
+        self.remember_listeners(&self.query_peers(queried, Request::Health).await);
     }
 
     /// Returns the listeners of the peers that are linked or were a moment ago.

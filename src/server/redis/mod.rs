@@ -104,7 +104,7 @@ impl Redis {
     /// Adds the subscriptions at all linked peers to `tally`.
     pub(crate) async fn add_peer_subscriptions(&self, query: SubscriptionQuery, tally: &mut Tally) {
         let _permit = self.subscription_surveys.acquire().await;
-        for (_, response) in self.ask_listeners(Request::Subscriptions(query)).await {
+        for (_, response) in self.query_all_peers(Request::Subscriptions(query)).await {
             if let Response::Subscriptions(peer) = response {
                 tally.add_counts(peer.counts.into_iter());
                 tally.names.extend(peer.names);
@@ -129,7 +129,7 @@ impl Redis {
     /// Returns the peers' listeners for a client that has connected to `local`, ordered by node id.
     pub(crate) async fn peer_listeners(&self, local: SocketAddr) -> Vec<PeerListener> {
         let _permit = self.health_surveys.acquire().await;
-        let responses = self.ask_listeners(Request::Health).await;
+        let responses = self.query_all_peers(Request::Health).await;
         self.remember_listeners(&responses);
         let addresses = PeerAddresses::new(&self.host, local);
         let listener = |(node, response)| match response {
@@ -158,11 +158,11 @@ impl Redis {
         }
     }
 
-    async fn ask_listeners(&self, request: Request) -> Vec<(NodeId, Response)> {
-        self.ask_some(self.host.net().addresses().into_keys().collect(), request).await
+    async fn query_all_peers(&self, request: Request) -> Vec<(NodeId, Response)> {
+        self.query_peers(self.host.net().addresses().into_keys().collect(), request).await
     }
 
-    async fn ask_some(&self, peers: Vec<NodeId>, request: Request) -> Vec<(NodeId, Response)> {
+    async fn query_peers(&self, peers: Vec<NodeId>, request: Request) -> Vec<(NodeId, Response)> {
         let requests = peers.iter().map(|peer| (*peer, rpc::Request::Listeners(request.clone())));
         let responses = self.host.call_all(requests.collect()).await.each;
         let answered = |(peer, response)| match response {

@@ -49,21 +49,21 @@ pub(crate) struct Scripts {
 /// The cached scripts. Those of `EVAL` have their own pool, so that generated scripts cannot displace an application's.
 #[derive(Default)]
 struct Cache {
-    loaded: Share,
-    evaluated: Share,
+    loaded: ScriptPool,
+    evaluated: ScriptPool,
     flushed: CacheTime,
     latest: CacheTime,
 }
 
 /// A pool of scripts that evicts the oldest when it is full.
 #[derive(Default)]
-struct Share {
+struct ScriptPool {
     by_sha: BTreeMap<Sha, Entry>,
     by_age: VecDeque<Sha>,
     bytes: usize,
 }
 
-impl Share {
+impl ScriptPool {
     fn insert(&mut self, entry: Entry) {
         let sha = Sha::of(&entry.script);
         if let Some(known) = self.by_sha.get_mut(&sha) {

@@ -137,7 +137,7 @@ impl PeerAddresses {
     /// Returns the address at which the client can reach a linked peer's listener, if any.
     pub(super) fn of(&self, peer: NodeId, bound: SocketAddr) -> Option<SocketAddr> {
         let (link, advertised) = self.peers.get(&peer)?.split_last()?;
-        let is_own = |card: &Interface| card.addresses.contains(&link.ip());
+        let is_own = |interface: &Interface| interface.addresses.contains(&link.ip());
         let hosts = match link.ip().is_loopback() || self.interfaces.iter().any(is_own) {
             true => own_hosts(&self.interfaces, self.local),
             false => [link]
@@ -154,8 +154,8 @@ impl PeerAddresses {
 /// Returns `local`, followed by the other addresses of its interface. Their ports are unused.
 fn own_hosts(interfaces: &[Interface], local: IpAddr) -> Vec<SocketAddr> {
     let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-    let others = match interfaces.iter().find(|card| card.addresses.contains(&local)) {
-        Some(card) => &card.addresses[..],
+    let others = match interfaces.iter().find(|interface| interface.addresses.contains(&local)) {
+        Some(interface) => &interface.addresses[..],
         None if local.is_loopback() => &loopback,
         None => &[],
     };

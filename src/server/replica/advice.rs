@@ -6,7 +6,7 @@ use crate::protocol::shard::Shard;
 use crate::text::short_id;
 
 /// The text that follows the missing members when a node waits for its first voters.
-const TO_BEGIN: &str = " to begin strong mode; to begin with fewer pass a lower `--voters`, or cancel with `quorumor mode eventual`";
+const BEGIN_ADVICE: &str = " to begin strong mode; to begin with fewer pass a lower `--voters`, or cancel with `quorumor mode eventual`";
 
 /// Lists `missing` unknown members and the named ones.
 fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
@@ -21,17 +21,17 @@ fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
 /// Describes what a mode switch or the start of strong mode waits for, and the remedy.
 pub(crate) fn waits(shard: &Shard) -> Option<String> {
     let status = shard.strong_status();
-    let names = status.waiting_for.iter().map(|node| called(shard, *node));
-    let who = awaited(status.missing_to_start, names);
+    let names = status.waiting_for.iter().map(|node| display_name(shard, *node));
+    let missing = awaited(status.missing_to_start, names);
     let retire = match status.waiting_for.is_empty() {
         true => "",
         false => "; `quorumor retire` removes a lost member",
     };
     let begins = match status.is_awaited && status.waiting_for.is_empty() {
-        true => TO_BEGIN,
+        true => BEGIN_ADVICE,
         false => "",
     };
-    let switch = (!who.is_empty()).then(|| format!("{who}{begins}{retire}"));
+    let switch = (!missing.is_empty()).then(|| format!("{missing}{begins}{retire}"));
     let waits = if status.switching { switch } else { shard.flag_waits_for().or(switch) }?;
     Some(with_caution(waits, shard.split_caution()))
 }
@@ -54,10 +54,11 @@ fn voters_warning(shard: &Shard) -> Option<String> {
     if let Some(node) = shard.recovery_coordinator() {
         return Some(format!(
             "{} is merging the survivors' data; if that node is lost, run `quorumor recover` again",
-            called(shard, node)
+            display_name(shard, node)
         ));
     }
-    let gone: Vec<_> = shard.votes_of_gone().iter().map(|node| called(shard, *node)).collect();
+    let gone: Vec<_> =
+        shard.votes_of_gone().iter().map(|node| display_name(shard, *node)).collect();
     let is_strong = shard.mode() == Mode::Strong;
     if !gone.is_empty() {
         let what = if is_strong { "no client is served" } else { "the mode cannot be switched" };
@@ -89,7 +90,7 @@ pub(crate) fn name_in(shard: &Shard, node: NodeId) -> Option<&str> {
 }
 
 /// Looks up a member in the shard's roster, and formats it with [`named`].
-pub(crate) fn called(shard: &Shard, node: NodeId) -> String {
+pub(crate) fn display_name(shard: &Shard, node: NodeId) -> String {
     named(name_in(shard, node).unwrap_or("a node"), node)
 }
 

@@ -29,10 +29,10 @@ use crate::server::rpc::member::Holder;
 use crate::storage::Position;
 
 /// How long to wait for the shard's reply. It exceeds all of the shard's own timeouts.
-const INQUIRY_PATIENCE: Duration = Duration::from_secs(120);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How often a wait for a write polls. A write that is applied from the log arrives without a message.
-const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const ARRIVAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many unread answers a query buffers: a few per peer.
 const ANSWERS_MAX: usize = 1_024;
@@ -122,7 +122,7 @@ impl Replica {
     ) -> Outcome {
         let outcome = match (known, mailbox) {
             // The shard eventually answers every request, unless the node is closed.
-            (None, Some(mailbox)) => mailbox.receive(mailbox.opened + INQUIRY_PATIENCE).await,
+            (None, Some(mailbox)) => mailbox.receive(mailbox.opened + REPLY_TIMEOUT).await,
             (outcome, _) => outcome,
         };
         // The outcome is unknown: the write is not durable, but it is in memory and peers may have it.
@@ -139,23 +139,23 @@ impl Replica {
         let mailbox = self.replies.open(1);
         let request = Input::Request(mailbox.token, Request::Switch(order));
         self.lock().change(|shard, now, output| shard.handle(now, request, output));
-        match mailbox.receive(mailbox.opened + INQUIRY_PATIENCE).await {
+        match mailbox.receive(mailbox.opened + REPLY_TIMEOUT).await {
             Some(Reply::Switched(outcome)) => outcome,
             _ => Switched::Unknown,
         }
     }
 
     /// Waits until this replica holds `dot` and all earlier dots of its origin. Returns false at the deadline.
-    pub(crate) async fn hold(&self, dot: Dot, deadline: Option<Instant>) -> bool {
+    pub(crate) async fn await_dot(&self, dot: Dot, deadline: Option<Instant>) -> bool {
         loop {
             // Listen before checking, so that a message in between is not missed.
-            let heard = self.heard.listen();
+            let received = self.message_received.listen();
             if self.lock().shard().holds(dot) {
                 return true;
             } else if time_left(deadline).is_zero() {
                 return false;
             }
-            let _ = timeout(time_left(deadline).min(HOLD_POLL_INTERVAL), heard).await;
+            let _ = timeout(time_left(deadline).min(ARRIVAL_POLL_INTERVAL), received).await;
         }
     }
 
@@ -177,20 +177,20 @@ impl Replica {
 
     /// Waits until `count` peers hold `dot` and all earlier dots of its origin. Returns how many have confirmed that.
     pub(crate) async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {
-        let question = self.replies.open(ANSWERS_MAX);
-        let mut copies = Copies::new(question.token, dot);
+        let mailbox = self.replies.open(ANSWERS_MAX);
+        let mut copies = Copies::new(mailbox.token, dot);
         // With a count of 0, still give all peers one timeout to confirm, so that the result is meaningful.
         let wanted = if count == 0 { self.peers().count() } else { count };
         loop {
             self.lock().change(|shard, now, output| copies.ask(shard, now, output));
             let until = Instant::now() + time_left(deadline).min(PATIENCE_FIRST);
             while copies.confirmed() < wanted {
-                let Some(reply) = question.receive(until).await else { break };
+                let Some(reply) = mailbox.receive(until).await else { break };
                 copies.hear(&reply);
             }
             if copies.confirmed() >= count || time_left(deadline).is_zero() {
                 // Also count the answers that are already queued.
-                while let Some(reply) = question.receive(question.opened).await {
+                while let Some(reply) = mailbox.receive(mailbox.opened).await {
                     copies.hear(&reply);
                 }
                 return copies.confirmed();
@@ -200,19 +200,19 @@ impl Replica {
 
     /// Asks each peer once about a write, until `enough` members hold it. This node is first in the result.
     pub(crate) async fn survey(&self, dot: Dot, enough: usize, within: Duration) -> Vec<Holder> {
-        let question = self.replies.open(ANSWERS_MAX);
-        let asked = Instant::now();
-        let until = asked + within;
+        let mailbox = self.replies.open(ANSWERS_MAX);
+        let sent_at = Instant::now();
+        let until = sent_at + within;
         let peers: BTreeSet<NodeId> = self.peers().collect();
         let mut copies = usize::from(self.lock().shard().holds(dot));
         if copies < enough {
-            self.ask(&question, peers.iter().copied().collect(), Some(dot));
+            self.query(&mailbox, peers.iter().copied().collect(), Some(dot));
         }
         let mut answered = BTreeMap::new();
         while answered.len() < peers.len() && copies < enough {
-            let Some(reply) = question.receive(until).await else { break };
+            let Some(reply) = mailbox.receive(until).await else { break };
             if let Reply::Answer { peer, covers, .. } = reply {
-                answered.entry(peer).or_insert((covers, asked.elapsed()));
+                answered.entry(peer).or_insert((covers, sent_at.elapsed()));
                 copies += usize::from(covers);
             }
         }
@@ -241,28 +241,28 @@ impl Replica {
 
     /// Polls the peers' summaries until all agree with this node's, or until the deadline.
     pub(crate) async fn agreement(&self, deadline: Instant) -> Agreement {
-        let question = self.replies.open(ANSWERS_MAX);
+        let mailbox = self.replies.open(ANSWERS_MAX);
         let mut holds: BTreeMap<NodeId, _> = BTreeMap::new();
-        let mut patience = PATIENCE_FIRST;
+        let mut retry_interval = PATIENCE_FIRST;
         loop {
-            let until = (Instant::now() + patience).min(deadline);
-            self.ask(&question, self.peers().collect(), None);
+            let until = (Instant::now() + retry_interval).min(deadline);
+            self.query(&mailbox, self.peers().collect(), None);
             loop {
-                let agreement = self.judge(&holds);
+                let agreement = self.compare_summaries(&holds);
                 if agreement.is_unanimous() || deadline <= Instant::now() {
                     return agreement;
                 }
-                let Some(reply) = question.receive(until).await else { break };
+                let Some(reply) = mailbox.receive(until).await else { break };
                 if let Reply::Answer { peer, hash, fingerprint, .. } = reply {
                     holds.insert(peer, (hash, fingerprint));
                 }
             }
-            patience = (patience * 2).min(PATIENCE_MAX);
+            retry_interval = (retry_interval * 2).min(PATIENCE_MAX);
         }
     }
 
     /// Compares this node's data with the last answers of the peers that are up now.
-    fn judge(&self, holds: &BTreeMap<NodeId, (DigestHash, Fingerprint)>) -> Agreement {
+    fn compare_summaries(&self, holds: &BTreeMap<NodeId, (DigestHash, Fingerprint)>) -> Agreement {
         let ours = self.lock().shard().summary();
         let opinion = |node| Opinion { node, holds: holds.get(&node).copied() };
         Agreement { ours, theirs: self.peers().map(opinion).collect() }
@@ -278,11 +278,11 @@ impl Replica {
         self.peers().chain([self.host.id]).collect()
     }
 
-    fn ask(&self, question: &Mailbox<'_, Reply>, peers: Vec<NodeId>, dot: Option<Dot>) {
+    fn query(&self, mailbox: &Mailbox<'_, Reply>, peers: Vec<NodeId>, dot: Option<Dot>) {
         let mut guard = self.lock();
         for peer in peers {
-            let ask = Input::Request(question.token, Request::Ask { peer, dot });
-            guard.change(|shard, now, output| shard.handle(now, ask, output));
+            let query = Input::Request(mailbox.token, Request::Ask { peer, dot });
+            guard.change(|shard, now, output| shard.handle(now, query, output));
         }
     }
 }

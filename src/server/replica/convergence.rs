@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use self::arrivals::Arrivals;
-use self::samples::{Held, Pending, Results, Samples};
+use self::samples::{ArrivalReport, Pending, Results, Samples};
 use self::watches::{Watch, Watches};
 use super::Replica;
 use crate::lock::Mutex;
@@ -77,9 +77,9 @@ impl Sampler {
         let mut times = self.results.lock().recent(now);
         let slowest = times.iter().filter(|it| **it != NOT_ARRIVED).max();
         // Double the time, because the confirmation travels as long as the write did.
-        let usual = slowest.map_or(Duration::ZERO, |it| *it * 2).max(IN_FLIGHT_MIN);
+        let overdue_after = slowest.map_or(Duration::ZERO, |it| *it * 2).max(IN_FLIGHT_MIN);
         for replica in replicas {
-            let overdue = replica.convergence.samples.lock().overdue(now, usual);
+            let overdue = replica.convergence.samples.lock().overdue(now, overdue_after);
             times.extend(std::iter::repeat_n(NOT_ARRIVED, overdue));
         }
         times
@@ -225,7 +225,7 @@ impl Replica {
             self.convergence.is_strong.store(is_strong, Ordering::Relaxed);
             self.convergence.samples.lock().switched(self.host.now());
         }
-        self.convergence.arrivals.lock().note(shard.vector(), || self.host.now());
+        self.convergence.arrivals.lock().record(shard.vector(), || self.host.now());
         if self.convergence.has_pending.load(Ordering::Relaxed) {
             self.start_committed(shard);
         }
@@ -236,7 +236,7 @@ impl Replica {
 
     /// Expires the samples and watches that are older than [`TIMEOUT`], and sends watches to the members that have
     /// returned.
-    pub(super) fn tend_samples(&self) {
+    pub(super) fn maintain_samples(&self) {
         let (now, samples) = (self.host.now(), &self.convergence.samples);
         samples.lock().expire(now);
         self.convergence.watches.lock().expire(now);
@@ -245,7 +245,7 @@ impl Replica {
             let linked: BTreeSet<_> = guard.shard().peers().collect();
             let mut members = self.other_members(guard.shard());
             members.insert(self.host.id);
-            samples.lock().follow(now, &members, |peer, id, dot| {
+            samples.lock().update_members(now, &members, |peer, id, dot| {
                 linked.contains(&peer)
                     && self.host.send_sampling(peer, self.id, Sampling::Watch { id, dot })
             });
@@ -348,16 +348,16 @@ impl Replica {
     }
 
     fn confirm(&self, id: u64, peer: NodeId, waited: Duration, ago: Duration) {
-        let held = Held { waited, ago, round_trip: self.host.round_trip(peer) };
-        self.convergence.samples.lock().held(id, peer, &held, self.host.now());
+        let held = ArrivalReport { waited, ago, round_trip: self.host.round_trip(peer) };
+        self.convergence.samples.lock().confirm(id, peer, &held, self.host.now());
     }
 
     fn answer_watches(&self, shard: &Shard) {
         let mut watches = self.convergence.watches.lock();
-        let met = watches.take_met(|dot| shard.holds(dot));
+        let satisfied = watches.take_satisfied(|dot| shard.holds(dot));
         self.convergence.has_watches.store(!watches.is_empty(), Ordering::Relaxed);
         drop(watches);
-        for Watch { peer, id, dot, arrived } in met {
+        for Watch { peer, id, dot, arrived } in satisfied {
             let (waited, ago) = (self.host.now().since(arrived), self.arrived_ago(dot));
             if peer == self.host.id {
                 self.confirm(id, peer, waited, ago);

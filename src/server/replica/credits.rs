@@ -16,19 +16,21 @@ pub(super) struct HeldCredits(Mutex<Vec<Send>>);
 impl Replica {
     /// Sends a message, or holds it if it is a credit while the disk is behind, or follows a held message of its round.
     pub(super) fn send_paced(&self, send: Send) {
-        let Lane::Exchange { round, .. } = send.lane else { return self.host.send_aside(send) };
+        let Lane::Exchange { round, .. } = send.lane else {
+            return self.host.send_or_offload(send);
+        };
         let mut held = self.credits.0.lock();
         let is_ahead =
             |it: &Send| matches!(it.lane, Lane::Exchange { round: own, .. } if own == round);
         let is_credit = matches!(send.envelope.message, Message::Credit { .. });
-        if !(is_credit && self.is_crowded() || held.iter().any(is_ahead)) {
-            return self.host.send_aside(send);
+        if !(is_credit && self.is_disk_behind() || held.iter().any(is_ahead)) {
+            return self.host.send_or_offload(send);
         }
         held.push(send);
         if let (1, Some(replica)) = (held.len(), self.this.upgrade()) {
             task::spawn(async move {
-                replica.uncrowded().await;
-                replica.credits.0.lock().drain(..).for_each(|it| replica.host.send_aside(it));
+                replica.disk_caught_up().await;
+                replica.credits.0.lock().drain(..).for_each(|it| replica.host.send_or_offload(it));
             });
         }
     }

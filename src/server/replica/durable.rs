@@ -44,7 +44,7 @@ use crate::protocol::model::share::Share;
 use crate::protocol::record::PIECE_BYTES_MAX;
 use crate::protocol::strong::is_consensus;
 use crate::protocol::wire::message::Message;
-use crate::server::host::identity::Unkept;
+use crate::server::host::identity::UnsavedIdentity;
 use crate::storage::{Journal, PAYLOAD_BYTES_MAX, PENDING_BYTES_CROWDED, Position, State, Stopped};
 
 pub(crate) mod compact;
@@ -56,7 +56,7 @@ mod space;
 mod tag;
 pub(crate) mod unsynced;
 
-pub(crate) use open::rise;
+pub(crate) use open::recover_node;
 
 const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes every piece");
 
@@ -79,11 +79,11 @@ pub(crate) struct Durable {
     snapshotting: AtomicBool,
     sizes: space::Sizes,
     /// Why the last snapshot failed, if it did.
-    hindered: Mutex<Option<String>>,
+    snapshot_error: Mutex<Option<String>>,
     /// The replacement for a lost identity, until it is saved.
-    unkept: Unkept,
+    unsaved_identity: UnsavedIdentity,
     /// The callbacks to run after every sync, and when the journal's state changes.
-    told: Mutex<Vec<Weak<Journaled>>>,
+    callbacks: Mutex<Vec<Weak<Journaled>>>,
 }
 
 type Replicas = RwLock<BTreeMap<ShardId, Weak<Replica>>>;
@@ -145,7 +145,7 @@ impl Durable {
     }
 
     /// Lets the task that wakes clients notice that the node is gone, and end.
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn stop_waking(&self) {
         self.synced.notify(usize::MAX);
     }
 
@@ -169,15 +169,15 @@ impl Durable {
     }
 
     /// Notifies all waiters and callbacks that the journal's state has changed.
-    fn changed(&self) {
+    fn on_state_change(&self) {
         self.wake();
-        self.tell();
+        self.run_callbacks();
         alive(&self.replicas).iter().for_each(|replica| replica.answer_durable());
     }
 
     /// Handles a completed sync. Called by the journal's sync thread.
-    fn released(&self) {
-        self.tell();
+    fn on_synced(&self) {
+        self.run_callbacks();
         // The new position is already published, so a waiter that registers after this check sees it.
         if !self.waiting.lock().is_empty() {
             self.synced.notify(1);
@@ -192,7 +192,7 @@ impl Durable {
                 "no space in the data directory: {}, or delete keys at a peer that has space ({reason})",
                 self.space_advice()
             )),
-            State::CatchingUp => Some(match &*self.hindered.lock() {
+            State::CatchingUp => Some(match &*self.snapshot_error.lock() {
                 None => "the data directory is being brought up to date, try again soon".to_owned(),
                 Some(why) if self.is_short() => format!(
                     "the data directory cannot be brought up to date: {} ({why})",
@@ -208,10 +208,10 @@ impl Durable {
     }
 
     /// Runs the registered callbacks, and removes those whose handles were dropped.
-    fn tell(&self) {
-        self.told.lock().retain(|told| match told.upgrade() {
-            Some(told) => {
-                (told.0)();
+    fn run_callbacks(&self) {
+        self.callbacks.lock().retain(|callback| match callback.upgrade() {
+            Some(callback) => {
+                (callback.0)();
                 true
             }
             None => false,
@@ -244,17 +244,17 @@ impl Replica {
 
     pub(crate) fn when_journaled(
         &self,
-        tell: impl Fn() + Send + std::marker::Sync + 'static,
+        callback: impl Fn() + Send + std::marker::Sync + 'static,
     ) -> Arc<Journaled> {
-        let told = Arc::new(Journaled(Box::new(tell)));
+        let handle = Arc::new(Journaled(Box::new(callback)));
         if let Some(durable) = &self.durable {
-            durable.told.lock().push(Arc::downgrade(&told));
+            durable.callbacks.lock().push(Arc::downgrade(&handle));
         }
-        told
+        handle
     }
 
     /// Whether the disk's queue is so long that writes which add data should wait.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_disk_behind(&self) -> bool {
         self.fills_queue(1)
     }
 
@@ -262,7 +262,7 @@ impl Replica {
     /// A voter that the majority needs never gets that far behind, because each slot waits for its sync.
     pub(super) fn sheds(&self, message: &Message) -> bool {
         let is_paced = matches!(message, Message::Delta { chunk, .. } if chunk.number > 0);
-        message.brings_writes() && !is_paced && self.is_crowded()
+        message.brings_writes() && !is_paced && self.is_disk_behind()
             || is_consensus(message) && self.fills_queue(2)
     }
 
@@ -270,13 +270,14 @@ impl Replica {
     fn fills_queue(&self, times: usize) -> bool {
         let bytes_max =
             || times * QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
-        let is_crowded = |it: &Durable| it.journal.pending_bytes() >= bytes_max() && it.is_open();
-        self.durable.as_deref().is_some_and(is_crowded)
+        let is_disk_behind =
+            |it: &Durable| it.journal.pending_bytes() >= bytes_max() && it.is_open();
+        self.durable.as_deref().is_some_and(is_disk_behind)
     }
 
     /// Waits until the disk's queue is below its limit, or the journal has stopped.
-    pub(crate) async fn uncrowded(&self) {
-        while self.is_crowded() && self.synced().await.is_ok() {}
+    pub(crate) async fn disk_caught_up(&self) {
+        while self.is_disk_behind() && self.synced().await.is_ok() {}
     }
 
     /// Returns why all clients' writes are refused, if they are.
@@ -286,7 +287,7 @@ impl Replica {
 }
 
 /// Wakes the clients whose writes have become durable.
-pub(crate) async fn keep_answering(weak: Weak<Replica>) {
+pub(crate) async fn wake_synced_clients(weak: Weak<Replica>) {
     loop {
         let listener = {
             let replica = weak.upgrade();
@@ -304,12 +305,12 @@ pub(crate) async fn keep_answering(weak: Weak<Replica>) {
 
 /// Watches the journal's state. On each change it notifies waiters, logs the change, and writes a snapshot if the
 /// journal needs one to resume.
-pub(crate) async fn keep_state(weak: Weak<Replica>, journal: Journal) {
+pub(crate) async fn watch_journal_state(weak: Weak<Replica>, journal: Journal) {
     let mut seen = journal.state();
     loop {
         let Some(replica) = weak.upgrade() else { return };
         if let Some(durable) = &replica.durable {
-            durable.changed();
+            durable.on_state_change();
         }
         drop(replica);
         match &seen {

@@ -53,8 +53,8 @@ impl Evictor {
     /// Starts the task, once the node has its links.
     pub(crate) fn start(self: &Arc<Self>) {
         let this = Arc::downgrade(self);
-        task::spawn(keep_budget(this.clone()));
-        self.host.memory.evict_with(move || this.upgrade().iter().for_each(|it| it.relieve()));
+        task::spawn(enforce_budget(this.clone()));
+        self.host.memory.evict_with(move || this.upgrade().iter().for_each(|it| it.run_passes()));
     }
 
     pub(crate) fn set_limit(&self, limit: Option<usize>) {
@@ -85,7 +85,7 @@ impl Evictor {
         self.replicas.data().iter().for_each(|replica| replica.recount(&mut replica.lock().data));
     }
 
-    fn relieve(&self) {
+    fn run_passes(&self) {
         let Some(mut rng) = self.rng.try_lock() else { return };
         let _ = (0..PASSES_MAX).all(|_| self.host.memory.is_due() && self.evict(&mut rng));
         if self.host.memory.is_due() {
@@ -142,11 +142,11 @@ impl Drop for Evictor {
 
 /// The background task. It sleeps unless the node is over its target or tracks reads, and ends when the node is closed
 /// or dropped.
-async fn keep_budget(weak: Weak<Evictor>) {
+async fn enforce_budget(weak: Weak<Evictor>) {
     while let Some(evictor) = weak.upgrade().filter(|it| !it.host.is_closed()) {
         let woken = evictor.signal.listen();
         let tracks = evictor.reads.exchange();
-        evictor.host.memory.relieve();
+        evictor.host.memory.evict_if_due();
         let is_busy = tracks || evictor.host.memory.is_due();
         drop(evictor);
         if is_busy {

@@ -24,7 +24,7 @@ impl Replica {
         self.publish_size(data);
         let Guarded { shard, output, placed } = data;
 
-        let waits = self.append(&mut output.append);
+        let wait_for = self.append(&mut output.append);
         let disk = match &self.durable {
             Some(durable) if !durable.is_open() => Disk::Unwritable,
             Some(durable) if durable.is_short() => Disk::Short,
@@ -49,10 +49,10 @@ impl Replica {
         self.host.send_packets(shard.take_packets());
         self.advance_samples(shard);
         // Emit events before the replies, or a client's next command could overtake the notification of its write.
-        self.tell_all(shard, now, output.events.drain(..));
-        self.answer(waits, &mut output.reply, shard.answered());
+        self.emit_events(shard, now, output.events.drain(..));
+        self.answer(wait_for, &mut output.reply, shard.answered());
         if let Some(placed) = placed {
-            self.send_routed(placed, shard, waits, routed);
+            self.send_routed(placed, shard, wait_for, routed);
         }
         if let Some(lost) = shard.take_losses() {
             self.host.record_losses(shard, lost);
@@ -65,8 +65,8 @@ impl Replica {
         let wake_at = if placed.is_some() { wake_at.min(pushes_due) } else { wake_at };
         self.wake_at.store(wake_at, Ordering::SeqCst);
         self.wakeup.request(wake_at);
-        self.sharing.note_flush(waits);
-        waits
+        self.sharing.record_flush(wait_for);
+        wait_for
     }
 
     /// Sends the batched pushes and log decisions now.

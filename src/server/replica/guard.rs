@@ -205,19 +205,23 @@ impl<'a> ShardGuard<'a> {
 
     /// Unlocks without a flush. Returns a handle on the batch's unflushed output, including its `earlier` output.
     #[inline]
-    pub(crate) fn leave(mut self, earlier: Option<Unflushed>) -> Option<Unflushed> {
+    pub(crate) fn unlock_unflushed(mut self, earlier: Option<Unflushed>) -> Option<Unflushed> {
         std::mem::take(&mut self.needs_flush)
-            .then(|| self.replica.sharing.leave(earlier))
+            .then(|| self.replica.sharing.record_unflushed(earlier))
             .or(earlier)
     }
 
-    /// Like [`Self::finish`] for a batch. `has_left` says that the batch left unflushed output earlier.
+    /// Like [`Self::finish`] for a batch. `has_unflushed` says that the batch left unflushed output earlier.
     ///
     /// With `batches_pushes`, pushes may wait for later ones, and the caller must call
     /// [`Replica::flush_pushes_if_due`]. A data shard's timer does that anyway.
-    pub(crate) fn finish_batch(mut self, batches_pushes: bool, has_left: bool) -> Option<Position> {
+    pub(crate) fn finish_batch(
+        mut self,
+        batches_pushes: bool,
+        has_unflushed: bool,
+    ) -> Option<Position> {
         self.batches_pushes = batches_pushes || self.replica.is_placed;
-        self.needs_flush |= has_left;
+        self.needs_flush |= has_unflushed;
         self.flush()
     }
 

@@ -187,7 +187,7 @@ impl Replica {
             }
             Work::Shard(input) => input,
             Work::Publish(messages) => return self.send_published(data, now, messages),
-            Work::Agent(event) => return self.take_event(data, now, event),
+            Work::Agent(event) => return self.process_event(data, now, event),
         };
         let is_message = matches!(input, Input::Message(..));
         if let Input::Message(peer, envelope) = &input
@@ -201,7 +201,7 @@ impl Replica {
         shard.handle(now, input, output);
         self.flush(data, now);
         if is_message {
-            self.heard.notify(usize::MAX);
+            self.message_received.notify(usize::MAX);
         }
     }
 }

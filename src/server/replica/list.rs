@@ -96,18 +96,18 @@ impl Replicas {
         let mut deleted = self.deleted.lock();
         *deleted = add_counters(&deleted, replica.lock().shard().counters());
         *self.data[usize::from(shard.0)].write() = None;
-        replica.host.change_queues.lose(shard);
+        replica.host.change_queues.report_gap(shard);
         // Freeing a large store takes a while.
         drop(task::spawn_blocking(move || drop(replica)));
     }
 
     /// Turns the shards' key change events on or off, depending on whether any listener or watch wants them.
-    /// `has_begun` says that one has just subscribed.
-    pub(crate) fn tell_changes(&self, has_begun: bool) {
+    /// `has_new_subscriber` says that one has just subscribed.
+    pub(crate) fn update_change_events(&self, has_new_subscriber: bool) {
         let host = &self.home.host;
         for replica in self.data() {
             report_as_wanted(&replica);
-            if has_begun && !host.is_closed() {
+            if has_new_subscriber && !host.is_closed() {
                 // Existing TTLs now need a timer, and an idle shard would not set one.
                 replica.handle(Input::Wake(wall()));
             }
@@ -125,7 +125,7 @@ impl Replicas {
                 replica.handle(Input::Wake(wall()));
                 // The clock went back, so expired keys may be visible again.
                 if now < expected {
-                    queues.lose(replica.id);
+                    queues.report_gap(replica.id);
                 }
             }
         }
@@ -163,7 +163,7 @@ impl Replicas {
 /// ends cannot turn them off for one that starts.
 fn report_as_wanted(replica: &Replica) {
     let (shard, host) = (&mut replica.lock().data.shard, &replica.host);
-    shard.tell_changes(host.listeners.hear_changes() || host.change_queues.any(|_| true));
+    shard.tell_changes(host.listeners.any_wants_changes() || host.change_queues.any(|_| true));
     shard.track_touched(host.change_queues.any(Query::is_mirror));
 }
 

@@ -54,7 +54,7 @@ impl Replica {
     #[inline]
     pub(super) fn relieve_memory(&self) {
         if self.account.is_some() {
-            self.host.memory.relieve();
+            self.host.memory.evict_if_due();
         }
     }
 }

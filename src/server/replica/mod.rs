@@ -67,7 +67,7 @@ pub(crate) struct Replica {
     /// The mailboxes for replies to requests other than tasks.
     replies: Mailboxes<Reply>,
     /// Notified after each message of a peer, which may have brought writes.
-    heard: Signal,
+    message_received: Signal,
     /// Whether it is a data shard of a partitioned cluster.
     pub(crate) is_placed: bool,
     /// Use [`Replica::lock`] or [`Replica::handle`].
@@ -127,7 +127,7 @@ impl Replica {
             snapshot_bytes: AtomicU64::new(0),
             replies: Mailboxes::default(),
             is_placed: data.placed.is_some(),
-            heard: Signal::new(),
+            message_received: Signal::new(),
             host,
             inbox: Inbox::default(),
             credits: credits::HeldCredits::default(),
@@ -159,9 +159,9 @@ impl Replica {
             // The tasks hold only weak handles, so the replica is dropped with the node's last handle even while they
             // wait.
             let journal = durable.journal.unguarded();
-            task::spawn(durable::keep_answering(weak()));
-            task::spawn(durable::keep_state(weak(), journal));
-            task::spawn(durable::compact::keep_compact(weak()));
+            task::spawn(durable::wake_synced_clients(weak()));
+            task::spawn(durable::watch_journal_state(weak(), journal));
+            task::spawn(durable::compact::compact_periodically(weak()));
         }
     }
 
@@ -169,9 +169,9 @@ impl Replica {
     pub(crate) fn start(&self) {
         // A first input makes the shard schedule its next wake-up.
         self.handle(Input::Wake(wall()));
-        net::spawn(timers::keep_time(self.this.clone()));
-        net::spawn(timers::keep_transfers(self.this.clone()));
-        task::spawn(timers::keep_round_trips(self.this.clone()));
+        net::spawn(timers::run_timer(self.this.clone()));
+        net::spawn(timers::run_transfers(self.this.clone()));
+        task::spawn(timers::update_round_trips(self.this.clone()));
     }
 
     /// Stops the timer and sends the batched pushes, once the host is closed.
@@ -280,7 +280,7 @@ impl Replica {
 impl Drop for Replica {
     fn drop(&mut self) {
         if let Some(durable) = &self.durable {
-            durable.let_go();
+            durable.stop_waking();
         }
     }
 }

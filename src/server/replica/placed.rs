@@ -48,7 +48,7 @@ impl Placed {
 impl Replica {
     /// Reconciles the replica with the placement table. Returns whether to keep or delete it, or `None` if its lock is
     /// busy.
-    pub(crate) fn tend(&self, draft: &mut Draft) -> Option<ReplicaDisposition> {
+    pub(crate) fn reconcile(&self, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let mut guard = self.try_lock_briefly()?;
         let (data, now) = (&mut *guard.data, self.host.now());
         let fate = self.with_agent(data, now, |agent, step| agent.reconcile(step, draft))?;
@@ -63,7 +63,7 @@ impl Replica {
         Some(fate)
     }
 
-    pub(crate) fn take_event(&self, data: &mut Guarded, now: Time, event: Event) {
+    pub(crate) fn process_event(&self, data: &mut Guarded, now: Time, event: Event) {
         // A routed batch's pushes may be batched with later ones. The replica's timer sends them.
         data.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         match &event {
@@ -92,12 +92,12 @@ impl Replica {
         routed
     }
 
-    /// Sends the agent's messages: now, or when the journal is durable up to `waits`.
+    /// Sends the agent's messages: now, or when the journal is durable up to `wait_for`.
     pub(crate) fn send_routed(
         &self,
         placed: &Placed,
         shard: &Shard,
-        waits: Option<Position>,
+        wait_for: Option<Position>,
         routed: Vec<Outgoing>,
     ) {
         let Some(outbox) = placed.outbox.upgrade().filter(|_| !routed.is_empty()) else {
@@ -105,7 +105,7 @@ impl Replica {
         };
         self.sample_routed(shard, &routed);
         for Outgoing { to, message } in routed {
-            let Some(position) = (if message.needs_sync() { self.sync() } else { waits }) else {
+            let Some(position) = (if message.needs_sync() { self.sync() } else { wait_for }) else {
                 outbox.send(to, self.id, message);
                 continue;
             };

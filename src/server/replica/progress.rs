@@ -20,7 +20,7 @@ pub(crate) struct SyncLog {
 
 impl SyncLog {
     /// Returns the log line for a received chunk, if one is due.
-    pub(crate) fn part(
+    pub(crate) fn line_for_chunk(
         &self,
         now: Time,
         progress: &Progress,
@@ -44,7 +44,7 @@ impl SyncLog {
     }
 
     /// Ends the current sync. Returns whether its progress was logged, in which case its end should be logged too.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn finish(&self) -> bool {
         self.begun.swap(false, Ordering::Relaxed)
     }
 }
@@ -73,19 +73,20 @@ mod tests {
 
     /// A thousand chunks in ten seconds produce eleven lines.
     #[test]
-    fn the_log_hears_at_most_once_a_second() {
-        let words = SyncLog::default();
-        assert!(!words.is_over());
+    fn progress_is_logged_at_most_once_a_second() {
+        let sync_log = SyncLog::default();
+        assert!(!sync_log.finish());
         let at = |part: u64| Time::START + Duration::from_millis(10 * part);
-        let heard = (0..=1_000)
-            .filter_map(|part| words.part(at(part), &progress(part, part * 200), String::new));
-        let heard: Vec<String> = heard.collect();
-        assert_eq!(heard.len(), 11);
+        let lines = (0..=1_000).filter_map(|part| {
+            sync_log.line_for_chunk(at(part), &progress(part, part * 200), String::new)
+        });
+        let lines: Vec<String> = lines.collect();
+        assert_eq!(lines.len(), 11);
         assert!(
-            heard[5].contains("50 %, 500 of about 1000 entries, 0.1 of 0.2 MB"),
+            lines[5].contains("50 %, 500 of about 1000 entries, 0.1 of 0.2 MB"),
             "{}",
-            heard[5]
+            lines[5]
         );
-        assert!(words.is_over() && !words.is_over());
+        assert!(sync_log.finish() && !sync_log.finish());
     }
 }

@@ -105,13 +105,13 @@ impl Reads {
         }
         let subscribers = &mut subscriptions.subscribers;
         subscribers.retain(|_, (_, since)| now.since(*since) < SUBSCRIPTION_TIME);
-        let room = (REPORT_BYTES / shards.len().max(1)).max(SHARD_BYTES_MIN);
+        let bytes_per_shard = (REPORT_BYTES / shards.len().max(1)).max(SHARD_BYTES_MIN);
         let mut reads = Vec::new();
         for replica in &replicas {
             let is_wanted =
                 subscribers.values().any(|(it, _)| it.binary_search(&replica.id).is_ok());
             replica.reader.track_usage((is_wanted || budget.policy.is_lru()).then_some(now));
-            let keys = replica.reader.take_reads(if is_wanted { room } else { 0 });
+            let keys = replica.reader.take_reads(if is_wanted { bytes_per_shard } else { 0 });
             reads.extend((!keys.is_empty()).then_some((replica.id, keys)));
         }
         for (peer, (wanted, _)) in subscribers.iter() {

@@ -66,7 +66,7 @@ impl Recorder {
         let before = tape.cursor;
         // Record the position again: a new reader needs all slots, and the rate limit may have skipped the last change.
         tape.position.take_if(|_| was_missed);
-        tape.note_position(now, shard);
+        tape.record_position(now, shard);
         let count = new.unwrap_or(u64::MAX).saturating_add(tape.cursor - before);
         let skipped = tape.notes.len().saturating_sub(count.min(notes_max as u64) as usize);
         let notes = tape.notes.iter().skip(skipped);
@@ -88,7 +88,7 @@ impl Recorder {
 
     /// Records the shard's position after an input, and the messages that it sends.
     pub(super) fn handled(&self, now: Time, shard: &Shard, sends: &[Send]) {
-        self.record(now, |tape| tape.note_position(now, shard));
+        self.record(now, |tape| tape.record_position(now, shard));
         for Send { to, envelope, .. } in sends {
             self.record(now, |tape| {
                 let (identity, narration) =
@@ -121,7 +121,7 @@ impl Tape {
         Self { ends_at: now, notes, cursor, window: (now, 0), skipped_at: None, position: None }
     }
 
-    fn note_position(&mut self, now: Time, shard: &Shard) {
+    fn record_position(&mut self, now: Time, shard: &Shard) {
         let position = Position::of(shard);
         if self.position.as_ref() != Some(&position) {
             let settled = self.position.as_ref().and_then(|it| it.log).map_or(0, |it| it.committed);

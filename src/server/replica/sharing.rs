@@ -34,7 +34,7 @@ pub(crate) struct Unflushed(u64);
 impl Sharing {
     /// Records that a batch leaves unflushed output. `earlier` is its previous handle, if any.
     #[inline]
-    pub(super) fn leave(&self, earlier: Option<Unflushed>) -> Unflushed {
+    pub(super) fn record_unflushed(&self, earlier: Option<Unflushed>) -> Unflushed {
         if !self.is_pending(earlier) {
             self.unflushed.fetch_add(1, Ordering::Relaxed);
         }
@@ -47,10 +47,10 @@ impl Sharing {
     }
 
     #[inline]
-    pub(super) fn note_flush(&self, waits: Option<Position>) {
+    pub(super) fn record_flush(&self, wait_for: Option<Position>) {
         if self.unflushed.load(Ordering::Relaxed) > 0 {
             self.unflushed.store(0, Ordering::Relaxed);
-            self.position.fetch_max(waits.unwrap_or_default().0, Ordering::Relaxed);
+            self.position.fetch_max(wait_for.unwrap_or_default().0, Ordering::Relaxed);
             self.flushes.fetch_add(1, Ordering::Release);
         }
     }

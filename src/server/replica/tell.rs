@@ -6,7 +6,7 @@ use std::time::Duration;
 use log::Level;
 
 use super::Replica;
-use super::advice::called;
+use super::advice::display_name;
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::event::{Distrust, Event};
 use crate::protocol::id::NodeId;
@@ -22,7 +22,7 @@ use crate::text::printable;
 const QUARANTINE: Duration = Duration::from_secs(60);
 
 /// Like the macros of `log`, for a line about one replica.
-macro_rules! say {
+macro_rules! replica_log {
     ($replica:expr, $level:ident, $($text:tt)+) => {
         $replica.log(Level::$level, format_args!($($text)+))
     };
@@ -32,15 +32,15 @@ impl Replica {
     /// Logs a notice at its level.
     pub(super) fn log_notice(&self, notice: Notice) {
         match notice {
-            Notice::Info(text) => say!(self, Info, "{text}"),
-            Notice::Decision(text) if self.id == CONTROL => say!(self, Info, "{text}"),
+            Notice::Info(text) => replica_log!(self, Info, "{text}"),
+            Notice::Decision(text) if self.id == CONTROL => replica_log!(self, Info, "{text}"),
             Notice::Decision(text) => {
                 let shard =
                     if self.is_placed { format!("shard {}: ", self.id) } else { String::new() };
                 log::info!(target: "quorumor::server::cluster", "{shard}{text}");
             }
-            Notice::Warning(text) => say!(self, Warn, "{text}"),
-            Notice::Error(text) => say!(self, Error, "{text}"),
+            Notice::Warning(text) => replica_log!(self, Warn, "{text}"),
+            Notice::Error(text) => replica_log!(self, Error, "{text}"),
         }
     }
 
@@ -56,7 +56,7 @@ impl Replica {
     }
 
     /// Emits an output's events, and reports the changed keys to listeners and watches.
-    pub(super) fn tell_all(
+    pub(super) fn emit_events(
         &self,
         shard: &mut Shard,
         now: Time,
@@ -67,12 +67,12 @@ impl Replica {
         }
         let mut changes = Vec::new();
         for event in events {
-            self.tell(shard, now, &event);
+            self.emit_event(shard, now, &event);
             match event {
                 Event::Changed { key, change } => changes.push((key, change)),
                 Event::Rebuilding { .. } => self.host.change_queues.wake(),
                 // A join removes cells without events.
-                Event::Rebuilt { .. } => self.host.change_queues.lose(self.id),
+                Event::Rebuilt { .. } => self.host.change_queues.report_gap(self.id),
                 _ => {}
             }
         }
@@ -81,11 +81,11 @@ impl Replica {
     }
 
     /// Logs an event and passes it to the observer. Also disconnects a quarantined peer.
-    fn tell(&self, shard: &Shard, now: Time, event: &Event) {
-        let name = |node: &NodeId| printable(&called(shard, *node));
+    fn emit_event(&self, shard: &Shard, now: Time, event: &Event) {
+        let name = |node: &NodeId| printable(&display_name(shard, *node));
         match event {
             Event::Visible { .. } | Event::RoundOpened { .. } | Event::Changed { .. } => {}
-            Event::Conflict(conflict) => say!(
+            Event::Conflict(conflict) => replica_log!(
                 self,
                 Debug,
                 "{}: {} lost to {}, written without knowledge of it",
@@ -94,12 +94,14 @@ impl Replica {
                 Version::of(shard, conflict.winner)
             ),
             Event::Filling(progress) => {
-                if let Some(words) = self.sync_log.part(now, progress, || name(&progress.from)) {
-                    say!(self, Info, "{words}");
+                if let Some(line) =
+                    self.sync_log.line_for_chunk(now, progress, || name(&progress.from))
+                {
+                    replica_log!(self, Info, "{line}");
                 }
             }
-            Event::Filled { peer, writes, .. } if self.sync_log.is_over() => {
-                say!(
+            Event::Filled { peer, writes, .. } if self.sync_log.finish() => {
+                replica_log!(
                     self,
                     Info,
                     "sync from {peer} complete: {writes} writes were missing",
@@ -107,7 +109,7 @@ impl Replica {
                 );
             }
             Event::Filled { peer, writes, .. } => {
-                say!(
+                replica_log!(
                     self,
                     Debug,
                     "{peer} brought {writes} writes that were missing",
@@ -115,9 +117,9 @@ impl Replica {
                 );
             }
             Event::GivenUp { peer, .. } => {
-                say!(self, Debug, "a delta with {peer} was given up", peer = name(peer))
+                replica_log!(self, Debug, "a delta with {peer} was given up", peer = name(peer))
             }
-            Event::Damage { peer, hash } => say!(
+            Event::Damage { peer, hash } => replica_log!(
                 self,
                 Warn,
                 "{peer} holds the same writes ({hash}) but different data: one replica is damaged; \
@@ -125,7 +127,7 @@ impl Replica {
                 peer = name(peer)
             ),
             Event::Repaired { peer, cells } => {
-                say!(
+                replica_log!(
                     self,
                     Warn,
                     "full comparison with {peer}: repaired {cells} entries",
@@ -134,14 +136,14 @@ impl Replica {
             }
             Event::Enrolled { node, state: State::Active, .. } => {
                 if self.logged_members.lock().insert(*node) {
-                    say!(self, Info, "{node} is a member", node = name(node));
+                    replica_log!(self, Info, "{node} is a member", node = name(node));
                 }
             }
             Event::Enrolled { node, .. } => {
                 self.logged_members.lock().remove(node);
-                say!(self, Info, "{node} is no longer a member", node = name(node));
+                replica_log!(self, Info, "{node} is no longer a member", node = name(node));
             }
-            Event::Unlisted { node } => say!(
+            Event::Unlisted { node } => replica_log!(
                 self,
                 Error,
                 "cannot admit {node} or any other new member: the cluster has reached its limit \
@@ -149,31 +151,35 @@ impl Replica {
                  backup` and `quorumor restore --data`",
                 node = name(node)
             ),
-            Event::Collected { count } => say!(self, Debug, "{count} tombstones were collected"),
-            Event::Claimed { dot } => say!(self, Trace, "{dot} says by when deadlines have passed"),
+            Event::Collected { count } => {
+                replica_log!(self, Debug, "{count} tombstones were collected")
+            }
+            Event::Claimed { dot } => {
+                replica_log!(self, Trace, "{dot} says by when deadlines have passed")
+            }
             Event::Expired { count } => {
-                say!(self, Debug, "{count} keys had expired and were forgotten")
+                replica_log!(self, Debug, "{count} keys had expired and were forgotten")
             }
             Event::Renewed { origin } => {
-                say!(self, Info, "continuing with the new writer id {origin}")
+                replica_log!(self, Info, "continuing with the new writer id {origin}")
             }
             Event::Rebuilding { why } => {
                 let level = if *why == Distrust::Behind { Level::Info } else { Level::Warn };
                 self.log(level, format_args!("starting a resync: {why}"));
             }
-            Event::Refilling => say!(self, Info, "resyncing from another peer"),
+            Event::Refilling => replica_log!(self, Info, "resyncing from another peer"),
             Event::Rewritten { .. } | Event::Redeleted { .. } => {}
-            Event::Rebuilt { kept: 0 } => say!(self, Info, "resync complete"),
+            Event::Rebuilt { kept: 0 } => replica_log!(self, Info, "resync complete"),
             Event::Rebuilt { kept } => {
-                say!(
+                replica_log!(
                     self,
                     Info,
                     "resync complete; kept {kept} writes or deletes that only this node held"
                 )
             }
-            Event::Strong(event) => self.tell_strong(event, name),
+            Event::Strong(event) => self.log_strong_event(event, name),
             Event::Quarantined { peer, why } => {
-                say!(
+                replica_log!(
                     self,
                     Warn,
                     "{peer} is quarantined for {QUARANTINE:?}: {why}",
@@ -190,10 +196,10 @@ impl Replica {
     }
 
     /// Logs an event about the replicated log or the mode.
-    fn tell_strong(&self, event: &StrongEvent, name: impl Fn(&NodeId) -> String) {
+    fn log_strong_event(&self, event: &StrongEvent, name: impl Fn(&NodeId) -> String) {
         let names = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(&name)).join(", ");
         match event {
-            StrongEvent::StaysEventual { peer } => say!(
+            StrongEvent::StaysEventual { peer } => replica_log!(
                 self,
                 Warn,
                 "{peer} reports that an operator chose eventual mode for the cluster: `quorumor \
@@ -202,46 +208,48 @@ impl Replica {
             ),
             // The node's diagnosis already reports this.
             StrongEvent::Awaits { .. } => {}
-            StrongEvent::Founded => say!(self, Info, "accepted the initial voter configuration"),
+            StrongEvent::Founded => {
+                replica_log!(self, Info, "accepted the initial voter configuration")
+            }
             StrongEvent::Fenced { epoch } => {
-                say!(self, Info, "holding client writes until epoch {} begins", epoch.0);
+                replica_log!(self, Info, "holding client writes until epoch {} begins", epoch.0);
             }
             StrongEvent::Entered { epoch, mode } => {
-                say!(self, Info, "{mode} mode has begun (epoch {})", epoch.0);
+                replica_log!(self, Info, "{mode} mode has begun (epoch {})", epoch.0);
             }
             StrongEvent::Aborted { epoch } => {
-                say!(self, Warn, "the switch was aborted; epoch {} begins", epoch.0);
+                replica_log!(self, Warn, "the switch was aborted; epoch {} begins", epoch.0);
             }
             StrongEvent::Lagging => {
-                say!(self, Warn, "log entries are missing: resyncing from another voter");
+                replica_log!(self, Warn, "log entries are missing: resyncing from another voter");
             }
             StrongEvent::CaughtUp { slot } => {
-                say!(self, Info, "following the log again from slot {slot}")
+                replica_log!(self, Info, "following the log again from slot {slot}")
             }
-            StrongEvent::Forgot => say!(
+            StrongEvent::Forgot => replica_log!(
                 self,
                 Warn,
                 "this node has lost consensus state that its peers have seen, so it stops using \
                  its voter id; it may vote again under a new one"
             ),
-            StrongEvent::Unseated => say!(self, Info, "this node is no longer a voter"),
-            StrongEvent::Bereft { nodes } => say!(
+            StrongEvent::Unseated => replica_log!(self, Info, "this node is no longer a voter"),
+            StrongEvent::Bereft { nodes } => replica_log!(
                 self,
                 Warn,
                 "the only voter cannot continue its log: waiting for {nodes} to report their \
                  data before starting a new log; remove a lost member with `quorumor retire`",
                 nodes = names(nodes)
             ),
-            StrongEvent::Succeeded { epoch } => say!(
+            StrongEvent::Succeeded { epoch } => replica_log!(
                 self,
                 Warn,
                 "voting again in epoch {}, with a new log that starts from the members' data",
                 epoch.0
             ),
             StrongEvent::Seated { nodes } => {
-                say!(self, Info, "the voters are {nodes}", nodes = names(nodes))
+                replica_log!(self, Info, "the voters are {nodes}", nodes = names(nodes))
             }
-            StrongEvent::Strangers { peer, ours, theirs } => say!(
+            StrongEvent::Strangers { peer, ours, theirs } => replica_log!(
                 self,
                 Error,
                 "this cluster (voters {ours}) has met the cluster of {peer} (voters \
@@ -251,19 +259,19 @@ impl Replica {
                 ours = names(ours),
                 theirs = names(theirs)
             ),
-            StrongEvent::Orphaned { count } => say!(
+            StrongEvent::Orphaned { count } => replica_log!(
                 self,
                 Warn,
                 "writes that this node made while it was away conflict with the cluster's, and are set aside \
                  as orphans (entries: {count}): see `quorumor orphans`"
             ),
-            StrongEvent::Differing => say!(
+            StrongEvent::Differing => replica_log!(
                 self,
                 Error,
                 "voters with the same writes hold different data: aborting the switch and \
                  starting a full comparison"
             ),
-            StrongEvent::Away { nodes } => say!(
+            StrongEvent::Away { nodes } => replica_log!(
                 self,
                 Warn,
                 "switch aborted: {nodes} went down; run `quorumor mode strong` again, which shows how to \
@@ -271,7 +279,7 @@ impl Replica {
                 nodes = names(nodes)
             ),
             StrongEvent::Joined { nodes } => {
-                say!(
+                replica_log!(
                     self,
                     Warn,
                     "switch aborted: {nodes} joined after it began; try again",

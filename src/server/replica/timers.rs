@@ -26,9 +26,9 @@ const FINE_WAIT_MAX: Duration = Duration::from_millis(5);
 /// A busy voter's deadlines are always a few milliseconds away, and tolerate a millisecond of delay. They use that
 /// thread's coarse `Alarm`, which wakes no other thread. Gossip's short waits use the precise timer, since a relay's
 /// window is under a millisecond.
-pub(super) async fn keep_time(replica: Weak<Replica>) {
+pub(super) async fn run_timer(replica: Weak<Replica>) {
     while let Some(replica) = replica.upgrade() {
-        let sooner = replica.wakeup.listen();
+        let interrupted = replica.wakeup.listen();
         if replica.host.is_closed() {
             return;
         }
@@ -58,13 +58,13 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
                 None => future::pending().await,
             }
         };
-        future::or(woken, sooner).await;
+        future::or(woken, interrupted).await;
     }
 }
 
 /// Reports a long command that holds up the shard, and at the home replica runs the node's transfers. It runs on the
 /// QUIC event loop, since any other thread may be waiting for the shard.
-pub(super) async fn keep_transfers(replica: Weak<Replica>) {
+pub(super) async fn run_transfers(replica: Weak<Replica>) {
     let mut queued = 0;
     loop {
         tick(transfer::TICK).await;
@@ -85,11 +85,11 @@ pub(super) async fn keep_transfers(replica: Weak<Replica>) {
 
 /// Passes the links' round trips to the shard, which sets how long a relay batches pushes. Also maintains the
 /// convergence samples.
-pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
+pub(super) async fn update_round_trips(replica: Weak<Replica>) {
     loop {
         tick(ROUND_TRIP_INTERVAL).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
-        replica.tend_samples();
+        replica.maintain_samples();
         let Some(mut guard) = replica.try_lock() else { continue };
         for (peer, time) in guard.shard().changed_round_trips(|peer| replica.host.round_trip(peer))
         {

@@ -24,7 +24,7 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    pub(crate) fn note_parked(&self) {
+    pub(crate) fn record_parked(&self) {
         self.has_parked.store(true, Relaxed);
     }
 

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use super::locks::{EventThread, Locks, Own, OwnReplicas};
+use super::locks::{BatchReplica, EventThread, Locks, OwnReplicas};
 use super::{Client, Requests};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::outbound::Outbound;
@@ -53,12 +53,12 @@ pub(crate) struct Batch<'a> {
     locks: Locks<'a>,
     outbound: Outbound,
     /// How many tasks may have written.
-    uses: u64,
+    possible_writes: u64,
     /// How many commands were executed since the last flush.
     commands: u64,
     /// The client of the last task that needed the lock.
     client: u64,
-    is_crowded: Option<bool>,
+    is_disk_behind: Option<bool>,
 }
 
 impl Submitted {
@@ -82,10 +82,10 @@ impl<'a> Batch<'a> {
             replicas,
             locks: Locks::new(replicas, thread),
             outbound: Outbound::default(),
-            uses: 0,
+            possible_writes: 0,
             commands: 0,
             client: 0,
-            is_crowded: None,
+            is_disk_behind: None,
         }
     }
 
@@ -98,7 +98,7 @@ impl<'a> Batch<'a> {
 
     /// Returns this node's replica of `key`, unless tasks for it have to be routed.
     #[inline]
-    pub(crate) fn replica_of(&self, key: &[u8]) -> Option<Own<'a>> {
+    pub(crate) fn replica_of(&self, key: &[u8]) -> Option<BatchReplica<'a>> {
         match self.replicas.partition {
             Some(partition) => self.replicas.placed(partition.layout.shard_of(key)),
             None => Some(self.replicas.home()),
@@ -116,8 +116,8 @@ impl<'a> Batch<'a> {
 
     /// Whether writes that add data should wait for the disk. The journal is asked once per batch.
     #[inline]
-    pub(crate) fn is_crowded(&mut self) -> bool {
-        *self.is_crowded.get_or_insert_with(|| self.requests.home.is_crowded())
+    pub(crate) fn is_disk_behind(&mut self) -> bool {
+        *self.is_disk_behind.get_or_insert_with(|| self.requests.home.is_disk_behind())
     }
 
     /// Submits a task. `token` is called if the outcome may come later.
@@ -131,7 +131,7 @@ impl<'a> Batch<'a> {
         let Some(layout) = self.replicas.partition.map(|it| it.layout) else {
             let home = self.replicas.home();
             return match path(home, client, task) {
-                Path::Read => self.look(home, task).map(Submitted::Done),
+                Path::Read => self.read_locally(home, task).map(Submitted::Done),
                 Path::Set | Path::Execute | Path::Queue | Path::Route => {
                     self.execute(home, client, task, token)
                 }
@@ -172,7 +172,7 @@ impl<'a> Batch<'a> {
         let Some(own) = self.replicas.placed(shard) else { return Ok(None) };
         let task = &*split::confined(layout, shard, Cow::Borrowed(task));
         let mut outcome = match path(own, client, task) {
-            Path::Read => Some(self.look(own, task)?),
+            Path::Read => Some(self.read_locally(own, task)?),
             Path::Set | Path::Execute if self.may_write(own)? => {
                 self.execute(own, client, task, Token::default)?.outcome()
             }
@@ -182,7 +182,7 @@ impl<'a> Batch<'a> {
             Some(outcome) if split::is_scan(task) => {
                 split::to_cluster_cursor(layout, shard, outcome)
             }
-            Some(outcome) => self.replicas.note(own, outcome),
+            Some(outcome) => self.replicas.record_write(own, outcome),
             None => own.route(),
         }
         Ok(outcome)
@@ -190,7 +190,7 @@ impl<'a> Batch<'a> {
 
     /// Locks a replica, and returns whether it still accepts writes that bypass its route.
     #[inline]
-    fn may_write(&mut self, own: Own<'a>) -> Result<bool, Busy> {
+    fn may_write(&mut self, own: BatchReplica<'a>) -> Result<bool, Busy> {
         let guard = self.locks.lock(own, true).ok_or(Busy)?;
         Ok(!own.replica.is_placed
             || own.replica.serves_directly() && guard.takes_writes() && !guard.is_short_of_space())
@@ -198,7 +198,7 @@ impl<'a> Batch<'a> {
 
     /// Answers a read from the replica's own data.
     #[inline]
-    fn look(&mut self, own: Own<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
+    fn read_locally(&mut self, own: BatchReplica<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
         let read = |reader: &Reader, limit: &Limit, now| task.read(reader, limit, moment(now));
         if !task.step.needs_store()
             && let Some(performed) = self.read(own, || task.stored_keys(), read)?
@@ -213,18 +213,18 @@ impl<'a> Batch<'a> {
     #[inline]
     fn execute(
         &mut self,
-        own: Own<'a>,
+        own: BatchReplica<'a>,
         client: Client,
         task: &Task<'_>,
         token: impl FnOnce() -> Token,
     ) -> Result<Submitted, Busy> {
         self.locks.lock(own, client.is_brief).ok_or(Busy)?;
-        self.uses += 1;
-        let is_next = std::mem::replace(&mut self.client, client.id) != client.id;
+        self.possible_writes += 1;
+        let is_new_client = std::mem::replace(&mut self.client, client.id) != client.id;
         let (guard, moment) = self.lock_at(own)?;
         // The mode cannot change while the lock is held.
         let is_queued = !guard.is_direct() || matches!(task.step, Step::Wait(_));
-        if is_next && is_queued {
+        if is_new_client && is_queued {
             guard.change(|shard, _, _| shard.next_client());
         }
         let token = if is_queued { token() } else { Token::default() };
@@ -237,16 +237,16 @@ impl<'a> Batch<'a> {
     #[inline]
     pub(crate) fn set(
         &mut self,
-        own: Own<'a>,
+        own: BatchReplica<'a>,
         key: &[u8],
         value: &[u8],
     ) -> Result<Option<Outcome>, Busy> {
         if !self.may_write(own)? {
             return Ok(None);
         }
-        self.uses += 1;
+        self.possible_writes += 1;
         let outcome = self.locks.lock(own, true).ok_or(Busy)?.set_plain(key, value);
-        Ok(outcome.inspect(|it| self.replicas.note(own, it)))
+        Ok(outcome.inspect(|it| self.replicas.record_write(own, it)))
     }
 
     /// Reads some keys of a replica at one instant. It takes the lock only if the read is slow, or other threads keep
@@ -254,7 +254,7 @@ impl<'a> Batch<'a> {
     #[inline]
     pub(crate) fn read<T, K>(
         &mut self,
-        own: Own<'a>,
+        own: BatchReplica<'a>,
         keys: impl Fn() -> K,
         mut read: impl FnMut(&Reader, &Limit, WallTime) -> T,
     ) -> Result<T, Busy>
@@ -281,7 +281,10 @@ impl<'a> Batch<'a> {
     }
 
     /// Like [`Self::lock_at`] for a read, which lets a waiting writer go first.
-    fn lock_to_read(&mut self, own: Own<'a>) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
+    fn lock_to_read(
+        &mut self,
+        own: BatchReplica<'a>,
+    ) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
         let has_siblings = self.locks.has_siblings();
         let guard = self.locks.lock_to_read(own).ok_or(Busy)?;
         Ok((guard, moment(if has_siblings { wall() } else { self.now })))
@@ -294,7 +297,7 @@ impl<'a> Batch<'a> {
 
     /// Waits for the home replica's lock, unless the batch holds it.
     pub(crate) fn lock(&mut self) -> &mut ShardGuard<'a> {
-        self.uses += 1;
+        self.possible_writes += 1;
         self.locks.wait_for(self.replicas.home())
     }
 
@@ -304,8 +307,8 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns how many tasks may have written so far. A client without such a task need not wait for a sync.
-    pub(crate) fn uses(&self) -> u64 {
-        self.uses
+    pub(crate) fn possible_writes(&self) -> u64 {
+        self.possible_writes
     }
 
     /// Returns a number that changes with each unlock. Tasks submitted under the same number keep their order in the
@@ -338,16 +341,16 @@ impl<'a> Batch<'a> {
 
     /// Ends the batch. Returns the journal position that must be durable before its outcomes are delivered.
     pub(crate) fn finish(mut self) -> Option<Position> {
-        let waits = self.locks.flush();
+        let wait_for = self.locks.flush();
         if let Some(partition) = self.replicas.partition {
             partition.submit(self.outbound);
         }
-        waits
+        wait_for
     }
 
     /// Locks a replica, and then reads the time.
     #[inline]
-    fn lock_at(&mut self, own: Own<'a>) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
+    fn lock_at(&mut self, own: BatchReplica<'a>) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
         let has_siblings = self.locks.has_siblings();
         let guard = self.locks.lock(own, true).ok_or(Busy)?;
         Ok((guard, moment(if has_siblings { wall() } else { self.now })))
@@ -355,7 +358,7 @@ impl<'a> Batch<'a> {
 }
 
 #[inline]
-fn path(own: Own<'_>, client: Client, task: &Task<'_>) -> Path {
+fn path(own: BatchReplica<'_>, client: Client, task: &Task<'_>) -> Path {
     order::path(Access::of(task), client.accepts_stale, own.replica.place())
 }
 

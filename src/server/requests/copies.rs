@@ -22,7 +22,7 @@ use crate::protocol::wire::outcome::Written;
 use crate::server::replica::Replica;
 use crate::server::replica::advice::name_in;
 use crate::server::replica::ask::time_left;
-use crate::server::rpc::member::{Command, Done, Holder};
+use crate::server::rpc::member::{Command, CommandOutput, Holder};
 
 /// The most surveys that a node has open at other nodes. A peer serves 64 requests at once.
 const REMOTE_SURVEYS_MAX: usize = 16;
@@ -89,8 +89,8 @@ impl Requests {
         .await;
         let mut backoff = Backoff::until(deadline);
         while fewest.is_none() {
-            let further = self.router.fewest_replicas().saturating_sub(1);
-            fewest = (further >= count || !backoff.pause().await).then_some(further);
+            let extra_copies = self.router.fewest_replicas().saturating_sub(1);
+            fewest = (extra_copies >= count || !backoff.pause().await).then_some(extra_copies);
         }
         fewest.unwrap_or_default()
     }
@@ -105,7 +105,7 @@ impl Requests {
         let mut backoff = Backoff::until(deadline);
         loop {
             let holds = match self.local(shard) {
-                Some(replica) => self.while_local(shard, replica.hold(dot, deadline)).await,
+                Some(replica) => self.while_local(shard, replica.await_dot(dot, deadline)).await,
                 None => {
                     self.survey(shard, dot, 0, deadline).await.and_then(|all| all.first()?.holds)
                 }
@@ -168,7 +168,7 @@ impl Requests {
         count: usize,
         deadline: Option<Instant>,
     ) -> usize {
-        let (mut backoff, mut further) = (Backoff::until(deadline), 0);
+        let (mut backoff, mut extra_copies) = (Backoff::until(deadline), 0);
         // A caller that waits for no copy wants to know how many there are.
         let enough = if count == 0 { usize::MAX } else { count.saturating_add(1) };
         loop {
@@ -183,9 +183,9 @@ impl Requests {
                 }
             };
             // The deadline may have cut this attempt short.
-            further = copies.saturating_sub(1).max(further);
-            if further >= count || !backoff.pause().await {
-                return further;
+            extra_copies = copies.saturating_sub(1).max(extra_copies);
+            if extra_copies >= count || !backoff.pause().await {
+                return extra_copies;
             }
         }
     }
@@ -210,7 +210,7 @@ impl Requests {
         };
         let limit = time_left(deadline).saturating_add(GRACE_TIME).min(CALL_TIME);
         match timeout(limit, Box::pin(call)).await {
-            Ok(Ok(Done::Surveyed(holders))) => Some(holders),
+            Ok(Ok(CommandOutput::Surveyed(holders))) => Some(holders),
             _ => None,
         }
     }

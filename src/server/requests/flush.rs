@@ -47,11 +47,11 @@ impl Slices<'_> {
     async fn run(&mut self, which: Flush) -> Result<(), Failure> {
         let sizes: Vec<_> = which.databases().map(|it| on_keys(it, Keys::Size)).collect();
         let sizes: Vec<_> = sizes.iter().map(|task| (self.client, task)).collect();
-        let mut filled = Vec::new();
+        let mut non_empty = Vec::new();
         for (database, size) in which.databases().zip(self.requests.submit_all(&sizes).await) {
-            filled.extend((size.checked()? != Answer::Integer(0)).then_some(database));
+            non_empty.extend((size.checked()? != Answer::Integer(0)).then_some(database));
         }
-        for database in filled {
+        for database in non_empty {
             let mut cursor = Some(0);
             while let Some(from) = cursor {
                 // The mode was switched meanwhile, so the rest goes in one step.
@@ -84,7 +84,7 @@ impl Slices<'_> {
 
     async fn submit(&mut self, task: &Task<'_>) -> Result<Answer, Failure> {
         let outcome = self.requests.submit(self.client, task).await;
-        self.written.note(&outcome);
+        self.written.record(&outcome);
         outcome.checked()
     }
 }

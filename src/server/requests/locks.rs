@@ -59,7 +59,7 @@ struct Usage {
 
 /// A replica that a batch uses directly.
 #[derive(Clone, Copy)]
-pub(crate) struct Own<'a> {
+pub(crate) struct BatchReplica<'a> {
     pub(crate) replica: &'a Replica,
     usage: &'a Usage,
 }
@@ -75,7 +75,7 @@ enum Purpose {
 pub(super) struct Locks<'a> {
     replicas: &'a OwnReplicas<'a>,
     thread: Option<&'a EventThread>,
-    held: Option<(Own<'a>, ShardGuard<'a>)>,
+    held: Option<(BatchReplica<'a>, ShardGuard<'a>)>,
     /// Whether the held lock has served a read.
     has_read: bool,
     /// When the first lock was taken since the last flush.
@@ -83,7 +83,7 @@ pub(super) struct Locks<'a> {
     /// How often a lock was released.
     pub(super) unlocks: u64,
     /// The journal position that replies wait for.
-    waits: Option<Position>,
+    wait_position: Option<Position>,
 }
 
 impl<'a> OwnReplicas<'a> {
@@ -94,22 +94,22 @@ impl<'a> OwnReplicas<'a> {
     }
 
     #[inline]
-    pub(super) fn home(&self) -> Own<'_> {
-        Own { replica: &self.requests.home, usage: &self.home }
+    pub(super) fn home(&self) -> BatchReplica<'_> {
+        BatchReplica { replica: &self.requests.home, usage: &self.home }
     }
 
     /// Returns the replica of a data shard, unless tasks for it have to be routed.
     #[inline]
-    pub(super) fn placed(&self, shard: ShardId) -> Option<Own<'_>> {
+    pub(super) fn placed(&self, shard: ShardId) -> Option<BatchReplica<'_>> {
         let find = || Some((self.partition?.direct_replica(shard)?, Usage::default()));
         let (replica, usage) = self.placed[usize::from(shard.0)].get_or_init(find).as_ref()?;
         usage.is_routed.set(usage.is_routed.get() || !replica.serves_directly());
-        (!usage.is_routed.get()).then_some(Own { replica, usage })
+        (!usage.is_routed.get()).then_some(BatchReplica { replica, usage })
     }
 
     /// Records a task's write, to report it to the shard's route.
     #[inline]
-    pub(super) fn note(&self, own: Own<'_>, outcome: &Outcome) {
+    pub(super) fn record_write(&self, own: BatchReplica<'_>, outcome: &Outcome) {
         if let Some((partition, new)) = self.partition.zip(outcome.written.last())
             && let Some(old) = own.usage.written.replace(Some(*new))
             && old.dot.origin != new.dot.origin
@@ -118,13 +118,13 @@ impl<'a> OwnReplicas<'a> {
         }
     }
 
-    fn used(&self) -> impl Iterator<Item = Own<'_>> {
+    fn used(&self) -> impl Iterator<Item = BatchReplica<'_>> {
         let placed = self.placed.iter().filter_map(|it| it.get()?.as_ref());
-        placed.map(|(replica, usage)| Own { replica, usage }).chain([self.home()])
+        placed.map(|(replica, usage)| BatchReplica { replica, usage }).chain([self.home()])
     }
 }
 
-impl Own<'_> {
+impl BatchReplica<'_> {
     /// Sends the batch's further tasks for this shard through its route.
     pub(super) fn route(self) {
         self.usage.is_routed.set(true);
@@ -133,7 +133,15 @@ impl Own<'_> {
 
 impl<'a> Locks<'a> {
     pub(super) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
-        Self { replicas, thread, held: None, has_read: false, since: None, unlocks: 0, waits: None }
+        Self {
+            replicas,
+            thread,
+            held: None,
+            has_read: false,
+            since: None,
+            unlocks: 0,
+            wait_position: None,
+        }
     }
 
     #[inline]
@@ -150,12 +158,16 @@ impl<'a> Locks<'a> {
     /// Locks a replica. Returns `None` if an event loop would have to wait; the loop is then woken when the lock is
     /// free. Unless the work `is_brief`, other batches' output is flushed first.
     #[inline]
-    pub(super) fn lock(&mut self, own: Own<'a>, is_brief: bool) -> Option<&mut ShardGuard<'a>> {
+    pub(super) fn lock(
+        &mut self,
+        own: BatchReplica<'a>,
+        is_brief: bool,
+    ) -> Option<&mut ShardGuard<'a>> {
         self.lock_as(self.thread, own, is_brief, Purpose::Write)
     }
 
     /// Like `lock`, for a read. A writer that waited during the previous read goes first.
-    pub(super) fn lock_to_read(&mut self, own: Own<'a>) -> Option<&mut ShardGuard<'a>> {
+    pub(super) fn lock_to_read(&mut self, own: BatchReplica<'a>) -> Option<&mut ShardGuard<'a>> {
         let Replica { turns, host, .. } = own.replica;
         while !self.holds(own) {
             if !turns.is_for_writers(host) {
@@ -165,7 +177,7 @@ impl<'a> Locks<'a> {
                     break;
                 }
             }
-            self.leave();
+            self.unlock_unflushed();
             match self.thread {
                 // Retry on the next tick instead of blocking: the writer may be a client of this loop, or be gone.
                 Some(thread) => {
@@ -181,13 +193,13 @@ impl<'a> Locks<'a> {
     }
 
     #[inline]
-    fn holds(&self, own: Own<'a>) -> bool {
+    fn holds(&self, own: BatchReplica<'a>) -> bool {
         self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, own.replica))
     }
 
     /// Takes the guard, to unlock it.
     #[inline]
-    fn take(&mut self) -> Option<(Own<'a>, ShardGuard<'a>)> {
+    fn take(&mut self) -> Option<(BatchReplica<'a>, ShardGuard<'a>)> {
         let (own, guard) = self.held.take()?;
         self.unlocks += 1;
         if std::mem::take(&mut self.has_read) {
@@ -197,7 +209,7 @@ impl<'a> Locks<'a> {
     }
 
     /// Waits for the lock, even on an event loop.
-    pub(super) fn wait_for(&mut self, own: Own<'a>) -> &mut ShardGuard<'a> {
+    pub(super) fn wait_for(&mut self, own: BatchReplica<'a>) -> &mut ShardGuard<'a> {
         self.lock_as(None, own, false, Purpose::Write).expect("it has waited")
     }
 
@@ -205,12 +217,12 @@ impl<'a> Locks<'a> {
     fn lock_as(
         &mut self,
         thread: Option<&EventThread>,
-        own: Own<'a>,
+        own: BatchReplica<'a>,
         is_brief: bool,
         purpose: Purpose,
     ) -> Option<&mut ShardGuard<'a>> {
         if !self.holds(own) {
-            self.leave();
+            self.unlock_unflushed();
             let now = *self.since.get_or_insert_with(|| own.replica.host.now());
             let guard =
                 own.replica.try_share(now).or_else(|| contend(thread, own, now, purpose))?;
@@ -221,8 +233,8 @@ impl<'a> Locks<'a> {
         }
         let (_, guard) = self.held.as_mut()?;
         if !is_brief {
-            self.waits = self
-                .waits
+            self.wait_position = self
+                .wait_position
                 .max(own.replica.flush_others(&mut guard.data, own.usage.unflushed.get()));
         }
         Some(guard)
@@ -233,15 +245,15 @@ impl<'a> Locks<'a> {
     #[inline]
     pub(super) fn yield_to_siblings(&mut self) {
         if self.has_siblings() && self.held.as_ref().is_some_and(|(_, guard)| guard.is_direct()) {
-            self.leave();
+            self.unlock_unflushed();
         }
     }
 
     /// Unlocks, and leaves the flush for later.
     #[inline]
-    fn leave(&mut self) {
-        if let Some((Own { usage, .. }, guard)) = self.take() {
-            usage.unflushed.set(guard.leave(usage.unflushed.get()));
+    fn unlock_unflushed(&mut self) {
+        if let Some((BatchReplica { usage, .. }, guard)) = self.take() {
+            usage.unflushed.set(guard.unlock_unflushed(usage.unflushed.get()));
         }
     }
 
@@ -254,22 +266,24 @@ impl<'a> Locks<'a> {
     /// Unlocks, and flushes all shards. Returns the journal position that the batch's replies wait for.
     pub(super) fn flush(&mut self) -> Option<Position> {
         if self.since.take().is_none() {
-            return self.waits;
+            return self.wait_position;
         }
         let batches_pushes = self.thread.is_some();
         if let Some((own, guard)) = self.take() {
-            let has_left = own.usage.unflushed.get().is_some();
-            self.waits = self.waits.max(guard.finish_batch(batches_pushes, has_left));
+            let has_unflushed = own.usage.unflushed.get().is_some();
+            self.wait_position =
+                self.wait_position.max(guard.finish_batch(batches_pushes, has_unflushed));
         }
-        for Own { replica, usage } in self.replicas.used() {
+        for BatchReplica { replica, usage } in self.replicas.used() {
             if let Some(output) = usage.unflushed.take() {
-                self.waits = self.waits.max(replica.ensure_flushed(output, batches_pushes));
+                self.wait_position =
+                    self.wait_position.max(replica.ensure_flushed(output, batches_pushes));
             }
             if let Some((partition, written)) = self.replicas.partition.zip(usage.written.take()) {
                 partition.wrote_directly(written);
             }
         }
-        self.waits
+        self.wait_position
     }
 }
 
@@ -277,7 +291,7 @@ impl<'a> Locks<'a> {
 #[cold]
 fn contend<'a>(
     thread: Option<&EventThread>,
-    own: Own<'a>,
+    own: BatchReplica<'a>,
     now: Time,
     purpose: Purpose,
 ) -> Option<ShardGuard<'a>> {
@@ -292,7 +306,7 @@ fn contend<'a>(
     }
 
     own.usage.was_busy.set(true);
-    turns.inspect(|it| it.note_parked());
+    turns.inspect(|it| it.record_parked());
     own.replica.wake_when_unlocked(&thread.waker);
     own.replica.try_share(now)
 }

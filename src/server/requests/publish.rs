@@ -17,8 +17,8 @@ impl Requests {
     pub(crate) fn publish(&self, messages: &[Published], except: Option<&Arc<Listener>>) {
         let mut frames: Vec<Vec<Published>> = Vec::new();
         let mut room = 0;
-        let travel = messages.iter().filter(|message| message.bytes() <= PUBLISHED_BYTES_MAX);
-        for message in travel {
+        let sendable = messages.iter().filter(|message| message.bytes() <= PUBLISHED_BYTES_MAX);
+        for message in sendable {
             let bytes = message.bytes();
             match frames.last_mut() {
                 Some(frame) if bytes <= room => frame.push(message.clone()),

@@ -7,7 +7,7 @@ use crate::protocol::wire::outcome::{Failure, Outcome, Written};
 /// How many origins are remembered per shard. Each move, restart or switch adds one.
 const ORIGINS_MAX: usize = 4;
 
-type OfShard = SmallVec<[Written; 1]>;
+type ShardWrites = SmallVec<[Written; 1]>;
 
 /// For each shard and origin, the client's last write.
 #[derive(Debug, Default)]
@@ -15,13 +15,13 @@ pub(crate) struct Writes {
     /// The latest write. It is stored separately, because most clients write to one origin only.
     last: Option<Written>,
     /// The last writes of other origins and shards, by shard id.
-    earlier: Vec<OfShard>,
+    earlier: Vec<ShardWrites>,
     has_effect: bool,
 }
 
 impl Writes {
     #[inline]
-    pub(crate) fn note(&mut self, outcome: &Outcome) {
+    pub(crate) fn record(&mut self, outcome: &Outcome) {
         self.has_effect |= !outcome.written.is_empty()
             || outcome.effects.as_ref().is_some_and(|it| !it.published.is_empty())
             || outcome.answer.as_ref().is_err_and(Failure::is_in_doubt);
@@ -56,9 +56,9 @@ impl Writes {
 }
 
 /// Adds a write to its shard's list. A write of an earlier epoch is kept, because it may have become an orphan.
-fn add(all: &mut Vec<OfShard>, new: Written) {
+fn add(all: &mut Vec<ShardWrites>, new: Written) {
     let shard = usize::from(new.shard.0);
-    all.resize_with(all.len().max(shard + 1), OfShard::new);
+    all.resize_with(all.len().max(shard + 1), ShardWrites::new);
     let writes = &mut all[shard];
     let is_same_origin = |old: &Written| old.dot.origin == new.dot.origin;
     if let Some(last) = writes.last_mut().filter(|it| is_same_origin(it) && it.dot < new.dot) {
@@ -92,7 +92,7 @@ mod tests {
         for write in
             [(0, 0, 1, 1), (1, 1, 2, 5), (1, 1, 2, 4), (0, 1, 3, 1), (1, 2, 4, 1), (0, 1, 3, 2)]
         {
-            writes.note(&Outcome::answered(Answer::Ok).with([written(write)]));
+            writes.record(&Outcome::answered(Answer::Ok).with([written(write)]));
         }
         assert_eq!(
             writes.all(),

@@ -74,7 +74,7 @@ pub(crate) enum Command {
 
 /// The result of a [`Command`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Done {
+pub(crate) enum CommandOutput {
     Snapshot(Box<Snapshot>),
     Replicas(NodeReport),
     Executed(Outcome),
@@ -92,7 +92,7 @@ pub(crate) enum Done {
     MeasuredSnapshot(Box<Snapshot>, BTreeMap<NodeId, Quality>),
 }
 
-pub(crate) type CommandResult = Result<Done, PeerError>;
+pub(crate) type CommandResult = Result<CommandOutput, PeerError>;
 
 /// The result of a [`Command`], and when the member worked on it, by this node's clock.
 pub(crate) struct Timed {
@@ -246,7 +246,7 @@ pub(crate) struct Snapshot {
     /// The data replicas of a partitioned node. Omitted if empty, because older peers refuse the field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) replicas: BTreeMap<ShardId, ReplicaSnapshot>,
-    /// Travels beside the snapshot: see [`Done::MeasuredSnapshot`].
+    /// Travels beside the snapshot: see [`CommandOutput::MeasuredSnapshot`].
     #[serde(skip)]
     pub(crate) links: BTreeMap<NodeId, Quality>,
 }
@@ -332,8 +332,8 @@ impl Timed {
     /// Returns when the write of a [`Command::Hold`] arrived, if it has.
     pub(crate) fn arrival(&self) -> Option<Instant> {
         match self.result {
-            Ok(Done::Arrived(ago)) => self.served.end.checked_sub(ago),
-            Ok(Done::Holds(true)) => Some(self.served.end),
+            Ok(CommandOutput::Arrived(ago)) => self.served.end.checked_sub(ago),
+            Ok(CommandOutput::Holds(true)) => Some(self.served.end),
             _ => None,
         }
     }

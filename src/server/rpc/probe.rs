@@ -54,9 +54,9 @@ pub(crate) const VALUE_HEAD_BYTES: usize = 32;
 pub(crate) enum Command {
     /// Returns [`Outcome::Described`]; needs no session.
     Describe,
-    Open(Terms),
+    Open(SessionTerms),
     Renew,
-    /// Switches the cluster away from the mode in [`Terms::restore`].
+    /// Switches the cluster away from the mode in [`SessionTerms::restore`].
     Switch,
     /// Leaves the mode as it is when the session ends.
     KeepMode,
@@ -74,11 +74,11 @@ pub(crate) enum Command {
     /// following ones need that level.
     Level,
     /// Like [`Command::Open`], with the keys in the database of probes.
-    OpenHidden(Terms),
+    OpenHidden(SessionTerms),
     /// Returns [`Outcome::Writes`].
     Writes,
     /// Returns [`Outcome::Received`] for these writes.
-    Received(Vec<Named>),
+    Received(Vec<ProbeWrite>),
     /// Returns [`Outcome::Syncs`]; needs no session.
     Syncs,
     /// Returns [`Outcome::Waits`]. This and the following commands need wire level 28.
@@ -123,7 +123,7 @@ pub(crate) struct Syncs {
 
 /// A write of a phase: its number, its shard and its dot.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Named {
+pub(crate) struct ProbeWrite {
     pub(crate) write: usize,
     pub(crate) shard: ShardId,
     pub(crate) dot: Dot,
@@ -133,7 +133,7 @@ pub(crate) struct Named {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Writes {
     /// The writes that the node has issued.
-    pub(crate) own: Vec<Named>,
+    pub(crate) own: Vec<ProbeWrite>,
     /// The key number and stamp of each write that the node saw lose a conflict. Stamps alone are not unique across
     /// shards.
     pub(crate) losers: Vec<(usize, Stamp)>,
@@ -159,7 +159,7 @@ impl Command {
 
 /// A session's parameters, with which a node can undo the session by itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Terms {
+pub(crate) struct SessionTerms {
     /// The member that relays the commands.
     pub(crate) coordinator: NodeId,
     /// The number of probe keys.

@@ -14,7 +14,7 @@ use crate::protocol::stamp::Epoch;
 const SURVEY_TIME: Duration = Duration::from_secs(2);
 
 /// How long a replica waits for the new table and its surviving peers.
-pub(crate) const MEET_TIME: Duration = Duration::from_secs(10);
+pub(crate) const SURVIVORS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the caller waits for the survivors' data to be merged.
 pub(crate) const MERGE_TIME: Duration = Duration::from_secs(20);
@@ -45,7 +45,7 @@ impl Request {
     pub(crate) fn time_limit(&self) -> Duration {
         match self {
             Self::Survey => SURVEY_TIME,
-            Self::Recover { .. } => MEET_TIME + MERGE_TIME + SURVEY_TIME,
+            Self::Recover { .. } => SURVIVORS_TIMEOUT + MERGE_TIME + SURVEY_TIME,
         }
     }
 }

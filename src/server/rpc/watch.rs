@@ -179,7 +179,7 @@ impl Batch {
     }
 
     /// Whether the batch has anything new for a reader that last saw `status`. A listing advances even without events.
-    pub(crate) fn is_news(&self, status: &Status) -> bool {
+    pub(crate) fn has_update(&self, status: &Status) -> bool {
         !self.events.is_empty() || self.status != *status || self.status == Status::Listing
     }
 

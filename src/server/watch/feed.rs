@@ -56,7 +56,7 @@ impl Feed {
         let cursors =
             shards.iter().filter(|_| query.is_mirror()).map(|shard| (*shard, 0)).collect();
         let queue = admin.host.change_queues.add(query, shards);
-        admin.replicas.tell_changes(true);
+        admin.replicas.update_change_events(true);
         let (admin, checked_at) = (Arc::clone(admin), Instant::now());
         Self { admin, queue, cursors, listed: Vec::new(), status: Status::Opening, checked_at }
     }
@@ -70,7 +70,7 @@ impl Feed {
         loop {
             let (before, batch) = (self.status.clone(), self.take());
             match batch.status {
-                _ if batch.is_news(&before) => return batch,
+                _ if batch.has_update(&before) => return batch,
                 Status::Live => match self.queue.next_deferred(Instant::now()) {
                     Some(pause) => _ = timeout(pause, self.queue.woken()).await,
                     None => self.queue.woken().await,
@@ -88,15 +88,16 @@ impl Feed {
             // The result is ignored: a replica that is gone reports the loss through the queue.
             self.read_values(&mut batch.events);
         }
-        let is_due = !is_running || batch.has_loss() || self.checked_at.elapsed() >= CHECK_INTERVAL;
+        let is_check_due =
+            !is_running || batch.has_loss() || self.checked_at.elapsed() >= CHECK_INTERVAL;
         let is_listed = self.cursors.is_empty() && self.listed.is_empty();
         let running = if is_listed { Status::Live } else { Status::Listing };
-        self.status = is_due.then(|| self.obstacle()).flatten().unwrap_or(running);
+        self.status = is_check_due.then(|| self.check_replicas()).flatten().unwrap_or(running);
         Batch { status: self.status.clone(), ..batch }
     }
 
     /// Returns `Ended` or `Stalled`, with the reason, if the replicas cannot report all changes.
-    fn obstacle(&mut self) -> Option<Status> {
+    fn check_replicas(&mut self) -> Option<Status> {
         self.checked_at = Instant::now();
         let Admin { host, requests, .. } = &*self.admin;
         let replicas =
@@ -113,9 +114,9 @@ impl Feed {
                 return Some(format!("a replica has only part of the data, because {gap}"));
             }
             let guard = replica.lock();
-            let verdict = Judge::new(guard.shard(), None, host.now()).conclude(None);
+            let diagnosis = Judge::new(guard.shard(), None, host.now()).conclude(None);
             let resync = guard.shard().is_filling().then(|| "a replica is resyncing".to_owned());
-            (verdict.service >= limit).then(|| verdict.to_string()).or(resync)
+            (diagnosis.service >= limit).then(|| diagnosis.to_string()).or(resync)
         });
         why.map(Status::Stalled)
     }
@@ -139,7 +140,7 @@ impl Feed {
                 events.push(self.read(&name, wall())?.0);
             }
             if let Some((key, at)) = changed {
-                self.read_again(&key, at, events)?;
+                self.read_changed(&key, at, events)?;
             }
             bytes += events[first..].iter().map(Event::bytes).sum::<usize>();
         }
@@ -162,7 +163,7 @@ impl Feed {
     }
 
     /// Reads a changed key, unless it is a large collection that has to wait for the queue's pause.
-    fn read_again(&self, key: &Key, wall: WallTime, events: &mut Vec<Event>) -> Option<()> {
+    fn read_changed(&self, key: &Key, wall: WallTime, events: &mut Vec<Event>) -> Option<()> {
         let name = self.queue.query.name(key)?;
         let replica = self.admin.replicas.of_key(name)?;
         let is_large = replica.reader.is_large(key)
@@ -203,7 +204,7 @@ impl Feed {
 impl Drop for Feed {
     fn drop(&mut self) {
         self.admin.host.change_queues.remove(&self.queue);
-        self.admin.replicas.tell_changes(false);
+        self.admin.replicas.update_change_events(false);
     }
 }
 

@@ -82,20 +82,20 @@ impl Leases {
 
     /// Opens a feed unless the limit is reached, and spawns a task that removes it when its lease expires.
     fn open(&self, admin: &Arc<Admin>, id: u64, query: Query, shards: Vec<ShardId>) {
-        let mut all = self.0.lock();
-        if all.len() >= LEASES_MAX {
+        let mut leases = self.0.lock();
+        if leases.len() >= LEASES_MAX {
             return;
         }
         let feed = Feed::open(admin, query, shards);
-        all.insert(id, Lease { feed, outbox: Outbox::default(), renewed_at: Instant::now() });
-        let all = Arc::downgrade(&self.0);
+        leases.insert(id, Lease { feed, outbox: Outbox::default(), renewed_at: Instant::now() });
+        let leases = Arc::downgrade(&self.0);
         task::spawn(async move {
-            let left =
-                || LEASE_TIME.checked_sub(all.upgrade()?.lock().get(&id)?.renewed_at.elapsed());
-            while let Some(left) = left() {
-                task::sleep(left).await;
+            let time_left =
+                || LEASE_TIME.checked_sub(leases.upgrade()?.lock().get(&id)?.renewed_at.elapsed());
+            while let Some(time_left) = time_left() {
+                task::sleep(time_left).await;
             }
-            all.upgrade().inspect(|all| drop(all.lock().remove(&id)));
+            leases.upgrade().inspect(|leases| drop(leases.lock().remove(&id)));
         });
     }
 }

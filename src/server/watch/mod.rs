@@ -96,7 +96,7 @@ impl Watch {
         self.attach(self.shards());
         for source in &mut self.sources {
             let batch = source.batches.next().await.ok_or(LOST)?;
-            obstacle(&batch).map_or(Ok(()), Err)?;
+            gap_reason(&batch).map_or(Ok(()), Err)?;
         }
         self.phase = Phase::Starting;
         self.events.push(Event::Reset);
@@ -115,7 +115,7 @@ impl Watch {
         .await;
         let mut source = self.sources.remove(at).expect("it was just polled");
         let Some(batch) = batch else { return self.attach(source.shards) };
-        let obstacle = obstacle(&batch);
+        let gap_reason = gap_reason(&batch);
         match batch.status {
             Status::Ended(_) => {
                 source.batches =
@@ -126,7 +126,7 @@ impl Watch {
         }
         self.events.extend(batch.events);
         self.sources.push_back(Source { status: batch.status, ..source });
-        obstacle.into_iter().for_each(|why| self.gap(why));
+        gap_reason.into_iter().for_each(|why| self.gap(why));
         let is_live =
             !self.sources.is_empty() && self.sources.iter().all(|it| it.status == Status::Live);
         if is_live && std::mem::replace(&mut self.phase, Phase::Current) != Phase::Current {
@@ -177,7 +177,7 @@ impl Watch {
 }
 
 /// Returns the reason if a batch indicates a gap.
-fn obstacle(batch: &Batch) -> Option<String> {
+fn gap_reason(batch: &Batch) -> Option<String> {
     match &batch.status {
         Status::Stalled(why) | Status::Ended(why) => Some(why.clone()),
         _ => batch.has_loss().then(|| LOST.to_owned()),

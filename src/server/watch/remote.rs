@@ -46,7 +46,7 @@ impl Remote {
     async fn run(mut self, sender: Sender<Batch>) {
         while !sender.is_closed() && !matches!(self.status, Status::Ended(_)) {
             let batch = self.poll().await;
-            if !batch.is_news(&self.status) {
+            if !batch.has_update(&self.status) {
                 task::sleep(IDLE_PAUSE).await;
                 continue;
             }

@@ -12,7 +12,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::verdict::Service;
 use crate::server::Node;
 use crate::server::Presence;
-use crate::server::admin::absence::SetAside;
+use crate::server::admin::absence::MemberOrphans;
 use crate::server::admin::verdict;
 use crate::server::rpc::member::Snapshot;
 
@@ -129,7 +129,7 @@ pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
 }
 
 /// Returns the alert for orphans. Members below wire level 23 report their orphans only in their snapshots.
-pub(super) fn orphans(members: &[ObservedMember], set_aside: Vec<SetAside>) -> Option<Alert> {
+pub(super) fn orphans(members: &[ObservedMember], set_aside: Vec<MemberOrphans>) -> Option<Alert> {
     let live = members.iter().filter(|it| it.live().is_some_and(|it| it.orphans > 0));
     let live = live.map(|it| it.peer.name.clone());
     let member_names: BTreeSet<_> = live.chain(set_aside.into_iter().map(|it| it.name)).collect();

@@ -164,7 +164,7 @@ impl View {
         });
         let mut alerts = alerts::collect(&all, cluster.is_local(), diverged.clone());
         alerts.splice(..0, alerts::diagnosis(node));
-        alerts.extend(alerts::orphans(&all, absence::set_aside(node.replicas())));
+        alerts.extend(alerts::orphans(&all, absence::orphan_counts(node.replicas())));
         alerts.extend(alerts::unlinked(node.net().unlinked()));
         let view = Self {
             cluster: node.config().cluster.clone(),

@@ -24,7 +24,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::model::level::LEVEL_0_9;
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
-    Command, Named, Outcome, Plan, Records, Step, VALUE_HEAD_BYTES, Variation, Writes,
+    Command, Outcome, Plan, ProbeWrite, Records, Step, VALUE_HEAD_BYTES, Variation, Writes,
 };
 
 /// The most writes of the read phase. Each has its own key, so a read either finds it or is stale.
@@ -57,7 +57,7 @@ struct Phase {
 /// The dots of a phase's writes, and when they reached each peer. Empty below wire level 26.
 #[derive(Default)]
 struct Arrivals {
-    writes: Vec<Named>,
+    writes: Vec<ProbeWrite>,
     /// Write numbers and times.
     received: ByPeer<Vec<(usize, Duration)>>,
     /// How many writes lost a conflict.

@@ -271,7 +271,7 @@ mod tests {
     use super::*;
     use crate::protocol::operation::Mode;
     use crate::server::rpc::Responses;
-    use crate::server::rpc::member::Done;
+    use crate::server::rpc::member::CommandOutput;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -299,7 +299,7 @@ mod tests {
                 _ => {
                     let sent = Vec::from_iter(has_link(node.0).then_some((NodeId(2), 0)));
                     let snapshot = Box::new(Snapshot { sent, ..Snapshot::default() });
-                    Response::Cluster(Ok(Done::Snapshot(snapshot)))
+                    Response::Cluster(Ok(CommandOutput::Snapshot(snapshot)))
                 }
             };
             (node.0 < 2 || has_link(0)).then_some(response)

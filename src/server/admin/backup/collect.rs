@@ -16,7 +16,7 @@ use crate::protocol::store::Cursor;
 use crate::protocol::version::VersionVector;
 use crate::server::admin::Admin;
 use crate::server::replica::Replica;
-use crate::server::replica::advice::called;
+use crate::server::replica::advice::display_name;
 use crate::server::rpc::transfer::{Described, Request, Response, Slice, StoreId};
 use crate::task;
 
@@ -65,9 +65,12 @@ impl Collector {
     /// Fails if this node already knows, without querying peers, that a shard cannot be read.
     pub(super) fn check(&self) -> Result<(), BackupAborted> {
         let is_missing = |shard: &ShardId| serving_replicas(&self.admin, *shard).is_empty();
-        let sought = self.waiting.iter().filter(|(_, source)| source.is_none());
-        let missing: Vec<_> =
-            sought.map(|(shard, _)| *shard).filter(is_missing).map(|it| it.to_string()).collect();
+        let without_source = self.waiting.iter().filter(|(_, source)| source.is_none());
+        let missing: Vec<_> = without_source
+            .map(|(shard, _)| *shard)
+            .filter(is_missing)
+            .map(|it| it.to_string())
+            .collect();
         match missing.is_empty() {
             true => Ok(()),
             false => Err(BackupAborted(format!(
@@ -120,18 +123,19 @@ impl Collector {
 
     /// Finds a serving replica that holds all writes of the other serving replicas.
     ///
-    /// With `asks_all`, the writes of leaving replicas count too. They are about to be handed over, unless they come
+    /// With `includes_leaving`, the writes of leaving replicas count too. They are about to be handed over, unless they come
     /// from a retired node and never will be.
-    async fn find(&self, shard: ShardId, asks_all: bool) -> Option<Source> {
+    async fn find(&self, shard: ShardId, includes_leaving: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
         let mut replicas = self.describe(shard, true).await;
         let mut wanted = VersionVector::default();
-        for (_, replica) in replicas.iter().filter(|(_, it)| asks_all || it.is_serving) {
+        for (_, replica) in replicas.iter().filter(|(_, it)| includes_leaving || it.is_serving) {
             wanted.join(&replica.held);
         }
         loop {
-            let is_fit = |it: &Described| it.is_serving && it.held.covers_across_folds(&wanted);
-            match replicas.iter().find(|(_, replica)| is_fit(replica)) {
+            let is_up_to_date =
+                |it: &Described| it.is_serving && it.held.covers_across_folds(&wanted);
+            match replicas.iter().find(|(_, replica)| is_up_to_date(replica)) {
                 Some((peer, replica)) if *peer == self.admin.host.id => {
                     return Some(Source::Local(self.admin.replicas.get(shard)?, replica.store));
                 }
@@ -150,12 +154,12 @@ impl Collector {
         let mut peers = reachable(&self.admin, placement.nodes());
         let is_replaced = |peer| placement.joining().any(|(_, replaces)| replaces == Some(peer));
         peers.sort_by_key(|peer| *peer != self.admin.host.id && is_replaced(*peer));
-        let ask = |peer| {
+        let query = |peer| {
             let request = Request::Describe { reads_first };
             (peer, task::spawn(transfer::call(Arc::clone(&self.admin), peer, shard, request)))
         };
         let mut replicas = Vec::new();
-        for (peer, call) in peers.into_iter().map(ask).collect::<Vec<_>>() {
+        for (peer, call) in peers.into_iter().map(query).collect::<Vec<_>>() {
             if let Some(Response::Described(replica)) = call.await {
                 replicas.push((peer, replica));
             }
@@ -173,6 +177,6 @@ impl Collector {
             Some(_) => "handed it over meanwhile; try again when `quorumor shards` shows no moves",
             None => "stopped answering; try again",
         };
-        Err(format!("{} {what}", called(self.admin.replicas.home.lock().shard(), peer)))
+        Err(format!("{} {what}", display_name(self.admin.replicas.home.lock().shard(), peer)))
     }
 }

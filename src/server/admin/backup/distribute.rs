@@ -12,7 +12,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::record::Append;
 use crate::protocol::restore::{self, BackedUp, Restored};
 use crate::server::admin::Admin;
-use crate::server::replica::advice::called;
+use crate::server::replica::advice::display_name;
 use crate::server::rpc::transfer::{Request, Response};
 use crate::task;
 
@@ -79,7 +79,7 @@ async fn deliver(
                 None => Some(transfer::unfinished(&cells)),
             };
             if let Some(error) = error {
-                let name = called(admin.replicas.home.lock().shard(), peer);
+                let name = display_name(admin.replicas.home.lock().shard(), peer);
                 return (counts, Some(format!("at {name}: {error}")));
             } else if cells.is_empty() {
                 return (counts, None);

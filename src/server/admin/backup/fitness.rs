@@ -21,42 +21,42 @@ fn cure(gap: Gap) -> &'static str {
     }
 }
 
-/// Returns the warning that a backup needs, if any. With `is_local`, only a sync in progress is refused. `is_whole`
+/// Returns the warning that a backup needs, if any. With `is_local`, only a sync in progress is refused. `is_unpartitioned`
 /// says that the home replica should have all keys.
-pub(super) fn judge(
+pub(super) fn check(
     admin: &Admin,
-    is_whole: bool,
+    is_unpartitioned: bool,
     is_local: bool,
 ) -> Result<Option<String>, Partial> {
     let replicas = admin.replicas.data();
-    let is_unmet = is_whole && is_unmet(admin);
+    let has_never_synced = is_unpartitioned && has_never_synced(admin);
     let is_damaged = replicas.iter().any(|it| it.lock().shard().state().integrity().is_damaged());
     let mut gaps = Vec::new();
-    if is_whole || is_local {
+    if is_unpartitioned || is_local {
         gaps.extend(replicas.iter().filter_map(|replica| replica.lock().shard().gap()));
     }
     // A damaged or empty node may have lost its list of members too, and so not know that it lacks data.
-    if is_unmet && is_damaged {
+    if has_never_synced && is_damaged {
         gaps.push(Gap::Damaged);
-    } else if is_unmet && admin.replicas.home.lock().shard().store().keys_live() == 0 {
+    } else if has_never_synced && admin.replicas.home.lock().shard().store().keys_live() == 0 {
         gaps.push(Gap::NeverSynced);
     }
     if let Some(gap) = gaps.iter().find(|gap| !is_local || **gap == Gap::Syncing) {
         return Err(Partial(*gap));
     }
-    let verdict = verdict::of(admin);
+    let diagnosis = verdict::of(admin);
     // In strong mode, a member that is away has no writes of its own.
-    let may_be_stale = !verdict.is_serving()
-        || verdict.service == Service::Degraded && replicas.iter().any(|it| it.is_local());
+    let may_be_stale = !diagnosis.is_serving()
+        || diagnosis.service == Service::Degraded && replicas.iter().any(|it| it.is_local());
     Ok(match gaps.first() {
         Some(gap) => Some(format!("the node had only part of the data, because {gap}")),
         None if is_damaged => {
             Some("the backup may lack what the node's damaged data directory has lost".to_owned())
         }
         None if may_be_stale => {
-            Some(format!("the backup may lack recent writes. The node reported: {verdict}"))
+            Some(format!("the backup may lack recent writes. The node reported: {diagnosis}"))
         }
-        None => is_unmet.then(|| {
+        None => has_never_synced.then(|| {
             "the backup may lack recent writes: the node had not synced with a peer".to_owned()
         }),
     })
@@ -66,12 +66,12 @@ pub(super) fn judge(
 pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
     match replica.is_placed {
         true => replica.lock().shard().gap(),
-        false => judge(admin, true, false).err().map(|Partial(gap)| gap),
+        false => check(admin, true, false).err().map(|Partial(gap)| gap),
     }
 }
 
 /// Whether the node is configured to have peers, but has completed no round with any since its start.
-fn is_unmet(admin: &Admin) -> bool {
+fn has_never_synced(admin: &Admin) -> bool {
     let (config, guard) = (&admin.host.config, admin.replicas.home.lock());
     let counters = guard.shard().counters();
     (config.expects_peers || !config.peers.is_empty())

@@ -22,7 +22,7 @@ pub(crate) async fn write(
     total: &mut Restored,
 ) -> Result<(), RestoreError> {
     while !cells.is_empty() {
-        replica.uncrowded().await;
+        replica.disk_caught_up().await;
         let restored = {
             let mut guard = replica.lock();
             if !guard.is_serving() {

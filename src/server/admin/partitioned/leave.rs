@@ -8,7 +8,7 @@ use async_std::future::timeout;
 use futures_util::future::join_all;
 
 use super::Partitioned;
-use super::notices::listed;
+use super::notices::format_shards;
 use crate::net::{Alarm, tick};
 use crate::protocol::cluster::departure::{self, TooFewNodes, is_drained, mark_draining};
 use crate::protocol::cluster::overview::Overview;
@@ -68,11 +68,11 @@ impl Progress {
     }
 
     /// Returns how long one step may take.
-    fn patience(&self) -> Duration {
+    fn step_timeout(&self) -> Duration {
         STALL_TIME.min(self.deadline.saturating_duration_since(Instant::now()))
     }
 
-    fn goes_on(&mut self, replicas: &Replicas, overview: &Overview) -> bool {
+    fn is_advancing(&mut self, replicas: &Replicas, overview: &Overview) -> bool {
         let replicas = replicas.data();
         let slots = replicas.iter().filter_map(|it| it.lock().shard().strong_status().applied);
         let steps = overview.table().version + slots.sum::<u64>();
@@ -114,10 +114,10 @@ impl Partitioned {
         let began = Instant::now();
         while timeout(POLL_INTERVAL, self.host.stopping.left()).await.is_err() {
             let overview = self.partition.overview();
-            let goes_on = overview.table().version < version
+            let is_leaving = overview.table().version < version
                 || overview.is_draining(overview.me)
                 || self.host.stopping.is_leaving();
-            if !goes_on {
+            if !is_leaving {
                 return Err(DrainError::NotLeaving);
             } else if began.elapsed() >= within {
                 return Err(DrainError::Unfinished);
@@ -165,8 +165,8 @@ impl Partitioned {
         self.await_copies(deadline).await;
         let spawn = |replica: Arc<Replica>| {
             task::spawn(async move {
-                let handover = drain::copy_out(&replica, deadline).await;
-                drain::rest(&replica).await;
+                let handover = drain::await_copy(&replica, deadline).await;
+                drain::announce_stop(&replica).await;
                 (replica, handover)
             })
         };
@@ -184,7 +184,7 @@ impl Partitioned {
         drain::report(&self.replicas.home, &outcomes);
         if self.host.stopping.is_leaving() {
             // The node holds no data any more, so it may stop whether or not this finishes.
-            let _ = timeout(drain::patience(deadline), self.host.stopping.left()).await;
+            let _ = timeout(drain::leave_timeout(deadline), self.host.stopping.left()).await;
         } else {
             drain::home(&self.members, deadline).await;
         }
@@ -202,26 +202,30 @@ impl Partitioned {
         }
         let begin = |table: &mut Table| departure::evacuate(table, &overview, &voting);
         let mut progress = Progress::new(deadline);
-        let patience = progress.patience();
-        let Ok(Ok((true, version))) = timeout(patience, self.partition.edit(begin)).await else {
+        let step_timeout = progress.step_timeout();
+        let Ok(Ok((true, version))) = timeout(step_timeout, self.partition.edit(begin)).await
+        else {
             return log::warn!("stopping although no other node takes this node's replicas");
         };
         log::info!("handing replicas over to other nodes before stopping");
         loop {
             let latest = self.partition.overview();
             let table = latest.table();
-            let left = latest.shards_where(|_, it| departure::is_evacuating(&overview, it));
-            if table.version >= version && left.is_empty() {
+            let pending = latest.shards_where(|_, it| departure::is_evacuating(&overview, it));
+            if table.version >= version && pending.is_empty() {
                 if latest.shards_of(overview.me).is_empty() {
                     // `leave_when_drained` takes it from here. Stopping is safe either way.
-                    let _ = timeout(patience, self.host.stopping.left()).await;
+                    let _ = timeout(step_timeout, self.host.stopping.left()).await;
                 }
                 return;
             }
-            if !progress.goes_on(&self.replicas, &latest)
+            if !progress.is_advancing(&self.replicas, &latest)
                 || latest.eligible_nodes(table).next().is_none()
             {
-                return log::warn!("stopping without having handed over {}", listed(&left));
+                return log::warn!(
+                    "stopping without having handed over {}",
+                    format_shards(&pending)
+                );
             }
             Timer::after(POLL_INTERVAL / 4).await;
         }
@@ -233,15 +237,18 @@ impl Partitioned {
         let (mut progress, mut has_waited) = (Progress::new(deadline), false);
         loop {
             let overview = self.partition.overview();
-            let left = overview.shards_where(|shard, it| {
-                departure::is_temporarily_needed(&overview, it, || self.holds_up_voters(shard))
+            let pending = overview.shards_where(|shard, it| {
+                departure::is_temporarily_needed(&overview, it, || self.is_needed_as_voter(shard))
             });
-            if left.is_empty() {
+            if pending.is_empty() {
                 return;
-            } else if !progress.goes_on(&self.replicas, &overview) {
-                return log::warn!("stopping although {} cannot serve without it", listed(&left));
+            } else if !progress.is_advancing(&self.replicas, &overview) {
+                return log::warn!(
+                    "stopping although {} cannot serve without it",
+                    format_shards(&pending)
+                );
             } else if !std::mem::replace(&mut has_waited, true) {
-                log::info!("waiting until {} can serve without this node", listed(&left));
+                log::info!("waiting until {} can serve without this node", format_shards(&pending));
             }
             let Overview { layout, resting, up, me, .. } = &overview;
             let relieve =
@@ -250,13 +257,13 @@ impl Partitioned {
             relieve(&mut relieved);
             if relieved != *overview.table() {
                 // The next iteration shows whether the edit succeeded.
-                let _ = timeout(progress.patience(), self.partition.edit(relieve)).await;
+                let _ = timeout(progress.step_timeout(), self.partition.edit(relieve)).await;
             }
             Timer::after(POLL_INTERVAL / 4).await;
         }
     }
 
-    fn holds_up_voters(&self, shard: ShardId) -> bool {
+    fn is_needed_as_voter(&self, shard: ShardId) -> bool {
         let replica = self.replicas.get(shard);
         replica.is_some_and(|it| {
             departure::is_needed_for_voter_change(it.lock().shard(), it.host.now())

@@ -31,7 +31,7 @@ use self::recover::ClusterRecovery;
 use super::members::{LeaveError, Members};
 use super::mode::{StrongStatus, SwitchReport};
 use super::recover::{RecoverError, RecoverOptions, RecoveryReport};
-use super::{Admin, Procedures, Running};
+use super::{Admin, ProcedureFuture, Procedures};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
@@ -82,26 +82,26 @@ impl Procedures for Partitioned {
         ShardCounts::of(&self.partition)
     }
 
-    fn startup<'a>(&'a self, _: &'a Admin) -> Running<'a, Readiness> {
+    fn startup<'a>(&'a self, _: &'a Admin) -> ProcedureFuture<'a, Readiness> {
         Box::pin(self.readiness())
     }
 
-    fn agreement(&self, deadline: Instant) -> Running<'_, Agreement> {
+    fn agreement(&self, deadline: Instant) -> ProcedureFuture<'_, Agreement> {
         Box::pin(agreement::wait(&self.partition, deadline))
     }
 
-    fn switch<'a>(&'a self, order: &'a SwitchOrder) -> Running<'a, SwitchReport> {
+    fn switch<'a>(&'a self, order: &'a SwitchOrder) -> ProcedureFuture<'a, SwitchReport> {
         Box::pin(self.switch_shards(order))
     }
 
-    fn leave(&self, within: Duration) -> Running<'_, Result<(), LeaveError>> {
+    fn leave(&self, within: Duration) -> ProcedureFuture<'_, Result<(), LeaveError>> {
         match self.leaves_by_moves() {
             true => Box::pin(self.leave_by_moves(within)),
             false => Box::pin(self.members.leave(within)),
         }
     }
 
-    fn drain(&self, deadline: Instant) -> Running<'_, ()> {
+    fn drain(&self, deadline: Instant) -> ProcedureFuture<'_, ()> {
         Box::pin(self.hand_over(deadline))
     }
 
@@ -110,14 +110,14 @@ impl Procedures for Partitioned {
         admin: &'a Arc<Admin>,
         cells: Vec<BackedUp>,
         counts: &'a mut Restored,
-    ) -> Running<'a, Result<(), RestoreError>> {
+    ) -> ProcedureFuture<'a, Result<(), RestoreError>> {
         Box::pin(distribute(admin, cells, counts))
     }
 
     fn recover(
         &self,
         options: RecoverOptions,
-    ) -> Running<'_, Result<RecoveryReport, RecoverError>> {
+    ) -> ProcedureFuture<'_, Result<RecoveryReport, RecoverError>> {
         Box::pin(async move { ClusterRecovery { partition: &self.partition, options }.run().await })
     }
 
@@ -132,7 +132,7 @@ impl Procedures for Partitioned {
 
 impl Overview {
     /// Returns a node's name with a prefix of its id.
-    fn called(&self, node: NodeId) -> String {
+    fn display_name(&self, node: NodeId) -> String {
         named(self.name(node), node)
     }
 }

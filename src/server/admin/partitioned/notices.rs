@@ -97,7 +97,7 @@ pub(super) fn awaited_to_form(overview: &Overview) -> Option<String> {
 }
 
 /// Formats shards as `shard 3` or `shards 3, 5`.
-pub(super) fn listed(shards: &[ShardId]) -> String {
+pub(super) fn format_shards(shards: &[ShardId]) -> String {
     let named: Vec<_> = shards.iter().take(SHARDS_NAMED_MAX).map(|it| it.0.to_string()).collect();
     match (shards.len(), named.join(", ")) {
         (1, one) => format!("shard {one}"),
@@ -201,7 +201,7 @@ fn explain(
             (NoticeKind::UnderReplicated, "a replica is still becoming a voter".to_owned())
         }
     };
-    ShardNotice::new(kind, format!("{}: {text}", listed(shards)))
+    ShardNotice::new(kind, format!("{}: {text}", format_shards(shards)))
 }
 
 fn down(overview: &Overview, node: NodeId) -> ShardNotice {
@@ -224,8 +224,8 @@ fn down(overview: &Overview, node: NodeId) -> ShardNotice {
 }
 
 fn leaving(overview: &Overview, node: NodeId) -> ShardNotice {
-    let takers = overview.eligible_nodes(overview.table()).count();
-    let waits = match overview.layout.replicas().saturating_sub(takers) {
+    let eligible_nodes = overview.eligible_nodes(overview.table()).count();
+    let waits = match overview.layout.replicas().saturating_sub(eligible_nodes) {
         0 => String::new(),
         missing => format!(", which needs {}", counted(missing, "more node")),
     };
@@ -247,7 +247,7 @@ fn orphans(overview: &Overview, reports: &Reports) -> impl Iterator<Item = Shard
             "{} keeps its old copy of {} for orphans that exist nowhere else, and cannot leave \
              before they are dismissed: run `quorumor orphans` at that node",
             label(overview, node),
-            listed(&shards),
+            format_shards(&shards),
         );
         (!shards.is_empty()).then(|| ShardNotice::new(NoticeKind::Orphans, text))
     })

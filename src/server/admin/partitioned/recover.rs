@@ -26,7 +26,7 @@ use crate::server::admin::recover::{
 use crate::server::placement::Router as _;
 use crate::server::placement::partition::Partition;
 use crate::server::replica::Replica;
-use crate::server::replica::advice::called;
+use crate::server::replica::advice::display_name;
 use crate::server::rpc;
 use crate::server::rpc::recovery::{MERGE_TIME, Request, Response};
 
@@ -163,8 +163,8 @@ impl ClusterRecovery<'_> {
         version: u64,
     ) -> Result<(), String> {
         let mut requests = Vec::new();
-        for &(shard, coordinator, with) in shards {
-            let request = Request::Recover { shard, mode, with: with.clone(), version };
+        for &(shard, coordinator, survivors) in shards {
+            let request = Request::Recover { shard, mode, with: survivors.clone(), version };
             requests.push((coordinator, rpc::Request::Recovery(request)));
         }
         let (mut epochs, mut errors) = (BTreeMap::new(), Vec::new());
@@ -183,7 +183,7 @@ impl ClusterRecovery<'_> {
         }
         // A replica drives its shard only once it has reached the epoch in the table. The survivors may have missed
         // that epoch, so record the new one.
-        let note = |table: &mut Table| {
+        let record_epochs = |table: &mut Table| {
             for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
                 if let Some(epoch) = epochs.get(&shard) {
                     (placement.epoch, placement.is_settled) = (*epoch, false);
@@ -191,7 +191,7 @@ impl ClusterRecovery<'_> {
             }
             Ok(())
         };
-        retry(|| self.edit(note)).await?;
+        retry(|| self.edit(record_epochs)).await?;
         if errors.is_empty() { Ok(()) } else { Err(errors.join("; ")) }
     }
 
@@ -228,7 +228,7 @@ impl ClusterRecovery<'_> {
     }
 
     fn name(&self, node: NodeId) -> String {
-        called(self.control().lock().shard(), node)
+        display_name(self.control().lock().shard(), node)
     }
 
     fn report(&self, mut control: RecoveryPlan, plans: &Plans) -> RecoveryReport {

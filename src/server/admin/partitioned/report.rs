@@ -10,7 +10,7 @@ use crate::server::host::wall;
 use crate::server::placement::Router;
 use crate::server::placement::partition::Partition;
 use crate::server::replica::Replica;
-use crate::server::rpc::member::{Command, Done};
+use crate::server::rpc::member::{Command, CommandOutput};
 use crate::server::rpc::{Request, Response};
 
 /// How long a node may take to report, beyond a few round trips.
@@ -31,10 +31,12 @@ pub(crate) async fn collect(partition: &Partition, overview: &Overview) -> Repor
     let host = &partition.replicas.home.host;
     let round_trip = host.net().peers().iter().map(|peer| peer.round_trip).max();
     let within = REPORT_TIME + 3 * round_trip.unwrap_or_default();
-    let ask = |node: &NodeId| (*node, Request::Cluster(Command::Replicas(within)));
-    let responses = host.call_all(overview.up.iter().map(ask).collect()).await;
+    let request = |node: &NodeId| (*node, Request::Cluster(Command::Replicas(within)));
+    let responses = host.call_all(overview.up.iter().map(request).collect()).await;
     let answered = overview.up.iter().zip(responses.each).filter_map(|answer| match answer {
-        (node, Some((Response::Cluster(Ok(Done::Replicas(report))), _))) => Some((*node, report)),
+        (node, Some((Response::Cluster(Ok(CommandOutput::Replicas(report))), _))) => {
+            Some((*node, report))
+        }
         _ => None,
     });
     Reports(answered.collect())

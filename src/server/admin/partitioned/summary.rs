@@ -44,7 +44,8 @@ fn cluster_mode(overview: &Overview) -> StrongStatus {
         let mut unsettled = table.shards.iter().filter(|placement| !placement.is_settled);
         !overview.up.contains(node) && unsettled.any(|placement| placement.role(*node).is_some())
     });
-    let waiting_for: Vec<_> = blockers.into_iter().map(|node| overview.called(node)).collect();
+    let waiting_for: Vec<_> =
+        blockers.into_iter().map(|node| overview.display_name(node)).collect();
     let blocked = (!waiting_for.is_empty())
         .then(|| format!("{}; `quorumor retire` removes a lost member", waiting_for.join(", ")));
     StrongStatus {

@@ -11,7 +11,7 @@ use crate::server::admin::recover::{self, RecoverError, wait_until};
 use crate::server::host::wall;
 use crate::server::placement::Router;
 use crate::server::replica::Replica;
-use crate::server::rpc::recovery::{MEET_TIME, Request, Response};
+use crate::server::rpc::recovery::{Request, Response, SURVIVORS_TIMEOUT};
 
 pub(crate) async fn serve(router: &dyn Router, request: Request) -> Response {
     match request {
@@ -20,28 +20,28 @@ pub(crate) async fn serve(router: &dyn Router, request: Request) -> Response {
             let state = |it: &Arc<Replica>| (it.id, ReplicaState::of(it.lock().shard(), wall));
             Response::Survey(replicas.home.reached(), replicas.data().iter().map(state).collect())
         }
-        Request::Recover { shard, mode, with, version } => {
-            Response::Recovered(recover_shard(router, shard, mode, &with, version).await)
+        Request::Recover { shard, mode, with: survivors, version } => {
+            Response::Recovered(recover_shard(router, shard, mode, &survivors, version).await)
         }
     }
 }
 
-/// Waits until this node has table `version` and reaches the replicas in `with`, and then recovers the shard. Returns
+/// Waits until this node has table `version` and reaches the replicas in `survivors`, and then recovers the shard. Returns
 /// its new epoch.
 async fn recover_shard(
     router: &dyn Router,
     shard: ShardId,
     mode: Mode,
-    with: &[NodeId],
+    survivors: &[NodeId],
     version: u64,
 ) -> Result<Epoch, String> {
     let replica = router.replicas().get(shard).ok_or("its replica is gone")?;
-    let has_met = || {
+    let reaches_survivors = || {
         let plan = replica.lock().shard().plan_forced_recovery(mode);
         router.table().table.version >= version
-            && plan.is_ok_and(|plan| with.iter().all(|node| plan.survivors.contains(node)))
+            && plan.is_ok_and(|plan| survivors.iter().all(|node| plan.survivors.contains(node)))
     };
-    if !wait_until(MEET_TIME, has_met).await {
+    if !wait_until(SURVIVORS_TIMEOUT, reaches_survivors).await {
         let why = replica.lock().shard().plan_forced_recovery(mode).err();
         return Err(why.map_or("its replicas have not met".to_owned(), |why| why.to_string()));
     }

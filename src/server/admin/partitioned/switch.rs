@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use async_io::Timer;
 
-use super::notices::listed;
+use super::notices::format_shards;
 use super::{Partitioned, report};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::switching::{self, last_epoch};
@@ -27,19 +27,20 @@ impl Partitioned {
     pub(super) async fn switch_shards(&self, order: &SwitchOrder) -> SwitchReport {
         let (overview, to) = (self.partition.overview(), order.to);
         let report = |outcome| SwitchReport::of(&self.members, to, outcome);
-        let say = |outcome, text| SwitchReport { outcome, text, ..report(Switched::Unknown) };
+        let report_text =
+            |outcome, text| SwitchReport { outcome, text, ..report(Switched::Unknown) };
         if order.voters.is_some() {
             let text = "the number of voters cannot be changed in a partitioned cluster, where it \
                         follows --replicas; nothing was changed. Run the command without --voters";
-            return say("unsupported", text.to_owned());
+            return report_text("unsupported", text.to_owned());
         }
         if !overview.is_formed() {
             let text = "the cluster has not formed yet; nothing was changed. `quorumor shards` \
                         shows what it waits for";
-            return say("no-quorum", text.to_owned());
+            return report_text("no-quorum", text.to_owned());
         }
         if !overview.has_quorum {
-            return say("no-quorum", TableError::NoQuorum.to_string());
+            return report_text("no-quorum", TableError::NoQuorum.to_string());
         }
         let voters = match to {
             Mode::Strong => format!(". In each shard, {}", self.partition.describe_voters()),
@@ -52,12 +53,13 @@ impl Partitioned {
             if order.dry_run {
                 let mut members = overview.members();
                 members.retain(|node| !order.without.contains(node));
-                let nodes: Vec<_> = members.iter().map(|node| overview.called(*node)).collect();
+                let nodes: Vec<_> =
+                    members.iter().map(|node| overview.display_name(*node)).collect();
                 let text = format!(
                     "the switch is possible in every shard, with {}. Nothing was changed{voters}",
                     nodes.join(", ")
                 );
-                return SwitchReport { nodes, ..say("possible", text) };
+                return SwitchReport { nodes, ..report_text("possible", text) };
             }
         } else if order.dry_run {
             return report(Switched::Already { epoch: last_epoch(overview.table()) });
@@ -66,8 +68,10 @@ impl Partitioned {
         let version = match self.partition.edit(begin).await {
             Ok((None, version)) => version,
             Ok((Some(outcome), _)) => return report(outcome),
-            Err(error @ TableError::NoQuorum) => return say("no-quorum", error.to_string()),
-            Err(error @ TableError::Unknown) => return say("unknown", error.to_string()),
+            Err(error @ TableError::NoQuorum) => {
+                return report_text("no-quorum", error.to_string());
+            }
+            Err(error @ TableError::Unknown) => return report_text("unknown", error.to_string()),
         };
         for node in order.without.iter().copied().collect::<BTreeSet<_>>() {
             self.members.retire_id(node);
@@ -75,12 +79,12 @@ impl Partitioned {
         match self.await_switch(to, version).await {
             Switched::Done { epoch } => SwitchReport {
                 epoch: Some(epoch.0),
-                ..say("done", format!("{to} mode is active in every shard{voters}"))
+                ..report_text("done", format!("{to} mode is active in every shard{voters}"))
             },
             Switched::Underway => {
-                say("aborted", "another request has switched the mode back".to_owned())
+                report_text("aborted", "another request has switched the mode back".to_owned())
             }
-            _ => say(
+            _ => report_text(
                 "unknown",
                 "some shards have not switched yet and keep trying: `quorumor shards` shows what \
                  they wait for"
@@ -109,7 +113,7 @@ impl Partitioned {
             text: format!(
                 "too few replicas of {} are up; nothing was changed. Start the nodes that `quorumor \
                  shards` shows as down, or run `quorumor recover` if they are lost",
-                listed(&stuck)
+                format_shards(&stuck)
             ),
             ..report(Switched::NoQuorum)
         })

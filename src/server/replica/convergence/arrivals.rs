@@ -32,7 +32,7 @@ struct Entry {
 
 impl Arrivals {
     /// Records the writes that `vector` has gained since the last call. Reads the clock only if there are any.
-    pub(super) fn note(&mut self, vector: &VersionVector, now: impl Fn() -> Time) {
+    pub(super) fn record(&mut self, vector: &VersionVector, now: impl Fn() -> Time) {
         let mut origins = 0;
         for (index, (origin, held)) in vector.iter().enumerate() {
             if self.held.get(index).is_none_or(|it| it.origin != origin) {
@@ -81,21 +81,21 @@ mod tests {
         Time::from_nanos(micros * 1_000)
     }
 
-    fn note(arrivals: &mut Arrivals, micros: u64, held: &[(u64, u64)]) {
+    fn record(arrivals: &mut Arrivals, micros: u64, held: &[(u64, u64)]) {
         let mut vector = VersionVector::default();
         for (origin, last) in held {
             vector.insert_all(Origin(*origin), 1, *last);
         }
-        arrivals.note(&vector, || at(micros));
+        arrivals.record(&vector, || at(micros));
     }
 
     #[test]
     fn a_write_keeps_its_time_while_origins_come_and_go() {
         let mut arrivals = Arrivals::default();
-        note(&mut arrivals, 1_000, &[(5, 2)]);
-        note(&mut arrivals, 2_000, &[(3, 1), (5, 2)]);
-        note(&mut arrivals, 3_000, &[(5, 3)]);
-        note(&mut arrivals, 3_400, &[(5, 4)]);
+        record(&mut arrivals, 1_000, &[(5, 2)]);
+        record(&mut arrivals, 2_000, &[(3, 1), (5, 2)]);
+        record(&mut arrivals, 3_000, &[(5, 3)]);
+        record(&mut arrivals, 3_400, &[(5, 4)]);
         let time = |origin, seq| arrivals.time_of(Dot { origin: Origin(origin), seq });
         assert_eq!([time(5, 1), time(5, 2), time(3, 1)], [1_000, 1_000, 2_000].map(at).map(Some));
         assert_eq!([time(5, 3), time(5, 4)], [Some(at(3_400)); 2]);
@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn a_forgotten_write_does_not_get_the_time_of_another() {
         let mut arrivals = Arrivals::default();
-        (1..=ENTRIES_MAX as u64 + 1).for_each(|seq| note(&mut arrivals, seq * 1_000, &[(1, seq)]));
+        (1..=ENTRIES_MAX as u64 + 1)
+            .for_each(|seq| record(&mut arrivals, seq * 1_000, &[(1, seq)]));
         let time = |seq| arrivals.time_of(Dot { origin: Origin(1), seq });
         assert_eq!([time(1), time(2)], [None, Some(at(2_000))]);
     }

@@ -62,7 +62,7 @@ pub(super) enum Pending {
 }
 
 /// A peer's response to a watch, which is a request to report a write's arrival.
-pub(super) struct Held {
+pub(super) struct ArrivalReport {
     /// How long the peer had the watch.
     pub(super) waited: Duration,
     /// How long before the response the write arrived.
@@ -178,10 +178,10 @@ impl Samples {
     }
 
     /// Records a peer's response, and the result if it was the last one.
-    pub(super) fn held(&mut self, id: u64, peer: NodeId, held: &Held, now: Time) {
+    pub(super) fn confirm(&mut self, id: u64, peer: NodeId, held: &ArrivalReport, now: Time) {
         let Some(sample) = self.open.get_mut(&id) else { return };
-        let Some(asked) = sample.awaited.remove(&peer) else { return };
-        let travelled = now.since(asked.unwrap_or(sample.issued)).saturating_sub(held.waited);
+        let Some(sent_at) = sample.awaited.remove(&peer) else { return };
+        let travelled = now.since(sent_at.unwrap_or(sample.issued)).saturating_sub(held.waited);
         let since_arrival = one_way(travelled, held.round_trip).saturating_add(held.ago);
         sample.slowest = sample.slowest.max(now.since(sample.issued).saturating_sub(since_arrival));
         let mut results = self.results.lock();
@@ -198,7 +198,7 @@ impl Samples {
     pub(super) fn peer_lost(&mut self, peer: NodeId) {
         self.drop_routed(peer, |_| true);
         for sample in self.open.values_mut() {
-            sample.awaited.entry(peer).and_modify(|asked| *asked = None);
+            sample.awaited.entry(peer).and_modify(|sent_at| *sent_at = None);
             if sample.linked.contains(&peer) {
                 sample.linked.clear();
                 self.results.lock().metrics.peer_lost += 1;
@@ -206,18 +206,20 @@ impl Samples {
         }
     }
 
-    /// Stops waiting for nodes that are no longer `members`, and calls `ask` for each member that has no watch. `ask`
+    /// Stops waiting for nodes that are no longer `members`, and calls `send_watch` for each member that has no watch. `send_watch`
     /// returns whether it sent one.
-    pub(super) fn follow(
+    pub(super) fn update_members(
         &mut self,
         now: Time,
         members: &BTreeSet<NodeId>,
-        ask: impl Fn(NodeId, u64, Dot) -> bool,
+        send_watch: impl Fn(NodeId, u64, Dot) -> bool,
     ) {
         self.open.retain(|id, sample| {
             sample.awaited.retain(|peer, _| members.contains(peer));
-            for (peer, asked) in sample.awaited.iter_mut().filter(|(_, asked)| asked.is_none()) {
-                *asked = ask(*peer, *id, sample.dot).then_some(now);
+            for (peer, sent_at) in
+                sample.awaited.iter_mut().filter(|(_, sent_at)| sent_at.is_none())
+            {
+                *sent_at = send_watch(*peer, *id, sample.dot).then_some(now);
             }
             if sample.awaited.is_empty() {
                 let mut results = self.results.lock();
@@ -228,9 +230,9 @@ impl Samples {
         });
     }
 
-    /// Counts the samples of the present mode that wait for a member without a link, or are older than `usual`.
-    pub(super) fn overdue(&self, now: Time, usual: Duration) -> usize {
-        let is_old = |issued: &Time| now.since(*issued) > usual;
+    /// Counts the samples of the present mode that wait for a member without a link, or are older than `overdue_after`.
+    pub(super) fn overdue(&self, now: Time, overdue_after: Duration) -> usize {
+        let is_old = |issued: &Time| now.since(*issued) > overdue_after;
         let is_overdue =
             |it: &&Sample| is_old(&it.issued) || it.awaited.values().any(Option::is_none);
         let switched = self.results.lock().switched;
@@ -268,8 +270,8 @@ mod tests {
         Time::START + ms(millis)
     }
 
-    fn held(waited: u64, ago: u64, round_trip: u64) -> Held {
-        Held { waited: ms(waited), ago: ms(ago), round_trip: Some(ms(round_trip)) }
+    fn held(waited: u64, ago: u64, round_trip: u64) -> ArrivalReport {
+        ArrivalReport { waited: ms(waited), ago: ms(ago), round_trip: Some(ms(round_trip)) }
     }
 
     /// Opens a sample of a write that was issued at 0 ms, and asks the `linked` members at 10 ms.
@@ -293,11 +295,11 @@ mod tests {
         let mut samples = Samples::new(Arc::default());
         let id = start(&mut samples, &[NEAR, FAR], &[NEAR, FAR]);
         // 5 ms each way and 70 ms of waiting: held at 85 ms.
-        samples.held(id, NEAR, &held(70, 0, 10), at(90));
-        samples.held(id, NEAR, &held(500, 0, 10), at(100));
+        samples.confirm(id, NEAR, &held(70, 0, 10), at(90));
+        samples.confirm(id, NEAR, &held(500, 0, 10), at(100));
         assert!(results(&samples).is_empty());
         // 50 ms each way: held at 60 ms.
-        samples.held(id, FAR, &held(0, 0, 100), at(110));
+        samples.confirm(id, FAR, &held(0, 0, 100), at(110));
         assert_eq!(samples.results.lock().recent(at(110)), [ms(85)]);
         assert!(samples.results.lock().recent(at(111) + RECENT).is_empty());
     }
@@ -306,11 +308,11 @@ mod tests {
     fn writes_from_before_a_switch_are_not_recent() {
         let mut samples = Samples::new(Arc::default());
         let [done, open] = [(); 2].map(|()| start(&mut samples, &[NEAR], &[NEAR]));
-        samples.held(done, NEAR, &held(0, 0, 10), at(20));
+        samples.confirm(done, NEAR, &held(0, 0, 10), at(20));
         samples.add_pending(Pending::Proposed(Token(1)), at(25));
         samples.switched(at(30));
         assert_eq!(samples.overdue(at(4_000), ms(1_000)), 0);
-        samples.held(open, NEAR, &held(0, 0, 10), at(4_500));
+        samples.confirm(open, NEAR, &held(0, 0, 10), at(4_500));
         assert!(results(&samples).is_empty());
         samples.refused(at(4_600));
         assert_eq!(results(&samples), [NOT_ARRIVED]);
@@ -320,7 +322,7 @@ mod tests {
     fn odd_responses_do_not_shorten_the_time() {
         for (response, expected) in [
             // A wait that is longer than the exchange.
-            (Held { waited: Duration::MAX, ..held(0, 0, 10) }, 1_000),
+            (ArrivalReport { waited: Duration::MAX, ..held(0, 0, 10) }, 1_000),
             // The watch was delayed by a short outage of the link.
             (held(0, 0, 10), 995),
             // The write came 900 ms before the watch.
@@ -328,7 +330,7 @@ mod tests {
         ] {
             let mut samples = Samples::new(Arc::default());
             let id = start(&mut samples, &[NEAR], &[NEAR]);
-            samples.held(id, NEAR, &response, at(1_000));
+            samples.confirm(id, NEAR, &response, at(1_000));
             assert_eq!(results(&samples), [ms(expected)]);
         }
     }
@@ -337,16 +339,18 @@ mod tests {
     fn a_member_is_awaited_until_it_returns_or_is_retired() {
         let mut samples = Samples::new(Arc::default());
         let [first, second] = [(); 2].map(|()| start(&mut samples, &[NEAR, FAR], &[NEAR]));
-        samples.held(first, NEAR, &held(0, 0, 10), at(20));
-        samples.held(second, NEAR, &held(0, 0, 10), at(20));
+        samples.confirm(first, NEAR, &held(0, 0, 10), at(20));
+        samples.confirm(second, NEAR, &held(0, 0, 10), at(20));
         assert_eq!(
             (results(&samples), samples.overdue(at(20), TIMEOUT)),
             (Vec::<Duration>::new(), 2)
         );
-        samples.follow(at(6_000), &[NEAR, FAR].into(), |peer, id, _| peer == FAR && id == first);
+        samples.update_members(at(6_000), &[NEAR, FAR].into(), |peer, id, _| {
+            peer == FAR && id == first
+        });
         assert_eq!(samples.overdue(at(6_000), TIMEOUT), 1);
-        samples.held(first, FAR, &held(0, 100, 10), at(6_010));
-        samples.follow(at(7_000), &[NEAR].into(), |_, _, _| false);
+        samples.confirm(first, FAR, &held(0, 100, 10), at(6_010));
+        samples.update_members(at(7_000), &[NEAR].into(), |_, _, _| false);
         assert_eq!((results(&samples), incomplete(&samples)), (vec![ms(5_905), ms(15)], (0, 0)));
     }
 
@@ -361,7 +365,7 @@ mod tests {
         samples.expire(at(0) + TIMEOUT);
         assert_eq!(incomplete(&samples), (1, 0));
         samples.expire(at(1) + TIMEOUT);
-        samples.held(late, FAR, &held(0, 0, 10), at(2) + TIMEOUT);
+        samples.confirm(late, FAR, &held(0, 0, 10), at(2) + TIMEOUT);
         assert_eq!((results(&samples), incomplete(&samples)), (vec![NOT_ARRIVED; 3], (1, 2)));
     }
 }

@@ -39,17 +39,17 @@ impl Watches {
     }
 
     /// Removes the watches whose writes have arrived. `holds` must be true for a prefix of each origin.
-    pub(super) fn take_met(&mut self, holds: impl Fn(Dot) -> bool) -> Vec<Watch> {
-        let mut met = Vec::new();
+    pub(super) fn take_satisfied(&mut self, holds: impl Fn(Dot) -> bool) -> Vec<Watch> {
+        let mut satisfied = Vec::new();
         self.origins.retain(|&origin, watches| {
             while let Some(first) = watches.first_entry()
                 && holds(Dot { origin, seq: first.key().0 })
             {
-                met.push(first.remove());
+                satisfied.push(first.remove());
             }
             !watches.is_empty()
         });
-        met
+        satisfied
     }
 
     pub(super) fn expire(&mut self, now: Time) {

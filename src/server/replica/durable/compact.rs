@@ -59,15 +59,15 @@ impl Durable {
     /// An idle node writes one sooner: it delays no client, and the next start has less to read.
     fn wants_snapshot(&self, disk_bytes: u64, live_bytes: u64, is_quiet: bool) -> bool {
         let journal = disk_bytes.saturating_sub(live_bytes);
-        let enough = match is_quiet {
+        let threshold = match is_quiet {
             true => JOURNAL_BYTES_MIN.max(live_bytes / 2),
             false => JOURNAL_BYTES_MIN_BUSY.max(live_bytes),
         };
-        journal >= enough.min(JOURNAL_BYTES_MAX)
+        journal >= threshold.min(JOURNAL_BYTES_MAX)
     }
 
     /// Whether a snapshot is due to free disk space, which would end or prevent the refusal of writes.
-    fn is_pressed(&self, space: Space, has_grown: bool) -> bool {
+    fn needs_space(&self, space: Space, has_grown: bool) -> bool {
         let garbage = self.sizes.garbage(self.journal.appended_bytes());
         let is_near = || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
         // Deletes may use up `margin`. Starting at half of it leaves them the other half while the snapshot is written.
@@ -77,7 +77,7 @@ impl Durable {
 }
 
 /// Writes snapshots as they become due, until the node closes.
-pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
+pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
     let (mut before, mut grew) = (Position::default(), false);
     loop {
         let has_grown = {
@@ -111,7 +111,7 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
         let due = durable.is_open()
             && space.is_none_or(|it| it.free >= live_bytes)
             && (durable.wants_snapshot(disk_bytes, live_bytes, is_quiet)
-                || space.is_some_and(|it| durable.is_pressed(it, has_grown)));
+                || space.is_some_and(|it| durable.needs_space(it, has_grown)));
         drop(replica);
         if due {
             snapshot(&weak).await;
@@ -133,13 +133,15 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
         durable.journal.measure_space();
         match written {
             Ok(Some(bytes)) => {
-                durable.sizes.note_compaction(live_bytes.max(durable.sizes.live()), appended_bytes);
+                durable
+                    .sizes
+                    .record_compaction(live_bytes.max(durable.sizes.live()), appended_bytes);
                 log::info!("wrote a snapshot of {bytes} bytes");
-                durable.unkept.keep();
-                *durable.hindered.lock() = None;
+                durable.unsaved_identity.save();
+                *durable.snapshot_error.lock() = None;
             }
             Ok(None) => log::debug!("no snapshot while this node is resyncing or closing"),
-            Err(error) => durable.note_hindrance(error.to_string()),
+            Err(error) => durable.record_snapshot_error(error.to_string()),
         }
         durable.snapshotting.store(false, Ordering::Release);
     });
@@ -148,8 +150,8 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
 
 impl Durable {
     /// Records why a snapshot failed. Logs each reason only once, since the snapshot is retried every second.
-    fn note_hindrance(&self, why: String) {
-        if self.hindered.lock().replace(why.clone()).as_ref() != Some(&why) {
+    fn record_snapshot_error(&self, why: String) {
+        if self.snapshot_error.lock().replace(why.clone()).as_ref() != Some(&why) {
             log::warn!("snapshot aborted: {why}; retrying");
         }
     }
@@ -162,7 +164,7 @@ impl Durable {
         {
             // The other shards keep writing meanwhile.
             if replica.host.layout.is_some() {
-                self.note_hindrance(format!(
+                self.record_snapshot_error(format!(
                     "{} is resyncing, and the journal grows until that ends; if its other replicas are down, \
                      start or retire them",
                     if replica.is_placed { format!("shard {}", replica.id) } else { "the control shard".to_owned() }
@@ -191,7 +193,7 @@ impl Replica {
             true => writer.write(tag::records(self.id, piece, &mut scratch)),
             false => writer.write(piece),
         };
-        let (log, rebuilds) = {
+        let (log, resyncs) = {
             let guard = self.lock();
             guard.shard().export_life(&mut append);
             guard.shard().export_head(&mut append);
@@ -211,7 +213,7 @@ impl Replica {
         while let Some(from) = cursor {
             append.reuse();
             let guard = self.lock();
-            let has_resynced = guard.shard().counters().rebuilds != rebuilds;
+            let has_resynced = guard.shard().counters().rebuilds != resyncs;
             if !guard.shard().state().may(Duty::Export) || has_resynced || self.host.is_closed() {
                 return Ok(false);
             }

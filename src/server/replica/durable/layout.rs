@@ -22,7 +22,7 @@ const SAMPLE_KEYS: usize = 256;
 
 /// A directory's layout.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Settled {
+pub(super) struct ResolvedLayout {
     pub(super) layout: Option<Layout>,
     /// Whether the layout comes from the flags, because the file is missing or damaged.
     is_assumed: bool,
@@ -36,19 +36,19 @@ pub(crate) fn examine_layout(
     Ok(read(path, wanted, false)?.layout)
 }
 
-impl Settled {
+impl ResolvedLayout {
     /// Determines a directory's layout. A new directory gets the `wanted` one.
     pub(super) fn of(
         directory: &Directory,
         wanted: Option<Layout>,
         salvage: bool,
     ) -> Result<Self, StartError> {
-        let mut settled = read(directory.path(), wanted, salvage)?;
+        let mut resolved = read(directory.path(), wanted, salvage)?;
         if !directory.has_journal()? {
-            settled.keep(directory)?;
-            settled.is_assumed = false;
+            resolved.save(directory)?;
+            resolved.is_assumed = false;
         }
-        Ok(settled)
+        Ok(resolved)
     }
 
     /// Returns the error for records of a shard that this layout does not have.
@@ -91,17 +91,17 @@ impl Settled {
             return Err(self.mismatch());
         }
         log::warn!("{LAYOUT_BLOB}.blob was missing or damaged, and is written again with {layout}");
-        self.keep(directory)
+        self.save(directory)
     }
 
-    fn keep(self, directory: &Directory) -> Result<(), StartError> {
+    fn save(self, directory: &Directory) -> Result<(), StartError> {
         let Some(layout) = self.layout.filter(|_| self.is_assumed) else { return Ok(()) };
         let bytes = msgpack::encode(&layout);
         Ok(directory.write_blob(LAYOUT_BLOB, &bytes)?)
     }
 }
 
-fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<Settled, StartError> {
+fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<ResolvedLayout, StartError> {
     let found = match storage::read_blob(path, LAYOUT_BLOB) {
         Err(StorageError::Damaged { .. }) if salvage && wanted.is_some() => None,
         Err(StorageError::Damaged { .. }) => return Err(lost_file()),
@@ -120,7 +120,7 @@ fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<Settled, S
         (None, Some(wanted)) if !salvage && storage::has_journal(path)? => {
             Err(unpartitioned(wanted))
         }
-        _ => Ok(Settled { layout: found.or(wanted), is_assumed: found.is_none() }),
+        _ => Ok(ResolvedLayout { layout: found.or(wanted), is_assumed: found.is_none() }),
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use event_listener::Event;
 use futures_lite::future;
 
-use super::layout::Settled;
+use super::layout::ResolvedLayout;
 use super::replay::Replay;
 use super::space::{Sizes, live_bytes};
 use super::tag;
@@ -22,14 +22,14 @@ use crate::protocol::roster::State as MemberState;
 use crate::protocol::shard::Shard;
 use crate::server::config::StorageConfig;
 use crate::server::config::error::StartError;
-use crate::server::host::identity::{Identified, Unkept, identify};
+use crate::server::host::identity::{Identified, UnsavedIdentity, identify};
 use crate::storage::{Directory, Journal, JournalOptions, Position, RecoveredFrame, State, Sync};
 
 /// How often the progress of a long recovery is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's shards, identity and journal, as recovered from its data directory.
-pub(crate) struct Risen {
+pub(crate) struct RecoveredNode {
     pub(crate) durable: Durable,
     pub(crate) directory: Directory,
     pub(crate) identity: NodeIdentity,
@@ -42,47 +42,47 @@ pub(crate) struct Risen {
 /// Opens a data directory and recovers its shards. Blocks.
 ///
 /// `identity` and `layout` are for a new directory; `config` makes the configuration of a shard.
-pub(crate) fn rise(
+pub(crate) fn recover_node(
     storage: &StorageConfig,
     identity: &NodeIdentity,
     layout: Option<Layout>,
     config: impl Fn(NodeId, Option<(Layout, ShardId)>) -> Result<Config, StartError>,
     random: u32,
-) -> Result<Risen, StartError> {
+) -> Result<RecoveredNode, StartError> {
     let started = Instant::now();
     let (directory, lost) = match storage.salvage {
         true => Directory::salvage(&storage.directory)?,
         false => (Directory::open(&storage.directory)?, Vec::new()),
     };
     let had_journal = directory.has_journal()?;
-    let settled = Settled::of(&directory, layout, storage.salvage)?;
-    let layout = settled.layout;
+    let resolved = ResolvedLayout::of(&directory, layout, storage.salvage)?;
+    let layout = resolved.layout;
     let Identified { identity, is_substitute } = identify(&directory, identity, storage.salvage)?;
     let config = |shard| config(identity.node_id(), layout.map(|layout| (layout, shard)));
     let home_config = config(CONTROL)?;
     let hash_seed = home_config.hash_seed;
     let mut replay = Replay::start(layout, hash_seed);
     let mut visit = |frame: RecoveredFrame<'_>| replay.read(frame.bytes);
-    let mut told = Instant::now();
+    let mut logged_at = Instant::now();
     let mut progress = |progress: crate::storage::Progress| {
-        if told.elapsed() >= PROGRESS_INTERVAL {
-            told = Instant::now();
+        if logged_at.elapsed() >= PROGRESS_INTERVAL {
+            logged_at = Instant::now();
             let percent = progress.bytes_read * 100 / progress.bytes_total.max(1);
             log::info!("reading {}: {percent} %", storage.directory.display());
         }
     };
     let replicas = Arc::<Replicas>::default();
-    let released = Arc::clone(&replicas);
+    let to_notify = Arc::clone(&replicas);
     let options = JournalOptions {
         salvage: storage.salvage,
         on_durable: Box::new(move |position| {
-            let replicas = alive(&released);
+            let replicas = alive(&to_notify);
             replicas
                 .iter()
                 .take(1)
                 .flat_map(|it| &it.durable)
-                .for_each(|durable| durable.released());
-            replicas.iter().for_each(|replica| replica.released(position));
+                .for_each(|durable| durable.on_synced());
+            replicas.iter().for_each(|replica| replica.on_synced(position));
         }),
         ..JournalOptions::new(Sync::Interval(storage.sync_interval))
     };
@@ -90,7 +90,7 @@ pub(crate) fn rise(
     let (has_stray, mut recoveries) = (replay.has_stray, replay.finish());
     if has_stray {
         // A salvage would skip these records as damage, and its snapshot would drop them.
-        return Err(settled.mismatch());
+        return Err(resolved.mismatch());
     }
     let (journal, found) = opened?;
     let cells = recoveries.all().map(|recovery| recovery.cells()).sum();
@@ -128,7 +128,7 @@ pub(crate) fn rise(
             random.wrapping_add(u32::from(id.0) + 1),
         ));
     }
-    settled.confirm(&directory, &shard, others.iter().map(|(other, _)| other))?;
+    resolved.confirm(&directory, &shard, others.iter().map(|(other, _)| other))?;
     // Reserve space before anything is written: a crash may have left the disk full.
     directory.reserve(others.iter().map(|(other, _)| other).chain([&shard]).map(live_bytes).sum());
     let mut members = shard.members();
@@ -168,10 +168,10 @@ pub(crate) fn rise(
         replicas,
         recovered: Recovered { cells, took },
         snapshotting: AtomicBool::new(false),
-        hindered: Mutex::new(None),
-        unkept: Unkept::new(&directory, &identity, is_substitute),
-        told: Mutex::default(),
+        snapshot_error: Mutex::new(None),
+        unsaved_identity: UnsavedIdentity::new(&directory, &identity, is_substitute),
+        callbacks: Mutex::default(),
     };
     let others = others.into_iter().map(|(other, _)| other).collect();
-    Ok(Risen { durable, directory, identity, layout, home: shard, others })
+    Ok(RecoveredNode { durable, directory, identity, layout, home: shard, others })
 }

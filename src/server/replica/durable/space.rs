@@ -38,7 +38,7 @@ pub(super) fn live_bytes(shard: &Shard) -> u64 {
 impl Sizes {
     pub(super) fn new(disk_bytes: u64, appended_bytes: u64) -> Self {
         let sizes = Self { live: AtomicU64::new(0), compacted: Mutex::default() };
-        sizes.note_compaction(disk_bytes, appended_bytes);
+        sizes.record_compaction(disk_bytes, appended_bytes);
         sizes
     }
 
@@ -47,7 +47,7 @@ impl Sizes {
     }
 
     /// Records that the journal up to `appended_bytes` now takes `bytes` on disk.
-    pub(super) fn note_compaction(&self, bytes: u64, appended_bytes: u64) {
+    pub(super) fn record_compaction(&self, bytes: u64, appended_bytes: u64) {
         *self.compacted.lock() = i128::from(bytes) - i128::from(appended_bytes);
     }
 

@@ -25,7 +25,7 @@ type Continuation = Box<dyn FnOnce(&Replica, bool) + Send>;
 /// One replica's work that waits for the journal.
 #[derive(Default)]
 pub(crate) struct Unsynced {
-    tells: Mutex<Tells>,
+    appends: Mutex<AppendState>,
     /// Whether a thread is running a continuation.
     is_answering: AtomicBool,
     /// In the order of their positions.
@@ -34,7 +34,7 @@ pub(crate) struct Unsynced {
 
 /// The state of a replica's appends.
 #[derive(Debug, Default)]
-struct Tells {
+struct AppendState {
     /// The journal position of the last append.
     last: Position,
     /// The sync tokens to return to the shard, each once its position is durable.
@@ -48,35 +48,35 @@ impl Replica {
     /// Appends an output's records. Returns the journal position that replies to clients must wait for, if any.
     pub(crate) fn append(&self, append: &mut Append) -> Option<Position> {
         let durable = self.durable.as_deref()?;
-        let (journal, mut waits) = (&durable.journal, None);
+        let (journal, mut wait_for) = (&durable.journal, None);
         if !append.records.is_empty() || append.tell.is_some() {
             // Hold the lock until everything is appended, so that positions are in the order of the shard's outputs.
-            let mut tells = self.unsynced.tells.lock();
+            let mut appends = self.unsynced.appends.lock();
             let waited_for = durable.durability == Durability::Always && append.awaited;
             let at_once = waited_for || append.urgent;
             if !append.records.is_empty() {
-                tells.last = self.write(durable, append, &mut tells.frame, at_once);
+                appends.last = self.write(durable, append, &mut appends.frame, at_once);
             } else if at_once {
                 journal.sync_now();
             }
-            let last = tells.last;
+            let last = appends.last;
             if let Some(token) = append.tell {
-                tells.waiting.push_back((last, token));
+                appends.waiting.push_back((last, token));
                 if let Some(replica) = self.this.upgrade().filter(|_| last <= journal.durable()) {
                     // It is durable already, so no sync will return the token. Use a task, as the shard is locked here.
-                    task::spawn(async move { replica.released(last) });
+                    task::spawn(async move { replica.on_synced(last) });
                 }
             }
             let lags = durable.durability == Durability::Interval
                 && append.awaited
-                && tells.lag.is_long(journal.durable(), last, Instant::now());
+                && appends.lag.is_long(journal.durable(), last, Instant::now());
             if lags {
                 journal.sync_now();
             }
-            waits = (waited_for || lags).then_some(last);
+            wait_for = (waited_for || lags).then_some(last);
         }
         append.reuse();
-        waits
+        wait_for
     }
 
     fn write(
@@ -104,14 +104,15 @@ impl Replica {
         last
     }
 
-    /// Delivers the shard's replies and outcomes: now, or when the journal is durable up to `waits`.
+    /// Delivers the shard's replies and outcomes: now, or when the journal is durable up to `wait_for`.
     pub(crate) fn answer(
         &self,
-        waits: Option<Position>,
+        wait_for: Option<Position>,
         replies: &mut Vec<(Token, Reply)>,
         outcomes: &mut Answered,
     ) {
-        let Some(position) = waits.filter(|_| !replies.is_empty() || !outcomes.is_empty()) else {
+        let Some(position) = wait_for.filter(|_| !replies.is_empty() || !outcomes.is_empty())
+        else {
             replies.drain(..).for_each(|(token, reply)| self.replies.send(token, reply));
             return outcomes.drain(..).for_each(|(token, it)| self.host.pending.answer(token, it));
         };
@@ -130,7 +131,7 @@ impl Replica {
     /// journal.
     pub(crate) fn sync(&self) -> Option<Position> {
         self.durable.as_ref()?.journal.sync_now();
-        Some(self.unsynced.tells.lock().last)
+        Some(self.unsynced.appends.lock().last)
     }
 
     /// Calls `then` when the journal is durable up to `position`, or cannot become so.
@@ -169,12 +170,12 @@ impl Replica {
     }
 
     /// Handles a sync up to `position`. Called by the journal's sync thread.
-    pub(crate) fn released(&self, position: Position) {
+    pub(crate) fn on_synced(&self, position: Position) {
         self.answer_durable();
         let last = {
-            let mut tells = self.unsynced.tells.lock();
-            let ready = tells.waiting.partition_point(|tell| tell.0 <= position);
-            tells.waiting.drain(..ready).next_back()
+            let mut appends = self.unsynced.appends.lock();
+            let ready = appends.waiting.partition_point(|entry| entry.0 <= position);
+            appends.waiting.drain(..ready).next_back()
         };
         // The last token covers all earlier ones.
         if let Some((_, token)) = last {
