@@ -305,7 +305,7 @@ impl Running<'_> {
 
     pub(super) fn ask_for_copies(&mut self, shard: ShardId, copies: &mut Copies) {
         let Some(replica) = self.host.replica(shard) else { return };
-        copies.ask(&mut replica.shard, self.now, &mut replica.output);
+        copies.query_peers(&mut replica.shard, self.now, &mut replica.output);
         self.carry_out(shard);
     }
 
@@ -447,7 +447,7 @@ impl Running<'_> {
             shard.use_overlay(overlay.clone());
         }
         #[cfg(test)]
-        let shard = shard.breaking(self.setup.careless);
+        let shard = shard.with_injected_bug(self.setup.careless);
         if self.plan.has_disks() {
             self.disk.append(id, &output.append);
         }

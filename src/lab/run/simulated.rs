@@ -29,7 +29,7 @@ use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Answer;
 use crate::protocol::shard::Shard;
-use crate::protocol::shard::copies::{Copies, PATIENCE_FIRST};
+use crate::protocol::shard::copies::{Copies, RETRY_DELAY_MIN};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::{Token, Written};
@@ -158,7 +158,7 @@ impl State {
                 wake(&mut self.waiting, Awaited::Reply(token));
             }
             Heard::Answer(token, answer) => {
-                self.copies.entry(token).and_modify(|it| it.hear(answer));
+                self.copies.entry(token).and_modify(|it| it.on_reply(answer));
                 wake(&mut self.waiting, Awaited::Reply(token));
             }
         });
@@ -295,7 +295,7 @@ impl Testbed for Simulated<'_> {
             let enough =
                 |state: &mut State| (state.copies[&token].confirmed() >= count).then_some(true);
             let late = async {
-                self.sleep(PATIENCE_FIRST).await;
+                self.sleep(RETRY_DELAY_MIN).await;
                 false
             };
             is_enough = future::or(self.wait(Awaited::Reply(token), enough), late).await;

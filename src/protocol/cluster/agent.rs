@@ -177,7 +177,7 @@ impl NodeAgent {
         self.up = control.peers().chain([self.me]).collect();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         self.gone = gone.map(|(node, _)| node).collect();
-        self.resting = control.resting().collect();
+        self.resting = control.stopped_members().collect();
         let away = self.stored.table.nodes.keys().filter(|node| !self.up.contains(node));
         self.away = away.map(|node| (*node, self.away.get(node).copied().unwrap_or(now))).collect();
         if control.is_superseded() {

@@ -65,7 +65,7 @@ impl Overview {
             has_quorum: control.has_working_majority()
                 || reaches_majority && !control.is_superseded(),
             missing,
-            resting: control.resting().collect(),
+            resting: control.stopped_members().collect(),
             level: control.wire_level(),
             consistency_flag,
         }

@@ -131,14 +131,14 @@ impl ReplicaAgent {
                 if self.members.contains(&peer) {
                     step.input(Input::PeerUp(peer, round_trip));
                 } else {
-                    step.shard.follow_router(step.now, peer, true, step.output);
+                    step.shard.on_router_link(step.now, peer, true, step.output);
                 }
             }
             Event::LinkDown(peer) => {
                 if self.links.remove(&peer).is_some() && self.members.contains(&peer) {
                     step.input(Input::PeerDown(peer));
                 } else {
-                    step.shard.follow_router(step.now, peer, false, step.output);
+                    step.shard.on_router_link(step.now, peer, false, step.output);
                 }
             }
             Event::Message(from, Message::Batch(batch)) => {
@@ -264,7 +264,7 @@ fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
         && !placement.serving().any(has_handshake);
     let is_epoch_uncertain = is_returning
         || shard.service() == ServiceState::Wait(Wait::UnknownMode)
-        || shard.standing().has_late_writes;
+        || shard.hard_state().has_late_writes;
     let has_writes = shard.store().has_data() && !shard.is_superseded();
     has_writes.then(|| OwnReplica {
         epoch: (!is_epoch_uncertain).then(|| shard.state().epoch()),

@@ -340,7 +340,7 @@ mod tests {
         let mut shard =
             Shard::new(Config { roster: false, ..Config::new(NodeId(1), Origin(1), 1) });
         let output = &mut Output::default();
-        shard.take_set(b"known", b"v", output);
+        shard.execute_set(b"known", b"v", output);
         let writes = [(1, "known"), (2, "new")].map(|(seq, key)| {
             let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin: Origin(2) };
             let (field, content) = (Field::whole_key(), Content::Value([1].into()));

@@ -485,9 +485,9 @@ mod tests {
     fn another_cluster_keeps_what_it_has() {
         let (mut old, mut new) = (shard(1), shard(2));
         for key in [&b"a"[..], b"b", b"price"] {
-            old.take_set(key, b"old", &mut Output::default());
+            old.execute_set(key, b"old", &mut Output::default());
         }
-        new.take_set(b"price", b"new", &mut Output::default());
+        new.execute_set(b"price", b"new", &mut Output::default());
         let counts = restore(&mut new, &backup(&old), usize::MAX);
         assert_eq!((counts.restored, counts.older), (2, 1));
         let value = |key: &[u8]| visible(&new)[&(Key::from(key), Field::whole_key())].clone();
@@ -499,7 +499,7 @@ mod tests {
     fn limits_hold() {
         let mut old = shard(1);
         for (key, value) in [(&b"a"[..], &b"short"[..]), (b"b", &[0; 100])] {
-            old.take_set(key, value, &mut Output::default());
+            old.execute_set(key, value, &mut Output::default());
         }
         let all: VecDeque<_> =
             backup(&old).iter().flat_map(|piece| cells(piece).unwrap()).collect();

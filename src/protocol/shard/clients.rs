@@ -64,7 +64,7 @@ impl Shard {
             (Path::Queue | Path::Route, _) => {
                 self.queue(now, submission, output);
                 let (_, outcome) = self.answered().pop_if(|(of, _)| *of == token)?;
-                Some(self.advised(outcome))
+                Some(self.with_advice(outcome))
             }
         }
     }
@@ -97,7 +97,7 @@ impl Shard {
         self.state.tick(now);
         self.is_unsettled = true;
         let outcome = write(&mut self.writer(), output);
-        self.advised(outcome)
+        self.with_advice(outcome)
     }
 
     /// Parks a blocked client, or hands a task to strong mode.
@@ -127,7 +127,7 @@ impl Shard {
 
     /// Adds the remedy to an out-of-memory error that an absent member causes.
     #[inline]
-    fn advised(&self, outcome: Outcome) -> Outcome {
+    fn with_advice(&self, outcome: Outcome) -> Outcome {
         if let Err(full @ (Failure::OutOfMemory | Failure::Refused(Refusal::OutOfMemory))) =
             &outcome.answer
             && (self.state.store().tombstones() > 0 || self.expiry.has_expired_keys(&self.state))
@@ -146,7 +146,7 @@ impl Shard {
 
     /// Updates this replica with the node's memory limit, eviction policy and usage. `own` is this replica's part of
     /// the usage.
-    pub(crate) fn follow_budget(&mut self, budget: &Budget, own: Usage) {
+    pub(crate) fn apply_budget(&mut self, budget: &Budget, own: Usage) {
         self.state.follow_budget(budget.limit, budget.usage.bytes - own.bytes, budget.can_evict());
         self.state.set_other_logs(budget.usage.other_logs(own));
         self.eviction.set_policy(budget.policy);
@@ -190,7 +190,7 @@ impl Shard {
         if !keys.is_empty() {
             let keys = keys.iter().map(|key| Argument(key)).collect();
             let step = Step::Evict { keys, is_volatile: self.eviction.policy().is_volatile() };
-            self.dispatch_own(now, step, output);
+            self.submit_internal(now, step, output);
         }
     }
 
@@ -206,7 +206,7 @@ impl Shard {
         }
         let wall = self.ledger().wall;
         if let Some(keys) = self.sweep.next(self.state.store(), now, wall) {
-            self.dispatch_own(
+            self.submit_internal(
                 now,
                 Step::Sweep(keys.iter().map(|key| Argument(key)).collect()),
                 output,
@@ -215,7 +215,7 @@ impl Shard {
     }
 
     /// Submits an internal step, for which no client waits.
-    fn dispatch_own(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
+    fn submit_internal(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
         let operation = Task::new(Context::default(), step).encode(false);
         let moment = Moment { wall: self.state.wall(), dice: 0 };
         self.feed(now, StrongInput::Call(Asker::Nobody, Call::new(operation, moment)), output);
@@ -263,18 +263,18 @@ impl Shard {
             && restored.is_ok()
         {
             let key = first.0.cell.key.clone();
-            let others = cells.iter().position(|other| other.0.cell.key != key);
-            let of_key: Vec<_> = cells.drain(..others.unwrap_or(cells.len())).collect();
-            bytes += of_key.iter().map(BackedUp::bytes).sum::<usize>();
-            restored = self.writer().restore_key(now, of_key, counts, output);
+            let key_end = cells.iter().position(|other| other.0.cell.key != key);
+            let key_cells: Vec<_> = cells.drain(..key_end.unwrap_or(cells.len())).collect();
+            bytes += key_cells.iter().map(BackedUp::bytes).sum::<usize>();
+            restored = self.writer().restore_key(now, key_cells, counts, output);
         }
         output.wake = self.next_wake();
         restored
     }
 
     /// Sets whether the shard emits an event for each change of a key.
-    pub fn tell_changes(&mut self, tells: bool) {
-        if self.state.watch_changes(tells) {
+    pub fn tell_changes(&mut self, enabled: bool) {
+        if self.state.watch_changes(enabled) {
             self.expiry.start_expiry_events(&self.state);
         }
     }

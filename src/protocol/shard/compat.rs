@@ -68,16 +68,17 @@ impl Shard {
         }
         let moment = moment.unwrap_or(Moment { wall: self.state.wall(), dice: 0 });
         let in_order = matches!(request, Request::OperateInOrder { .. });
-        let own = Token(self.pending.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1));
+        let task_token =
+            Token(self.pending.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1));
         let mut task = Task::from(operation);
         task.context.decides_locally = matches!(request, Request::Push { .. });
         let outcome = self.submit(
             now,
-            Submission { in_order, ..Submission::new(own, &task, moment) },
+            Submission { in_order, ..Submission::new(task_token, &task, moment) },
             output,
         );
         if outcome.is_none() {
-            self.pending.insert(own, (token, to_reply));
+            self.pending.insert(task_token, (token, to_reply));
         }
         outcome.map(to_reply)
     }
@@ -88,10 +89,10 @@ impl Shard {
         if self.pending.is_empty() {
             return;
         }
-        for (own, outcome) in std::mem::take(self.strong.answered()) {
-            match self.pending.remove(&own) {
+        for (task_token, outcome) in std::mem::take(self.strong.answered()) {
+            match self.pending.remove(&task_token) {
                 Some((token, to_reply)) => output.reply.push((token, to_reply(outcome))),
-                None => self.strong.answered().push((own, outcome)),
+                None => self.strong.answered().push((task_token, outcome)),
             }
         }
     }

@@ -17,9 +17,9 @@ use crate::protocol::wire::boundary::{Output, Reply};
 use crate::protocol::wire::outcome::Token;
 
 /// The initial delay before a query is repeated. It doubles each time.
-pub(crate) const PATIENCE_FIRST: Duration = Duration::from_millis(20);
-pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(500);
-const _: () = assert!(PATIENCE_MAX.as_millis() < QUERY_LIFETIME.as_millis());
+pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
+const _: () = assert!(RETRY_DELAY_MAX.as_millis() < QUERY_LIFETIME.as_millis());
 
 /// Tracks which peers have confirmed one write.
 pub(crate) struct Copies {
@@ -27,7 +27,7 @@ pub(crate) struct Copies {
     dot: Dot,
     holders: BTreeSet<NodeId>,
     /// For each linked peer: when it was last queried, and the delay until the next query.
-    asked: BTreeMap<NodeId, (Time, Duration)>,
+    queried: BTreeMap<NodeId, (Time, Duration)>,
     /// Whether a peer that lacks the write confirms it on arrival, without another query.
     do_peers_confirm: bool,
 }
@@ -39,7 +39,7 @@ impl Copies {
             token,
             dot,
             holders: BTreeSet::new(),
-            asked: BTreeMap::new(),
+            queried: BTreeMap::new(),
             do_peers_confirm: false,
         }
     }
@@ -48,22 +48,22 @@ impl Copies {
         self.holders.len()
     }
 
-    /// Queries the peers that are new or due. Call it every [`PATIENCE_FIRST`].
-    pub(crate) fn ask(&mut self, shard: &mut Shard, now: Time, output: &mut Output) {
+    /// Queries the peers that are new or due. Call it every [`RETRY_DELAY_MIN`].
+    pub(crate) fn query_peers(&mut self, shard: &mut Shard, now: Time, output: &mut Output) {
         self.do_peers_confirm = shard.wire_level() >= LEVEL_0_5;
-        self.asked.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());
-        let open =
+        self.queried.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());
+        let unconfirmed =
             shard.peers().filter(|it| !self.holders.contains(it) && shard.halted().is_none());
-        for peer in open.collect::<Vec<_>>() {
-            let pause = match self.asked.get(&peer) {
-                Some((at, pause)) if now.since(*at) < *pause => continue,
-                Some((_, pause)) => 2 * *pause,
+        for peer in unconfirmed.collect::<Vec<_>>() {
+            let delay = match self.queried.get(&peer) {
+                Some((at, delay)) if now.since(*at) < *delay => continue,
+                Some((_, delay)) => 2 * *delay,
                 None => {
-                    PATIENCE_FIRST
+                    RETRY_DELAY_MIN
                         + shard.gossip.peers().live(peer).map_or(Duration::ZERO, |it| it.round_trip)
                 }
             };
-            self.asked.insert(peer, (now, pause.min(PATIENCE_MAX)));
+            self.queried.insert(peer, (now, delay.min(RETRY_DELAY_MAX)));
             shard.feed(now, StrongInput::SendDecisions, output);
             let asker = DotRequester { token: self.token, awaits_yes: true };
             shard.gossip.questions.send_query(
@@ -76,11 +76,11 @@ impl Copies {
         }
     }
 
-    pub(crate) fn hear(&mut self, reply: &Reply) {
+    pub(crate) fn on_reply(&mut self, reply: &Reply) {
         match *reply {
             Reply::Answer { peer, covers: true, .. } => self.holders.extend([peer]),
             Reply::Answer { peer, .. } if self.do_peers_confirm => {
-                self.asked.entry(peer).and_modify(|(_, pause)| *pause = PATIENCE_MAX);
+                self.queried.entry(peer).and_modify(|(_, delay)| *delay = RETRY_DELAY_MAX);
             }
             _ => {}
         }

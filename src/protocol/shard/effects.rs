@@ -13,19 +13,19 @@ impl Shard {
         let Self { strong, state, gossip, roster, expiry, collection, waiters, startup, .. } = self;
         let writer = WritePath { state, gossip, roster, expiry, collection, waiters };
         for effect in strong.handle(Env { now, writer, startup: startup.as_ref(), output }, input) {
-            self.carry_out(now, effect, output);
+            self.apply_effect(now, effect, output);
         }
         self.reply_to_pending(output);
     }
 
-    fn carry_out(&mut self, now: Time, effect: Effect, output: &mut Output) {
+    fn apply_effect(&mut self, now: Time, effect: Effect, output: &mut Output) {
         match effect {
             Effect::Handshake(peer) => self.handshake(now, peer, false, output),
             Effect::RequestHandshake(peer) => self.request_handshake(now, peer, output),
             Effect::HandshakeAll => self.handshake_all(now, output),
             Effect::Resync(why, source) => _ = self.begin_resync(now, why, source, output),
             Effect::JoinAlone => self.join(now, None, output),
-            Effect::DiffersFrom(voter) => self.differ_from_voter(now, voter, output),
+            Effect::DiffersFrom(voter) => self.on_mismatch_with_voter(now, voter, output),
             Effect::Retire { node, may_return } => _ = self.retire(now, node, may_return, output),
             Effect::DeclareFlag => {
                 let own = self.config().node;

@@ -36,13 +36,19 @@ use crate::protocol::wire::member::{Clearance, Handshake, Rank};
 use crate::protocol::wire::message::Message;
 
 impl Shard {
-    /// Sends a handshake. With `asks`, the peer must reply with its own.
-    pub(crate) fn handshake(&mut self, now: Time, peer: NodeId, asks: bool, output: &mut Output) {
+    /// Sends a handshake. With `wants_reply`, the peer must reply with its own.
+    pub(crate) fn handshake(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        wants_reply: bool,
+        output: &mut Output,
+    ) {
         if self.resync.is_unsynced() {
             return;
         }
         let Some(handshake) =
-            self.roster.handshake_for(&self.state, &mut self.gossip, now, peer, asks)
+            self.roster.handshake_for(&self.state, &mut self.gossip, now, peer, wants_reply)
         else {
             return;
         };
@@ -99,7 +105,7 @@ impl Shard {
         }
         if handshake.yours > self.state.config().incarnation && handshake.yours <= INCARNATION_MAX {
             // The data directory is an old copy: peers know a later incarnation, and would reject this one.
-            self.renew(now, handshake.yours, output);
+            self.renew_origin(now, handshake.yours, output);
             return;
         }
         self.feed(now, StrongInput::PeerLedger(from, &handshake), output);
@@ -130,7 +136,7 @@ impl Shard {
         if is_new_incarnation {
             self.gossip.close(&mut self.state, peer, output);
         }
-        if self.is_stranger_to(&handshake)
+        if self.has_unrelated_history(&handshake)
             && self.begin_resync(now, Distrust::Behind, Some(peer), output)
         {
             return self.resync.mark_never_had_peer();
@@ -139,7 +145,7 @@ impl Shard {
             // The source of this node's resync is itself resyncing, so it cannot send a full copy.
             self.gossip.close(&mut self.state, peer, output);
         }
-        if !self.meet_fold(now, peer, epoch, &mut handshake, output) {
+        if !self.reconcile_folds(now, peer, epoch, &mut handshake, output) {
             return;
         }
         let Digest(held) = &handshake.digest;
@@ -158,13 +164,13 @@ impl Shard {
         self.read_clocks(now);
         let clearance = self.roster.clearance(peer, origin, &handshake, covered);
         self.gossip.record_target(&self.state, peer, &handshake, clearance);
-        if let Some(enrolled) = self.hear_own_clearance(now, peer, epoch, &handshake, output) {
+        if let Some(enrolled) = self.on_own_clearance(now, peer, epoch, &handshake, output) {
             handshake.asks |= enrolled;
             let vector = &handshake.digest.0;
             let is_comparable =
                 epoch == self.state.epoch() && vector.marker() == self.state.vector().marker();
-            if self.standing().has_late_writes && handshake.gives() && is_comparable {
-                self.end_late_keys(vector, self.state.fold().cloned(), output);
+            if self.hard_state().has_late_writes && handshake.gives() && is_comparable {
+                self.expire_late_keys(vector, self.state.fold().cloned(), output);
             }
             self.open_link(now, from, &handshake, clearance, is_new_incarnation, output);
             if epoch == self.state.epoch() {
@@ -174,13 +180,18 @@ impl Shard {
     }
 
     /// Deletes the keys that have expired offline, before the data of a peer with this context is merged.
-    fn end_late_keys(&mut self, vector: &VersionVector, fold: Option<Fold>, output: &mut Output) {
+    fn expire_late_keys(
+        &mut self,
+        vector: &VersionVector,
+        fold: Option<Fold>,
+        output: &mut Output,
+    ) {
         let (ledger, seen) = (self.ledger().clone(), Context { vector, fold: fold.as_ref() });
         late::end_expired(&mut self.writer(), &ledger, seen, output);
     }
 
     /// Reconciles the two replicas' folds. Returns whether to continue processing the handshake.
-    fn meet_fold(
+    fn reconcile_folds(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -203,7 +214,7 @@ impl Shard {
                 handshake.asks = true;
                 return true;
             }
-            if self.ask_for_copy(now, peer, epoch, handshake, output) {
+            if self.request_full_copy(now, peer, epoch, handshake, output) {
                 return false;
             }
         }
@@ -215,7 +226,7 @@ impl Shard {
 
     /// Acts on this node's clearance: the membership status that the peer's handshake reports for it. Returns whether
     /// this node has rewritten its roster entry, or `None` if the handshake must start over.
-    fn hear_own_clearance(
+    fn on_own_clearance(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -236,7 +247,7 @@ impl Shard {
                 Some(true)
             }
             Some(Clearance::Retired) => {
-                self.renew(now, 0, output);
+                self.renew_origin(now, 0, output);
                 None
             }
             Some(Clearance::Behind)
@@ -244,7 +255,7 @@ impl Shard {
                     && (handshake.digest.0.covers(self.state.horizon())
                         || self.roster.rank(&self.state) < handshake.rank) =>
             {
-                (!self.ask_for_copy(now, peer, epoch, handshake, output)).then_some(false)
+                (!self.request_full_copy(now, peer, epoch, handshake, output)).then_some(false)
             }
             _ => Some(false),
         }
@@ -261,7 +272,7 @@ impl Shard {
         is_new_incarnation: bool,
         output: &mut Output,
     ) {
-        let filling = self.gossip.awaits_full_copy(&self.state, peer);
+        let is_resyncing = self.gossip.awaits_full_copy(&self.state, peer);
         let Some(opened) =
             self.gossip.open(&self.state, peer, origin, handshake, clearance, is_new_incarnation)
         else {
@@ -273,7 +284,7 @@ impl Shard {
         }
         if self.state.integrity() == Integrity::Damaged && clearance == Clearance::Active {
             self.begin_resync(now, Distrust::Asked, None, output);
-        } else if filling {
+        } else if is_resyncing {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
         } else if opened.is_newly_open {
             self.gossip.open_first_round(&mut self.state, now, peer, output);
@@ -285,7 +296,7 @@ impl Shard {
     ///
     /// Returns `false`, and changes nothing, if it is too soon for another incarnation or this node is leaving the
     /// cluster.
-    pub(crate) fn renew(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
+    pub(crate) fn renew_origin(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
         if self.roster.is_leaving() || !self.resync.may_renew(now) {
             return false;
         }
@@ -298,7 +309,7 @@ impl Shard {
     }
 
     /// Begins to fetch a peer's copy for a join, unless another is being fetched. Returns whether it did.
-    fn ask_for_copy(
+    fn request_full_copy(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -341,11 +352,11 @@ impl Shard {
     pub(crate) fn begin_resync(
         &mut self,
         now: Time,
-        why: Distrust,
+        reason: Distrust,
         preferred: Option<NodeId>,
         output: &mut Output,
     ) -> bool {
-        if self.roster.is_leaving() || !self.resync.begin(now, why, preferred) {
+        if self.roster.is_leaving() || !self.resync.begin(now, reason, preferred) {
             return false;
         }
         self.feed(now, StrongInput::StopFollowing, output);
@@ -353,11 +364,11 @@ impl Shard {
         self.state.counters_mut().rebuilds += 1;
         self.writer().begin_incarnation(0, output);
         self.gossip.close_all(&mut self.state, output);
-        if why == Distrust::Differs {
+        if reason == Distrust::Differs {
             // The resync replaces the cells, so the differences found so far are obsolete.
             self.gossip.give_up_repair();
         }
-        output.events.push(Event::Rebuilding { why });
+        output.events.push(Event::Rebuilding { why: reason });
         self.enroll_self(now, output);
         self.handshake_all(now, output);
         true
@@ -372,9 +383,9 @@ impl Shard {
         // A node that was left out of a switch needs the switch's base, and any member may have it.
         let has_all_links =
             self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
-        let is_hopeless = peers.iter().all(|peer| self.fills_itself(*peer))
+        let has_no_source = peers.iter().all(|peer| self.fills_itself(*peer))
             && (!self.strong.standing().left_out || has_all_links);
-        if is_hopeless && !peers.is_empty() && self.resync.has_waited_enough(now) {
+        if has_no_source && !peers.is_empty() && self.resync.has_waited_enough(now) {
             return self.join(now, None, output);
         }
         peers.into_iter().for_each(|peer| self.request_handshake(now, peer, output));
@@ -382,10 +393,10 @@ impl Shard {
 
     /// Joins the source's copy with this replica's data. Without a copy, it ends the resync with the local data alone.
     pub(crate) fn join(&mut self, now: Time, peer: Option<Peer<'_>>, output: &mut Output) {
-        if let Some(peer) = peer.as_ref().filter(|_| self.standing().has_late_writes)
+        if let Some(peer) = peer.as_ref().filter(|_| self.hard_state().has_late_writes)
             && let Ok(fold) = peer.fold(&self.state)
         {
-            self.end_late_keys(peer.vector, fold, output);
+            self.expire_late_keys(peer.vector, fold, output);
         }
         let (need, source) = (self.resync.need(), self.gossip.source());
         let left_out = self.strong.standing().left_out.then_some(&self.strong.standing().ledger);
@@ -400,26 +411,26 @@ impl Shard {
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();
         output.append.hold();
-        let several = self.state.store().reader().several();
+        let multi_key_guard = self.state.store().reader().several();
         let highest = |(key, dots): &(Key, VersionVector)| {
             let store = self.state.store();
             let live = store.live_dots(key).into_iter().filter(|dot| dots.contains(*dot));
             Some((key.clone(), live.filter_map(|dot| store.stamp(dot)).max()?))
         };
-        let gone: Vec<_> = removed.iter().filter_map(highest).collect();
+        let removed_stamps: Vec<_> = removed.iter().filter_map(highest).collect();
         removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
         for (stamp, dot, cell) in taken {
             self.state.reach(stamp.lamport);
             self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
         }
-        self.state.count_survivors(gone, &kept, output);
+        self.state.count_survivors(removed_stamps, &kept, output);
         self.state.end_join(
             vector,
             horizon,
             shrinks || need.is_some_and(|it| it.is_resumed),
             output,
         );
-        drop(several);
+        drop(multi_key_guard);
         if !orphans.is_empty() && self.state.keeps_records() {
             self.resync.await_sync(self.state.be_told(output));
             output.append.urgent = true;
@@ -442,8 +453,8 @@ impl Shard {
         if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
             self.enroll_self(now, output);
         }
-        if let Some(claim) = self.expiry.adopt_claim(&self.state, source, need.is_none()) {
-            self.writer().make_claim(now, claim, output);
+        if let Some(watermark) = self.expiry.adopt_claim(&self.state, source, need.is_none()) {
+            self.writer().make_claim(now, watermark, output);
         }
         self.expiry.restore_agreed(&mut self.state);
         output

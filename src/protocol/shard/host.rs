@@ -59,7 +59,7 @@ impl Shard {
 
     /// Starts a push round with one peer at once, if eager pushes are off. It is for a node that cannot wait for the
     /// next round.
-    pub(crate) fn hasten_round(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn push_round_now(&mut self, now: Time, output: &mut Output) {
         let peer = self.peers().find(|peer| self.is_open_to(*peer));
         if let Some(peer) = peer.filter(|_| !self.config().eager && self.exchanges().0 == 0) {
             self.state.set_now(now);

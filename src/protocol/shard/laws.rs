@@ -41,7 +41,7 @@ enum Step {
     Deliver(usize),
     Duplicate(usize),
     Drop(usize),
-    Pass(u64),
+    AdvanceMillis(u64),
     /// A node loses all data and restarts as a new origin. Messages in flight are kept.
     Restart(usize),
 }
@@ -57,9 +57,9 @@ enum Fault {
     /// A part of a write marks all of its dots, as if it had only one.
     MarksWholeWrites,
     /// A delta that was not requested is accepted.
-    TakesAnything,
+    AcceptsUnrequestedDeltas,
     /// Chunks of two exchanges are treated as one delta.
-    MixesSendings,
+    MixesExchanges,
 }
 
 struct World {
@@ -67,9 +67,9 @@ struct World {
     fault: Fault,
     shards: Vec<Shard>,
     restarts: u64,
-    wire: Vec<(NodeId, NodeId, Vec<u8>)>,
+    in_flight: Vec<(NodeId, NodeId, Vec<u8>)>,
     /// Every cell ever written.
-    made: BTreeMap<Dot, (Stamp, (Key, Field), Content)>,
+    written: BTreeMap<Dot, (Stamp, (Key, Field), Content)>,
     wakes: Vec<Option<Time>>,
 }
 
@@ -84,8 +84,8 @@ impl World {
             fault,
             shards: Vec::new(),
             restarts: 0,
-            wire: Vec::new(),
-            made: BTreeMap::new(),
+            in_flight: Vec::new(),
+            written: BTreeMap::new(),
             wakes: vec![None; NODES],
         };
         for at in 0..NODES {
@@ -97,11 +97,11 @@ impl World {
             config.delta_bytes_max = 60;
             world.shards.push(Shard::new(config));
         }
-        (0..NODES).for_each(|at| world.meet_everybody(at));
+        (0..NODES).for_each(|at| world.link_to_all(at));
         world
     }
 
-    fn meet_everybody(&mut self, at: usize) {
+    fn link_to_all(&mut self, at: usize) {
         for peer in (0..NODES).filter(|peer| *peer != at) {
             self.handle(at, Input::PeerUp(node(peer), Duration::from_millis(1)));
         }
@@ -110,19 +110,19 @@ impl World {
     fn handle(&mut self, at: usize, input: Input<'_>) {
         let mut output = Output::default();
         self.shards[at].handle(self.now, input, &mut output);
-        self.carry_out(at, output);
+        self.process_output(at, output);
     }
 
-    fn carry_out(&mut self, at: usize, output: Output) {
+    fn process_output(&mut self, at: usize, output: Output) {
         for mut send in output.send {
             if let Message::Delta { chunk, .. } = &mut send.envelope.message
-                && self.fault == Fault::MixesSendings
+                && self.fault == Fault::MixesExchanges
             {
                 chunk.exchange = ExchangeId(0);
                 chunk.against = DigestHash::default();
             }
             let frame = codec::encode(&send.envelope);
-            self.wire.extend(send.to.iter().map(|to| (node(at), *to, frame.clone())));
+            self.in_flight.extend(send.to.iter().map(|to| (node(at), *to, frame.clone())));
         }
         self.wakes[at] = output.wake;
         for event in output.events {
@@ -140,15 +140,16 @@ impl World {
     fn write(&mut self, at: usize, cells: &[(u8, u8, bool)], output: &mut Output) {
         let shard = &mut self.shards[at];
         let names: BTreeMap<(u8, u8), bool> =
-            cells.iter().map(|(key, field, gone)| ((*key, *field), *gone)).collect();
+            cells.iter().map(|(key, field, is_deleted)| ((*key, *field), *is_deleted)).collect();
         let value = shard.state.last_dot().seq.to_le_bytes();
         let cells: Vec<CellWrite> = names
             .into_iter()
-            .map(|((key, field), gone)| {
+            .map(|((key, field), is_deleted)| {
                 let key = Key::from(&[key][..]);
                 let field = Field::new(if field == 0 { &[] } else { std::slice::from_ref(&field) });
                 let seen = shard.state.store().seen(&key, &field, shard.state.config().origin);
-                let content = if gone { Content::Tombstone } else { Content::from(&value[..]) };
+                let content =
+                    if is_deleted { Content::Tombstone } else { Content::from(&value[..]) };
                 CellWrite { key, field, content, seen }
             })
             .collect();
@@ -157,7 +158,7 @@ impl World {
         let Ok(Some(Written { stamp, dot, .. })) = reply else { panic!("{reply:?}") };
         for (back, cell) in (0..).zip(cells.into_iter().rev()) {
             let dot = Dot { seq: dot.seq - back, ..dot };
-            self.made.insert(dot, (stamp, (cell.key, cell.field), cell.content));
+            self.written.insert(dot, (stamp, (cell.key, cell.field), cell.content));
         }
     }
 
@@ -175,11 +176,13 @@ impl World {
             }
             Message::Delta { chunk, .. } if self.fault == Fault::MarksWholeWrites => {
                 let stamps: BTreeSet<_> = chunk.writes.iter().map(|write| write.stamp).collect();
-                let made = self.made.iter().filter(|(_, made)| stamps.contains(&made.0));
-                marks.extend(made.map(|(dot, _)| *dot));
+                let written =
+                    self.written.iter().filter(|(_, written)| stamps.contains(&written.0));
+                marks.extend(written.map(|(dot, _)| *dot));
             }
             Message::Delta { round, chunk, .. }
-                if [Fault::TakesAnything, Fault::MixesSendings].contains(&self.fault) =>
+                if [Fault::AcceptsUnrequestedDeltas, Fault::MixesExchanges]
+                    .contains(&self.fault) =>
             {
                 self.shards[at].gossip.exchanges_mut().record_sent_digest(
                     from,
@@ -197,7 +200,7 @@ impl World {
         merges.iter().for_each(|theirs| state.hold(theirs, &mut Output::default()));
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         self.now = self.now + time;
         for at in 0..NODES {
             if self.wakes[at].is_some_and(|wake| wake <= self.now) {
@@ -207,28 +210,30 @@ impl World {
     }
 
     fn step(&mut self, step: &Step) {
-        let pick = |wire: &[_], at: usize| (!wire.is_empty()).then(|| at % wire.len().max(1));
+        let pick = |in_flight: &[_], at: usize| {
+            (!in_flight.is_empty()).then(|| at % in_flight.len().max(1))
+        };
         match step {
             Step::Write(at, writes) => {
                 let mut output = Output::default();
                 writes.iter().for_each(|cells| self.write(*at, cells, &mut output));
-                self.carry_out(*at, output);
+                self.process_output(*at, output);
             }
             Step::Deliver(at) => {
-                let Some(at) = pick(&self.wire, *at) else { return };
-                let (from, to, frame) = self.wire.remove(at);
+                let Some(at) = pick(&self.in_flight, *at) else { return };
+                let (from, to, frame) = self.in_flight.remove(at);
                 self.deliver(from, to, &frame);
             }
             Step::Duplicate(at) => {
-                let Some(at) = pick(&self.wire, *at) else { return };
-                let (from, to, frame) = self.wire[at].clone();
+                let Some(at) = pick(&self.in_flight, *at) else { return };
+                let (from, to, frame) = self.in_flight[at].clone();
                 self.deliver(from, to, &frame);
             }
             Step::Drop(at) => {
-                let Some(at) = pick(&self.wire, *at) else { return };
-                self.wire.remove(at);
+                let Some(at) = pick(&self.in_flight, *at) else { return };
+                self.in_flight.remove(at);
             }
-            Step::Pass(millis) => self.pass(Duration::from_millis(*millis)),
+            Step::AdvanceMillis(millis) => self.advance(Duration::from_millis(*millis)),
             Step::Restart(at) => {
                 self.restarts += 1;
                 let mut config = self.shards[*at].state.config().clone();
@@ -239,7 +244,7 @@ impl World {
                     self.handle(peer, Input::PeerDown(node(*at)));
                     self.handle(peer, Input::PeerUp(node(*at), Duration::from_millis(1)));
                 }
-                self.meet_everybody(*at);
+                self.link_to_all(*at);
             }
         }
     }
@@ -251,36 +256,36 @@ impl World {
             for (stamp, dot, _) in cells.values() {
                 prop_assert!(shard.state.vector().contains(*dot), "{stamp} is held but not marked");
             }
-            for (dot, (stamp, (key, field), _)) in &self.made {
+            for (dot, (stamp, (key, field), _)) in &self.written {
                 if !shard.state.vector().contains(*dot) {
                     continue;
                 }
-                let stands = |field: &Field| cells.get(&(key.clone(), field.clone()));
-                let own = stands(field).is_some_and(|stands| stands.0 >= *stamp);
-                let covered = stands(&Field::whole_key()).is_some_and(|whole| whole.0 > *stamp);
+                let stored = |field: &Field| cells.get(&(key.clone(), field.clone()));
+                let own = stored(field).is_some_and(|stored| stored.0 >= *stamp);
+                let covered = stored(&Field::whole_key()).is_some_and(|whole| whole.0 > *stamp);
                 prop_assert!(
                     own || covered,
                     "{:?} has marked {dot} but has nothing in its place",
                     shard.state.config().node
                 );
             }
-            let claimed: u64 = shard.state.vector().iter().map(|(_, held)| expanse(held)).sum();
+            let claimed: u64 = shard.state.vector().iter().map(|(_, held)| count_dots(held)).sum();
             let marked =
-                self.made.keys().filter(|dot| shard.state.vector().contains(**dot)).count();
+                self.written.keys().filter(|dot| shard.state.vector().contains(**dot)).count();
             prop_assert_eq!(claimed, marked as u64, "marks only what was ever written");
         }
         Ok(())
     }
 
     /// Delivers all messages in order and without faults, then checks that the nodes have converged.
-    fn settle(&mut self) -> Result<(), TestCaseError> {
+    fn converge(&mut self) -> Result<(), TestCaseError> {
         for _ in 0..400 {
-            while !self.wire.is_empty() {
-                let (from, to, frame) = self.wire.remove(0);
+            while !self.in_flight.is_empty() {
+                let (from, to, frame) = self.in_flight.remove(0);
                 self.deliver(from, to, &frame);
                 self.check()?;
             }
-            self.pass(Duration::from_millis(250));
+            self.advance(Duration::from_millis(250));
         }
         self.check()?;
         let ours = self.shards[0].state.store().dump();
@@ -291,7 +296,7 @@ impl World {
             prop_assert!(shard.gossip.exchanges().outgoing.is_empty());
         }
         let marked =
-            self.made.iter().filter(|(dot, _)| self.shards[0].state.vector().contains(**dot));
+            self.written.iter().filter(|(dot, _)| self.shards[0].state.vector().contains(**dot));
         let expected =
             merged(marked.map(|(dot, (stamp, name, content))| {
                 (name.clone(), (*stamp, *dot, content.clone()))
@@ -301,7 +306,7 @@ impl World {
     }
 }
 
-fn expanse(held: &Intervals) -> u64 {
+fn count_dots(held: &Intervals) -> u64 {
     held.ranges().iter().map(|(first, last)| last - first + 1).sum()
 }
 
@@ -319,7 +324,7 @@ fn steps() -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
         20 => any::<usize>().prop_map(Step::Deliver),
         5 => any::<usize>().prop_map(Step::Duplicate),
         6 => any::<usize>().prop_map(Step::Drop),
-        12 => (1..1_500u64).prop_map(Step::Pass),
+        12 => (1..1_500u64).prop_map(Step::AdvanceMillis),
         1 => (0..NODES).prop_map(Step::Restart),
     ];
     proptest::collection::vec(step, 1..150)
@@ -348,17 +353,17 @@ proptest! {
     /// Despite loss, duplication, delay and restarts, no node marks a dot that it lacks, and all converge.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn a_marked_dot_has_had_its_effect(
+    fn vectors_match_the_data_and_nodes_converge(
         steps in steps(),
         strategy in strategies(),
         eager in prop::bool::weighted(0.3),
     ) {
-        run(World::new(Fault::None, strategy, eager), &steps)?.settle()?;
+        run(World::new(Fault::None, strategy, eager), &steps)?.converge()?;
     }
 }
 
 /// Whether any of many random runs with `fault` violates an invariant. It stops at the first violation.
-fn bites(fault: Fault) -> bool {
+fn violates_invariants(fault: Fault) -> bool {
     let config = RunnerConfig {
         cases: if fault == Fault::None { 200 } else { 2_000 },
         max_shrink_iters: 0,
@@ -373,32 +378,32 @@ fn bites(fault: Fault) -> bool {
 }
 
 #[test]
-fn merging_the_vector_early_marks_what_is_lacking() {
-    assert!(bites(Fault::MergesEarly));
+fn merging_the_vector_early_marks_missing_dots() {
+    assert!(violates_invariants(Fault::MergesEarly));
 }
 
 #[test]
-fn skipping_what_replaced_a_cell_marks_what_is_lacking() {
-    assert!(bites(Fault::SkipsReplaced));
+fn skipping_a_replacing_write_marks_missing_dots() {
+    assert!(violates_invariants(Fault::SkipsReplaced));
 }
 
 #[test]
-fn one_dot_for_several_cells_marks_what_is_lacking() {
-    assert!(bites(Fault::MarksWholeWrites));
+fn one_dot_for_several_cells_marks_missing_dots() {
+    assert!(violates_invariants(Fault::MarksWholeWrites));
 }
 
 #[test]
-fn taking_a_delta_unasked_marks_what_is_lacking() {
-    assert!(bites(Fault::TakesAnything));
+fn accepting_an_unrequested_delta_marks_missing_dots() {
+    assert!(violates_invariants(Fault::AcceptsUnrequestedDeltas));
 }
 
 #[test]
-fn mixing_two_sendings_marks_what_is_lacking() {
-    assert!(bites(Fault::MixesSendings));
+fn mixing_two_exchanges_marks_missing_dots() {
+    assert!(violates_invariants(Fault::MixesExchanges));
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn without_a_fault_the_same_runs_keep_the_laws() {
-    assert!(!bites(Fault::None));
+fn without_a_fault_the_same_runs_keep_the_invariants() {
+    assert!(!violates_invariants(Fault::None));
 }

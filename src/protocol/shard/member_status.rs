@@ -30,7 +30,7 @@ impl Shard {
     }
 
     /// Whether the roster or a handshake shows that a peer belongs to this cluster. A link alone does not.
-    pub(crate) fn is_fellow_member(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_cluster_member(&self, peer: NodeId) -> bool {
         self.strong.generations().is_same(peer)
             || self.roster.member(peer).is_some() && !self.is_foreign(peer)
     }
@@ -42,7 +42,7 @@ impl Shard {
 
     /// Returns a warning to append to any advice to continue without the absent members, if doing so could split the
     /// cluster.
-    pub(crate) fn split_caution(&self) -> Option<&'static str> {
+    pub(crate) fn split_warning(&self) -> Option<&'static str> {
         mode::split_caution(self.view())
     }
 
@@ -60,7 +60,7 @@ impl Shard {
     }
 
     /// The active members that shut down cleanly and are not linked.
-    pub(crate) fn resting(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn stopped_members(&self) -> impl Iterator<Item = NodeId> {
         let members = self.roster.actives().map(|(node, _)| node);
         members.filter(move |it| self.roster.rests(*it) && !self.gossip.is_linked(&self.state, *it))
     }
@@ -91,7 +91,7 @@ impl Shard {
         let is_listed = |node: &NodeId| self.roster.active(*node).is_some();
         let is_switching = self.launched().is_some()
             && self.view().is_fenced()
-            && self.standing().fenced_with.iter().all(is_listed);
+            && self.hard_state().fenced_with.iter().all(is_listed);
         (self.view().has_joined() || is_switching || expects_none && self.unready(now).is_none())
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
@@ -112,7 +112,7 @@ impl Shard {
     }
 
     /// Whether this node has collected tombstones, has never had a peer, and shares no history with a peer's cluster.
-    pub(crate) fn is_stranger_to(&self, handshake: &Handshake) -> bool {
+    pub(crate) fn has_unrelated_history(&self, handshake: &Handshake) -> bool {
         !self.state.horizon().is_empty()
             && handshake.rank.members > 1
             && !handshake.filling
@@ -139,13 +139,13 @@ impl Shard {
         } else if self.state.integrity().is_damaged() && has_members {
             Some(Gap::Damaged)
         } else {
-            (self.lacks_much() || self.standing().is_unsynced && has_members)
+            (self.is_far_behind_a_member() || self.hard_state().is_unsynced && has_members)
                 .then_some(Gap::Unsynced)
         }
     }
 
     /// Whether a member that has sent a handshake since this node's start is still far ahead.
-    fn lacks_much(&self) -> bool {
+    fn is_far_behind_a_member(&self) -> bool {
         let is_awaited =
             |peer| !self.view().has_joined() || self.roster.actives().any(|(node, _)| node == peer);
         self.gossip.far_ahead(&self.state).any(is_awaited)
@@ -153,9 +153,10 @@ impl Shard {
 
     /// Records when a long catch-up begins and ends. After a restart, only a peer can show that it has ended.
     pub(super) fn record_catch_up(&mut self, output: &mut Output) {
-        if (self.gossip.is_far_behind() || self.standing().is_unsynced) && self.gossip.has_target()
+        if (self.gossip.is_far_behind() || self.hard_state().is_unsynced)
+            && self.gossip.has_target()
         {
-            let is_unsynced = self.lacks_much();
+            let is_unsynced = self.is_far_behind_a_member();
             self.strong.set_unsynced(&self.state, is_unsynced, output);
         }
     }
@@ -186,16 +187,16 @@ impl Shard {
 
     /// Whether this member has yet to learn if it was left out of a switch, or which of its writes are orphans.
     pub(crate) fn may_gain_orphans(&self) -> bool {
-        let is_unmet = !self.view().has_joined() && self.roster.actives().count() > 1;
-        self.is_resync_pending() || is_unmet
+        let has_yet_to_join = !self.view().has_joined() && self.roster.actives().count() > 1;
+        self.is_resync_pending() || has_yet_to_join
     }
 
     /// Whether a resync or a join is running or due, or late writes have yet to merge.
     pub(crate) fn is_resync_pending(&self) -> bool {
         self.state.integrity().is_resyncing()
-            || self.standing().left_out
+            || self.hard_state().left_out
             || self.gossip.source().is_some()
-            || self.standing().has_late_writes
+            || self.hard_state().has_late_writes
     }
 
     pub(crate) fn may_evict(&self) -> bool {
@@ -218,7 +219,7 @@ impl Shard {
             && ledger.is_ready(self.state.vector())
             && self.state.may(Duty::Upkeep)
             && !(self.roster.is_leaving() || self.gossip.source().is_some())
-            && !(self.is_switching() || self.is_recovering() || self.standing().is_superseded())
+            && !(self.is_switching() || self.is_recovering() || self.hard_state().is_superseded())
     }
 
     /// Returns the latest member that this node replaces, whose `--consistency` flag it inherits, and all members to

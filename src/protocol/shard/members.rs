@@ -31,7 +31,7 @@ impl Shard {
 
     /// Whether this node accepts `message` from a peer, given the peer's current incarnation and handshake state.
     pub fn admits(&self, peer: NodeId, origin: Origin, message: &Message) -> bool {
-        let clearance = match message {
+        let live_link = match message {
             _ if !self.state.config().roster => return true,
             Message::Greet(_)
             | Message::Strong(_)
@@ -42,20 +42,20 @@ impl Shard {
             _ if !self.roster.is_incarnation(peer, origin) => return false,
             _ => self.gossip.peers().live(peer),
         };
-        let Some(peer_now) = clearance else { return false };
-        let is_whole = !self.gossip.awaits_full_copy(&self.state, peer);
+        let Some(link) = live_link else { return false };
+        let is_synced = !self.gossip.awaits_full_copy(&self.state, peer);
         match message {
-            Message::Push { .. } | Message::Report { .. } => peer_now.accepts_writes && is_whole,
+            Message::Push { .. } | Message::Report { .. } => link.accepts_writes && is_synced,
             Message::Delta { round, chunk, .. } => {
                 let is_copy = || {
                     self.gossip.source() == Some(peer)
                         && chunk.against == DigestHash::of(&VersionVector::default())
                         && self.gossip.expects_chunk(peer, *round, chunk)
                 };
-                peer_now.accepts_writes && (is_whole || is_copy())
+                link.accepts_writes && (is_synced || is_copy())
             }
-            Message::Open { .. } => peer_now.sends_writes || peer_now.accepts_writes && is_whole,
-            _ => peer_now.sends_writes || peer_now.accepts_writes,
+            Message::Open { .. } => link.sends_writes || link.accepts_writes && is_synced,
+            _ => link.sends_writes || link.accepts_writes,
         }
     }
 
@@ -136,7 +136,7 @@ impl Shard {
                     self.gossip.close(&mut self.state, node, output);
                     self.handshake(now, node, true, output);
                 }
-                RosterAction::Renew { after } => refused |= !self.renew(now, after, output),
+                RosterAction::Renew { after } => refused |= !self.renew_origin(now, after, output),
                 RosterAction::Enroll => drop(self.enroll_self(now, output)),
             }
         }
@@ -150,7 +150,7 @@ impl Shard {
 
     /// Announces a clean shutdown, so that majorities no longer count this node. Call it once a peer has all of this
     /// node's data.
-    pub(crate) fn rest(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn announce_shutdown(&mut self, now: Time, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.restore_held_pushes(output);
         if self.wire_level() >= LEVEL_0_3

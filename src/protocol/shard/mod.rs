@@ -153,10 +153,10 @@ impl Shard {
 
     /// Changes how writes spread, and whether they are traced, until the next restart.
     pub(crate) fn retune(&mut self, tuning: Tuning) {
-        let is_retimed =
+        let schedule_changed =
             (tuning.interval, tuning.fanout) != (self.config().interval, self.config().fanout);
         self.state.retune(tuning);
-        if is_retimed {
+        if schedule_changed {
             self.gossip.retune(&mut self.state);
         }
     }
@@ -233,9 +233,9 @@ impl Shard {
                 self.gossip.link_down(&mut self.state, now, peer, output);
                 self.feed(now, StrongInput::LinkDown(peer), output);
             }
-            Input::Durable(token) => self.made_durable(now, token, output),
+            Input::Durable(token) => self.on_durable(now, token, output),
             Input::Wake(wall) => {
-                self.hear_time(now, wall, output);
+                self.on_wall_time(now, wall, output);
                 self.read_clocks(now);
                 self.wake(now, output);
             }
@@ -258,7 +258,7 @@ impl Shard {
                 self.enroll_self(now, output)
             }
             Request::Stay if !self.roster.cancel_leave() => Reply::Nothing,
-            Request::Stay if self.renew(now, 0, output) => Reply::Begun,
+            Request::Stay if self.renew_origin(now, 0, output) => Reply::Begun,
             // The node takes its new origin later, when a peer's handshake says that it had left.
             Request::Stay => self.enroll_self(now, output),
             Request::Rebuild => {
@@ -275,7 +275,7 @@ impl Shard {
                 self.feed(now, StrongInput::Switch(token, order), output);
                 return None;
             }
-            on_keys => return self.submit_request(now, token, on_keys, output),
+            key_request => return self.submit_request(now, token, key_request, output),
         })
     }
 
@@ -330,8 +330,8 @@ impl Shard {
 
     /// Returns this shard with a deliberate bug enabled.
     #[cfg(test)]
-    pub(crate) fn breaking(mut self, careless: Careless) -> Self {
-        self.state.break_rule(careless);
+    pub(crate) fn with_injected_bug(mut self, bug: Careless) -> Self {
+        self.state.break_rule(bug);
         self
     }
 
@@ -360,7 +360,7 @@ impl Shard {
     }
 
     /// Reports that the link to a node that only routes requests to this replica went up or down.
-    pub(crate) fn follow_router(
+    pub(crate) fn on_router_link(
         &mut self,
         now: Time,
         node: NodeId,
@@ -398,14 +398,14 @@ impl Shard {
     fn receive(&mut self, now: Time, peer: NodeId, envelope: Envelope, output: &mut Output) {
         let ours = (self.state.config().shard, Scope::default());
         let theirs = (envelope.shard, envelope.scope);
-        let is_spoken = self.state.level().supported().contains(envelope.version);
-        if ours != theirs || !is_spoken || self.gossip.is_quarantined(peer) {
+        let is_supported = self.state.level().supported().contains(envelope.version);
+        if ours != theirs || !is_supported || self.gossip.is_quarantined(peer) {
             self.state.counters_mut().messages_refused += 1;
             return;
         }
         let (origin, epoch) = (envelope.origin, envelope.epoch);
-        let of_any_epoch = matches!(envelope.message, Message::Greet(_) | Message::Strong(_));
-        if epoch != self.state.epoch() && !of_any_epoch {
+        let ignores_epoch = matches!(envelope.message, Message::Greet(_) | Message::Strong(_));
+        if epoch != self.state.epoch() && !ignores_epoch {
             // The epochs differ. A handshake updates the node that is behind.
             self.state.counters_mut().messages_refused += 1;
             if self.state.config().roster {
@@ -452,16 +452,23 @@ impl Shard {
             Message::Open { round, hash, fingerprint, digest, wish: mut interest } => {
                 interest.take = interest.take
                     && digest.as_ref().is_none_or(|it| self.needs_delta(now, peer, it, output));
-                let with = PeerRound { peer, round };
+                let peer_round = PeerRound { peer, round };
                 let opening = Opening { hash, fingerprint, digest, interest };
-                if self.gossip.receive_open(&mut self.state, now, with, opening, output) {
-                    self.differ(now, peer, hash, output);
+                if self.gossip.receive_open(&mut self.state, now, peer_round, opening, output) {
+                    self.on_fingerprint_mismatch(now, peer, hash, output);
                 }
             }
             Message::Digest { round, digest, wish: mut interest } => {
                 interest.take = interest.take && self.needs_delta(now, peer, &digest, output);
-                let with = PeerRound { peer, round };
-                self.gossip.receive_digest(&mut self.state, now, with, digest, interest, output);
+                let peer_round = PeerRound { peer, round };
+                self.gossip.receive_digest(
+                    &mut self.state,
+                    now,
+                    peer_round,
+                    digest,
+                    interest,
+                    output,
+                );
             }
             Message::Delta { round, chunk, digest } => {
                 self.receive_delta(now, peer, round, chunk, digest, output);
@@ -505,7 +512,7 @@ impl Shard {
         if self.gossip.is_round_due(now) {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
             if let Some(partner) = self.gossip.run_round(&mut self.state, now, output) {
-                self.tend_links(now, partner, output);
+                self.maintain_links(now, partner, output);
             } else if self.state.integrity().is_resyncing() {
                 self.seek_source(now, output);
             }
@@ -515,7 +522,7 @@ impl Shard {
     }
 
     /// Reports that the journal is synced up to `token`.
-    pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
+    pub(crate) fn on_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.note_durable(token);
         self.feed(now, StrongInput::Durable(token), output);
         if self.resync.on_durable(token) {

@@ -79,12 +79,12 @@ impl Shard {
     }
 
     /// This member's vote, fence and copy of the ledger.
-    pub(crate) fn standing(&self) -> &Standing {
+    pub(crate) fn hard_state(&self) -> &Standing {
         self.strong.standing()
     }
 
     pub(crate) fn ledger(&self) -> &Ledger {
-        &self.standing().ledger
+        &self.hard_state().ledger
     }
 
     pub(crate) fn votes(&self, node: NodeId) -> bool {
@@ -117,12 +117,12 @@ impl Shard {
 
     /// Whether this voter is the primary, as far as it knows.
     pub(crate) fn is_primary(&self) -> bool {
-        self.strong.log().is_primary(self.standing())
+        self.strong.log().is_primary(self.hard_state())
     }
 
     /// Whether client writes go through the log in this epoch.
     pub(crate) fn has_log(&self) -> bool {
-        self.standing().has_log()
+        self.hard_state().has_log()
     }
 
     /// Why this shard has stopped and what to do, if it has.
@@ -132,23 +132,23 @@ impl Shard {
 
     /// Whether the cluster was recovered without this node.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.standing().is_superseded()
+        self.hard_state().is_superseded()
     }
 
     /// Whether this member's fence, if any, admits writes from `peer`.
     pub(crate) fn fence_admits(&self, peer: NodeId) -> bool {
-        let standing = self.standing();
-        standing.fenced <= self.state.epoch() || standing.fenced_with.contains(&peer)
+        let hard_state = self.hard_state();
+        hard_state.fenced <= self.state.epoch() || hard_state.fenced_with.contains(&peer)
     }
 
     /// The mode that a changed flag requests, and what that switch waits for.
-    pub(crate) fn flag_obstacle(&self) -> Option<(Mode, mode::Obstacle)> {
+    pub(crate) fn flag_blocker(&self) -> Option<(Mode, mode::Obstacle)> {
         self.strong.switch().flag_obstacle(self.view())
     }
 
     /// Returns the voter sets. A decision needs a majority of each.
     pub(crate) fn voter_sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
-        self.strong.log().voter_sets(self.standing())
+        self.strong.log().voter_sets(self.hard_state())
     }
 
     /// Whether a voter has said that it has lost its consensus state.
@@ -201,7 +201,7 @@ impl Shard {
 
     /// The node that runs the recovery, if one is running.
     pub(crate) fn recovery_coordinator(&self) -> Option<NodeId> {
-        self.standing().lineage.merging.as_ref().map(|it| it.coordinator)
+        self.hard_state().lineage.merging.as_ref().map(|it| it.coordinator)
     }
 
     /// What the operator has to do about nodes of different generations.
@@ -226,7 +226,7 @@ impl Shard {
 
     /// The epoch in which this generation began.
     pub(crate) fn generation_epoch(&self) -> Epoch {
-        self.standing().lineage.generation.epoch
+        self.hard_state().lineage.generation.epoch
     }
 
     pub(crate) fn log_view(&self, now: Time) -> LogView {
@@ -237,11 +237,11 @@ impl Shard {
             .filter(|node| *node != self.state.config().node);
         LogView {
             other_voters: self.has_log().then(|| others.filter(|node| self.votes(*node)).collect()),
-            wall: self.strong.log().wall(self.standing()),
+            wall: self.strong.log().wall(self.hard_state()),
             rewinds: self
                 .strong
                 .log()
-                .clocks_behind_log(&self.state, self.standing(), now)
+                .clocks_behind_log(&self.state, self.hard_state(), now)
                 .is_some(),
             is_fenced: self.view().is_fenced(),
         }

@@ -51,21 +51,21 @@ pub struct Recovery {
     /// The latest epoch of a cell.
     epoch: Epoch,
     ceiling: Lamport,
-    instance: Option<Begin>,
+    begin_record: Option<Begin>,
     /// All incarnations in the records, oldest first.
     incarnations: Vec<u64>,
-    ended: bool,
+    shut_down_cleanly: bool,
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
     last_delete: Option<Stamp>,
     /// The state before an `Emptied` record, until the matching `Filled` record is read.
-    before: Option<Box<Before>>,
+    stashed: Option<Box<StashedState>>,
     hash_seed: u64,
     /// Whether part of the records was lost.
-    doubted: bool,
+    is_damaged: bool,
     /// Whether records of the replicated log are missing.
     has_holes: bool,
-    standing: Standing,
+    hard_state: Standing,
     /// The number of the last record of the replicated log, and the records.
     group: (u64, Vec<Bytes>),
     orphans: Orphans,
@@ -75,7 +75,7 @@ pub struct Recovery {
 }
 
 /// What a replica held when a resync began. Releases before 0.4.0 emptied the store then.
-struct Before {
+struct StashedState {
     store: Store,
     vector: VersionVector,
     horizon: VersionVector,
@@ -94,7 +94,7 @@ pub(crate) struct Piece(Vec<Record>);
 impl Decoder {
     pub(crate) fn decode(&mut self, records: &[u8]) -> Result<Piece, RecordError> {
         let checked = record::read(records, &mut self.last).map(|record| match record? {
-            Record::Begin(instance) if instance.incarnation > 2 * INCARNATION_MAX => {
+            Record::Begin(begin_record) if begin_record.incarnation > 2 * INCARNATION_MAX => {
                 Err(RecordError::Impossible)
             }
             record => Ok(record),
@@ -112,16 +112,16 @@ impl Recovery {
             lamport: Lamport(0),
             epoch: Epoch(0),
             ceiling: Lamport(0),
-            instance: None,
+            begin_record: None,
             incarnations: Vec::new(),
-            ended: false,
+            shut_down_cleanly: false,
             horizon: VersionVector::default(),
             last_delete: None,
-            before: None,
+            stashed: None,
             hash_seed,
-            doubted: false,
+            is_damaged: false,
             has_holes: false,
-            standing: Standing::default(),
+            hard_state: Standing::default(),
             group: (0, Vec::new()),
             orphans: Orphans::default(),
             decoder: Decoder::default(),
@@ -132,7 +132,7 @@ impl Recovery {
     /// Reports that some records were lost. The shard serves the remaining data, and resyncs as soon as it reaches a
     /// peer that can supply the rest. A voter no longer knows its earlier votes, so it rejoins under a new voter id.
     pub fn doubt(&mut self) {
-        self.doubted = true;
+        self.is_damaged = true;
         self.has_holes = true;
     }
 
@@ -148,12 +148,12 @@ impl Recovery {
     /// detected. No further records should then be applied.
     pub fn apply(&mut self, records: &[u8]) -> Result<(), RecordError> {
         let piece = self.decoder.decode(records)?;
-        self.take_in(piece);
+        self.apply_piece(piece);
         Ok(())
     }
 
     /// The second half of [`Self::apply`], for a caller that decodes on another thread.
-    pub(crate) fn take_in(&mut self, Piece(records): Piece) {
+    pub(crate) fn apply_piece(&mut self, Piece(records): Piece) {
         if records.first().is_some_and(|first| *first != Record::UnitGoesOn) {
             // Discard an unfinished unit from before this piece. It was never acknowledged.
             self.unit = None;
@@ -168,52 +168,55 @@ impl Recovery {
             }));
             for _ in 0..GROUP {
                 let Some(record) = records.next() else { break };
-                self.gather(record, records.as_slice().first());
+                self.buffer_or_apply(record, records.as_slice().first());
             }
         }
     }
 
     /// Applies a record at once, or buffers it until its unit is complete.
-    fn gather(&mut self, record: Record, next: Option<&Record>) {
+    fn buffer_or_apply(&mut self, record: Record, next: Option<&Record>) {
         match (record, &mut self.unit) {
             (Record::UnitBegins, unit) => *unit = Some(Vec::new()),
             (Record::UnitEnds, unit) => {
-                unit.take().into_iter().flatten().for_each(|record| self.take(record, None))
+                unit.take().into_iter().flatten().for_each(|record| self.apply_record(record, None))
             }
             (record, Some(unit)) => unit.push(record),
             // This includes the tail of a unit whose start is covered by the preceding snapshot.
-            (record, None) => self.take(record, next),
+            (record, None) => self.apply_record(record, next),
         }
     }
 
-    fn take(&mut self, record: Record, next: Option<&Record>) {
-        self.ended = false;
+    fn apply_record(&mut self, record: Record, next: Option<&Record>) {
+        self.shut_down_cleanly = false;
         match record {
             Record::UnitBegins | Record::UnitGoesOn | Record::UnitEnds => {}
-            Record::Begin(instance) => {
-                self.incarnations.push(instance.incarnation);
+            Record::Begin(begin_record) => {
+                self.incarnations.push(begin_record.incarnation);
                 // A snapshot names the incarnation in which it was made.
-                if self.instance.is_none_or(|before| before.incarnation <= instance.incarnation) {
-                    self.instance = Some(instance);
+                if self
+                    .begin_record
+                    .is_none_or(|before| before.incarnation <= begin_record.incarnation)
+                {
+                    self.begin_record = Some(begin_record);
                 }
             }
-            Record::End => self.ended = true,
+            Record::End => self.shut_down_cleanly = true,
             Record::Ceiling(ceiling) => self.ceiling = self.ceiling.max(ceiling),
             Record::Counter(counter) => self.lamport = self.lamport.max(counter),
             Record::Cell(cell) => {
-                self.hold(&cell);
-                self.make_way(&cell);
+                self.mark_dots(&cell);
+                self.collect_tombstones_over(&cell);
                 let Recorded { stamp, seq, cell: CellWrite { key, field, content, seen }, .. } =
                     cell;
                 let is_last = !matches!(next, Some(Record::Cell(next)) if next.cell.key == key);
                 self.store.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last);
             }
             Record::Lost(cell) => {
-                self.hold(&cell);
+                self.mark_dots(&cell);
                 self.store.lose(cell.stamp, cell.seq, cell.cell);
             }
             Record::Mended(cell) => {
-                self.hold(&cell);
+                self.mark_dots(&cell);
                 self.store.repair(cell.stamp, cell.seq, &cell.cell);
             }
             Record::Cells(run) => {
@@ -222,15 +225,15 @@ impl Recovery {
                     self.store.prefetch(cells.as_slice().iter().take(GROUP).map(|kept| &kept.cell));
                     for _ in 0..GROUP {
                         let Some(kept) = cells.next() else { break };
-                        self.keep(kept, cells.as_slice().first());
+                        self.restore_cell(kept, cells.as_slice().first());
                     }
                 }
             }
             Record::Held(held) => self.vector.merge(&held),
             Record::Horizon(horizon) => self.horizon.merge(&horizon),
-            Record::Emptied => self.put_away(),
-            Record::Doubted => self.doubted = true,
-            Record::Filled => (self.before, self.doubted) = (None, false),
+            Record::Emptied => self.stash_state(),
+            Record::Doubted => self.is_damaged = true,
+            Record::Filled => (self.stashed, self.is_damaged) = (None, false),
             // Skip a record that appears in both the snapshot and the journal after it.
             Record::Group(number, ..) if number <= self.group.0 => {}
             Record::Group(number, replace, records) => {
@@ -241,8 +244,8 @@ impl Recovery {
                 }
                 self.group.1.extend(records);
             }
-            Record::Standing(standing) => self.standing = *standing,
-            Record::Applied(applied) => self.standing.apply(applied),
+            Record::Standing(hard_state) => self.hard_state = *hard_state,
+            Record::Applied(applied) => self.hard_state.apply(applied),
             Record::Forgotten(keys) => {
                 keys.iter().for_each(|(key, last)| self.store.forget(key, *last));
             }
@@ -255,7 +258,7 @@ impl Recovery {
 
     /// Before a cell is replayed, removes the tombstones above it that had already been collected when it was first
     /// merged.
-    fn make_way(&mut self, Recorded { stamp, seq, cell, .. }: &Recorded) {
+    fn collect_tombstones_over(&mut self, Recorded { stamp, seq, cell, .. }: &Recorded) {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
         if self.last_delete > Some(floor) {
             for dot in self.store.tombstones_over(*stamp, *seq, cell) {
@@ -266,28 +269,28 @@ impl Recovery {
                 }
             }
         }
-        self.note_delete(*stamp, cell);
+        self.record_delete(*stamp, cell);
     }
 
-    fn note_delete(&mut self, stamp: Stamp, cell: &CellWrite) {
+    fn record_delete(&mut self, stamp: Stamp, cell: &CellWrite) {
         if cell.content.value().is_none() {
             self.last_delete = self.last_delete.max(Some(stamp));
         }
     }
 
     /// Handles `Emptied`: starts over with an empty state, and keeps the current state until `Filled`.
-    fn put_away(&mut self) {
-        self.take_back();
+    fn stash_state(&mut self) {
+        self.restore_stashed_state();
         let store = std::mem::replace(&mut self.store, Store::new(self.hash_seed));
         let (vector, horizon) =
             (std::mem::take(&mut self.vector), std::mem::take(&mut self.horizon));
-        self.before = Some(Box::new(Before { store, vector, horizon }));
+        self.stashed = Some(Box::new(StashedState { store, vector, horizon }));
     }
 
     /// Restores the state from before `Emptied`, and adds the cells replayed since. Returns whether that state had
     /// clients' data, or `None` if no state was saved.
-    fn take_back(&mut self) -> Option<bool> {
-        let Before { mut store, mut vector, horizon } = *self.before.take()?;
+    fn restore_stashed_state(&mut self) -> Option<bool> {
+        let StashedState { mut store, mut vector, horizon } = *self.stashed.take()?;
         let (fold, had_data) = (store.fold_record(vector.marker()), store.has_data());
         for (stamp, dot, cell) in self.store.all() {
             if !(Context { vector: &vector, fold: fold.as_ref() }).contains(dot) {
@@ -305,35 +308,35 @@ impl Recovery {
         Some(had_data)
     }
 
-    fn hold(&mut self, cell: &Recorded) {
+    fn mark_dots(&mut self, cell: &Recorded) {
         let first = cell.seq - u64::from(cell.covers);
         self.vector.insert_all(cell.stamp.origin, first, cell.seq);
-        self.pass(cell.stamp);
+        self.observe_stamp(cell.stamp);
     }
 
-    fn keep(&mut self, kept: KeptCell, next: Option<&KeptCell>) {
+    fn restore_cell(&mut self, kept: KeptCell, next: Option<&KeptCell>) {
         let KeptCell { stamp, seq, .. } = kept;
         self.vector.insert(Dot { origin: stamp.origin, seq });
-        self.pass(stamp);
-        self.note_delete(stamp, &kept.cell);
+        self.observe_stamp(stamp);
+        self.record_delete(stamp, &kept.cell);
         let is_last = next.is_none_or(|next| next.cell.key != kept.cell.key);
         self.store.restore(kept, is_last);
     }
 
-    fn pass(&mut self, stamp: Stamp) {
+    fn observe_stamp(&mut self, stamp: Stamp) {
         self.lamport = self.lamport.max(stamp.lamport);
         self.epoch = self.epoch.max(stamp.epoch);
     }
 
     /// Tells the store which of its cells this node wrote. The roster names origins from before the last snapshot.
-    fn note_own_writes(&mut self, config: &Config) {
+    fn record_own_writes(&mut self, config: &Config) {
         let roster = Roster::load(config, &self.store);
         let enrolled = roster
             .member(config.node)
             .into_iter()
             .flat_map(|member| member.former.iter().map(|it| it.origin).chain([member.origin]));
         let recorded = self.incarnations.iter().map(|it| Origin::of(config.node, *it));
-        for origin in enrolled.chain(recorded).filter(|_| !self.doubted) {
+        for origin in enrolled.chain(recorded).filter(|_| !self.is_damaged) {
             if let Some(held) = self.vector.origin(origin) {
                 self.store.note_own(Dot { origin, seq: held.dense() });
             }
@@ -344,10 +347,12 @@ impl Recovery {
     ///
     /// The origin and incarnation in `config` are ignored, and derived from the records instead.
     pub fn into_shard(mut self, mut config: Config, random: u32) -> (Shard, Append) {
-        let had_data = self.take_back();
-        let incarnation =
-            incarnation_after(self.instance.map_or(0, |instance| instance.incarnation), random);
-        if !self.ended {
+        let had_data = self.restore_stashed_state();
+        let incarnation = incarnation_after(
+            self.begin_record.map_or(0, |begin_record| begin_record.incarnation),
+            random,
+        );
+        if !self.shut_down_cleanly {
             self.lamport = self.lamport.max(self.ceiling);
         }
         config.origin = Origin::of(config.node, incarnation);
@@ -355,15 +360,15 @@ impl Recovery {
         let mut append = Append::default();
         append.begin(Begin { incarnation });
         append.counter(self.lamport);
-        if self.doubted {
+        if self.is_damaged {
             append.doubted();
         }
         // Reserve counters now, so that the next incarnation's stamps are above this one's, however early it crashes.
-        let mut recording = Recording::default();
-        recording.reserve(self.lamport, &mut append);
+        let mut reservation = Recording::default();
+        reservation.reserve(self.lamport, &mut append);
         // The horizon is recorded before collection starts, so it may cover tombstones that are still stored. Collect
         // them now, and add the versions that they superseded to the vector, as collection would have done.
-        let mut beaten = VersionVector::default();
+        let mut superseded = VersionVector::default();
         let fold = self.store.fold_record(self.vector.marker());
         let is_dropped = |origin| fold.as_ref().is_some_and(|it| it.drops(origin));
         for seen in self
@@ -371,42 +376,43 @@ impl Recovery {
             .collect_all(|dot| Context { vector: &self.horizon, fold: fold.as_ref() }.contains(dot))
         {
             let seen = seen.without(is_dropped).unwrap_or(seen);
-            beaten.merge(&hold_beaten(&seen, config.origin, self.lamport, &mut self.vector));
+            superseded.merge(&hold_beaten(&seen, config.origin, self.lamport, &mut self.vector));
         }
-        if !beaten.is_empty() {
-            append.held(&beaten);
+        if !superseded.is_empty() {
+            append.held(&superseded);
         }
         self.store.forget_displaced();
-        self.note_own_writes(&config);
-        let Self { store, vector, lamport, horizon, doubted, mut standing, .. } = self;
-        if self.has_holes && standing.votes() {
+        self.record_own_writes(&config);
+        let Self { store, vector, lamport, horizon, is_damaged, mut hard_state, .. } = self;
+        if self.has_holes && hard_state.votes() {
             // The voter does not know how it has voted, so it could contradict itself.
-            standing.forget_voter();
+            hard_state.forget_voter();
             // Nor does it know whether it has seen all slots before the last one that it has.
-            standing.forget_slots();
+            hard_state.forget_slots();
             self.group = (self.group.0 + 1, Vec::new());
             append.group(self.group.0, true, &[]);
-            append.standing(&standing);
+            append.standing(&hard_state);
         }
-        if !standing.has_initial_config() {
+        if !hard_state.has_initial_config() {
             // Data restored from another cluster may have stamps of later epochs.
-            standing.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
+            hard_state.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
         }
-        let recovered = Recovered { vector, horizon, lamport, doubted, recording };
+        let recovered =
+            Recovered { vector, horizon, lamport, doubted: is_damaged, recording: reservation };
         let mut state = Replicated::recovered(config, store, recovered);
         // Release 0.3.0 dropped the `left_out` flag when a resync began, so derive it again.
-        if had_data == Some(true) && holds_orphans(&state, &standing.ledger) {
-            standing.leave_out();
+        if had_data == Some(true) && holds_orphans(&state, &hard_state.ledger) {
+            hard_state.leave_out();
         }
         let is_partial = had_data == Some(false) && state.store().has_data();
-        let need = (had_data.is_some() || standing.left_out)
+        let need = (had_data.is_some() || hard_state.left_out)
             .then(|| ResyncState::resumed(had_data.is_some(), is_partial));
-        let strong = Strong::new(&mut state, standing, self.group, self.orphans);
+        let strong = Strong::new(&mut state, hard_state, self.group, self.orphans);
         let (mut shard, mut output) = (Shard::recovered(state, need, strong), Output::default());
         output.append = append;
         shard.roster.record_ended(&shard.state, self.incarnations);
         // The first start of a restored directory retires the members of the backed-up cluster.
-        if shard.standing().lineage.has_old_roster {
+        if shard.hard_state().lineage.has_old_roster {
             for node in shard.view().members_without(&[shard.config().node]) {
                 shard.retire(Time::START, node, false, &mut output);
             }
@@ -473,7 +479,7 @@ mod tests {
     proptest! {
         /// Both the journal and a snapshot, exported in pieces of any size, restore the shard.
         #[test]
-        fn a_shard_rises_from_its_records(steps in steps(), bytes_max in 1..500usize) {
+        fn a_shard_is_restored_from_its_journal_or_snapshot(steps in steps(), bytes_max in 1..500usize) {
             let (shard, records) = written(Durability::Always, &steps);
             let mut export = Append::default();
             shard.export_head(&mut export);
@@ -482,10 +488,10 @@ mod tests {
                 cursor = shard.export_cells(&from, bytes_max, &mut export);
             }
             for records in [records, export.records] {
-                let again = recovered(&records, Durability::Always);
-                prop_assert_eq!(again.summary(), shard.summary());
-                prop_assert_eq!(again.store().cells(), shard.store().cells());
-                prop_assert!(again.lamport() >= shard.lamport());
+                let restarted = recovered(&records, Durability::Always);
+                prop_assert_eq!(restarted.summary(), shard.summary());
+                prop_assert_eq!(restarted.store().cells(), shard.store().cells());
+                prop_assert!(restarted.lamport() >= shard.lamport());
             }
         }
 
@@ -506,15 +512,15 @@ mod tests {
             let mut output = Output::default();
             shard.end(&mut output);
             records.extend(&output.append.records);
-            let again = recovered(&records, Durability::Interval);
-            prop_assert_ne!(again.config().origin, shard.config().origin);
-            prop_assert_eq!(again.lamport(), shard.lamport());
+            let restarted = recovered(&records, Durability::Interval);
+            prop_assert_ne!(restarted.config().origin, shard.config().origin);
+            prop_assert_eq!(restarted.lamport(), shard.lamport());
             shard.handle(Time::START, Input::Wake(WallTime(0)), &mut output);
         }
 
         /// A piece with an unknown kind of record, or one that ends within a record, is refused whole.
         #[test]
-        fn rubbish_is_refused(steps in steps(), at in any::<prop::sample::Index>(), kind in 200..=u8::MAX) {
+        fn malformed_pieces_are_refused(steps in steps(), at in any::<prop::sample::Index>(), kind in 200..=u8::MAX) {
             let (_, records) = written(Durability::Interval, &steps);
             let (starts, end) = (Vec::from_iter(starts(&records)), at.index(records.len()));
             let mut unknown = records.clone();
@@ -547,34 +553,34 @@ mod tests {
     /// A write that spans several pieces is replayed only if all of them are durable, wherever the crash occurred.
     /// Writes after such a crash are replayed normally.
     #[test]
-    fn a_long_write_is_there_as_a_whole_or_not_at_all() {
+    fn a_long_write_is_replayed_atomically() {
         let (mut shard, begin) = Recovery::new(7).into_shard(config(Durability::Always), 1);
         let mut output = Output::default();
-        shard.take_set(b"before", b"1", &mut output);
+        shard.execute_set(b"before", b"1", &mut output);
         let value = vec![5; 1 << 20];
         let keys: Vec<_> = (0..12u8).map(|key| [key]).collect();
         let pairs: Vec<_> = keys.iter().map(|key| (&key[..], &value[..])).collect();
         shard.handle(Time::START, Input::Request(Token(1), Request::SetAll(&pairs)), &mut output);
-        shard.take_set(b"after", b"1", &mut output);
+        shard.execute_set(b"after", b"1", &mut output);
         let pieces: Vec<_> = output.append.pieces().collect();
         assert!(pieces.len() > 2 && pieces.iter().all(|piece| piece.len() < 6 << 20));
         for durable in 0..=pieces.len() {
             let kept = || [&begin.records[..]].into_iter().chain(pieces[..durable].iter().copied());
-            let (mut again, instance) =
+            let (mut restarted, begin_record) =
                 Recovery::of(7, kept()).into_shard(config(Durability::Always), 2);
             let keys_live = match pieces.len() - durable {
                 0 => 14,
                 1 => 13,
                 _ => durable.min(1),
             };
-            assert_eq!(again.store().keys_live(), keys_live, "{durable} of {}", pieces.len());
+            assert_eq!(restarted.store().keys_live(), keys_live, "{durable} of {}", pieces.len());
             // The next incarnation appends after whatever the previous one left in the journal.
             let mut output = Output::default();
-            again.take_set(b"next", b"1", &mut output);
+            restarted.execute_set(b"next", b"1", &mut output);
             let recovery =
-                Recovery::of(7, kept().chain(instance.pieces()).chain(output.append.pieces()));
-            let (again, _) = recovery.into_shard(config(Durability::Always), 3);
-            assert_eq!(again.store().keys_live(), keys_live + 1);
+                Recovery::of(7, kept().chain(begin_record.pieces()).chain(output.append.pieces()));
+            let (restarted, _) = recovery.into_shard(config(Durability::Always), 3);
+            assert_eq!(restarted.store().keys_live(), keys_live + 1);
         }
         // After a snapshot that began in the middle of the write, the remaining pieces are applied as they are.
         let mut export = Append::default();
@@ -582,20 +588,20 @@ mod tests {
         shard.export_cells(&Cursor::default(), usize::MAX, &mut export);
         for from in 0..pieces.len() {
             let recovery = Recovery::of(7, export.pieces().chain(pieces[from..].iter().copied()));
-            let (again, _) = recovery.into_shard(config(Durability::Always), 2);
-            assert_eq!(again.store().keys_live(), 14);
+            let (restarted, _) = recovery.into_shard(config(Durability::Always), 2);
+            assert_eq!(restarted.store().keys_live(), 14);
         }
     }
 
     /// A crash occurs after the horizon is recorded, but before the last tombstone that it covers is collected. The
     /// versions that this tombstone superseded still enter the vector, in this incarnation and the next.
     #[test]
-    fn what_a_tombstone_below_the_horizon_had_beaten_is_held() {
-        let beaten = Dot { origin: Origin(9), seq: 3 };
+    fn dots_superseded_by_a_tombstone_below_the_horizon_are_held() {
+        let superseded = Dot { origin: Origin(9), seq: 3 };
         let tombstone = Dot { origin: Origin(8), seq: 1 };
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(5), origin: tombstone.origin };
         let mut seen = Seen::default();
-        seen.insert(beaten);
+        seen.insert(superseded);
         seen.insert(Dot { origin: Origin(7), seq: 6 });
         let (key, field) = (Key::from("key"), Field::whole_key());
         let mut append = Append::default();
@@ -607,28 +613,28 @@ mod tests {
         let (shard, more) =
             Recovery::of(7, [append.records]).into_shard(config(Durability::Always), 2);
         assert_eq!(shard.store().tombstones(), 0);
-        assert!(shard.vector().contains(beaten));
+        assert!(shard.vector().contains(superseded));
         assert!(!shard.vector().contains(Dot { origin: Origin(7), seq: 6 }), "above every counter");
         let (shard, _) = Recovery::of(7, [more.records]).into_shard(config(Durability::Always), 3);
-        assert!(shard.vector().contains(beaten), "recorded");
+        assert!(shard.vector().contains(superseded), "recorded");
     }
 
     /// Copies of a directory that learn of the same incarnation all begin distinct incarnations above it.
     #[test]
-    fn no_life_is_lived_twice() {
-        let told = 7 << 32 | 5;
+    fn no_incarnation_is_used_twice() {
+        let known = 7 << 32 | 5;
         let mut incarnations: Vec<_> = (1..=3)
             .map(|random| {
                 let (mut shard, _) =
                     Recovery::new(7).into_shard(config(Durability::Always), random);
-                shard.writer().begin_incarnation(told, &mut Output::default());
+                shard.writer().begin_incarnation(known, &mut Output::default());
                 shard.config().incarnation
             })
-            .chain([told])
+            .chain([known])
             .collect();
         incarnations.sort_unstable();
         assert!(
-            incarnations[0] == told && incarnations.windows(2).all(|pair| pair[0] < pair[1]),
+            incarnations[0] == known && incarnations.windows(2).all(|pair| pair[0] < pair[1]),
             "{incarnations:?}"
         );
     }
@@ -636,33 +642,33 @@ mod tests {
     /// An incarnation number that no node can have reached is refused. The greatest accepted number still has a
     /// successor.
     #[test]
-    fn an_absurd_number_of_a_life_is_refused() {
-        for (incarnation, taken) in [(u64::MAX, false), (2 * INCARNATION_MAX, true)] {
+    fn an_impossible_incarnation_number_is_refused() {
+        for (incarnation, accepted) in [(u64::MAX, false), (2 * INCARNATION_MAX, true)] {
             let mut append = Append::default();
             append.begin(Begin { incarnation });
             let mut recovery = Recovery::new(7);
-            assert_eq!(recovery.apply(&append.records).is_ok(), taken);
+            assert_eq!(recovery.apply(&append.records).is_ok(), accepted);
             let (shard, _) = recovery.into_shard(config(Durability::Always), u32::MAX);
-            assert!(shard.config().incarnation > if taken { incarnation } else { 0 });
+            assert!(shard.config().incarnation > if accepted { incarnation } else { 0 });
         }
     }
 
     /// A repair, which replaces a cell's bytes under the same stamp, survives a restart with consistent totals, even if
     /// the cell had been lost entirely.
     #[test]
-    fn what_was_mended_stays_mended() {
+    fn a_repair_survives_a_restart() {
         let (one, other) = (&b"one"[..], &b"other"[..]);
         let (lesser, greater) = if prevails(one, other) { (other, one) } else { (one, other) };
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(5), origin: Origin(8) };
         let cell = |value: &[u8]| CellWrite::whole_key("key", Content::from(value));
-        let rise = |before: Option<&[u8]>, repaired: Option<&[u8]>| {
+        let recover = |before: Option<&[u8]>, repaired: Option<&[u8]>| {
             let mut append = Append::default();
             before.into_iter().for_each(|value| append.cell(stamp, 1, 0, &cell(value)));
             repaired.into_iter().for_each(|value| append.repaired(stamp, 1, &cell(value)));
             recovered(&append.records, Durability::Always)
         };
-        let whole = rise(Some(greater), None);
-        for repaired in [rise(Some(lesser), Some(greater)), rise(None, Some(greater))] {
+        let whole = recover(Some(greater), None);
+        for repaired in [recover(Some(lesser), Some(greater)), recover(None, Some(greater))] {
             assert_eq!(
                 repaired.reader().string(b"key", WallTime(0), |value| value.map(<[_]>::to_vec)),
                 Some(greater.to_vec())

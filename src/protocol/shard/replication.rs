@@ -59,20 +59,21 @@ impl Shard {
         let load = load_of(&writes);
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
         let has_log = self.has_log();
-        let has_forgotten = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
+        let has_collected = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
         let is_short = chunk.is_only() && !has_log;
         let Some(merged) = self.writer().receive(peer, Carrier::Round, writes, is_short, output)
         else {
             return;
         };
         let missing = merged.iter().filter(|merge| **merge != Merge::Known).count();
-        let with = PeerRound { peer, round };
+        let peer_round = PeerRound { peer, round };
         if let Some(digest) = digest {
             let interest =
                 Interest { take: self.needs_delta(now, peer, &digest, output), give: false };
-            self.gossip.receive_digest(&mut self.state, now, with, digest, interest, output);
+            self.gossip.receive_digest(&mut self.state, now, peer_round, digest, interest, output);
         }
-        let complete = self.gossip.track_chunk(&self.state, with, chunk, load, missing, output);
+        let complete =
+            self.gossip.track_chunk(&self.state, peer_round, chunk, load, missing, output);
         self.gossip.record_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
             let unapplied =
@@ -95,7 +96,7 @@ impl Shard {
                 self.gossip.end_delta(&mut self.state, now, delta, output);
             }
         }
-        if has_forgotten {
+        if has_collected {
             // The horizon has risen without the members' reports.
             let others: Vec<_> = self.gossip.peers().ids().filter(|it| *it != peer).collect();
             for other in others {
@@ -115,8 +116,8 @@ impl Shard {
         writes: Vec<Write>,
         output: &mut Output,
     ) {
-        if let Some(why) = writes.iter().find_map(|write| self.state.judge(write).err()) {
-            return self.gossip.on_violation(&mut self.state, peer, why, output);
+        if let Some(violation) = writes.iter().find_map(|write| self.state.judge(write).err()) {
+            return self.gossip.on_violation(&mut self.state, peer, violation, output);
         }
         let (load, count) = (load_of(&writes), writes.len());
         let Some(copy) = self.resync.copy_of(&self.state, &self.gossip, round, output) else {
@@ -125,8 +126,8 @@ impl Shard {
         let streamed = copy.add(&self.state, writes);
         self.publish_state();
         self.writer().receive(peer, Carrier::Round, streamed, false, output);
-        let with = PeerRound { peer, round };
-        let complete = self.gossip.track_chunk(&self.state, with, chunk, load, count, output);
+        let peer_round = PeerRound { peer, round };
+        let complete = self.gossip.track_chunk(&self.state, peer_round, chunk, load, count, output);
         let Some((captured, delta)) = complete else { return };
         let copy = self.resync.take_copy();
         if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
@@ -160,7 +161,7 @@ impl Shard {
     }
 
     /// Handles a peer that holds the same dots but different cells, which indicates corruption.
-    pub(crate) fn differ(
+    pub(crate) fn on_fingerprint_mismatch(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -172,7 +173,7 @@ impl Shard {
         }
         let is_new = self.gossip.report_damage(&mut self.state, now, peer, hash, output);
         if self.has_log() {
-            return self.differ_from_voter(now, peer, output);
+            return self.on_mismatch_with_voter(now, peer, output);
         }
         #[cfg(test)]
         if self.state.is_careless(Careless::LeavesDamage) {
@@ -185,7 +186,7 @@ impl Shard {
     }
 
     /// Handles a fingerprint mismatch in strong mode: resyncs if this node is the damaged one.
-    pub(crate) fn differ_from_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+    pub(crate) fn on_mismatch_with_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
             return;
         }

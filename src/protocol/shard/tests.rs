@@ -28,7 +28,12 @@ use std::collections::VecDeque;
 
 impl Shard {
     /// Executes a client's `SET` at `Time::START`.
-    pub(in crate::protocol) fn take_set(&mut self, key: &[u8], value: &[u8], output: &mut Output) {
+    pub(in crate::protocol) fn execute_set(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        output: &mut Output,
+    ) {
         self.handle(Time::START, Input::Request(Token(0), Request::Set { key, value }), output);
     }
 }
@@ -37,7 +42,7 @@ impl Shard {
 struct Cluster {
     now: Time,
     shards: Vec<Shard>,
-    under_way: VecDeque<(NodeId, NodeId, Vec<u8>)>,
+    in_flight: VecDeque<(NodeId, NodeId, Vec<u8>)>,
     events: Vec<Event>,
     sent: Vec<&'static str>,
     /// For each stream that was opened for an exchange, whether it has been closed.
@@ -59,7 +64,7 @@ impl Cluster {
         let mut cluster = Self {
             now: Time::START,
             shards: shards.collect(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             events: Vec::new(),
             sent: Vec::new(),
             streams: BTreeMap::new(),
@@ -87,7 +92,7 @@ impl Cluster {
                     self.streams.insert((from, *to, round), last);
                 }
                 self.sent.push(send.envelope.message.kind());
-                self.under_way.push_back((from, *to, frame.clone()));
+                self.in_flight.push_back((from, *to, frame.clone()));
             }
         }
         self.events.extend(output.events);
@@ -103,14 +108,14 @@ impl Cluster {
     }
 
     fn deliver(&mut self) {
-        while let Some((from, to, frame)) = self.under_way.pop_front() {
+        while let Some((from, to, frame)) = self.in_flight.pop_front() {
             let at = self.shards.iter().position(|shard| shard.state.config().node == to);
             let Some(at) = at.filter(|_| self.silent != Some(from)) else { continue };
             self.handle(at, Input::Message(from, codec::decode(&frame).unwrap()));
         }
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
             let due = self.shards.iter().enumerate();
@@ -136,7 +141,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_write_is_pushed_to_everybody_at_once() {
+fn a_write_is_pushed_to_all_peers_at_once() {
     let mut cluster = Cluster::new(3, |_| ());
     cluster.set(0, "k", "v");
     cluster.deliver();
@@ -146,7 +151,7 @@ fn a_write_is_pushed_to_everybody_at_once() {
 }
 
 #[test]
-fn rounds_alone_bring_everything_in_every_direction() {
+fn rounds_alone_converge_with_every_strategy() {
     for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
         let mut cluster = Cluster::new(4, |config| {
             config.eager = false;
@@ -157,11 +162,11 @@ fn rounds_alone_bring_everything_in_every_direction() {
             cluster.set(key % 4, &format!("k{key}"), "v");
             cluster.set(3 - key % 4, &format!("k{}", key / 2), "w");
         }
-        cluster.pass(Duration::from_secs(20));
+        cluster.advance(Duration::from_secs(20));
         assert!(cluster.is_converged(), "{strategy}");
         assert_eq!(cluster.shards[0].store().keys_live(), 100);
         cluster.sent.clear();
-        cluster.pass(Duration::from_secs(1));
+        cluster.advance(Duration::from_secs(1));
         assert_eq!(cluster.sent, ["open"; 4], "{strategy}: an equal hash ends the round");
     }
 }
@@ -171,7 +176,7 @@ fn a_missing_write_costs_a_round_trip_and_a_half() {
     for writer in 0..2 {
         let mut cluster = Cluster::new(2, |config| config.eager = false);
         cluster.set(writer, "k", "v");
-        cluster.pass(Duration::from_secs(2));
+        cluster.advance(Duration::from_secs(2));
         assert!(cluster.is_converged());
         let work: Vec<_> = cluster.sent.iter().filter(|kind| **kind != "open").collect();
         assert!(work.len() <= 2, "after the opening: {work:?}");
@@ -180,7 +185,7 @@ fn a_missing_write_costs_a_round_trip_and_a_half() {
 
 /// A node reports how many writes a peer lacked in their last round.
 #[test]
-fn how_far_a_peer_is_behind_is_known_from_rounds() {
+fn rounds_reveal_a_peers_lag() {
     let mut cluster = Cluster::new(2, |config| config.eager = false);
     let peer = cluster.shards[1].state.config().node;
     assert_eq!(cluster.shards[0].lag(peer), None);
@@ -191,7 +196,7 @@ fn how_far_a_peer_is_behind_is_known_from_rounds() {
     }
     let mut lags = Vec::new();
     for _ in 0..500 {
-        cluster.pass(Duration::from_millis(10));
+        cluster.advance(Duration::from_millis(10));
         lags.extend(cluster.shards[0].lag(peer).map(|(writes, _)| writes));
     }
     lags.dedup();
@@ -199,7 +204,7 @@ fn how_far_a_peer_is_behind_is_known_from_rounds() {
 }
 
 #[test]
-fn of_two_concurrent_writes_the_greater_stamp_wins_and_the_loser_is_told() {
+fn the_greater_stamp_wins_a_conflict_and_an_event_is_emitted() {
     let mut cluster = Cluster::new(2, |_| ());
     let loser = cluster.set(0, "k", "one");
     let winner = cluster.set(1, "k", "two");
@@ -218,10 +223,10 @@ fn of_two_concurrent_writes_the_greater_stamp_wins_and_the_loser_is_told() {
 fn an_overwritten_version_is_no_conflict_even_where_steps_are_missed() {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
     cluster.set(0, "k", "1");
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     for round in 0..5 {
         cluster.set(round % 2, "k", "next");
-        cluster.pass(Duration::from_secs(5));
+        cluster.advance(Duration::from_secs(5));
     }
     assert!(cluster.is_converged());
     assert_eq!(cluster.shards.iter().map(|shard| shard.state.counters().conflicts).sum::<u64>(), 0);
@@ -238,10 +243,10 @@ fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     sender.push(&to, None, Write::new(stamp, 1, cells), &mut output);
     let envelope = output.send.remove(0).envelope;
     cluster.handle(0, Input::Message(NodeId(2), envelope));
-    let told = cluster.events.iter().any(|event| {
+    let is_quarantined = cluster.events.iter().any(|event| {
         matches!(event, Event::Quarantined { why: ProtocolViolation::Runaway { .. }, .. })
     });
-    assert!(told && cluster.shards[0].vector().is_empty());
+    assert!(is_quarantined && cluster.shards[0].vector().is_empty());
     assert_eq!(cluster.shards[0].lamport(), Lamport(0));
     cluster.set(1, "other", "v");
     cluster.deliver();
@@ -265,17 +270,17 @@ fn a_batch_and_a_deletion_are_one_write_each() {
 }
 
 #[test]
-fn of_writes_to_one_key_in_one_batch_only_the_last_travels() {
+fn a_batch_pushes_only_the_last_of_consecutive_writes_to_a_key() {
     let mut cluster = Cluster::new(2, |_| ());
     let mut output = Output::default();
     for (key, value) in [("a", "1"), ("a", "2"), ("b", "3"), ("a", "4"), ("a", "5"), ("a", "6")] {
-        cluster.shards[0].take_set(key.as_bytes(), value.as_bytes(), &mut output);
+        cluster.shards[0].execute_set(key.as_bytes(), value.as_bytes(), &mut output);
     }
     assert_eq!(output.send.len(), 1);
     let envelope = output.send.remove(0).envelope;
     let Message::Push { writes, .. } = &envelope.message else { panic!("a push") };
-    let told: Vec<_> = writes.iter().map(|write| (write.seq, write.covers)).collect();
-    assert_eq!(told, [(2, 1), (3, 0), (6, 2)]);
+    let pushed: Vec<_> = writes.iter().map(|write| (write.seq, write.covers)).collect();
+    assert_eq!(pushed, [(2, 1), (3, 0), (6, 2)]);
     cluster.handle(1, Input::Message(NodeId(1), envelope));
     assert!(cluster.is_converged());
     assert_eq!(cluster.value(1, "a").as_deref(), Some("6"));
@@ -283,28 +288,28 @@ fn of_writes_to_one_key_in_one_batch_only_the_last_travels() {
 
 /// A cell that memory corruption removed or changed is repaired from a peer, and both nodes converge.
 #[test]
-fn damage_is_found_and_mended() {
-    for (spoilt, kept) in [(None, "v"), (Some("spoilt"), "either")] {
+fn corruption_is_detected_and_repaired() {
+    for (corrupted, expected) in [(None, "v"), (Some("spoilt"), "either")] {
         let mut cluster = Cluster::new(2, |config| config.interval = Duration::from_secs(1));
         for key in 0..10 {
             cluster.set(key % 2, &format!("k{key}"), "v");
         }
-        cluster.pass(Duration::from_secs(5));
+        cluster.advance(Duration::from_secs(5));
         assert!(cluster.is_converged());
-        cluster.shards[0].state.store_mut().spoil(b"k3", spoilt.map(str::as_bytes));
+        cluster.shards[0].state.store_mut().spoil(b"k3", corrupted.map(str::as_bytes));
         assert!(!cluster.is_converged(), "the fingerprint shows it");
-        cluster.pass(Duration::from_secs(30));
-        assert!(cluster.is_converged(), "mended: {spoilt:?}");
+        cluster.advance(Duration::from_secs(30));
+        assert!(cluster.is_converged(), "mended: {corrupted:?}");
         let shown: Vec<_> = (0..2).map(|at| cluster.value(at, "k3")).collect();
         assert_eq!(shown[0], shown[1]);
-        assert!(kept == "either" || shown[0].as_deref() == Some(kept), "{shown:?}");
+        assert!(expected == "either" || shown[0].as_deref() == Some(expected), "{shown:?}");
         let repaired = |event: &Event| matches!(event, Event::Repaired { cells: 1, .. });
         assert!(cluster.events.iter().any(repaired));
     }
 }
 
 #[test]
-fn beyond_the_fan_out_hubs_pass_writes_on() {
+fn beyond_the_fan_out_relays_forward_writes() {
     for window in [None, Some(Duration::from_millis(1))] {
         let mut cluster =
             Cluster::new(30, |config| (config.fanout, config.relay_window) = (4, window));
@@ -313,7 +318,7 @@ fn beyond_the_fan_out_hubs_pass_writes_on() {
         }
         cluster.deliver();
         assert_eq!(cluster.is_converged(), window.is_none(), "on fast links nobody waits unasked");
-        cluster.pass(Duration::from_millis(10));
+        cluster.advance(Duration::from_millis(10));
         assert!(cluster.is_converged());
         let pushes = cluster.sent.iter().filter(|kind| **kind == "push").count();
         assert!(
@@ -332,7 +337,7 @@ fn sent(to: u128, message: Message) -> Envelope {
     output.send.remove(0).envelope
 }
 
-fn claiming(dots: &[(u64, u64)]) -> VersionVector {
+fn vector_of(dots: &[(u64, u64)]) -> VersionVector {
     let mut vector = VersionVector::default();
     for (origin, seq) in dots {
         vector.insert(Dot { origin: Origin(*origin), seq: *seq });
@@ -342,7 +347,7 @@ fn claiming(dots: &[(u64, u64)]) -> VersionVector {
 
 /// Sets up two linked nodes with one write each, and delivers `message` from node 2 to node 1. Returns the cluster and
 /// the protocol violations that node 1 reports.
-fn after(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<ProtocolViolation>) {
+fn deliver_from_peer(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<ProtocolViolation>) {
     let mut cluster = Cluster::new(2, |_| ());
     cluster.set(0, "a", "1");
     cluster.set(1, "b", "2");
@@ -368,7 +373,7 @@ fn after(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<ProtocolViolatio
 
 /// Builds the last chunk of a delta, with no writes and with `vector` as the sender's version vector.
 fn captured(round: RoundId, vector: VersionVector) -> Message {
-    let against = DigestHash::of(&claiming(&[(1, 1), (2, 1)]));
+    let against = DigestHash::of(&vector_of(&[(1, 1), (2, 1)]));
     let exchange = ExchangeId(7);
     let captured = Some(Captured { vector, lamport: Lamport(2), horizon: None });
     let chunk = Chunk { exchange, against, number: 0, writes: vec![], captured, load: None };
@@ -381,21 +386,24 @@ fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
         [ProtocolViolation::Impostor { dot: Dot { origin: Origin(1), seq: 2 }, made: 1 }];
     let interest = Interest { take: true, give: true };
     let digest =
-        |round| Message::Digest { round, digest: Digest(claiming(&[(1, 2)])), wish: interest };
-    assert_eq!(after(digest).1, impostor);
-    assert_eq!(after(|round| captured(round, claiming(&[(1, 2), (2, 1)]))).1, impostor);
+        |round| Message::Digest { round, digest: Digest(vector_of(&[(1, 2)])), wish: interest };
+    assert_eq!(deliver_from_peer(digest).1, impostor);
+    assert_eq!(
+        deliver_from_peer(|round| captured(round, vector_of(&[(1, 2), (2, 1)]))).1,
+        impostor
+    );
 }
 
 #[test]
 fn a_vector_with_a_number_above_every_counter_is_refused() {
     let dot = Dot { origin: Origin(9), seq: u64::MAX };
-    let message = |round| captured(round, claiming(&[(9, u64::MAX)]));
-    assert_eq!(after(message).1, [ProtocolViolation::Overclaim { dot }]);
+    let message = |round| captured(round, vector_of(&[(9, u64::MAX)]));
+    assert_eq!(deliver_from_peer(message).1, [ProtocolViolation::Overclaim { dot }]);
 }
 
 /// The receiver of a delta with several chunks reports its progress until the delta ends.
 #[test]
-fn how_far_a_long_delta_has_come_is_known() {
+fn a_long_delta_reports_its_progress() {
     let mut cluster = Cluster::new(2, |config| {
         config.eager = false;
         config.delta_bytes_max = 1_000;
@@ -403,7 +411,7 @@ fn how_far_a_long_delta_has_come_is_known() {
     for n in 0..100 {
         cluster.set(0, &format!("key{n:02}"), &"v".repeat(95));
     }
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     assert!(cluster.is_converged());
     let parts: Vec<_> = cluster
         .events
@@ -424,30 +432,31 @@ fn how_far_a_long_delta_has_come_is_known() {
     // A short delta reports no progress.
     cluster.events.clear();
     cluster.set(0, "key", "value");
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     assert!(cluster.is_converged());
     assert!(!cluster.events.iter().any(|event| matches!(event, Event::Filling(_))));
 }
 
 #[test]
 fn a_vector_is_merged_only_in_answer_to_a_digest() {
-    for against in [claiming(&[]), claiming(&[(1, 1)])] {
-        let (cluster, violations) = after(|round| match captured(round, claiming(&[(3, 1)])) {
-            Message::Delta { chunk, .. } => {
-                let chunk = Chunk { against: DigestHash::of(&against), ..chunk };
-                Message::Delta { round, chunk, digest: None }
-            }
-            other => other,
-        });
+    for against in [vector_of(&[]), vector_of(&[(1, 1)])] {
+        let (cluster, violations) =
+            deliver_from_peer(|round| match captured(round, vector_of(&[(3, 1)])) {
+                Message::Delta { chunk, .. } => {
+                    let chunk = Chunk { against: DigestHash::of(&against), ..chunk };
+                    Message::Delta { round, chunk, digest: None }
+                }
+                other => other,
+            });
         assert!(violations.is_empty() && cluster.shards[0].state.counters().deltas_filled == 0);
     }
-    let (cluster, _) = after(|_| captured(RoundId(0), claiming(&[(3, 1)])));
+    let (cluster, _) = deliver_from_peer(|_| captured(RoundId(0), vector_of(&[(3, 1)])));
     assert_eq!(cluster.shards[0].state.counters().deltas_filled, 0, "nor in another round");
 }
 
 #[test]
 fn a_stamp_of_a_later_epoch_is_refused() {
-    let (_, violations) = after(|_| {
+    let (_, violations) = deliver_from_peer(|_| {
         let stamp = Stamp { epoch: Epoch(1), lamport: Lamport(2), origin: Origin(2) };
         let cell = CellWrite::whole_key("k", Content::Tombstone);
         let writes = vec![Write::new(stamp, 2, vec![cell])];
@@ -458,8 +467,8 @@ fn a_stamp_of_a_later_epoch_is_refused() {
 
 #[test]
 fn a_quarantine_lasts_until_the_peer_is_down() {
-    let impostor = |round| captured(round, claiming(&[(1, 2)]));
-    let (mut cluster, _) = after(impostor);
+    let impostor = |round| captured(round, vector_of(&[(1, 2)]));
+    let (mut cluster, _) = deliver_from_peer(impostor);
     cluster.handle(0, Input::PeerUp(NodeId(2), Duration::from_millis(2)));
     assert_eq!(cluster.shards[0].peers().count(), 0, "another round trip changes nothing");
     cluster.set(1, "c", "3");
@@ -467,12 +476,12 @@ fn a_quarantine_lasts_until_the_peer_is_down() {
     assert_eq!(cluster.value(0, "c"), None);
     cluster.handle(0, Input::PeerDown(NodeId(2)));
     cluster.handle(0, Input::PeerUp(NodeId(2), Duration::from_millis(2)));
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     assert_eq!(cluster.value(0, "c").as_deref(), Some("3"));
 }
 
 #[test]
-fn what_peers_would_not_take_is_refused_here() {
+fn a_write_too_large_for_peers_is_refused_locally() {
     let mut cluster = Cluster::new(2, |_| ());
     let long = vec![b'x'; KEY_BYTES_MAX + 1];
     let value = vec![0; WRITE_BYTES_MAX / 2];
@@ -491,9 +500,9 @@ fn what_peers_would_not_take_is_refused_here() {
 
 /// A node that has left does not rejoin through other nodes' writes or handshakes. It rejoins after `Request::Stay`.
 #[test]
-fn who_leaves_comes_back_only_when_told_to() {
+fn a_node_that_left_rejoins_only_on_request() {
     let mut cluster = Cluster::new(3, |config| config.roster = true);
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     let states = |cluster: &Cluster| -> Vec<_> {
         let members = |at: usize| cluster.shards[at].members();
         let of_first = |at| members(at).find(|(node, _)| *node == NodeId(1));
@@ -516,7 +525,7 @@ fn who_leaves_comes_back_only_when_told_to() {
                 cluster.handle(one, Input::PeerUp(other, Duration::from_millis(1)));
             }
         }
-        cluster.pass(Duration::from_secs(1));
+        cluster.advance(Duration::from_secs(1));
     }
     assert_eq!(states(&cluster), [Some(State::Left); 3]);
     assert_eq!(cluster.shards[0].state.config().origin, origin);
@@ -525,18 +534,18 @@ fn who_leaves_comes_back_only_when_told_to() {
     assert_eq!(reply, Some(Reply::Nothing));
 
     cluster.handle(0, Input::Request(Token(0), Request::Stay));
-    cluster.pass(Duration::from_secs(10));
+    cluster.advance(Duration::from_secs(10));
     assert_eq!(states(&cluster), [Some(State::Active); 3]);
     assert_ne!(cluster.shards[0].state.config().origin, origin);
     cluster.set(0, "after", "v");
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     assert!(cluster.is_converged());
     assert_eq!(cluster.value(2, "after").as_deref(), Some("v"));
 }
 
 /// Many peers send small chunks to one empty node at the same time, and none blocks another.
 #[test]
-fn many_may_fill_one_node() {
+fn many_peers_can_sync_one_node_concurrently() {
     let mut cluster = Cluster::new(15, |config| {
         config.eager = false;
         config.delta_bytes_max = 50;
@@ -545,7 +554,7 @@ fn many_may_fill_one_node() {
     for key in 0..50 {
         cluster.set(1, &format!("k{key}"), "v");
     }
-    cluster.pass(Duration::from_secs(60));
+    cluster.advance(Duration::from_secs(60));
     assert!(cluster.shards[1..].windows(2).all(|pair| pair[0].summary() == pair[1].summary()));
     assert!(cluster.shards[0].vector().is_empty());
     cluster.link_first(true);
@@ -556,23 +565,26 @@ fn many_may_fill_one_node() {
 
 /// While bulky deltas wait for credit that never comes, short ones go out.
 #[test]
-fn a_delta_of_one_part_needs_no_room() {
+fn a_single_chunk_delta_bypasses_the_exchange_limit() {
     let mut cluster = Cluster::new(1, |config| config.delta_bytes_max = 200);
     for key in 0..50 {
         cluster.set(0, &format!("k{key}"), "v");
     }
     let interest = Interest { take: true, give: false };
-    let mut asks = |peer: u128, held| {
+    let mut replies_to_digest = |peer: u128, held| {
         let round = RoundId(peer as u64);
         let message = Message::Digest { round, digest: Digest(held), wish: interest };
-        cluster.under_way.clear();
+        cluster.in_flight.clear();
         cluster.handle(0, Input::Message(NodeId(peer), sent(1, message)));
-        cluster.under_way.len()
+        cluster.in_flight.len()
     };
-    assert!((10..18).all(|peer| asks(peer, claiming(&[])) == 1), "it may be declined");
-    assert_eq!(asks(18, claiming(&[])), 0, "no room");
+    assert!(
+        (10..18).all(|peer| replies_to_digest(peer, vector_of(&[])) == 1),
+        "it may be declined"
+    );
+    assert_eq!(replies_to_digest(18, vector_of(&[])), 0, "no room");
     let nearly_all: Vec<_> = (1..50).map(|seq| (1, seq)).collect();
-    assert_eq!(asks(19, claiming(&nearly_all)), 1);
+    assert_eq!(replies_to_digest(19, vector_of(&nearly_all)), 1);
 }
 
 /// Every stream that is opened for an exchange is also closed.
@@ -585,14 +597,14 @@ fn the_streams_of_an_exchange_are_ended() {
     for key in 0..40 {
         cluster.set(key % 2, &format!("k{key}"), "v");
     }
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     assert!(cluster.is_converged());
     assert!(cluster.sent.iter().filter(|kind| **kind == "delta").count() > 10);
     assert!(cluster.streams.values().all(|ended| *ended), "{:?}", cluster.streams);
 }
 
 /// Returns a cluster whose first node is empty and has no links, while the others hold `keys` keys.
-fn behind(nodes: u64, keys: usize) -> Cluster {
+fn cluster_with_empty_node(nodes: u64, keys: usize) -> Cluster {
     let mut cluster = Cluster::new(nodes, |config| config.delta_bytes_max = 1_000);
     cluster.link_first(false);
     for n in 0..keys {
@@ -621,9 +633,9 @@ impl Cluster {
 
 /// A node that is far behind fetches the data from one peer, not from every peer that has it.
 #[test]
-fn what_one_sends_is_not_asked_of_another() {
+fn missing_data_is_fetched_from_one_peer() {
     let keys = 1_000;
-    let mut cluster = behind(5, keys);
+    let mut cluster = cluster_with_empty_node(5, keys);
     cluster.link_first(true);
     cluster.deliver();
     assert!(cluster.is_converged());
@@ -636,11 +648,11 @@ fn what_one_sends_is_not_asked_of_another() {
 
 /// If the sender of a long delta stalls, the receiver turns to another peer long before the exchange times out.
 #[test]
-fn who_stalls_holds_up_nobody() {
-    let mut cluster = behind(3, 1_000);
+fn a_stalled_sender_does_not_block_catch_up() {
+    let mut cluster = cluster_with_empty_node(3, 1_000);
     cluster.link_first(true);
-    let donor = loop {
-        let (from, to, frame) = cluster.under_way.pop_front().expect("somebody sends a part");
+    let source = loop {
+        let (from, to, frame) = cluster.in_flight.pop_front().expect("somebody sends a part");
         let envelope: Envelope = codec::decode(&frame).unwrap();
         let at = cluster.shards.iter().position(|shard| shard.state.config().node == to).unwrap();
         let begins =
@@ -650,10 +662,10 @@ fn who_stalls_holds_up_nobody() {
             break from;
         }
     };
-    cluster.silent = Some(donor);
+    cluster.silent = Some(source);
     cluster.deliver();
     assert!(!cluster.is_converged());
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     assert_eq!(cluster.shards[0].state.counters().writes_remote, 1_000);
 }
 

@@ -27,7 +27,7 @@ use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// Records a wall-clock reading, and reacts if the clock has jumped.
-    pub(crate) fn hear_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
+    pub(crate) fn on_wall_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let expected = self.state.wall();
         self.state.set_wall(now, wall);
         if expected > WallTime(0) && expected.0.abs_diff(wall.0) > STEP_MILLISECONDS_MIN {
@@ -44,7 +44,7 @@ impl Shard {
         let behind = self.state.wall_heard().0.saturating_sub(wall.0);
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
         if wall > WallTime(0) && (behind > GRACE.as_millis() as u64 || is_ahead()) {
-            self.hear_time(now, wall, output);
+            self.on_wall_time(now, wall, output);
         }
     }
 
@@ -70,7 +70,7 @@ impl Shard {
     }
 
     /// Runs with each round. Exchanges reports for tombstone collection, and repeats handshakes that were lost.
-    pub(super) fn tend_links(&mut self, now: Time, partner: Partner, output: &mut Output) {
+    pub(super) fn maintain_links(&mut self, now: Time, partner: Partner, output: &mut Output) {
         let Self { collection, state, gossip, roster, expiry, .. } = self;
         if partner.has_round {
             let expiry_waits = expiry.awaits_reports(state);
@@ -108,7 +108,7 @@ impl Shard {
             return;
         }
         if !self.collection.is_sweeping() {
-            self.retire_the_lost(now, output);
+            self.retire_absent_members(now, output);
         }
         let Self { collection, state, gossip, roster, .. } = self;
         collection.sweep(state, gossip, roster, now, output);
@@ -125,8 +125,8 @@ impl Shard {
     ///
     /// The length of an absence is not persisted, so a restart resets it. The first member whose timer runs out retires
     /// the absent one for the whole cluster.
-    pub(crate) fn retire_the_lost(&mut self, now: Time, output: &mut Output) {
-        let retires = self.roster.is_linked_to_majority(&self.state, &self.gossip, &[]);
+    pub(crate) fn retire_absent_members(&mut self, now: Time, output: &mut Output) {
+        let has_majority = self.roster.is_linked_to_majority(&self.state, &self.gossip, &[]);
         let others = self.roster.actives().map(|(node, _)| node);
         let others: Vec<_> = others.filter(|node| *node != self.state.config().node).collect();
         for node in others {
@@ -136,7 +136,7 @@ impl Shard {
             }
             let Some(since) = self.roster.on_link_down(node, now) else { continue };
             let absence = now.since(since);
-            if retires
+            if has_majority
                 && (absence >= self.state.config().retire_after
                     || self.collection.should_retire_for_memory(
                         &mut self.state,
@@ -151,7 +151,7 @@ impl Shard {
         // Lowering an expiry watermark after the clocks were set back needs every awaited member.
         let must_forget = self.state.is_full() || self.expiry.claim_is_ahead(&self.state);
         for node in self.backlog.step(&self.state, &self.roster, must_forget) {
-            if let Some(member) = self.roster.member(node).filter(|_| retires).cloned() {
+            if let Some(member) = self.roster.member(node).filter(|_| has_majority).cloned() {
                 self.enroll(now, node, member, false, output);
                 self.state.notify(Notice::Warning(format!(
                     "the backlog is full (--backlog-size): forgetting deleted and expired keys that were kept for {}. \
@@ -165,12 +165,14 @@ impl Shard {
     /// If an expiry step is due, purges the keys that all members agree are purgeable, and advances this node's expiry
     /// watermark.
     pub(crate) fn expire(&mut self, now: Time, output: &mut Output) {
-        let Some(ended) = self.expiry.begin_step(&mut self.state, &self.gossip, now, output) else {
+        let Some(has_expired_keys) =
+            self.expiry.begin_step(&mut self.state, &self.gossip, now, output)
+        else {
             return;
         };
-        if ended {
+        if has_expired_keys {
             // Without tombstones, `collect` would not retire the absent members that hold up purging.
-            self.retire_the_lost(now, output);
+            self.retire_absent_members(now, output);
         }
         // An idle log's clock must pass the keys' deadlines too, or a node that is out of memory would never purge a
         // key.
@@ -185,8 +187,10 @@ impl Shard {
         let Some(stable) = self.collection.stable(&self.state, &self.roster) else { return };
         let log = self.log_view(now);
         let cluster = ClusterView { gossip: &self.gossip, roster: &self.roster, log: &log };
-        if let Some(claim) = self.expiry.advance(&mut self.state, cluster, stable, ended, output) {
-            self.writer().make_claim(now, claim, output);
+        if let Some(watermark) =
+            self.expiry.advance(&mut self.state, cluster, stable, has_expired_keys, output)
+        {
+            self.writer().make_claim(now, watermark, output);
         }
     }
 
@@ -197,7 +201,7 @@ impl Shard {
             return;
         }
         if self.state.may(Duty::Membership) {
-            self.retire_the_lost(now, output);
+            self.retire_absent_members(now, output);
         }
         if !self.leads_folds() {
             return self.folding.pause(now);

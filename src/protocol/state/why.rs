@@ -208,7 +208,7 @@ mod tests {
     /// Sets the key `k`, and returns the write's stamp and its push message.
     fn set(shard: &mut Shard, value: &[u8]) -> (Stamp, crate::protocol::wire::message::Envelope) {
         let mut output = Output::default();
-        shard.take_set(b"k", value, &mut output);
+        shard.execute_set(b"k", value, &mut output);
         let push = output.send.into_iter().find(|send| send.lane == Lane::Push).unwrap().envelope;
         match output.reply.first() {
             Some((_, Reply::Written { stamp, .. })) => (*stamp, push),

@@ -95,7 +95,7 @@ impl Judge {
             }
         };
         findings.splice(..0, members.split().map(|it| (None, it)));
-        let caution = home.split_caution().filter(|_| home.awaits_strong());
+        let caution = home.split_warning().filter(|_| home.awaits_strong());
         Self { members, now, mode, shards, findings, caution }
     }
 

@@ -92,7 +92,7 @@ fn held(shard: &Shard, members: &Members, wait: Wait) -> Finding {
 
 /// Returns a finding if a switch by `--consistency` is blocked. `service` is what clients get meanwhile.
 fn flag(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
-    let (to, obstacle): (Mode, _) = shard.flag_obstacle()?;
+    let (to, obstacle): (Mode, _) = shard.flag_blocker()?;
     let finding = match obstacle {
         Obstacle::Contact => {
             let (all, up) = (members.up.len() + members.absent.len(), members.up.len());

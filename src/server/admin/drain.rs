@@ -107,7 +107,7 @@ pub(super) async fn announce_stop(replica: &Replica) {
         if !has_peer || !replica.is_copied(&vector, || deadline).await || is_announced {
             return;
         }
-        replica.lock().change(|shard, now, output| shard.rest(now, output));
+        replica.lock().change(|shard, now, output| shard.announce_shutdown(now, output));
     }
 }
 

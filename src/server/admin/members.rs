@@ -182,7 +182,7 @@ impl Members {
             round_trip_ms: None,
         };
         let peers = self.home.host.net().peers().into_iter();
-        let peers = peers.filter(|peer| self.home.lock().shard().is_fellow_member(peer.id));
+        let peers = peers.filter(|peer| self.home.lock().shard().is_cluster_member(peer.id));
         let peers = peers.map(|peer| MemberStatus {
             node: peer.id.to_string(),
             name: peer.name,
@@ -226,7 +226,7 @@ impl Members {
     /// Returns a warning if continuing without the absent members could split the cluster. Any advice to do so must
     /// include it.
     pub(crate) fn split_caution(&self) -> Option<&'static str> {
-        self.home.lock().shard().split_caution()
+        self.home.lock().shard().split_warning()
     }
 
     pub(crate) fn find(&self, wanted: &str) -> Result<MemberStatus, MemberError> {

@@ -33,10 +33,10 @@ pub(crate) fn waits(shard: &Shard) -> Option<String> {
     };
     let switch = (!missing.is_empty()).then(|| format!("{missing}{begins}{retire}"));
     let waits = if status.switching { switch } else { shard.flag_waits_for().or(switch) }?;
-    Some(with_caution(waits, shard.split_caution()))
+    Some(with_caution(waits, shard.split_warning()))
 }
 
-/// Appends [`Shard::split_caution`] to a text that has no final full stop.
+/// Appends [`Shard::split_warning`] to a text that has no final full stop.
 pub(crate) fn with_caution(text: String, caution: Option<&str>) -> String {
     caution.into_iter().fold(text, |text, caution| format!("{text}. {caution}"))
 }

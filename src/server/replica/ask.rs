@@ -16,7 +16,7 @@ use crate::protocol::digest::DigestHash;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Operation;
 use crate::protocol::roster::State;
-use crate::protocol::shard::copies::{Copies, PATIENCE_FIRST, PATIENCE_MAX};
+use crate::protocol::shard::copies::{Copies, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::event::Submission;
@@ -165,7 +165,7 @@ impl Replica {
         vector: &VersionVector,
         deadline: impl Fn() -> Instant,
     ) -> bool {
-        self.lock().change(|shard, now, output| shard.hasten_round(now, output));
+        self.lock().change(|shard, now, output| shard.push_round_now(now, output));
         for (origin, held) in vector.iter() {
             let last = Dot { origin, seq: held.dense() };
             if last.seq > 0 && self.wait(last, 1, Some(deadline())).await == 0 {
@@ -182,16 +182,16 @@ impl Replica {
         // With a count of 0, still give all peers one timeout to confirm, so that the result is meaningful.
         let wanted = if count == 0 { self.peers().count() } else { count };
         loop {
-            self.lock().change(|shard, now, output| copies.ask(shard, now, output));
-            let until = Instant::now() + time_left(deadline).min(PATIENCE_FIRST);
+            self.lock().change(|shard, now, output| copies.query_peers(shard, now, output));
+            let until = Instant::now() + time_left(deadline).min(RETRY_DELAY_MIN);
             while copies.confirmed() < wanted {
                 let Some(reply) = mailbox.receive(until).await else { break };
-                copies.hear(&reply);
+                copies.on_reply(&reply);
             }
             if copies.confirmed() >= count || time_left(deadline).is_zero() {
                 // Also count the answers that are already queued.
                 while let Some(reply) = mailbox.receive(mailbox.opened).await {
-                    copies.hear(&reply);
+                    copies.on_reply(&reply);
                 }
                 return copies.confirmed();
             }
@@ -243,7 +243,7 @@ impl Replica {
     pub(crate) async fn agreement(&self, deadline: Instant) -> Agreement {
         let mailbox = self.replies.open(ANSWERS_MAX);
         let mut holds: BTreeMap<NodeId, _> = BTreeMap::new();
-        let mut retry_interval = PATIENCE_FIRST;
+        let mut retry_interval = RETRY_DELAY_MIN;
         loop {
             let until = (Instant::now() + retry_interval).min(deadline);
             self.query(&mailbox, self.peers().collect(), None);
@@ -257,7 +257,7 @@ impl Replica {
                     holds.insert(peer, (hash, fingerprint));
                 }
             }
-            retry_interval = (retry_interval * 2).min(PATIENCE_MAX);
+            retry_interval = (retry_interval * 2).min(RETRY_DELAY_MAX);
         }
     }
 

@@ -28,7 +28,7 @@ impl Replica {
     pub(super) fn read_budget(&self, data: &mut Guarded) {
         let (memory, Some(account)) = (&self.host.memory, &self.account) else { return };
         if memory.is_limited() || data.shard.config().memory_bytes_max.is_some() {
-            data.shard.follow_budget(&memory.budget(), *account.lock());
+            data.shard.apply_budget(&memory.budget(), *account.lock());
         }
         if self.reader.tracks_usage() {
             self.reader.track_usage(Some(self.host.now()));

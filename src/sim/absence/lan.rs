@@ -352,7 +352,7 @@ impl Lan {
 
     /// Makes `node` retire all members that are at another place.
     pub(super) fn retire_others(&mut self, node: usize) {
-        self.has_cautioned |= self.world.shard(node).and_then(Shard::split_caution).is_some();
+        self.has_cautioned |= self.world.shard(node).and_then(Shard::split_warning).is_some();
         for member in 0..self.places.len() {
             if self.places[member] != self.places[node] {
                 self.act(Act::Retire { node, member });
@@ -528,7 +528,7 @@ impl Lan {
         }
         self.carry(&Vec::from_iter(0..self.places.len()), OFFICE);
         self.pass_unobserved(DAYS);
-        let group = |shard: &Shard| shard.standing().initial_config.as_ref().map(|it| it.id);
+        let group = |shard: &Shard| shard.hard_state().initial_config.as_ref().map(|it| it.id);
         let verdict =
             |world: &World, shard: &Shard| Judge::new(shard, None, world.now()).conclude(None);
         let is_silent = |(_, shard): &(usize, &Shard)| {

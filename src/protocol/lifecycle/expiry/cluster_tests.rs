@@ -119,7 +119,7 @@ impl Cluster {
         let (shard, append) = recovery.into_shard(config, self.starts as u32);
         self.disks[at].push(append.records);
         self.synced[at].0 = self.disks[at].len();
-        self.shards[at] = Some(shard.breaking(self.injected_bug));
+        self.shards[at] = Some(shard.with_injected_bug(self.injected_bug));
         for other in (0..self.shards.len()).filter(|other| *other != at) {
             if self.shards[other].is_some() && !self.is_cut(at, other) {
                 self.connect(at, other);

@@ -108,8 +108,12 @@ mod tests {
         let mut run_incarnation = |shard: &mut Shard, key: Option<usize>| {
             starts += 1;
             let (origin, output) = (shard.config().origin, &mut Output::default());
-            key.inspect(|key| shard.take_set(key.to_string().as_bytes(), b"v", output));
-            assert!(shard.renew(Time::START + Duration::from_secs(3600) * starts, 0, output));
+            key.inspect(|key| shard.execute_set(key.to_string().as_bytes(), b"v", output));
+            assert!(shard.renew_origin(
+                Time::START + Duration::from_secs(3600) * starts,
+                0,
+                output
+            ));
             origin
         };
         let named = |shard: &Shard, origins: &[Origin]| {

@@ -74,7 +74,7 @@ fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
     if key.is_reserved() {
         return "(the cluster's own data, such as the member list)".to_owned();
     }
-    let ((of, key), field) = (Database::split(key), field.as_bytes());
+    let ((key_database, key), field) = (Database::split(key), field.as_bytes());
     let member = role::member(field).map(|(member, _)| member).unwrap_or_default();
     let command = match (Role::of(field), content.value()) {
         (_, Some(value)) if field.is_empty() => line("SET", [key, value]),
@@ -92,13 +92,13 @@ fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
         (Role::Deadline, Some(_)) => line("EXPIRE", [key]),
         _ => line("CHANGE", [key]),
     };
-    command + &database(of)
+    command + &database(key_database)
 }
 
 fn of_step(step: &Step<'_>) -> String {
     let name = match step {
         Step::Operation(operation) => return of_operation(operation),
-        Step::Command(words) => return line("", words.0.iter().map(|word| word.0)),
+        Step::Command(arguments) => return line("", arguments.0.iter().map(|argument| argument.0)),
         Step::Script(_) => "EVAL",
         Step::Batch { .. } => "MULTI",
         Step::Flush { .. } => "FLUSH",
@@ -110,7 +110,7 @@ fn of_step(step: &Step<'_>) -> String {
 
 fn of_operation(operation: &Operation<'_>) -> String {
     let with = |name, key: &Argument<'_>, rest: &[Argument<'_>]| {
-        line(name, [key].into_iter().chain(rest).map(|word| word.0))
+        line(name, [key].into_iter().chain(rest).map(|argument| argument.0))
     };
     let name = match operation {
         Operation::Text(Text::Set { key, value, when, expiry, .. }) => {
@@ -173,9 +173,9 @@ fn variant_names(operation: &Operation<'_>) -> String {
 
 fn line<'a>(name: &str, arguments: impl IntoIterator<Item = &'a [u8]>) -> String {
     let shown = arguments.into_iter().take(ARGUMENTS_MAX + 1).enumerate();
-    let words = shown.map(|(at, it)| if at < ARGUMENTS_MAX { shortened(it) } else { "…".into() });
+    let parts = shown.map(|(at, it)| if at < ARGUMENTS_MAX { shortened(it) } else { "…".into() });
     let name = Some(name.to_owned()).filter(|name| !name.is_empty());
-    name.into_iter().chain(words).collect::<Vec<_>>().join(" ")
+    name.into_iter().chain(parts).collect::<Vec<_>>().join(" ")
 }
 
 fn shortened(bytes: &[u8]) -> String {

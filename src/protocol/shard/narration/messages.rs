@@ -70,7 +70,7 @@ impl Narration {
                     ..Self::new(Kind::Delta, text)
                 }
             }
-            Message::Strong(word) => Self::of_word(word),
+            Message::Strong(strong_message) => Self::of_strong(strong_message),
             other => Self::new(
                 Kind::Other,
                 match other {
@@ -87,8 +87,8 @@ impl Narration {
         }
     }
 
-    fn of_word(word: &StrongMessage) -> Self {
-        let (kind, text) = match word {
+    fn of_strong(strong_message: &StrongMessage) -> Self {
+        let (kind, text) = match strong_message {
             StrongMessage::Core { bytes, .. } => {
                 let last = Bundle::split(bytes.clone()).last().unwrap_or_default();
                 return Self::of_consensus(Purpose::of(&last));
@@ -181,14 +181,14 @@ pub(crate) fn identity(message: &Message) -> u32 {
         | Message::Decline { round }
         | Message::Ask { round, .. }
         | Message::Answer { round, .. } => round.0,
-        Message::Strong(word) => match &**word {
+        Message::Strong(strong_message) => match &**strong_message {
             StrongMessage::Core { bytes, .. } => {
                 XxHash3_64::oneshot(bytes.get(..IDENTIFYING_BYTES).unwrap_or(bytes))
             }
             StrongMessage::Ask { number, .. } => *number,
             StrongMessage::Mark { number, .. } => !number,
             StrongMessage::Applied { slot, wall, .. } => slot ^ wall.0,
-            word => word.bytes() as u64,
+            strong_message => strong_message.bytes() as u64,
         },
         other => other.bytes() as u64,
     };

@@ -27,7 +27,7 @@ pub(crate) struct Position {
     /// Present only at a voter in strong mode.
     pub(crate) log: Option<LogPosition>,
     /// The version vector. It is empty in strong mode.
-    vector: Vec<Holding>,
+    vector: Vec<OriginRanges>,
 }
 
 /// The last slot that a voter has recorded, knows to be committed, and has applied.
@@ -41,7 +41,7 @@ pub(crate) struct LogPosition {
 
 /// Which writes of one origin a replica holds.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-struct Holding {
+struct OriginRanges {
     origin: String,
     writer: String,
     ranges: Vec<(u64, u64)>,
@@ -57,27 +57,27 @@ pub(crate) struct Slot {
 
 impl Position {
     pub(crate) fn of(shard: &Shard) -> Self {
-        let (mode, standing) = (shard.mode(), shard.strong.standing());
+        let (mode, hard_state) = (shard.mode(), shard.strong.standing());
         if mode == Mode::Strong {
             let log = shard.strong.log().group().map(|group| LogPosition {
                 recorded: group.mark(),
                 committed: group.committed(),
-                applied: standing.ledger.slot,
+                applied: hard_state.ledger.slot,
                 is_primary: group.primary() == Some(group.voter()),
             });
             return Position { mode, log, vector: Vec::new() };
         }
-        let log = standing.ledger.opened.as_ref().map(|it| (it.origin, "the log"));
+        let log = hard_state.ledger.opened.as_ref().map(|it| (it.origin, "the log"));
         let writers = shard.members().map(|(_, it)| (it.origin, it.name.as_str())).chain(log);
-        let holding = |(origin, writer): (Origin, &str)| {
+        let origin_ranges = |(origin, writer): (Origin, &str)| {
             let ranges = shard.vector().origin(origin)?.ranges();
             let ranges = ranges[ranges.len().saturating_sub(RANGES_MAX)..].to_vec();
-            Some(Holding { origin: origin.to_string(), writer: writer.to_owned(), ranges })
+            Some(OriginRanges { origin: origin.to_string(), writer: writer.to_owned(), ranges })
         };
         Position {
             mode,
             log: None,
-            vector: writers.filter_map(holding).take(WRITERS_MAX).collect(),
+            vector: writers.filter_map(origin_ranges).take(WRITERS_MAX).collect(),
         }
     }
 }

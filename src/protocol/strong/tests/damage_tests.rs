@@ -23,7 +23,7 @@ fn one_damaged_voter_is_outvoted() {
         let mut cluster = Cluster::new(4, strong);
         cluster.write(0, "k", "value");
         cluster.converge();
-        let votes = |cluster: &Cluster, at: usize| cluster.shard(at).standing().voter.is_some();
+        let votes = |cluster: &Cluster, at: usize| cluster.shard(at).hard_state().voter.is_some();
         let voters: Vec<usize> = (0..4).filter(|at| votes(&cluster, *at)).collect();
         let [damaged, lagging] = [voters[damaged], voters[(damaged + 1) % 3]];
         spoil(&mut cluster, damaged);

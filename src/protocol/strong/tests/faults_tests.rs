@@ -38,7 +38,7 @@ fn a_crash_between_a_fence_and_its_sync() {
     });
     cluster.slow.insert(2);
     let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(2).standing().fenced == Epoch(3));
+    cluster.until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(3));
     cluster.pass(Duration::from_millis(200));
     assert!(!answered.get(), "it is not durable");
     cluster.stop(2);
@@ -64,7 +64,7 @@ fn a_restart_with_an_old_epoch() {
         cluster.converge();
         let driver = cluster.status()[0].primary.unwrap().0 as usize - 1;
         let is_it =
-            |at: &usize| *at != driver && cluster.shard(*at).standing().voter.is_some() == votes;
+            |at: &usize| *at != driver && cluster.shard(*at).hard_state().voter.is_some() == votes;
         let late = (0..4).find(is_it).unwrap();
         cluster.on_drained(Passing::Waits);
         cluster.write(driver, "k", "old");
@@ -218,7 +218,7 @@ fn lost_and_repeated_fence_answers() {
     });
     cluster.write(2, "k", "second");
     let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(2).standing().fenced == Epoch(5));
+    cluster.until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(5));
     cluster.pass(Duration::from_millis(100));
     cluster.waiting = old;
     let now = cluster.now;

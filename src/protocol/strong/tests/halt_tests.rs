@@ -32,7 +32,7 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
             assert!(!halted.is_empty() && halted.iter().all(|it| it.contains(what)), "{halted:?}");
             for shard in cluster.shards.iter().flatten() {
                 assert_eq!(shard.ledger().slot, slot);
-                assert!(shard.standing().votes() && shard.reader().contains(b"k", WallTime(0)));
+                assert!(shard.hard_state().votes() && shard.reader().contains(b"k", WallTime(0)));
             }
             (0..3).for_each(|at| cluster.stop(at));
             (0..3).for_each(|at| cluster.start(at));
@@ -59,5 +59,5 @@ fn refused_records_are_kept() {
     assert_eq!(cluster.try_write(1, "k", "2"), Reply::Refused(Refusal::NoQuorum));
     cluster.restart(1);
     assert_eq!(cluster.value(1, "k").as_deref(), Some("1"));
-    assert_eq!(cluster.shard(1).standing().voter, voter);
+    assert_eq!(cluster.shard(1).hard_state().voter, voter);
 }

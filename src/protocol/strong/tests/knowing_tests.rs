@@ -25,7 +25,7 @@ fn who_asks_for_a_mode_is_not_told_what_held_before() {
 fn a_wish_outlives_the_voter_that_it_was_passed_to() {
     let mut cluster = Cluster::new(4, strong);
     cluster.write(3, "k", "v");
-    assert!(cluster.shard(3).standing().voter.is_none(), "it does not vote");
+    assert!(cluster.shard(3).hard_state().voter.is_none(), "it does not vote");
     let asked = std::sync::Arc::new(std::sync::Mutex::new(None));
     let first = std::sync::Arc::clone(&asked);
     cluster.on_words(move |_, to, word| match word {

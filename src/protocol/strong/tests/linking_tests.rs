@@ -63,7 +63,7 @@ fn a_voter_id_is_not_reused_with_a_fixed_seed() {
     for _ in 0..8 {
         cluster.restart_empty(2);
         cluster.pass(3 * SECOND);
-        assert!(ids.insert(cluster.shard(2).standing().voter.unwrap()));
+        assert!(ids.insert(cluster.shard(2).hard_state().voter.unwrap()));
         cluster.write(2, "k", "v");
     }
 }

@@ -130,7 +130,8 @@ impl Fleet {
 
     /// Stops a machine as Ctrl-C does.
     pub(super) fn interrupt(&mut self, machine: usize) {
-        self.cluster.step(self.nodes[machine], |shard, now, output| shard.rest(now, output));
+        self.cluster
+            .step(self.nodes[machine], |shard, now, output| shard.announce_shutdown(now, output));
         self.cluster.pass(Duration::from_millis(20));
         self.stop(machine, false);
     }

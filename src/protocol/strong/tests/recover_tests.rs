@@ -251,7 +251,7 @@ fn repeated_recoveries_keep_what_any_survivor_held() {
             cluster.converge();
             for at in nodes {
                 assert_eq!(
-                    cluster.shard(at).standing().lineage.generation.number,
+                    cluster.shard(at).hard_state().lineage.generation.number,
                     round,
                     "seed {seed}"
                 );

@@ -176,7 +176,7 @@ fn many_writes_at_once_are_done_in_their_order() {
 fn what_was_passed_to_the_wrong_member_goes_on() {
     let mut cluster = Cluster::new(5, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let votes = |at: &usize| cluster.shard(*at).standing().voter.is_some();
+    let votes = |at: &usize| cluster.shard(*at).hard_state().voter.is_some();
     let outside: Vec<_> = (0..5).filter(|at| !votes(at)).collect();
     let [at, other] = outside[..] else { panic!("{outside:?}") };
     let ledger = &mut cluster.shards[at].as_mut().unwrap().standing_mut().ledger;
@@ -193,7 +193,7 @@ fn what_was_passed_to_the_wrong_member_goes_on() {
 fn a_read_between_writes_stays_there() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voters = [0, 3].map(|at| cluster.shard(at).standing().voter.is_some());
+    let voters = [0, 3].map(|at| cluster.shard(at).hard_state().voter.is_some());
     assert_eq!(voters, [true, false]);
     let moment = Moment { wall: WallTime(5), dice: 0 };
     for at in [0, 3] {
@@ -223,7 +223,7 @@ fn a_read_between_writes_stays_there() {
 fn who_does_not_vote_needs_one_voter() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let votes = |at: &usize| cluster.shard(*at).standing().voter.is_some();
+    let votes = |at: &usize| cluster.shard(*at).hard_state().voter.is_some();
     let (voters, others): (Vec<_>, Vec<_>) = (0..4).partition(votes);
     let ([first, second, third], [other]) = (&voters[..], &others[..]) else {
         panic!("{voters:?}")
@@ -244,7 +244,7 @@ fn who_does_not_vote_needs_one_voter() {
 fn what_waits_behind_an_unknown_outcome_is_not_done() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voters = [0, 3].map(|at| cluster.shard(at).standing().voter.is_some());
+    let voters = [0, 3].map(|at| cluster.shard(at).hard_state().voter.is_some());
     assert_eq!(voters, [true, false]);
     for at in [0, 3] {
         cluster.on_words(move |from, _, word| match word {

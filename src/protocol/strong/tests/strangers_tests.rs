@@ -113,7 +113,7 @@ fn a_copied_directory_does_not_vote_as_before() {
     cluster.write(0, "k", "copied");
     cluster.pass(Duration::from_secs(1));
     let copy = cluster.disks[2].clone();
-    let before = cluster.shard(2).standing().voter;
+    let before = cluster.shard(2).hard_state().voter;
     for number in 0..20 {
         cluster.write(number % 3, "k", &number.to_string());
     }
@@ -121,7 +121,7 @@ fn a_copied_directory_does_not_vote_as_before() {
     cluster.disks[2] = copy;
     cluster.start(2);
     cluster.pass(Duration::from_secs(10));
-    assert_ne!(cluster.shard(2).standing().voter, before);
+    assert_ne!(cluster.shard(2).hard_state().voter, before);
     assert!(cluster.status()[2].following);
     assert!(cluster.events.iter().any(|(_, event)| *event == StrongEvent::Forgot));
     cluster.stop(0);
@@ -135,7 +135,7 @@ fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "copied");
     cluster.pass(Duration::from_secs(1));
-    let (copy, before) = (cluster.disks[2].clone(), cluster.shard(2).standing().voter);
+    let (copy, before) = (cluster.disks[2].clone(), cluster.shard(2).hard_state().voter);
     cluster.set_cut(1, 2, true);
     cluster.write(0, "k", "later");
     cluster.pass(Duration::from_secs(1));
@@ -144,10 +144,10 @@ fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
     cluster.cut = vec![(0, 2)];
     cluster.start(2);
     (0..20).for_each(|number| cluster.write(2, "k", &number.to_string()));
-    assert_eq!(cluster.shard(2).standing().voter, before);
+    assert_eq!(cluster.shard(2).hard_state().voter, before);
     cluster.set_cut(0, 2, false);
     cluster.pass(Duration::from_secs(10));
-    assert_ne!(cluster.shard(2).standing().voter, before);
+    assert_ne!(cluster.shard(2).hard_state().voter, before);
     cluster.assert_all_show("k", "19");
 }
 
@@ -166,7 +166,7 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
     let mut message = crate::protocol::wire::codec::decode(&frame).unwrap().message;
     let Message::Strong(word) = &mut message else { panic!("no word") };
     let StrongMessage::Core { from, .. } = &mut **word else { panic!("not of the log") };
-    *from = (cluster.shard(forger).standing().voter.unwrap(), 0);
+    *from = (cluster.shard(forger).hard_state().voter.unwrap(), 0);
     let mark = |cluster: &Cluster| cluster.shard(at).strong().log.group().unwrap().mark();
     let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));
     cluster.handle(at, Input::Message(Cluster::id(forger), forged));

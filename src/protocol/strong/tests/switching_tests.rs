@@ -128,7 +128,7 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
         cluster.status().iter().take(4).all(|it| it.posture == Posture::Held)
     });
     // The new member links only with a non-voter, which knows of the switch only from its fence.
-    let learner = (0..4).find(|at| cluster.shard(*at).standing().voter.is_none()).unwrap();
+    let learner = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
     cluster.cut.extend((0..4).filter(|at| *at != learner).map(|at| (at, 4)));
     cluster.start(4);
     cluster.pass(Duration::from_millis(20));
@@ -271,8 +271,8 @@ fn only_the_same_wish_joins_a_switch() {
 fn nobody_speaks_for_another_voter() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
-    let voter = cluster.shard(2).standing().voter.unwrap();
-    let to = cluster.shard(0).standing().voter.unwrap();
+    let voter = cluster.shard(2).hard_state().voter.unwrap();
+    let to = cluster.shard(0).hard_state().voter.unwrap();
     let from = (voter, 1 << 40);
     let bytes = Bytes::from_static(b"rubbish");
     for word in [
@@ -285,7 +285,7 @@ fn nobody_speaks_for_another_voter() {
     cluster.set_cut(0, 2, true);
     cluster.set_cut(0, 2, false);
     cluster.pass(Duration::from_secs(2));
-    assert_eq!(cluster.shard(2).standing().voter, Some(voter));
+    assert_eq!(cluster.shard(2).hard_state().voter, Some(voter));
     assert!(cluster.status()[0].voters.iter().all(|it| it.applied < Some(1 << 40)));
     cluster.write(2, "k", "2");
 }
@@ -478,7 +478,7 @@ fn rubbish_is_passed_over() {
         ticket: None,
         author: None,
     };
-    let to = cluster.shard(0).standing().voter.unwrap();
+    let to = cluster.shard(0).hard_state().voter.unwrap();
     let from = (Voter(77), 9);
     for word in [
         StrongMessage::Core { to, from, applied: 1 << 60, bytes: Bytes::from_static(b"rubbish") },
@@ -539,7 +539,7 @@ fn a_group_that_was_taken_back_is_no_obstacle() {
         let refused = cluster.switch(0, Mode::Strong, &[]);
         assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
         cluster.let_go();
-        assert!(cluster.shard(1).standing().initial_config.is_some());
+        assert!(cluster.shard(1).hard_state().initial_config.is_some());
         let done = cluster.switch(next, Mode::Strong, &[]);
         assert_eq!(done, Switched::Done { epoch: Epoch(1) });
     }

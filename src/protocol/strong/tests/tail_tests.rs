@@ -17,9 +17,9 @@ fn limited(other_bytes: usize) -> (Cluster, usize) {
     let other = Usage::default().with_log(other_bytes);
     let usage = (0..15).fold(Usage::default(), |sum, _| sum.replace(Usage::default(), other));
     let budget = Budget { limit: Some(LIMIT), usage, ..Budget::default() };
-    cluster.shards.iter_mut().flatten().for_each(|it| it.follow_budget(&budget, Usage::default()));
+    cluster.shards.iter_mut().flatten().for_each(|it| it.apply_budget(&budget, Usage::default()));
     cluster.pass(Duration::from_secs(1));
-    let is_primary = |it: &Shard| it.strong().log.is_primary(it.standing());
+    let is_primary = |it: &Shard| it.strong().log.is_primary(it.hard_state());
     let backup = (0..3).rfind(|at| !is_primary(cluster.shard(*at))).unwrap();
     (cluster, backup)
 }
@@ -59,7 +59,7 @@ fn a_voter_that_does_not_follow_stops_at_twice_the_share() {
     let longest = burst(&mut cluster, (slow + 1) % 3, 20);
     assert!(longest.abs_diff(SHARE / 2) < 3 * VALUE_BYTES, "{longest} bytes");
     cluster.let_go();
-    cluster.until("it follows", |cluster| cluster.shard(slow).standing().following);
+    cluster.until("it follows", |cluster| cluster.shard(slow).hard_state().following);
     cluster.write(slow, "k", "2");
     cluster.converge();
 }

@@ -74,12 +74,12 @@ fn seats_at_the_same_time_are_not_too_many() {
     cluster.write(0, "k", "1");
     let gone = *cluster.shard(0).ledger().voter_set.keys().next_back().unwrap();
     let by = (0..5).find(|at| {
-        let voter = cluster.shard(*at).standing().voter;
+        let voter = cluster.shard(*at).hard_state().voter;
         voter.is_some() && voter != Some(gone)
     });
     let by = by.unwrap();
     let outside: Vec<_> =
-        (0..5).filter(|at| cluster.shard(*at).standing().voter.is_none()).collect();
+        (0..5).filter(|at| cluster.shard(*at).hard_state().voter.is_none()).collect();
     propose_voter(&mut cluster, by, gone, None);
     cluster.pass(Duration::from_millis(5));
     for (number, at) in (901..).zip(&outside) {
@@ -137,7 +137,7 @@ fn the_seat_of_who_stays_away_goes_to_another() {
         cluster.until("somebody else to vote", |cluster| {
             let shard = cluster.shard(new);
             shard.strong_status().applied.is_some()
-                && shard.strong().log.hears_what_it_puts(shard.standing())
+                && shard.strong().log.hears_what_it_puts(shard.hard_state())
         });
         cluster.write(new, "k", &new.to_string());
     }
@@ -243,8 +243,8 @@ fn a_seat_that_is_too_many_is_given_up() {
     cluster.pass(Duration::from_millis(100));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     assert_eq!(voter_set(&cluster, 0), 3);
-    let by = (0..4).find(|at| cluster.shard(*at).standing().voter.is_some()).unwrap();
-    let other = (0..4).find(|at| cluster.shard(*at).standing().voter.is_none()).unwrap();
+    let by = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_some()).unwrap();
+    let other = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
     let node = Some(Cluster::id(other));
     propose_voter(&mut cluster, by, Voter(901), node);
     cluster.pass(Duration::from_millis(20));
@@ -294,7 +294,7 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     assert!(most > CUT_BYTES && most < RECORDS_BYTES_MAX + (4 << 20), "{most} bytes");
     cluster.let_go();
     cluster.write(1, "k", "2");
-    cluster.until("it follows", |cluster| cluster.shard(2).standing().following);
+    cluster.until("it follows", |cluster| cluster.shard(2).hard_state().following);
     assert_eq!(cluster.value(2, "k").as_deref(), Some("2"));
     cluster.converge();
 }
@@ -390,7 +390,7 @@ fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
 fn who_waits_for_a_seat_does_not_follow() {
     let mut cluster = Cluster::new(4, strong);
     cluster.write(0, "k", "1");
-    let waits = (0..4).find(|at| cluster.shard(*at).standing().voter.is_none()).unwrap();
+    let waits = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
     cluster.shards[waits].as_mut().unwrap().standing_mut().voter = Some(Voter(77));
     cluster.events.clear();
     cluster.write(0, "k", "2");

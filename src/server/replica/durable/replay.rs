@@ -52,11 +52,11 @@ impl Replay {
             let (mut home, mut others) = (Recovery::new(hash_seed), BTreeMap::new());
             for step in steps.into_iter().flatten() {
                 match step {
-                    Step::Home(piece) => home.take_in(piece),
+                    Step::Home(piece) => home.apply_piece(piece),
                     Step::Other(shard, piece) => others
                         .entry(shard)
                         .or_insert_with(|| Recovery::new(hash_seed))
-                        .take_in(piece),
+                        .apply_piece(piece),
                     Step::Delete(shard) => drop(others.remove(&shard)),
                 }
             }
