@@ -29,44 +29,44 @@ use crate::protocol::version::VersionVector;
 const SEEDS_MAX: u64 = 1_000;
 
 /// A bug to inject, with the run that should expose it.
-struct Breach {
+struct MutationTest {
     scenario: &'static str,
     /// Modifies the plan. Most tests leave it unchanged.
     plan: fn(&mut Plan),
     tamper: fn() -> Tamper,
     /// The checkers whose failures are ignored.
     muted: &'static [&'static str],
-    fate: Fate,
+    hidden_loss: HiddenLoss,
     /// The limit on concurrent exchanges that the checkers enforce.
     exchanges_max: usize,
-    careless: Careless,
+    injected_bug: Careless,
     /// The first seed to try. For a bug that rarely shows, it is a seed known to expose it.
     first_seed: u64,
 }
 
 /// A loss of a node's data about which the checkers are not notified.
 #[derive(Clone, Copy, PartialEq)]
-enum Fate {
+enum HiddenLoss {
     /// No such loss.
-    Incarnations,
+    None,
     /// The node crashes and restarts empty, as a new origin.
-    Dies,
+    RestartsEmpty,
     /// The node crashes and restarts empty, under its previous origin.
-    Forgets,
+    ReusesOrigin,
     /// At every start, the node's disk has lost half of what it had reported as durable.
-    Lied,
+    LosesSyncedFrames,
 }
 
-impl Breach {
-    fn of(scenario: &'static str, tamper: fn() -> Tamper) -> Self {
+impl MutationTest {
+    fn new(scenario: &'static str, tamper: fn() -> Tamper) -> Self {
         Self {
             scenario,
             plan: |_| (),
             tamper,
             muted: &[],
-            fate: Fate::Incarnations,
+            hidden_loss: HiddenLoss::None,
             exchanges_max: EXCHANGES_MAX,
-            careless: Careless::No,
+            injected_bug: Careless::No,
             first_seed: 1,
         }
     }
@@ -79,19 +79,21 @@ impl Breach {
         let scenario = Scenario::named(self.scenario).expect("there is one of this name");
         let mut plan = scenario.plan(seed, None);
         (self.plan)(&mut plan);
-        if self.fate == Fate::Forgets {
+        if self.hidden_loss == HiddenLoss::ReusesOrigin {
             // With a roster, such a node would notice that its peers hold more of its writes than it does, and resync.
             plan.settings.roster = false;
         }
-        if broken && matches!(self.fate, Fate::Dies | Fate::Forgets) {
+        if broken
+            && matches!(self.hidden_loss, HiddenLoss::RestartsEmpty | HiddenLoss::ReusesOrigin)
+        {
             let late = plan.faults_end.mul_f64(0.9);
             plan.acts.extend([(late, Act::Crash(0)), (late, Act::Restart(0))]);
         }
         let mut setup = Setup::trial(&plan);
         if broken {
-            setup.reuses_origins = self.fate == Fate::Forgets;
-            setup.careless = self.careless;
-            setup.disks_lie = self.fate == Fate::Lied;
+            setup.reuses_origins = self.hidden_loss == HiddenLoss::ReusesOrigin;
+            setup.injected_bug = self.injected_bug;
+            setup.disks_lie = self.hidden_loss == HiddenLoss::LosesSyncedFrames;
         }
         let mut world = World::with_setup(plan, setup, false);
         let mut checks = Checks::new(&world);
@@ -99,34 +101,35 @@ impl Breach {
             world.tamper = Some((self.tamper)());
             checks.muted = self.muted;
             checks.exchanges_max = self.exchanges_max;
-            checks.hears_of_deaths = !matches!(self.fate, Fate::Dies | Fate::Forgets);
+            checks.observes_crashes =
+                !matches!(self.hidden_loss, HiddenLoss::RestartsEmpty | HiddenLoss::ReusesOrigin);
         }
-        trial::conduct(checks, world, None).fault
+        trial::run_with_checker(checks, world, None).fault
     }
 
-    /// Tries seeds until `checker` fails with a message that contains `words`, and asserts that this seed passes
+    /// Tries seeds until `checker` fails with a message that contains `expected_text`, and asserts that this seed passes
     /// without the bug.
-    fn is_noticed(&self, checker: &str, words: &str) {
+    fn assert_detected(&self, checker: &str, expected_text: &str) {
         let mut others = BTreeMap::<String, u64>::new();
         for seed in (self.first_seed..=SEEDS_MAX).chain(1..self.first_seed) {
             let Some(fault) = self.run(seed, true) else { continue };
-            if fault.checker == checker && fault.what.contains(words) {
+            if fault.checker == checker && fault.what.contains(expected_text) {
                 assert_eq!(self.run(seed, false), None, "unbroken, seed {seed} passes");
                 return;
             }
             others.entry(format!("[{}] {}", fault.checker, fault.what)).or_insert(seed);
         }
-        panic!("no [{checker}] said {words:?} in {SEEDS_MAX} seeds; instead: {others:#?}");
+        panic!("no [{checker}] said {expected_text:?} in {SEEDS_MAX} seeds; instead: {others:#?}");
     }
 }
 
 /// Leaves all messages unchanged.
-fn nothing() -> Tamper {
+fn no_tampering() -> Tamper {
     Box::new(|_, _, _| true)
 }
 
 /// Crashes and restarts the nodes in turn, each ten times.
-fn keep_dying(plan: &mut Plan) {
+fn crash_repeatedly(plan: &mut Plan) {
     for turn in 0..10 * plan.nodes {
         let at = plan.faults_end.mul_f64(turn as f64 / (10 * plan.nodes) as f64);
         let node = turn % plan.nodes;
@@ -195,28 +198,28 @@ fn change_writes(change: fn(&Shard, &mut Write)) -> Tamper {
 /// A vector that is merged early contains dots whose cells have not arrived.
 #[test]
 fn a_vector_merged_early_is_noticed() {
-    Breach::of("bulk", merge_early).is_noticed("vector", "claims");
+    MutationTest::new("bulk", merge_early).assert_detected("vector", "claims");
 }
 
 /// After an early merge of the vector, the receiver skips the later chunks' cells as already known.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_vector_merged_early_loses_what_comes_later() {
-    let breach = Breach::of("bulk", merge_early).muting(&["vector"]);
-    breach.is_noticed("shown", "has reached it");
+    let mutation = MutationTest::new("bulk", merge_early).muting(&["vector"]);
+    mutation.assert_detected("shown", "has reached it");
 }
 
 /// After an early merge of the vector, nodes have equal vectors but different data, which rounds never repair.
 #[test]
 fn a_vector_merged_early_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
-    Breach::of("bulk", merge_early).muting(muted).is_noticed("same", "differ");
+    MutationTest::new("bulk", merge_early).muting(muted).assert_detected("same", "differ");
 }
 
 /// A cell is superseded while a delta is sent, and the receiver gets neither the cell nor its replacement.
 #[test]
 fn a_superseded_cell_that_is_skipped_is_noticed() {
-    Breach::of("bulk", skip_superseding).is_noticed("vector", "claims");
+    MutationTest::new("bulk", skip_superseding).assert_detected("vector", "claims");
 }
 
 /// If the only node with the skipped replacement then crashes, the others differ permanently.
@@ -225,52 +228,52 @@ fn a_superseded_cell_that_is_skipped_is_noticed() {
 fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
     // Repair is turned off, because it would hide the divergence.
-    let careless = Careless::LeavesDamage;
-    let breach = Breach {
-        plan: keep_dying,
-        careless,
+    let injected_bug = Careless::LeavesDamage;
+    let mutation = MutationTest {
+        plan: crash_repeatedly,
+        injected_bug,
         first_seed: 279,
-        ..Breach::of("bulk", skip_superseding)
+        ..MutationTest::new("bulk", skip_superseding)
     };
-    breach.muting(muted).is_noticed("same", "differ");
+    mutation.muting(muted).assert_detected("same", "differ");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_value_that_nobody_wrote_is_noticed() {
+fn a_forged_value_in_a_message_is_noticed() {
     let forge = || change_writes(|_, write| write.cells[0].content = Content::from(&b"forged"[..]));
-    Breach::of("calm", forge).is_noticed("invented", "forged");
+    MutationTest::new("calm", forge).assert_detected("invented", "forged");
 }
 
 /// With the check of messages muted, the forged value is detected when a node serves it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_value_that_shows_and_nobody_wrote_is_noticed() {
+fn a_forged_value_in_a_store_is_noticed() {
     let forge = || change_writes(|_, write| write.cells[0].content = Content::from(&b"forged"[..]));
-    let breach = Breach::of("calm", forge).muting(&["invented in messages"]);
-    breach.is_noticed("invented", "shows \"forged\"");
+    let mutation = MutationTest::new("calm", forge).muting(&["invented in messages"]);
+    mutation.assert_detected("invented", "shows \"forged\"");
 }
 
 #[test]
-fn a_part_of_a_write_by_itself_is_noticed() {
+fn a_partial_write_is_noticed() {
     let split = || change_writes(|_, write| write.cells.truncate(1));
-    Breach::of("batches", split).is_noticed("batch", "shows for");
+    MutationTest::new("batches", split).assert_detected("batch", "shows for");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_conflict_that_is_none_is_noticed() {
+fn a_false_conflict_is_noticed() {
     let strip = || {
         change_writes(|_, write| {
             write.cells.iter_mut().for_each(|cell| cell.seen = Seen::default())
         })
     };
-    Breach::of("calm", strip).is_noticed("conflict", "which knew of it");
+    MutationTest::new("calm", strip).assert_detected("conflict", "which knew of it");
 }
 
 #[test]
-fn a_conflict_that_is_not_told_is_noticed() {
-    let know_all = || {
+fn an_unreported_conflict_is_noticed() {
+    let mark_all_seen = || {
         change_writes(|shard, write| {
             for origin in shard.vector().iter().map(|(origin, _)| origin) {
                 let all = Dot { origin, seq: u64::MAX };
@@ -278,11 +281,11 @@ fn a_conflict_that_is_not_told_is_noticed() {
             }
         })
     };
-    Breach::of("hot-key", know_all).is_noticed("conflict", "does not say");
+    MutationTest::new("hot-key", mark_all_seen).assert_detected("conflict", "does not say");
 }
 
 #[test]
-fn a_fingerprint_that_does_not_fit_is_noticed() {
+fn a_wrong_fingerprint_is_noticed() {
     let damage = || -> Tamper {
         Box::new(|_, _, envelope| {
             if let Message::Open { fingerprint, .. } = &mut envelope.message {
@@ -291,18 +294,18 @@ fn a_fingerprint_that_does_not_fit_is_noticed() {
             true
         })
     };
-    Breach::of("calm", damage).is_noticed("alarm", "but other cells");
+    MutationTest::new("calm", damage).assert_detected("alarm", "but other cells");
 }
 
 #[test]
 fn a_peer_that_is_put_into_quarantine_is_noticed() {
-    let run_away = || change_writes(|_, write| write.stamp.lamport.0 += 1 << 60);
-    let breach = Breach::of("calm", run_away).muting(&["invented in messages"]);
-    breach.is_noticed("alarm", "quarantines");
+    let inflate_stamps = || change_writes(|_, write| write.stamp.lamport.0 += 1 << 60);
+    let mutation = MutationTest::new("calm", inflate_stamps).muting(&["invented in messages"]);
+    mutation.assert_detected("alarm", "quarantines");
 }
 
 #[test]
-fn an_answer_that_is_not_true_is_noticed() {
+fn a_false_confirmation_is_noticed() {
     let agree = || -> Tamper {
         Box::new(|_, _, envelope| {
             if let Message::Answer { covers, .. } = &mut envelope.message {
@@ -311,13 +314,13 @@ fn an_answer_that_is_not_true_is_noticed() {
             true
         })
     };
-    Breach { plan: spread_slowly, ..Breach::of("calm", agree) }
-        .is_noticed("answer", "which it does not");
+    MutationTest { plan: spread_slowly, ..MutationTest::new("calm", agree) }
+        .assert_detected("answer", "which it does not");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn chatter_without_an_end_is_noticed() {
+fn traffic_after_convergence_is_noticed() {
     let chatter = || -> Tamper {
         Box::new(|_, _, envelope| {
             if let Message::Open { digest, hash, .. } = &mut envelope.message {
@@ -327,7 +330,7 @@ fn chatter_without_an_end_is_noticed() {
             true
         })
     };
-    Breach::of("calm", chatter).is_noticed("quiet", "nothing to say");
+    MutationTest::new("calm", chatter).assert_detected("quiet", "nothing to say");
 }
 
 #[test]
@@ -338,84 +341,101 @@ fn a_cluster_that_never_agrees_is_noticed() {
             !matches!(envelope.message, Message::Push { .. } | Message::Delta { .. })
         })
     };
-    Breach::of("calm", mute).is_noticed("same", "after the faults have ended");
+    MutationTest::new("calm", mute).assert_detected("same", "after the faults have ended");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_vector_that_shrinks_is_noticed() {
-    let breach = Breach { fate: Fate::Forgets, ..Breach::of("calm", nothing) };
-    breach.is_noticed("vector", "no longer claims");
+    let mutation = MutationTest {
+        hidden_loss: HiddenLoss::ReusesOrigin,
+        ..MutationTest::new("calm", no_tampering)
+    };
+    mutation.assert_detected("vector", "no longer claims");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_dot_that_is_used_twice_is_noticed() {
-    let breach = Breach { fate: Fate::Forgets, ..Breach::of("calm", nothing) };
-    breach
+    let mutation = MutationTest {
+        hidden_loss: HiddenLoss::ReusesOrigin,
+        ..MutationTest::new("calm", no_tampering)
+    };
+    mutation
         .muting(&["vector", "order", "shown", "batch", "conflict"])
-        .is_noticed("dots", "was given");
+        .assert_detected("dots", "was given");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_stamp_that_goes_back_is_noticed() {
-    let breach = Breach { fate: Fate::Dies, ..Breach::of("calm", nothing) };
-    breach.muting(&["vector"]).is_noticed("order", "after");
+    let mutation = MutationTest {
+        hidden_loss: HiddenLoss::RestartsEmpty,
+        ..MutationTest::new("calm", no_tampering)
+    };
+    mutation.muting(&["vector"]).assert_detected("order", "after");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_deletion_that_is_undone_is_noticed() {
-    let breach = Breach::of("batches", nothing);
-    let breach = Breach { fate: Fate::Dies, plan: spread_slowly, ..breach };
+    let mutation = MutationTest::new("batches", no_tampering);
+    let mutation =
+        MutationTest { hidden_loss: HiddenLoss::RestartsEmpty, plan: spread_slowly, ..mutation };
     let muted = &["vector", "shown", "batch", "conflict"];
-    breach.muting(muted).is_noticed("order", "has come back after its deletion");
+    mutation.muting(muted).assert_detected("order", "has come back after its deletion");
 }
 
 /// A node loses writes that only it held, and the checkers are not notified of its crash.
 #[test]
 fn an_acknowledged_write_that_is_lost_is_noticed() {
-    let breach = Breach::of("calm", nothing);
-    let breach = Breach { fate: Fate::Dies, plan: spread_slowly, ..breach };
+    let mutation = MutationTest::new("calm", no_tampering);
+    let mutation =
+        MutationTest { hidden_loss: HiddenLoss::RestartsEmpty, plan: spread_slowly, ..mutation };
     let muted = &["vector", "order", "shown", "batch", "conflict"];
-    breach.muting(muted).is_noticed("acknowledged", "was acknowledged");
+    mutation.muting(muted).assert_detected("acknowledged", "was acknowledged");
 }
 
 #[test]
 fn a_disk_that_forgets_what_it_had_synced_is_noticed() {
-    let breach =
-        Breach { fate: Fate::Lied, plan: crash_all_in_the_end, ..Breach::of("disks", nothing) };
+    let mutation = MutationTest {
+        hidden_loss: HiddenLoss::LosesSyncedFrames,
+        plan: crash_all_in_the_end,
+        ..MutationTest::new("disks", no_tampering)
+    };
     let muted = &["vector", "order", "shown", "batch", "conflict"];
-    breach.muting(muted).is_noticed("acknowledged", "was acknowledged");
+    mutation.muting(muted).assert_detected("acknowledged", "was acknowledged");
 }
 
 /// The checker is given a lower limit than the protocol's, so a normal run exceeds it.
 #[test]
 fn too_many_exchanges_are_noticed() {
-    let breach = Breach { exchanges_max: 0, ..Breach::of("bulk", nothing) };
-    breach.is_noticed("bounds", "at once");
+    let mutation = MutationTest { exchanges_max: 0, ..MutationTest::new("bulk", no_tampering) };
+    mutation.assert_detected("bounds", "at once");
 }
 
 /// Gossip with a node that lacks collected tombstones resurrects deleted keys.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn an_open_gate_is_noticed() {
-    let breach = Breach { careless: Careless::OpensTheGate, ..Breach::of("absence", nothing) };
-    breach.muting(&["vector"]).is_noticed("order", "has come back after its deletion");
+fn gossip_with_a_peer_behind_the_horizon_is_noticed() {
+    let mutation = MutationTest {
+        injected_bug: Careless::OpensTheGate,
+        ..MutationTest::new("absence", no_tampering)
+    };
+    mutation.muting(&["vector"]).assert_detected("order", "has come back after its deletion");
 }
 
 /// If the members' reports are dropped, tombstones are never collected.
 #[test]
-fn a_tombstone_that_stays_is_noticed() {
+fn an_uncollected_tombstone_is_noticed() {
     let withhold = || -> Tamper {
         Box::new(|_, _, envelope| !matches!(envelope.message, Message::Report { .. }))
     };
-    Breach::of("deletes", withhold).is_noticed("collected", "tombstones are left");
+    MutationTest::new("deletes", withhold).assert_detected("collected", "tombstones are left");
 }
 
 /// The checkers to mute so that `resurrection` is the one that fails.
-const BUT_RESURRECTION: &[&str] = &[
+const ALL_BUT_RESURRECTION: &[&str] = &[
     "vector",
     "shown",
     "batch",
@@ -428,18 +448,19 @@ const BUT_RESURRECTION: &[&str] = &[
 ];
 
 /// Returns a bug in tombstone collection or in the purging of expired keys.
-fn collecting(scenario: &'static str, careless: Careless) -> Breach {
-    Breach { careless, ..Breach::of(scenario, nothing) }
+fn collection_bug(scenario: &'static str, injected_bug: Careless) -> MutationTest {
+    MutationTest { injected_bug, ..MutationTest::new(scenario, no_tampering) }
 }
 
 /// If a tombstone is collected before every node has it, the deleted value reappears at nodes whose vector contains the
 /// delete.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_tombstone_that_goes_too_early_is_noticed() {
+fn a_tombstone_collected_too_early_is_noticed() {
     for scenario in ["deletes", "returns"] {
-        let breach = collecting(scenario, Careless::CollectsEarly).muting(BUT_RESURRECTION);
-        breach.is_noticed("resurrection", "which was deleted by");
+        let mutation =
+            collection_bug(scenario, Careless::CollectsEarly).muting(ALL_BUT_RESURRECTION);
+        mutation.assert_detected("resurrection", "which was deleted by");
     }
 }
 
@@ -487,42 +508,43 @@ fn late_at_a_relay(plan: &mut Plan) {
 
 /// A relay forwards a write that has lost to a delete. It reaches a node that has already collected that delete.
 #[test]
-fn a_relay_of_losers_is_noticed() {
-    let breach = collecting("deletes", Careless::RelaysLosers);
-    let breach = Breach { plan: late_at_a_relay, ..breach };
-    breach.is_noticed("order", "has come back after its deletion");
+fn relaying_a_superseded_write_is_noticed() {
+    let mutation = collection_bug("deletes", Careless::RelaysLosers);
+    let mutation = MutationTest { plan: late_at_a_relay, ..mutation };
+    mutation.assert_detected("order", "has come back after its deletion");
 }
 
 /// A member may have lost data that its earlier incarnation reported. If that report still counts, the member's vector
 /// comes to contain a delete that it never received.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_row_of_an_earlier_life_is_noticed() {
-    let breach = collecting("retire-in-partition", Careless::KeepsOldRows);
-    Breach { plan: keep_dying, ..breach }.is_noticed("vector", "claims");
+fn trusting_an_earlier_incarnations_report_is_noticed() {
+    let mutation = collection_bug("retire-in-partition", Careless::KeepsOldRows);
+    MutationTest { plan: crash_repeatedly, ..mutation }.assert_detected("vector", "claims");
 }
 
 /// A write that a member sent before it had the delete is still in flight while the others collect the tombstone.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_vector_that_does_not_cover_the_rows_is_noticed() {
-    let breach = Breach { first_seed: 975, ..collecting("deletes", Careless::IgnoresRows) };
+fn collecting_without_all_reported_writes_is_noticed() {
+    let mutation =
+        MutationTest { first_seed: 975, ..collection_bug("deletes", Careless::IgnoresRows) };
     // A version that the collected deletion had replaced shows again.
-    breach.is_noticed("order", " after ");
+    mutation.assert_detected("order", " after ");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_key_that_stays_after_its_end_is_noticed() {
-    let breach = collecting("deadlines", Careless::KeepsExpired);
-    breach.is_noticed("expired", "keys with deadlines that have passed are left");
+fn an_unpurged_expired_key_is_noticed() {
+    let mutation = collection_bug("deadlines", Careless::KeepsExpired);
+    mutation.assert_detected("expired", "keys with deadlines that have passed are left");
 }
 
 /// An expired key is purged before the other nodes have reported their expiry watermarks. A node that still has the key
 /// reports corruption.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_key_that_is_taken_out_too_early_is_noticed() {
-    let breach = collecting("deadlines", Careless::ForgetsEarly);
-    breach.is_noticed("alarm", "but other cells");
+fn a_key_purged_too_early_is_noticed() {
+    let mutation = collection_bug("deadlines", Careless::ForgetsEarly);
+    mutation.assert_detected("alarm", "but other cells");
 }

@@ -5,7 +5,7 @@
 //! why f+1 nodes do not suffice: if they fail in turn, each continues without the other's writes.
 
 use super::defect::Defect;
-use super::judged::Judged;
+use super::judged::StrongChecker;
 use super::scenario::Scenario;
 use super::setup::Setup;
 use super::trial;
@@ -17,16 +17,21 @@ use crate::protocol::shard::Careless;
 const SEEDS: u64 = 60;
 
 /// Asserts that one of `checkers` catches the bug at some seed, and that this seed passes without the bug.
-fn is_caught(scenario: &str, breach: impl Fn(&mut Setup), nodes: Option<usize>, checkers: &[&str]) {
+fn assert_caught(
+    scenario: &str,
+    bug: impl Fn(&mut Setup),
+    nodes: Option<usize>,
+    checkers: &[&str],
+) {
     let scenario = Scenario::named(scenario).expect("it is one");
     let mut others = Vec::new();
     for plan in (1..=SEEDS).map(|seed| scenario.plan(seed, nodes)) {
         let mut setup = Setup::trial(&plan);
-        breach(&mut setup);
+        bug(&mut setup);
         let world = World::with_setup(plan.clone(), setup, false);
-        let mut judge = Judged::new(&world);
-        judge.mutes_sees = checkers == ["kept"];
-        let fault = trial::conduct(judge, world, None).fault;
+        let mut strong_checker = StrongChecker::new(&world);
+        strong_checker.skips_read_check = checkers == ["kept"];
+        let fault = trial::run_with_checker(strong_checker, world, None).fault;
         others.push(fault.as_ref().map(|it| it.checker));
         if fault.is_some_and(|fault| checkers.contains(&fault.checker)) {
             return assert_eq!(trial::run(plan, None).fault, None);
@@ -35,15 +40,15 @@ fn is_caught(scenario: &str, breach: impl Fn(&mut Setup), nodes: Option<usize>, 
     panic!("{checkers:?} caught nothing in {SEEDS} seeds, which ended in {others:?}");
 }
 
-fn careless(careless: Careless) -> impl Fn(&mut Setup) {
-    move |setup| setup.careless = careless
+fn inject(bug: Careless) -> impl Fn(&mut Setup) {
+    move |setup| setup.injected_bug = bug
 }
 
 /// A read that queries no other voter can return a stale value.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_read_without_a_majority_is_caught() {
-    is_caught("log", careless(Careless::ReadsAlone), Some(3), &["linearizable"]);
+    assert_caught("log", inject(Careless::ReadsAlone), Some(3), &["linearizable"]);
 }
 
 /// `WATCH` goes through the log because of a TTL, while the `GET` after it queries a majority.
@@ -51,23 +56,23 @@ fn a_read_without_a_majority_is_caught() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_read_that_overtakes_another_is_caught() {
     for checker in ["lost-update", "order"] {
-        is_caught("log-brief", careless(Careless::SplitsReads), Some(3), &[checker]);
+        assert_caught("log-brief", inject(Careless::SplitsReads), Some(3), &[checker]);
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_write_from_the_past_is_caught() {
-    for breach in [Careless::IgnoresCutoffs, Careless::CutsNobodyOff] {
-        is_caught("log-away", careless(breach), None, &["past"]);
+fn a_write_from_an_ended_term_is_caught() {
+    for bug in [Careless::IgnoresCutoffs, Careless::CutsNobodyOff] {
+        assert_caught("log-away", inject(bug), None, &["past"]);
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_lock_that_ends_early_is_caught() {
-    for breach in [Careless::StartsTtlsEarly, Careless::TrustsOwnClocks] {
-        is_caught("log-away", careless(breach), None, &["lease"]);
+fn a_lock_that_expires_early_is_caught() {
+    for bug in [Careless::StartsTtlsEarly, Careless::TrustsOwnClocks] {
+        assert_caught("log-away", inject(bug), None, &["lease"]);
     }
 }
 
@@ -75,16 +80,16 @@ fn a_lock_that_ends_early_is_caught() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_answer_before_the_decision_is_caught() {
-    is_caught("log", careless(Careless::AnswersEarly), Some(3), &["linearizable"]);
+    assert_caught("log", inject(Careless::AnswersEarly), Some(3), &["linearizable"]);
 }
 
 /// A voter that acknowledges records before it syncs them can lose them in a crash.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_answer_before_the_sync_is_caught() {
-    is_caught(
+    assert_caught(
         "log-flip-flop",
-        careless(Careless::SyncsLate),
+        inject(Careless::SyncsLate),
         None,
         &["linearizable", "replay", "goes-on"],
     );
@@ -93,10 +98,10 @@ fn an_answer_before_the_sync_is_caught() {
 /// The flip-flop scenario: two nodes fail in turn and each continues alone, so each loses the other's writes.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn two_that_go_on_alone_are_caught() {
-    is_caught(
+fn continuing_without_a_majority_is_caught() {
+    assert_caught(
         "log-flip-flop",
-        careless(Careless::GoesOnAlone),
+        inject(Careless::GoesOnAlone),
         Some(3),
         &["linearizable", "replay"],
     );
@@ -114,7 +119,7 @@ fn defects_of_scripts_transactions_and_streams_are_caught() {
         (Defect::TrimsStreams, "log-brief", "stream"),
         (Defect::TrimsStreams, "toggle-brief", "stream"),
     ] {
-        is_caught(scenario, |setup| setup.defect = Some(defect), None, &[checker]);
+        assert_caught(scenario, |setup| setup.defect = Some(defect), None, &[checker]);
     }
 }
 

@@ -40,8 +40,8 @@ impl AnyScenario {
             Self::Partitioned(scenario) => (scenario.run(seed, nodes, trace), None),
             Self::Load(scenario) => (scenario.run(seed, nodes, trace), None),
             Self::Absence(scenario) => {
-                let (verdict, coverage) = absence::run(scenario, seed, nodes, trace);
-                (verdict, Some(coverage))
+                let (result, coverage) = absence::run(scenario, seed, nodes, trace);
+                (result, Some(coverage))
             }
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::happening::Happening;
-use super::schedule::{Due, small};
+use super::schedule::{Due, to_u32};
 use super::world::{Node, World};
 
 /// The longest delay before a node dials a reachable peer.
@@ -21,7 +21,7 @@ impl World {
         let ids = Arc::new((0..self.nodes.len()).map(|node| self.id(node)).collect::<Vec<_>>());
         self.network.connect_all();
         for node in 0..self.nodes.len() {
-            self.nodes[node].sees.fill(1);
+            self.nodes[node].connections.fill(1);
             self.with_host(node, |host| host.assume_links(Arc::clone(&ids), round_trip));
         }
     }
@@ -43,70 +43,76 @@ impl World {
         if one == other {
             return;
         }
-        let still = self.nodes[one].paused || self.nodes[other].paused;
-        let stuck = still || self.network.is_cut(self.now, one, other);
+        let is_paused = self.nodes[one].paused || self.nodes[other].paused;
+        let stuck = is_paused || self.network.is_cut(self.now, one, other);
         let since = self.network.set_stuck(self.now, one, other, stuck);
         let connected = self.network.is_connected(one, other);
         if let Some(since) = since
             && connected
         {
-            let pair = (small(one), small(other));
+            let pair = (to_u32(one), to_u32(other));
             self.schedule.push(self.now + self.plan.detection, Due::Detect { pair, since });
         }
         if !stuck && !connected {
-            let wait = self.up_to(REDIAL_MAX) + self.network.round_trip(one, other);
-            self.schedule.push(self.now + wait, Due::Connect(small(one), small(other)));
+            let wait = self.random_delay(REDIAL_MAX) + self.network.round_trip(one, other);
+            self.schedule.push(self.now + wait, Due::Connect(to_u32(one), to_u32(other)));
         }
     }
 
     /// Applies the cuts that the profile describes for a link, and schedules the next call for when a cut starts or
     /// ends.
-    pub(super) fn follow_description(&mut self, one: usize, other: usize) {
+    pub(super) fn apply_profile_cuts(&mut self, one: usize, other: usize) {
         self.link_changed(one, other);
-        let there = self.network.described(one, other);
-        let back = self.network.described(other, one);
-        let now = self.network.described_time(self.now);
-        let cuts = there.cuts.iter().chain(&back.cuts);
+        let forward = self.network.profile_link(one, other);
+        let back = self.network.profile_link(other, one);
+        let now = self.network.profile_time(self.now);
+        let cuts = forward.cuts.iter().chain(&back.cuts);
         let next = cuts.filter_map(|cut| {
             let period = cut.every.unwrap_or_default().as_nanos();
-            let passed = now.saturating_sub(cut.start).as_nanos().checked_div(period);
-            let passed = u32::try_from(passed.unwrap_or_default()).unwrap_or(u32::MAX);
-            let begins = cut.start + cut.every.unwrap_or_default().saturating_mul(passed);
+            let periods_elapsed = now.saturating_sub(cut.start).as_nanos().checked_div(period);
+            let periods_elapsed =
+                u32::try_from(periods_elapsed.unwrap_or_default()).unwrap_or(u32::MAX);
+            let begins = cut.start + cut.every.unwrap_or_default().saturating_mul(periods_elapsed);
             let again = cut.every.map(|every| begins + every);
             let changes = [Some(begins), Some(begins + cut.length), again];
             changes.into_iter().flatten().filter(|at| *at > now).min()
         });
         if let Some(next) = next.min() {
-            let due = Due::LinkChanges(small(one), small(other));
+            let due = Due::LinkChanges(to_u32(one), to_u32(other));
             self.schedule.push(self.now + (next - now), due);
         }
     }
 
     pub(super) fn lose_connection(&mut self, one: usize, other: usize) {
         self.network.disconnect(one, other);
-        self.tell_down_later(one, other, Duration::ZERO);
-        self.tell_down_later(other, one, Duration::ZERO);
+        self.schedule_peer_down_with_jitter(one, other, Duration::ZERO);
+        self.schedule_peer_down_with_jitter(other, one, Duration::ZERO);
         // If the link has just come back, they dial at once.
         self.link_changed(one, other);
     }
 
     /// Schedules a `PeerDown` with random jitter, so that the two ends of a connection notice its loss at different
     /// times.
-    pub(super) fn tell_down_later(&mut self, node: usize, peer: usize, after: Duration) {
-        let wait = after + self.up_to(self.plan.detection / 8);
-        self.tell_down_after(node, peer, wait);
+    pub(super) fn schedule_peer_down_with_jitter(
+        &mut self,
+        node: usize,
+        peer: usize,
+        after: Duration,
+    ) {
+        let wait = after + self.random_delay(self.plan.detection / 8);
+        self.schedule_peer_down(node, peer, wait);
     }
 
-    pub(super) fn tell_down_after(&mut self, node: usize, peer: usize, wait: Duration) {
+    pub(super) fn schedule_peer_down(&mut self, node: usize, peer: usize, wait: Duration) {
         let connection = self.network.connection(node, peer);
-        let due = Due::PeerDown { node: small(node), peer: small(peer), connection };
+        let due = Due::PeerDown { node: to_u32(node), peer: to_u32(peer), connection };
         self.schedule.push(self.now + wait, due);
     }
 
     /// Connects two nodes after the round trip of a handshake.
     pub(super) fn dial(&mut self, one: usize, other: usize) {
         let wait = self.network.round_trip(one, other);
-        self.schedule.push(self.now + wait, Due::Connect(small(one), small(other)));
+        self.schedule.push(self.now + wait, Due::Connect(to_u32(one), to_u32(other)));
     }
 
     pub(super) fn connect(&mut self, one: usize, other: usize) {
@@ -123,15 +129,15 @@ impl World {
         let connection = self.network.connection(one, other);
         for (node, peer) in [(one, other), (other, one)] {
             // A new connection replaces one whose loss the node has not noticed.
-            if std::mem::replace(&mut self.nodes[node].sees[peer], connection) != 0 {
+            if std::mem::replace(&mut self.nodes[node].connections[peer], connection) != 0 {
                 let late = Box::new(Happening::PeerDown { node, peer }.into());
-                self.schedule.push(self.now, Due::Late(late));
+                self.schedule.push(self.now, Due::Postponed(late));
             }
-            self.schedule.push(self.now, Due::PeerUp(small(node), small(peer)));
+            self.schedule.push(self.now, Due::PeerUp(to_u32(node), to_u32(peer)));
         }
     }
 
-    pub(super) fn up_to(&mut self, most: Duration) -> Duration {
-        most.mul_f64(self.network.rng().f64())
+    pub(super) fn random_delay(&mut self, max: Duration) -> Duration {
+        max.mul_f64(self.network.rng().f64())
     }
 }

@@ -43,7 +43,7 @@ pub struct Told {
 
 #[derive(Clone, Debug)]
 enum Due {
-    Wake { node: usize, incarnation: u32 },
+    Wake { node: usize, wake_number: u32 },
     Datagram { from: usize, to: usize, link: u32, bytes: Vec<u8> },
     Link(usize, usize),
     Unlinked { node: usize, peer: usize, link: u32 },
@@ -65,8 +65,8 @@ pub struct Detection {
     rng: fastrand::Rng,
     members: Vec<Member>,
     ids: Vec<NodeId>,
-    places: BTreeMap<NodeId, usize>,
-    ways: BTreeMap<(usize, usize), LinkState>,
+    indexes: BTreeMap<NodeId, usize>,
+    directions: BTreeMap<(usize, usize), LinkState>,
     shape: Arc<Link>,
     /// The links that are up, by pair of nodes with the lower index first. The value distinguishes a link from the
     /// pair's earlier ones.
@@ -74,7 +74,7 @@ pub struct Detection {
     links_made: u32,
     cuts: BTreeSet<(usize, usize)>,
     due: Schedule<Due>,
-    told: Vec<Told>,
+    events: Vec<Told>,
     bytes: u64,
 }
 
@@ -90,20 +90,20 @@ impl Detection {
             stopped: None,
         };
         let members = ids.iter().map(member).collect();
-        let places = ids.iter().enumerate().map(|(place, id)| (*id, place)).collect();
+        let indexes = ids.iter().enumerate().map(|(index, id)| (*id, index)).collect();
         let mut detection = Self {
             now: Time::START,
             rng,
             members,
             ids,
-            places,
-            ways: BTreeMap::new(),
+            indexes,
+            directions: BTreeMap::new(),
             shape,
             links: BTreeMap::new(),
             links_made: 0,
             cuts: BTreeSet::new(),
             due: Schedule::new(),
-            told: Vec::new(),
+            events: Vec::new(),
             bytes: 0,
         };
         for a in 0..nodes {
@@ -123,7 +123,7 @@ impl Detection {
 
     /// Returns all events so far.
     pub fn told(&self) -> &[Told] {
-        &self.told
+        &self.events
     }
 
     /// UDP bytes of all datagrams sent so far, without QUIC's own acknowledgements.
@@ -136,9 +136,9 @@ impl Detection {
         self.members.get(node).map(|member| member.detector.counters())
     }
 
-    /// Returns the state of the peer `of` according to the detector of `node`.
-    pub fn state(&self, node: usize, of: usize) -> Option<PeerState> {
-        let id = self.ids.get(of)?;
+    /// Returns the state of the peer `subject` according to the detector of `node`.
+    pub fn state(&self, node: usize, subject: usize) -> Option<PeerState> {
+        let id = self.ids.get(subject)?;
         let mut peers = self.members.get(node)?.detector.peers();
         peers.find(|(peer, ..)| peer == id).map(|(_, state, _)| state)
     }
@@ -150,7 +150,7 @@ impl Detection {
 
     /// Returns the index of the node with this id.
     pub fn place(&self, id: NodeId) -> Option<usize> {
-        self.places.get(&id).copied()
+        self.indexes.get(&id).copied()
     }
 
     /// Kills a node, as `kill -9` does.
@@ -196,8 +196,8 @@ impl Detection {
     /// Gives the link between two nodes this latency in both directions; both ends learn of it.
     pub fn set_latency(&mut self, a: usize, b: usize, latency: Duration) {
         let link = Arc::new(Link { latency, ..Link::clone(&self.shape) });
-        for way in [(a, b), (b, a)] {
-            self.ways.insert(way, LinkState::new(Arc::clone(&link)));
+        for direction in [(a, b), (b, a)] {
+            self.directions.insert(direction, LinkState::new(Arc::clone(&link)));
         }
     }
 
@@ -213,7 +213,7 @@ impl Detection {
         let end = self.now + length;
         while let Some((at, due)) = self.due.pop_until(end) {
             self.now = at;
-            self.carry_out(due);
+            self.dispatch(due);
         }
         self.now = end;
     }
@@ -222,13 +222,13 @@ impl Detection {
         self.due.push(self.now + after, due);
     }
 
-    fn carry_out(&mut self, due: Due) {
-        let for_whom = match &due {
+    fn dispatch(&mut self, due: Due) {
+        let recipient = match &due {
             Due::Wake { node, .. } | Due::Unlinked { node, .. } => Some(*node),
             Due::Datagram { to, .. } => Some(*to),
             Due::Link(..) | Due::Resume(_) => None,
         };
-        if let Some(member) = for_whom.and_then(|node| self.members.get_mut(node)) {
+        if let Some(member) = recipient.and_then(|node| self.members.get_mut(node)) {
             if !member.alive {
                 return;
             }
@@ -238,8 +238,8 @@ impl Detection {
             }
         }
         match due {
-            Due::Wake { node, incarnation } => {
-                if self.members.get(node).is_some_and(|member| member.wakes == incarnation) {
+            Due::Wake { node, wake_number } => {
+                if self.members.get(node).is_some_and(|member| member.wakes == wake_number) {
                     self.handle(node, MembershipInput::Wake);
                 }
             }
@@ -264,13 +264,17 @@ impl Detection {
     }
 
     fn link(&mut self, a: usize, b: usize) {
-        let fit = |node: usize| self.members.get(node).map(|it| (it.alive, it.stopped.is_none()));
-        let (Some((a_lives, a_runs)), Some((b_lives, b_runs))) = (fit(a), fit(b)) else { return };
-        if !a_lives || !b_lives || self.links.contains_key(&pair(a, b)) {
+        let status =
+            |node: usize| self.members.get(node).map(|it| (it.alive, it.stopped.is_none()));
+        let (Some((a_is_alive, a_runs)), Some((b_is_alive, b_runs))) = (status(a), status(b))
+        else {
+            return;
+        };
+        if !a_is_alive || !b_is_alive || self.links.contains_key(&pair(a, b)) {
             return;
         }
-        let hear = !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a));
-        if !(a_runs && b_runs && hear) {
+        let is_reachable = !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a));
+        if !(a_runs && b_runs && is_reachable) {
             return self.schedule(REDIAL_AFTER, Due::Link(a, b));
         }
         self.links_made += 1;
@@ -298,23 +302,26 @@ impl Detection {
             let linked = self.ids.iter().enumerate();
             let linked = linked.filter(|(peer, _)| self.links.contains_key(&pair(node, *peer)));
             member.detector.set_round_trips(linked.map(|(peer, id)| {
-                let way = self.ways.get(&(node, peer));
-                (*id, 2 * way.map_or(self.shape.latency, |way| way.link().latency))
+                let direction = self.directions.get(&(node, peer));
+                (
+                    *id,
+                    2 * direction.map_or(self.shape.latency, |direction| direction.link().latency),
+                )
             }));
         }
         member.detector.handle(self.now, input, &mut output);
         member.wakes += 1;
-        let incarnation = member.wakes;
+        let wake_number = member.wakes;
         if let Some(wake) = output.wake {
-            self.schedule(wake.since(self.now), Due::Wake { node, incarnation });
+            self.schedule(wake.since(self.now), Due::Wake { node, wake_number });
         }
         for (to, bytes) in output.send {
             self.send(node, to, bytes);
         }
         for event in output.events {
-            self.told.push(Told { at: self.now, by: node, event });
+            self.events.push(Told { at: self.now, by: node, event });
             if let MembershipEvent::Down(peer) = event {
-                self.give_up(node, peer);
+                self.close_link(node, peer);
             }
         }
     }
@@ -326,10 +333,10 @@ impl Detection {
         if self.cuts.contains(&(from, to)) {
             return;
         }
-        let way = self.ways.entry((from, to));
-        let way = way.or_insert_with(|| LinkState::new(Arc::clone(&self.shape)));
+        let direction = self.directions.entry((from, to));
+        let direction = direction.or_insert_with(|| LinkState::new(Arc::clone(&self.shape)));
         let size = bytes.len() + OVERHEAD_BYTES as usize;
-        match way.fate(self.now.since(Time::START), size, &mut self.rng) {
+        match direction.fate(self.now.since(Time::START), size, &mut self.rng) {
             Fate::Drop(_) => {}
             Fate::Deliver { after, again } => {
                 let due = Due::Datagram { from, to, link, bytes };
@@ -342,7 +349,7 @@ impl Detection {
     }
 
     /// Closes a link from one side, and schedules a new dial.
-    fn give_up(&mut self, node: usize, peer: NodeId) {
+    fn close_link(&mut self, node: usize, peer: NodeId) {
         let Some(peer) = self.place(peer) else { return };
         let Some(link) = self.links.remove(&pair(node, peer)) else { return };
         self.schedule(Duration::ZERO, Due::Unlinked { node, peer, link });
@@ -387,7 +394,7 @@ mod tests {
         /// Returns the times at which node `by` declared a peer down.
         fn downs(&self, by: usize) -> Vec<Time> {
             let is_down = |it: &&Told| it.by == by && matches!(it.event, MembershipEvent::Down(_));
-            self.told.iter().filter(is_down).map(|it| it.at).collect()
+            self.events.iter().filter(is_down).map(|it| it.at).collect()
         }
 
         /// Kills a node. Returns how long the last of the others takes to declare it down.
@@ -402,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_link_naps_for_two_seconds_declares_nobody_down() {
+    fn a_node_isolated_for_two_seconds_declares_nobody_down() {
         for (nodes, seed) in (0..30).flat_map(|seed| [(3, seed), (4, seed), (8, seed)]) {
             let mut detection = cluster(nodes, seed);
             detection.isolate(0, true);
@@ -416,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_loses_all_peers_doubts_itself_for_at_most_one_and_a_half_seconds() {
+    fn losing_all_peers_delays_detection_by_at_most_one_and_a_half_seconds() {
         for (nodes, seed) in (0..20).flat_map(|seed| [(3, seed), (5, seed)]) {
             let mut detection = cluster(nodes, seed);
             let killed = detection.now();
@@ -430,7 +437,7 @@ mod tests {
 
     /// The failed node's neighbour needs 1.7 s, and its suspicion makes the others probe for 1 s.
     #[test]
-    fn a_single_failure_is_detected_without_self_doubt() {
+    fn a_single_failure_is_detected_without_extra_delay() {
         for (nodes, seed) in (0..20).flat_map(|seed| [(2, seed), (3, seed), (5, seed)]) {
             let mut detection = cluster(nodes, seed);
             // The only other peer may be on a slow link.

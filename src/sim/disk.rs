@@ -56,14 +56,14 @@ impl Disk {
     /// Starts a sync of everything so far, unless that is durable. Returns how long it takes, and its position.
     pub(super) fn sync(
         &mut self,
-        within: Duration,
+        duration_max: Duration,
         rng: &mut fastrand::Rng,
     ) -> Option<(Duration, usize)> {
         if self.durable == self.end() {
             return None;
         }
         self.syncing = self.end();
-        let mut time = within.mul_f64(rng.f64());
+        let mut time = duration_max.mul_f64(rng.f64());
         if self.is_slow {
             time += SLOW_SYNC.start + (SLOW_SYNC.end - SLOW_SYNC.start).mul_f64(rng.f64());
         }
@@ -76,7 +76,7 @@ impl Disk {
 
     /// Keeps what is durable and a random part of what follows.
     pub(super) fn crash(&mut self, rng: &mut fastrand::Rng) {
-        self.keep(rng.usize(self.durable..=self.end()));
+        self.truncate(rng.usize(self.durable..=self.end()));
     }
 
     pub(super) fn copy(&mut self) {
@@ -84,8 +84,8 @@ impl Disk {
     }
 
     /// Rolls back to the latest copy, if there is one.
-    pub(super) fn bring_back(&mut self) {
-        self.keep(self.copied.unwrap_or(self.end()));
+    pub(super) fn restore_copy(&mut self) {
+        self.truncate(self.copied.unwrap_or(self.end()));
     }
 
     /// Replays the frames before `end` of the shards that are `wanted`.
@@ -112,7 +112,7 @@ impl Disk {
         self.frames.iter().skip(from).filter_map(|(_, records)| records.as_deref())
     }
 
-    fn keep(&mut self, frames: usize) {
+    fn truncate(&mut self, frames: usize) {
         self.frames.truncate(frames);
         (self.durable, self.syncing) = (self.end(), self.end());
     }

@@ -32,7 +32,7 @@ pub const NODES_MAX: usize = 10_000;
 const WARM_UP_MIN: Duration = Duration::from_millis(500);
 
 /// How often convergence is checked after the last write was issued.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A run to be measured.
 #[derive(Clone, Debug)]
@@ -116,9 +116,9 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
     let (mut converged, mut answered) = (false, 0);
     while world.now() < deadline {
         // Convergence is not checked before the last write.
-        let look = if world.now() < begin + load_end { begin + load_end } else { world.now() };
-        let look = (look + LOOK_INTERVAL).min(deadline);
-        while let Some(happening) = world.next(look) {
+        let poll_at = if world.now() < begin + load_end { begin + load_end } else { world.now() };
+        let poll_at = (poll_at + POLL_INTERVAL).min(deadline);
+        while let Some(happening) = world.next(poll_at) {
             let node = happening.node().unwrap_or_default();
             world.perform(happening);
             let at = world.now().since(begin);
@@ -163,7 +163,7 @@ impl Experiment {
     }
 
     pub(super) fn plan(&self) -> Plan {
-        let ask = |write: &Write| {
+        let to_act = |write: &Write| {
             let requests = vec![ClientRequest::Set(write.key.clone(), write.value.clone())];
             (write.at, Act::Ask { node: write.node, requests })
         };
@@ -172,7 +172,7 @@ impl Experiment {
             // A round with each new peer takes up to two round trips, and strong mode has to bootstrap its log.
             warm_up: self.warm_up_min().max(wires.latency_max(self.nodes) * self.round_trips() * 2),
             encode: false,
-            acts: self.writes.iter().map(ask).collect(),
+            acts: self.writes.iter().map(to_act).collect(),
             ..Plan::idle(self.profile.name(), self.seed, self.nodes, self.settings, wires)
         }
     }
@@ -278,7 +278,7 @@ mod tests {
     /// Rounds alone reach all nodes with every strategy, and relayed pushes reach far more nodes than the fan-out.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn every_strategy_reaches_everybody() {
+    fn every_strategy_reaches_all_nodes() {
         for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
             for eager in [false, true] {
                 let mut experiment = experiment("lan", 40, 30, 300.0);

@@ -62,7 +62,7 @@ pub enum Happening {
 /// Any simulation event. [`Happening`] is the subset in the public API.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "nearly all incidents are of the large variant")]
-pub(super) enum Incident {
+pub(super) enum SimEvent {
     Plain(Happening),
     /// A message of `protocol::cluster` arrives.
     Routed {
@@ -81,7 +81,7 @@ pub(super) enum Timer {
     /// A client that pipelines, by its number.
     Pipeline(u32),
     /// A client of `promises`.
-    Promise,
+    Guarantee,
     /// A client of a partitioned cluster, by its number.
     Client(u32),
     /// The operator polls the cluster.
@@ -90,7 +90,7 @@ pub(super) enum Timer {
     Order(u32),
 }
 
-impl Incident {
+impl SimEvent {
     pub(super) fn node(&self) -> Option<usize> {
         match self {
             Self::Plain(happening) => happening.node(),
@@ -100,7 +100,7 @@ impl Incident {
     }
 }
 
-impl From<Happening> for Incident {
+impl From<Happening> for SimEvent {
     fn from(happening: Happening) -> Self {
         Self::Plain(happening)
     }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use super::defect::Defect;
 use super::disk::{Disk, SYNC_INTERVAL};
 use super::plan::{ClientRequest, Plan, id_of};
-use super::requests::{Command, Shape, Told};
+use super::requests::{ClientReply, Command, ReplyFormat};
 use super::setup::Setup;
 use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cluster::layout::CONTROL;
@@ -52,7 +52,7 @@ pub(super) struct Host {
     replicas: Vec<Replica>,
     partition: Option<Box<Partition>>,
     /// How to decode the reply to each pending command.
-    asked: BTreeMap<Token, Shape>,
+    pending_commands: BTreeMap<Token, ReplyFormat>,
     /// The connections whose next command waits for earlier ones.
     connections: Vec<Connection>,
     /// Actions that are deferred until the journal is durable up to a position.
@@ -61,11 +61,11 @@ pub(super) struct Host {
     pub(super) is_leaving: bool,
     pub(super) transfers: Transfers,
     /// Changed round-trip times, which the replicas receive at the next wake-up.
-    retimed: Vec<(ShardId, NodeId, Duration)>,
+    changed_round_trips: Vec<(ShardId, NodeId, Duration)>,
 }
 
 /// A host, borrowed with the context that it needs to handle one input.
-pub(super) struct Running<'a> {
+pub(super) struct HostContext<'a> {
     pub(super) now: Time,
     pub(super) plan: &'a Plan,
     pub(super) setup: &'a Setup,
@@ -88,10 +88,10 @@ pub(super) struct Effects {
     /// The tokens of the replies that have reached their clients.
     pub(super) released: Vec<Token>,
     /// The decoded form of those replies that answer commands.
-    pub(super) told: Vec<(Token, Told)>,
+    pub(super) client_replies: Vec<(Token, ClientReply)>,
     pub(super) reports: Vec<Report>,
     /// The records of conflicts.
-    pub(super) lost: Vec<Lost>,
+    pub(super) conflict_records: Vec<Lost>,
 }
 
 struct Replica {
@@ -107,7 +107,7 @@ struct Replica {
 enum Deferred {
     Durable(u64),
     Send(Outgoing),
-    Reply(Token, Option<Told>),
+    Reply(Token, Option<ClientReply>),
     /// A reply of the control shard.
     Control(Token, Outcome),
 }
@@ -117,14 +117,14 @@ impl Effects {
         self.output.clear();
         self.sources.clear();
         self.released.clear();
-        self.told.clear();
+        self.client_replies.clear();
         self.reports.clear();
-        self.lost.clear();
+        self.conflict_records.clear();
     }
 }
 
 impl Host {
-    /// Creates a host without replicas; see [`Running::start`]. `incarnation` is used only if the node has no disk.
+    /// Creates a host without replicas; see [`HostContext::start`]. `incarnation` is used only if the node has no disk.
     pub(super) fn new(number: usize, incarnation: u64, seed: u64) -> Self {
         Self {
             number,
@@ -133,12 +133,12 @@ impl Host {
             rng: fastrand::Rng::with_seed(!seed),
             replicas: Vec::new(),
             partition: None,
-            asked: BTreeMap::new(),
+            pending_commands: BTreeMap::new(),
             connections: Vec::new(),
             waiting: Vec::new(),
             is_leaving: false,
             transfers: Transfers::default(),
-            retimed: Vec::new(),
+            changed_round_trips: Vec::new(),
         }
     }
 
@@ -158,23 +158,23 @@ impl Host {
     /// Whether a client waits for the reply to a command.
     pub(super) fn owes_reply(&self) -> bool {
         let is_reply = |(.., it): &(_, _, Deferred)| matches!(it, Deferred::Reply(..));
-        !self.asked.is_empty() || self.waiting.iter().any(is_reply)
+        !self.pending_commands.is_empty() || self.waiting.iter().any(is_reply)
     }
 
-    /// When [`Running::wake`] is due.
+    /// When [`HostContext::wake`] is due.
     pub(super) fn wake_at(&self) -> Option<Time> {
         let pass_at = self.partition.as_ref().and_then(|partition| partition.pass_at);
         self.replicas.iter().filter_map(|replica| replica.wake_at).chain(pass_at).min()
     }
 
     /// Reads the links' round-trip estimates. Returns whether any has changed.
-    pub(super) fn note_round_trips(&mut self) -> bool {
+    pub(super) fn poll_round_trips(&mut self) -> bool {
         let changed = self.replicas.iter().flat_map(|replica| {
             let changed = replica.shard.changed_round_trips(|peer| self.transfers.round_trip(peer));
             changed.into_iter().map(|(peer, time)| (replica.id(), peer, time))
         });
-        self.retimed = changed.collect();
-        !self.retimed.is_empty()
+        self.changed_round_trips = changed.collect();
+        !self.changed_round_trips.is_empty()
     }
 
     /// Makes a replica's timer due.
@@ -211,7 +211,7 @@ impl Replica {
     }
 }
 
-impl Running<'_> {
+impl HostContext<'_> {
     /// Starts the replicas that the journal has, and those that every node has.
     pub(super) fn start(&mut self) {
         let (setup, id) = (self.setup, id_of(self.host.number));
@@ -222,9 +222,9 @@ impl Running<'_> {
         for (shard, recovery) in self.disk.recover(end, self.host.seed, |_| true) {
             self.install(shard, Some(recovery));
         }
-        let placed = setup.fixed.iter().flat_map(|stored| stored.table.placements());
+        let placed = setup.fixed_table.iter().flat_map(|stored| stored.table.placements());
         let placed = placed.filter(|(_, it)| it.role(id).is_some()).map(|(shard, _)| shard);
-        for shard in placed.chain(setup.fixed.is_none().then(|| self.home())) {
+        for shard in placed.chain(setup.fixed_table.is_none().then(|| self.home())) {
             if self.host.shard(shard).is_none() {
                 self.install(shard, None);
             }
@@ -234,18 +234,18 @@ impl Running<'_> {
     }
 
     /// Shuts down gracefully: journals the shutdown and syncs.
-    pub(super) fn end(&mut self) {
+    pub(super) fn shut_down(&mut self) {
         for at in 0..self.host.replicas.len() {
             let replica = &mut self.host.replicas[at];
             replica.shard.end(&mut replica.output);
             let shard = replica.id();
-            self.carry_out(shard);
+            self.process_output(shard);
         }
         self.disk.synced(self.disk.end());
     }
 
     pub(super) fn wake(&mut self) {
-        for (shard, peer, round_trip) in std::mem::take(&mut self.host.retimed) {
+        for (shard, peer, round_trip) in std::mem::take(&mut self.host.changed_round_trips) {
             if self.host.shard(shard).is_some_and(|it| it.peers().any(|it| it == peer)) {
                 self.input(shard, Input::PeerUp(peer, round_trip));
             }
@@ -255,18 +255,18 @@ impl Running<'_> {
         for at in 0..self.host.replicas.len() {
             let replica = &self.host.replicas[at];
             if is_due(replica.shard.speaks_at()) {
-                self.carry_out(replica.id());
+                self.process_output(replica.id());
             } else if is_due(replica.wake_at) || self.host.partition.is_none() {
                 self.input(replica.id(), Input::Wake(self.setup.wall(self.host.number, now)));
             }
         }
         if self.host.partition.as_ref().is_some_and(|partition| is_due(partition.pass_at)) {
-            self.pass();
+            self.reconcile_pass();
         }
     }
 
     /// Handles a link that has come up with this round-trip time, or has gone down (`None`).
-    pub(super) fn link(&mut self, peer: usize, round_trip: Option<Duration>) {
+    pub(super) fn on_link_change(&mut self, peer: usize, round_trip: Option<Duration>) {
         let peer = id_of(peer);
         match round_trip {
             Some(round_trip) => {
@@ -293,24 +293,24 @@ impl Running<'_> {
         if let Some(Replica { shard, .. }) = self.host.replicas.last_mut() {
             shard.assume_links(ids, round_trip);
         }
-        self.carry_out(self.home());
+        self.process_output(self.home());
     }
 
     /// Passes an input to a shard, if this node holds it.
     pub(super) fn input(&mut self, shard: ShardId, input: Input<'_>) {
         let Some(replica) = self.host.replica(shard) else { return };
         replica.shard.handle(self.now, input, &mut replica.output);
-        self.carry_out(shard);
+        self.process_output(shard);
     }
 
-    pub(super) fn ask_for_copies(&mut self, shard: ShardId, copies: &mut Copies) {
+    pub(super) fn request_copies(&mut self, shard: ShardId, copies: &mut Copies) {
         let Some(replica) = self.host.replica(shard) else { return };
         copies.query_peers(&mut replica.shard, self.now, &mut replica.output);
-        self.carry_out(shard);
+        self.process_output(shard);
     }
 
     /// Sends a request to the home replica and ignores its reply.
-    pub(super) fn order(&mut self, request: Request<'_>) {
+    pub(super) fn request_without_reply(&mut self, request: Request<'_>) {
         self.input(self.home(), Input::Request(Token(u64::MAX), request));
     }
 
@@ -319,14 +319,14 @@ impl Running<'_> {
         for (token, request) in pipeline {
             let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else { return };
             let (now, dot) = (self.now, last_dot(shard));
-            let mut ask = |request: Request<'_>| {
+            let mut submit = |request: Request<'_>| {
                 shard.handle(now, Input::Request(*token, request), output);
             };
             match request {
-                ClientRequest::Ask(peer) => ask(Request::Ask { peer: id_of(*peer), dot }),
+                ClientRequest::Ask(peer) => submit(Request::Ask { peer: id_of(*peer), dot }),
                 ClientRequest::Switch { to, without } => {
                     let without = without.iter().map(|node| id_of(*node)).collect();
-                    ask(Request::Switch(&SwitchOrder { without, ..SwitchOrder::to(*to) }));
+                    submit(Request::Switch(&SwitchOrder { without, ..SwitchOrder::to(*to) }));
                 }
                 request => self.execute_alone(*token, &Command::of(request)),
             }
@@ -335,18 +335,22 @@ impl Running<'_> {
     }
 
     /// Runs the deferred actions whose records are now durable, including any that those trigger within the node.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn run_deferred(&mut self) {
         let durable = self.disk.durable();
         while let Some(at) = self.host.waiting.iter().position(|it| it.0 <= durable) {
             match self.host.waiting.remove(at) {
                 (_, shard, Deferred::Durable(token)) => self.input(shard, Input::Durable(token)),
                 (_, shard, Deferred::Send(outgoing)) => self.send_routed(shard, outgoing),
-                (_, _, Deferred::Reply(token, told)) => {
+                (_, _, Deferred::Reply(token, client_reply)) => {
                     self.effects.released.push(token);
-                    self.effects.told.extend(told.map(|told| (token, told)));
+                    self.effects
+                        .client_replies
+                        .extend(client_reply.map(|client_reply| (token, client_reply)));
                     self.resume(token);
                 }
-                (_, _, Deferred::Control(token, outcome)) => self.proposed(token, &outcome),
+                (_, _, Deferred::Control(token, outcome)) => {
+                    self.on_proposal_outcome(token, &outcome)
+                }
             }
         }
         if !self.disk.is_syncing() {
@@ -385,7 +389,7 @@ impl Running<'_> {
             config.name = format!("n{}", number + 1);
         }
         if let Some(layout) = self.setup.layout {
-            let has_peers = self.setup.founders > 1 || *number > 0;
+            let has_peers = self.setup.initial_members > 1 || *number > 0;
             config.alone_after = (!has_peers).then_some(Duration::ZERO);
             config.hesitates = has_peers.then_some(HESITATION);
             configure(&mut config, layout, shard);
@@ -395,7 +399,7 @@ impl Running<'_> {
 
     /// The home replica's `--consistency`. In a partitioned cluster the node's agent has the flag.
     fn flag(&self) -> Option<Mode> {
-        self.setup.flag.filter(|_| self.setup.layout.is_none())
+        self.setup.consistency_flag.filter(|_| self.setup.layout.is_none())
     }
 
     /// Returns the start-up parameters of the home replica.
@@ -408,7 +412,7 @@ impl Running<'_> {
             flag: self.flag(),
             initial_voters: self.setup.layout.map(|layout| layout.replicas()),
             is_placed: false,
-            folds: self.setup.folds,
+            folds: self.setup.fold_interval,
             backlog_size: self.setup.backlog_size,
             dialect: None,
             entropy: std::array::from_fn(|_| self.host.rng.u8(..)),
@@ -447,7 +451,7 @@ impl Running<'_> {
             shard.use_overlay(overlay.clone());
         }
         #[cfg(test)]
-        let shard = shard.with_injected_bug(self.setup.careless);
+        let shard = shard.with_injected_bug(self.setup.injected_bug);
         if self.plan.has_disks() {
             self.disk.append(id, &output.append);
         }
@@ -461,16 +465,16 @@ impl Running<'_> {
 
     /// Passes a reply on to its client once the journal is durable up to `position`.
     fn reply(&mut self, position: usize, shard: ShardId, token: Token, reply: Reply) {
-        let (reply, told) = match self.host.asked.remove(&token) {
-            Some(shape) => shape.read(reply),
+        let (reply, client_reply) = match self.host.pending_commands.remove(&token) {
+            Some(shape) => shape.decode(reply),
             None => (reply, None),
         };
         self.effects.output.reply.push((token, reply));
-        self.host.waiting.push((position, shard, Deferred::Reply(token, told)));
+        self.host.waiting.push((position, shard, Deferred::Reply(token, client_reply)));
     }
 
     /// Appends a replica's records, and then sends its messages or makes them wait for a sync.
-    fn carry_out(&mut self, shard: ShardId) {
+    fn process_output(&mut self, shard: ShardId) {
         let (now, setup) = (self.now, self.setup);
         let Ok(at) = self.host.index(shard) else { return };
         let replica = &mut self.host.replicas[at];
@@ -479,7 +483,7 @@ impl Running<'_> {
             Vec::new()
         });
         replica.shard.take_notices();
-        self.effects.lost.extend(replica.shard.take_losses());
+        self.effects.conflict_records.extend(replica.shard.take_losses());
         self.effects.packets.extend(replica.shard.take_packets());
         let Output { append, send, reply, events, wake, .. } = &mut replica.output;
         replica.wake_at = wake.iter().copied().chain(replica.shard.speaks_at()).min();
@@ -497,31 +501,33 @@ impl Running<'_> {
         }
         let (position, replies) = (replica.position, std::mem::take(reply));
         let outcomes = std::mem::take(replica.shard.answered());
-        let tell = append.tell.filter(|_| self.plan.has_disks());
-        self.host.waiting.extend(tell.map(|token| (position, shard, Deferred::Durable(token))));
+        let sync_token = append.tell.filter(|_| self.plan.has_disks());
+        self.host
+            .waiting
+            .extend(sync_token.map(|token| (position, shard, Deferred::Durable(token))));
         self.effects.output.send.append(send);
         self.effects.sources.extend(events.iter().map(|_| (self.host.number, shard)));
         self.effects.output.events.append(events);
         self.effects.output.wake = replica.wake_at;
         replica.output.clear();
-        let waits = if is_awaited { position } else { 0 };
+        let wait_position = if is_awaited { position } else { 0 };
         if setup.layout.is_none() {
             let outcomes = outcomes.into_iter().map(|(token, outcome)| (token, outcome.into()));
             for (token, reply) in replies.into_iter().chain(outcomes) {
-                self.reply(waits, shard, token, reply);
+                self.reply(wait_position, shard, token, reply);
             }
         } else if shard == CONTROL {
             let deferred = outcomes.into_iter().map(|(token, it)| Deferred::Control(token, it));
-            self.host.waiting.extend(deferred.map(|it| (waits, shard, it)));
+            self.host.waiting.extend(deferred.map(|it| (wait_position, shard, it)));
         } else {
             self.effects.output.reply.extend(replies);
             for (token, outcome) in outcomes {
-                self.reply(waits, shard, token, outcome.into());
+                self.reply(wait_position, shard, token, outcome.into());
             }
         }
         for outgoing in routed {
-            let waits = if needs_sync(&outgoing) { position } else { waits };
-            self.host.waiting.push((waits, shard, Deferred::Send(outgoing)));
+            let wait_position = if needs_sync(&outgoing) { position } else { wait_position };
+            self.host.waiting.push((wait_position, shard, Deferred::Send(outgoing)));
         }
     }
 }

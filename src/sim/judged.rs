@@ -17,15 +17,15 @@ use std::time::Duration;
 
 use super::check::Fault;
 use super::happening::Happening;
-use super::kept::{done_at, may_show};
+use super::kept::{acknowledged_at, is_valid_value};
 use super::linearizable::{self, Action, Budget};
 use super::periods;
 use super::plan::ClientRequest;
-use super::promises::Promises;
+use super::promises::GuaranteeChecker;
 use super::records::{Orphans, Record, Records, text};
-use super::requests::Told;
-use super::scenario::ENDING_MAX;
-use super::trial::{Judge, Trial, Verdict};
+use super::requests::ClientReply;
+use super::scenario::SCENARIO_TTL_MAX;
+use super::trial::{Trial, TrialChecker, Verdict};
 use super::world::World;
 use crate::protocol::event::Event;
 use crate::protocol::expiry::GRACE;
@@ -38,35 +38,35 @@ use crate::protocol::wire::member::State;
 use crate::protocol::wire::outcome::Token;
 
 /// How often the checker polls for convergence.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often it polls for the reply to a final request.
 const REPLY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The time limit for convergence after the faults, and for each final request. It allows for voter changes, and for
 /// switches and requests that time out.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The first token of the final requests. The plan's tokens are far below it.
-const LAST_TOKENS: u64 = 1 << 60;
+const FINAL_TOKEN_BASE: u64 = 1 << 60;
 
 /// The key that every node writes in the end.
-const LAST_KEY: &str = "last";
+const FINAL_KEY: &str = "last";
 
 #[derive(Default)]
-pub(super) struct Judged {
+pub(super) struct StrongChecker {
     /// The clients' history. A record's client number is its node's index.
     records: Records,
     /// For each (epoch, slot) of the log, the first voter that reached it and that voter's fingerprint there.
-    points: BTreeMap<(u32, u64), (usize, Fingerprint)>,
+    fingerprints: BTreeMap<(u32, u64), (usize, Fingerprint)>,
     /// The members that a switch may leave out: those that were named or retired.
     excluded: BTreeSet<usize>,
     /// The epochs that have begun.
     epochs: BTreeSet<u32>,
     /// Set only to show that `kept` finds a defect that `sees` would report first.
-    pub(super) mutes_sees: bool,
+    pub(super) skips_read_check: bool,
 }
 
-impl Judged {
+impl StrongChecker {
     pub(super) fn new(world: &World) -> Self {
         // A cluster that starts strong has not switched.
         let starts = world.plan().settings.strong.is_some_and(|strong| strong.starts);
@@ -75,27 +75,31 @@ impl Judged {
     }
 
     fn writes_to(&self, key: &str) -> Vec<&Record> {
-        self.records.all.iter().filter(|it| it.key() == key && it.stores().is_some()).collect()
+        self.records
+            .all
+            .iter()
+            .filter(|it| it.key() == key && it.stored_value().is_some())
+            .collect()
     }
 }
 
-impl Judge for Judged {
+impl TrialChecker for StrongChecker {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         trial.streams.start(&mut trial.world);
-        Promises::start(&mut trial.world);
+        GuaranteeChecker::start(&mut trial.world);
         trial.pipelines.start(&mut trial.world);
         trial.run_until(trial.world.faults_end())?;
-        if !trial.wait_for(PATIENCE, LOOK_INTERVAL, Trial::is_at_rest)? {
-            return Err(trial.fault(None, "goes-on", trial.standing()));
+        if !trial.wait_for(TIMEOUT, POLL_INTERVAL, Trial::is_at_rest)? {
+            return Err(trial.fault(None, "goes-on", trial.describe_nodes()));
         }
-        trial.converged();
+        trial.record_convergence();
         if trial.world.plan().has_deadlines() {
             trial.await_collection()?;
         }
-        trial.ask_all()?;
+        trial.send_final_requests()?;
         trial.check_history()?;
         // A sole voter that has just restarted looks converged before its peers have what it applies again.
-        trial.wait_for(PATIENCE, LOOK_INTERVAL, |it| it.check_stream().is_ok())?;
+        trial.wait_for(TIMEOUT, POLL_INTERVAL, |it| it.check_stream().is_ok())?;
         trial.check_stream()
     }
 
@@ -118,31 +122,31 @@ impl Judge for Judged {
                 _ => continue,
             };
             let key: Vec<_> = request.keys().take(1).map(text).collect();
-            self.records.ask(world.now(), *token, *node, pipeline, &key, &action);
+            self.records.on_request(world.now(), *token, *node, pipeline, &key, &action);
         }
         Ok(())
     }
 
-    fn after(trial: &mut Trial<'_, Self>, told: Vec<(Token, Told)>) -> Result<(), Fault> {
+    fn after(trial: &mut Trial<'_, Self>, reply: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
         for event in &trial.world.output().events {
             if let Event::Strong(event) = event
                 && let StrongEvent::Entered { epoch, .. } = **event
             {
-                trial.judge.epochs.insert(epoch.0);
+                trial.checks.epochs.insert(epoch.0);
             } else if let Event::Enrolled { node, state: State::Retired, .. } = event {
-                trial.judge.excluded.insert(trial.world.node(*node));
+                trial.checks.excluded.insert(trial.world.node(*node));
             }
         }
-        told.iter().try_for_each(|(token, told)| trial.take_reply(*token, told))?;
-        trial.judge.records.assign_periods(&trial.world);
+        reply.iter().try_for_each(|(token, reply)| trial.check_reply(*token, reply))?;
+        trial.checks.records.assign_periods(&trial.world);
         for (node, shard) in trial.world.shards() {
-            let Some((epoch, slot, holds)) = shard.log_point() else { continue };
+            let Some((epoch, slot, fingerprint)) = shard.log_point() else { continue };
             let (first, before) =
-                *trial.judge.points.entry((epoch.0, slot)).or_insert((node, holds));
-            if before != holds {
+                *trial.checks.fingerprints.entry((epoch.0, slot)).or_insert((node, fingerprint));
+            if before != fingerprint {
                 let (epoch, first) = (epoch.0, first + 1);
                 let what = format!(
-                    "holds {holds} after {slot} slots of epoch {epoch}, where n{first} holds {before}"
+                    "holds {fingerprint} after {slot} slots of epoch {epoch}, where n{first} holds {before}"
                 );
                 return Err(trial.fault(Some(node), "replay", what));
             }
@@ -159,7 +163,7 @@ impl Judge for Judged {
     }
 }
 
-impl Trial<'_, Judged> {
+impl Trial<'_, StrongChecker> {
     fn check_stream(&self) -> Result<(), Fault> {
         self.world.shards().try_for_each(|(node, shard)| {
             let checked = self.streams.check(&self.world, shard);
@@ -170,12 +174,15 @@ impl Trial<'_, Judged> {
     /// Waits until all expired keys are purged. After the last expiry, each member must first publish a few expiry
     /// watermarks.
     fn await_collection(&mut self) -> Result<(), Fault> {
-        if self.wait_for(ENDING_MAX + 3 * GRACE, LOOK_INTERVAL, |it| it.world.has_collected())? {
+        if self
+            .wait_for(SCENARIO_TTL_MAX + 3 * GRACE, POLL_INTERVAL, |it| it.world.has_collected())?
+        {
             return Ok(());
         }
         let left = |(at, shard): (usize, &Shard)| {
-            let (ended, deleted) = (shard.store().keys_with_deadline(), shard.store().tombstones());
-            format!("n{}: {ended} keys with deadlines, {deleted} tombstones", at + 1)
+            let (expiring, deleted) =
+                (shard.store().keys_with_deadline(), shard.store().tombstones());
+            format!("n{}: {expiring} keys with deadlines, {deleted} tombstones", at + 1)
         };
         let left: Vec<_> = self.world.shards().map(left).collect();
         Err(self.fault(None, "forgets", left.join("; ")))
@@ -190,7 +197,7 @@ impl Trial<'_, Judged> {
             && !world.owes_reply()
     }
 
-    fn standing(&self) -> String {
+    fn describe_nodes(&self) -> String {
         let describe = |(at, shard): (usize, &Shard)| {
             format!("n{}: {:?} {:?}", at + 1, shard.strong_status(), shard.summary())
         };
@@ -198,95 +205,105 @@ impl Trial<'_, Judged> {
         format!("a client waits: {}; {}", self.world.owes_reply(), all.join("\n"))
     }
 
-    fn take_reply(&mut self, token: Token, told: &Told) -> Result<(), Fault> {
-        let settled = self.judge.records.settle(self.world.now(), token, told);
+    fn check_reply(&mut self, token: Token, reply: &ClientReply) -> Result<(), Fault> {
+        let settled = self.checks.records.on_reply(self.world.now(), token, reply);
         let settled = settled.map_err(|what| self.fault(None, "linearizable", what))?;
-        let Some(record) = settled.map(|at| &self.judge.records.all[at]) else { return Ok(()) };
+        let Some(record) = settled.map(|at| &self.checks.records.all[at]) else { return Ok(()) };
         let node = Some(record.operation.client);
         if self.world.setup.is_always_strong {
-            return match told {
-                Told::NeedsStrong => Err(self.fault(node, "linearizable", record.to_string())),
+            return match reply {
+                ClientReply::NeedsStrong => {
+                    Err(self.fault(node, "linearizable", record.to_string()))
+                }
                 _ => Ok(()),
             };
         }
-        let writes = self.judge.writes_to(record.key());
+        let writes = self.checks.writes_to(record.key());
         // Locks are set with `SET NX`, so only one write may succeed.
-        let done = writes.iter().filter(|it| done_at(it).is_some());
+        let done = writes.iter().filter(|it| acknowledged_at(it).is_some());
         if record.key().starts_with("lock") && done.count() > 1 {
-            let what = format!("was set twice where nothing was: {}", listed(&writes));
+            let what = format!("was set twice where nothing was: {}", format_records(&writes));
             return Err(self.fault(node, "kept", what));
         }
-        match record
-            .shown()
-            .is_none_or(|shown| self.judge.mutes_sees || self.may_see(record, shown, &writes))
-        {
+        match record.read_value().is_none_or(|shown| {
+            self.checks.skips_read_check || self.is_valid_read(record, shown, &writes)
+        }) {
             true => Ok(()),
-            false => Err(self.fault(node, "sees", format!("{record}, after {}", listed(&writes)))),
+            false => Err(self.fault(
+                node,
+                "sees",
+                format!("{record}, after {}", format_records(&writes)),
+            )),
         }
     }
 
     /// Whether `read` may return `shown` in a cluster that switches modes. A strong read must reflect all writes
     /// acknowledged before it was sent, in either mode. An eventual read must reflect all writes in its node's vector.
     /// An eventual write of a member that a switch left out may still be missing at other nodes.
-    fn may_see(&self, read: &Record, shown: Option<&str>, writes: &[&Record]) -> bool {
-        let (judge, asked) = (&self.judge, read.operation.asked);
+    fn is_valid_read(&self, read: &Record, shown: Option<&str>, writes: &[&Record]) -> bool {
+        let (checker, sent_at) = (&self.checks, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
         if writes.is_empty() || shard.is_filling() {
             return true;
         }
         // A held read is answered in the same step as writes that may follow it, so only immediate answers can be
         // compared with the node's state.
-        let at_once = asked == self.world.now();
+        let at_once = sent_at == self.world.now();
         let status = shard.strong_status();
-        let is_newest = judge.epochs.last().is_none_or(|newest| *newest == status.epoch);
+        let is_newest = checker.epochs.last().is_none_or(|newest| *newest == status.epoch);
         // A node writes in an epoch only once it holds all writes of earlier strong epochs.
-        let is_of_log = |stamp: Stamp| stamp.epoch.0 % 2 == 1 && stamp.epoch.0 < status.epoch;
+        let is_earlier_strong_write =
+            |stamp: Stamp| stamp.epoch.0 % 2 == 1 && stamp.epoch.0 < status.epoch;
         let orphans = self.orphans();
         let may_be_late = |it: &Record| {
             let writer = it.operation.client;
-            judge.excluded.contains(&writer)
+            checker.excluded.contains(&writer)
                 && it.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
                 && (writer != read.operation.client || shard.state().level().get() <= LEVEL_0_4)
         };
-        let is_due =
-            |it: &Record| done_at(it) < Some(asked) && !may_be_late(it) && !orphans.has(it);
+        let must_be_visible = |it: &Record| {
+            acknowledged_at(it) < Some(sent_at) && !may_be_late(it) && !orphans.has(it)
+        };
         let holds = |it: &Record| {
             !orphans.has(it)
-                && it.written.is_some_and(|(stamp, dot)| shard.holds(dot) || is_of_log(stamp))
+                && it
+                    .written
+                    .is_some_and(|(stamp, dot)| shard.holds(dot) || is_earlier_strong_write(stamp))
         };
         match (status.posture, status.epoch % 2) {
-            (Posture::Direct, _) => !at_once || may_show(writes, shown, holds),
-            (_, 1) if is_newest => may_show(writes, shown, is_due),
+            (Posture::Direct, _) => !at_once || is_valid_value(writes, shown, holds),
+            (_, 1) if is_newest => is_valid_value(writes, shown, must_be_visible),
             _ => true,
         }
     }
 
     fn orphans(&self) -> Orphans {
-        let shards = self.world.shards().filter(|_| !self.judge.excluded.is_empty());
+        let shards = self.world.shards().filter(|_| !self.checks.excluded.is_empty());
         Orphans::of(&self.world.setup, shards.map(|(_, shard)| shard))
     }
 
     /// Sends a final write to every node, and then reads every key at every node.
-    fn ask_all(&mut self) -> Result<(), Fault> {
+    fn send_final_requests(&mut self) -> Result<(), Fault> {
         let (nodes, is_always_strong) =
             (self.world.plan().nodes, self.world.setup.is_always_strong);
         for node in 0..nodes {
-            self.insist(node, |attempt| {
-                ClientRequest::Set(LAST_KEY.into(), attempt.to_string().into_bytes())
+            self.retry_until_acknowledged(node, |attempt| {
+                ClientRequest::Set(FINAL_KEY.into(), attempt.to_string().into_bytes())
             })?;
         }
         let mut keys: BTreeSet<_> =
-            self.judge.records.all.iter().map(|it| it.key().to_owned()).collect();
+            self.checks.records.all.iter().map(|it| it.key().to_owned()).collect();
         // In eventual mode those writes have no order.
-        keys.retain(|key| is_always_strong || key != LAST_KEY);
+        keys.retain(|key| is_always_strong || key != FINAL_KEY);
         let orphans = self.orphans();
         for (node, key) in (0..nodes).flat_map(|node| keys.iter().map(move |key| (node, key))) {
-            let read = self.insist(node, |_| ClientRequest::Get(key.clone().into_bytes()))?;
-            let (read, writes) = (&self.judge.records.all[read], self.judge.writes_to(key));
-            let shown = read.shown().flatten();
+            let read = self
+                .retry_until_acknowledged(node, |_| ClientRequest::Get(key.clone().into_bytes()))?;
+            let (read, writes) = (&self.checks.records.all[read], self.checks.writes_to(key));
+            let shown = read.read_value().flatten();
             let counts = |it: &Record| !orphans.has(it);
-            if !is_always_strong && !writes.is_empty() && !may_show(&writes, shown, counts) {
-                let what = format!("{read}, after {}", listed(&writes));
+            if !is_always_strong && !writes.is_empty() && !is_valid_value(&writes, shown, counts) {
+                let what = format!("{read}, after {}", format_records(&writes));
                 return Err(self.fault(Some(node), "kept", what));
             }
         }
@@ -295,46 +312,46 @@ impl Trial<'_, Judged> {
 
     /// Repeats a request until it succeeds, and returns the index of its record. Retries are needed because a node may
     /// not be connected to all others yet, a new voter may be behind, and a request can time out over slow links.
-    fn insist(
+    fn retry_until_acknowledged(
         &mut self,
         node: usize,
         request: impl Fn(usize) -> ClientRequest,
     ) -> Result<usize, Fault> {
-        let deadline = self.world.now() + PATIENCE;
+        let deadline = self.world.now() + TIMEOUT;
         loop {
-            let at = self.judge.records.all.len();
-            let token = Token(LAST_TOKENS + at as u64);
+            let at = self.checks.records.all.len();
+            let token = Token(FINAL_TOKEN_BASE + at as u64);
             self.step(Happening::Requests { node, requests: vec![(token, request(at))] }.into())?;
-            self.wait_for(PATIENCE, REPLY_INTERVAL, |it| !it.world.owes_reply())?;
-            let record = &self.judge.records.all[at];
+            self.wait_for(TIMEOUT, REPLY_INTERVAL, |it| !it.world.owes_reply())?;
+            let record = &self.checks.records.all[at];
             if record.is_acknowledged() {
                 return Ok(at);
             } else if self.world.now() >= deadline {
-                let what = format!("does not serve {record}; {}", self.standing());
+                let what = format!("does not serve {record}; {}", self.describe_nodes());
                 return Err(self.fault(Some(node), "goes-on", what));
             }
-            self.run_until(self.world.now() + LOOK_INTERVAL)?;
+            self.run_until(self.world.now() + POLL_INTERVAL)?;
         }
     }
 
     fn check_history(&self) -> Result<(), Fault> {
         if !self.world.setup.is_always_strong {
-            return periods::check(&self.judge.records.all)
+            return periods::check(&self.checks.records.all)
                 .map_err(|what| self.fault(None, "linearizable", what));
         }
-        let verdict = self.judge.records.history().check(Budget { steps: 100_000 });
+        let verdict = self.checks.records.history().check(Budget { steps: 100_000 });
         // Keys that start with `p` are only set and read, so their histories must be decidable at any length.
-        let is_open = match &verdict {
+        let is_undecided = match &verdict {
             linearizable::Verdict::Undecided(keys) => keys.iter().any(|key| key.starts_with('p')),
             _ => false,
         };
-        match verdict.is_violated() || is_open {
+        match verdict.is_violated() || is_undecided {
             true => Err(self.fault(None, "linearizable", verdict.to_string())),
             false => Ok(()),
         }
     }
 }
 
-fn listed(writes: &[&Record]) -> String {
+fn format_records(writes: &[&Record]) -> String {
     writes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }

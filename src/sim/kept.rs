@@ -7,26 +7,27 @@ use super::records::Record;
 use crate::protocol::time::Time;
 
 /// Returns when a write was acknowledged, or `None` if it was not or changed nothing.
-pub(super) fn done_at(write: &Record) -> Option<Time> {
+pub(super) fn acknowledged_at(write: &Record) -> Option<Time> {
     let operation = &write.operation;
     operation.answered().filter(|_| operation.answer() != Some(&Answer::Changed(false)))
 }
 
-/// Whether a reader that must see the writes selected by `is_known` may read `shown`. The value must have been written,
+/// Whether a reader that must see the writes selected by `must_see` may read `shown`. The value must have been written,
 /// and not overwritten by one of those writes. Of two overlapping writes, either may be the last.
-pub(super) fn may_show(
+pub(super) fn is_valid_value(
     writes: &[&Record],
     shown: Option<&str>,
-    is_known: impl Fn(&Record) -> bool,
+    must_see: impl Fn(&Record) -> bool,
 ) -> bool {
-    let is_followed = |done: Option<Time>| {
+    let is_overwritten = |done: Option<Time>| {
         let is_later = |it: &Record| done.is_none_or(|done| it.operation.asked > done);
-        writes.iter().any(|it| done_at(it).is_some() && is_known(it) && is_later(it))
+        writes.iter().any(|it| acknowledged_at(it).is_some() && must_see(it) && is_later(it))
     };
-    let may_be =
-        |it: &Record| it.is_unknown() || done_at(it).is_some_and(|at| !is_followed(Some(at)));
-    let nothing_yet = shown.is_none() && !is_followed(None);
-    nothing_yet || writes.iter().any(|it| it.stores() == Some(shown) && may_be(it))
+    let may_be_last = |it: &Record| {
+        it.is_unknown() || acknowledged_at(it).is_some_and(|at| !is_overwritten(Some(at)))
+    };
+    let is_still_absent = shown.is_none() && !is_overwritten(None);
+    is_still_absent || writes.iter().any(|it| it.stored_value() == Some(shown) && may_be_last(it))
 }
 
 #[cfg(test)]
@@ -38,18 +39,20 @@ mod tests {
 
     /// An overwritten value is invalid, unless its write overlapped the later one or has an unknown outcome.
     #[test]
-    fn what_was_overwritten_does_not_show() {
+    fn an_overwritten_value_is_not_a_valid_read() {
         let at = |millis| Time::START + Duration::from_millis(millis);
         let done =
             |millis| Outcome::Answered { at: at(millis), answer: Answer::Done, witness: None };
-        let write = |value: &str, asked, outcome| {
+        let write = |value: &str, sent_at, outcome| {
             let action =
                 if value.is_empty() { Action::Delete } else { Action::Write(value.into()) };
-            let (key, asked) = (String::new(), at(asked));
-            Record::new(0, Operation { client: 0, key, action, asked, outcome })
+            let (key, sent_at) = (String::new(), at(sent_at));
+            Record::new(0, Operation { client: 0, key, action, asked: sent_at, outcome })
         };
         let shows = |writes: &[Record], shown: &str| {
-            may_show(&Vec::from_iter(writes), Some(shown).filter(|it| !it.is_empty()), |_| true)
+            is_valid_value(&Vec::from_iter(writes), Some(shown).filter(|it| !it.is_empty()), |_| {
+                true
+            })
         };
         let mut writes = vec![write("1", 1, done(2)), write("2", 5, done(9))];
         assert!(shows(&writes, "2"));
@@ -63,8 +66,10 @@ mod tests {
         writes.push(write("", 40, done(41)));
         assert!(shows(&writes, "") && shows(&writes, "4") && !shows(&writes, "3"));
         let writes = Vec::from_iter(&writes);
-        let early = |it: &Record| done_at(it).is_some_and(|done| done < at(10));
-        assert!(!may_show(&writes, Some("1"), early) && may_show(&writes, Some("3"), early));
-        assert!(may_show(&writes, Some("1"), |_| false));
+        let early = |it: &Record| acknowledged_at(it).is_some_and(|done| done < at(10));
+        assert!(
+            !is_valid_value(&writes, Some("1"), early) && is_valid_value(&writes, Some("3"), early)
+        );
+        assert!(is_valid_value(&writes, Some("1"), |_| false));
     }
 }

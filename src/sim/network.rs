@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::plan::{Delivery, Plan, Wires};
-use super::schedule::{Due, Parcel, Resend, Schedule, StreamKey};
+use super::schedule::{Due, MessageInFlight, Resend, Schedule, StreamKey};
 use super::sparse::Sparse;
 use crate::protocol::boundary::Lane;
 use crate::protocol::message::RoundId;
@@ -30,7 +30,7 @@ const PACKET_BYTES: usize = 1_200;
 const RESEND_MAX: Duration = Duration::from_millis(100);
 
 /// The minimum that QUIC adds to a probe timeout for round-trip variance.
-const SPREAD_MIN: Duration = Duration::from_millis(1);
+const VARIANCE_MIN: Duration = Duration::from_millis(1);
 
 /// How many doublings of the probe timeout are counted; by then every connection has ended.
 const BACKOFF_DOUBLINGS_MAX: u32 = 10;
@@ -62,7 +62,7 @@ struct Pair {
 #[derive(Debug, Default)]
 struct Stream {
     /// Each message with its arrival time, or `None` while packets of it are missing.
-    waiting: VecDeque<(Parcel, Option<Time>)>,
+    waiting: VecDeque<(MessageInFlight, Option<Time>)>,
     /// The sequence number of the first waiting message.
     first: u64,
     last_arrival: Time,
@@ -194,8 +194,8 @@ impl Network {
             Wires::Profile(profile) => profile.default_link(),
         };
         let (loss, duplicate, reorder, cuts) = (0.0, 0.0, 0.0, Vec::new());
-        let whole = Link { loss, duplicate, reorder, cuts, ..(*link).clone() };
-        self.wires = Wires::Uniform(Arc::new(whole));
+        let healthy = Link { loss, duplicate, reorder, cuts, ..(*link).clone() };
+        self.wires = Wires::Uniform(Arc::new(healthy));
         self.links.fill(None);
     }
 
@@ -206,12 +206,12 @@ impl Network {
     }
 
     /// Returns the profile's parameters for one link.
-    pub(super) fn described(&self, from: usize, to: usize) -> Arc<Link> {
-        self.wires.link(self.part(from), self.part(to))
+    pub(super) fn profile_link(&self, from: usize, to: usize) -> Arc<Link> {
+        self.wires.link(self.profile_number(from), self.profile_number(to))
     }
 
     /// Returns a node's number in the profile.
-    fn part(&self, node: usize) -> usize {
+    fn profile_number(&self, node: usize) -> usize {
         match node {
             0 => self.first,
             node if node == self.first => 0,
@@ -220,14 +220,14 @@ impl Network {
     }
 
     /// Converts `now` to the profile's timeline.
-    pub(super) fn described_time(&self, now: Time) -> Duration {
+    pub(super) fn profile_time(&self, now: Time) -> Duration {
         now.since(if now < self.begin { Time::START } else { self.begin })
     }
 
     /// Whether nothing passes between two nodes in one direction or both.
     pub(super) fn is_cut(&mut self, now: Time, one: usize, other: usize) -> bool {
         let by_act = self.cut[self.index(one, other)] || self.cut[self.index(other, one)];
-        let at = self.described_time(now);
+        let at = self.profile_time(now);
         by_act
             || self.link(now, one, other).link().is_cut(at)
             || self.link(now, other, one).link().is_cut(at)
@@ -260,20 +260,20 @@ impl Network {
 
     fn latency(&self, from: usize, to: usize) -> Duration {
         let used = self.links[self.index(from, to)].as_ref().map(|it| it.link().latency);
-        used.unwrap_or_else(|| self.described(from, to).latency)
+        used.unwrap_or_else(|| self.profile_link(from, to).latency)
             + self.delays[from]
             + self.delays[to]
     }
 
     /// Returns how many times a packet crosses the shared medium.
     pub(super) fn crossings(&self, from: usize, to: usize) -> usize {
-        self.junction.crossings(self.part(from), Some(self.part(to)))
+        self.junction.crossings(self.profile_number(from), Some(self.profile_number(to)))
     }
 
     fn link(&mut self, now: Time, from: usize, to: usize) -> &mut LinkState {
         let index = self.index(from, to);
         if self.links[index].is_none() {
-            let link = self.described(from, to);
+            let link = self.profile_link(from, to);
             let link = match now >= self.begin || link.cuts.is_empty() {
                 true => link,
                 false => Arc::new(Link { cuts: Vec::new(), ..(*link).clone() }),
@@ -287,17 +287,17 @@ impl Network {
     pub(super) fn send(
         &mut self,
         now: Time,
-        parcel: Parcel,
+        message: MessageInFlight,
         lane: Lane,
         schedule: &mut Schedule,
     ) -> Sending {
-        let (from, to) = (parcel.from as usize, parcel.to as usize);
+        let (from, to) = (message.from as usize, message.to as usize);
         if !self.is_connected(from, to) {
             return Sending::Unconnected;
         }
         match self.delivery {
-            Delivery::Lossy => self.send_once(now, parcel, schedule),
-            Delivery::Reliable => self.send_stream(now, parcel, lane, schedule),
+            Delivery::Lossy => self.send_once(now, message, schedule),
+            Delivery::Reliable => self.send_stream(now, message, lane, schedule),
         }
     }
 
@@ -307,8 +307,9 @@ impl Network {
             return Fate::Drop(DropReason::Cut);
         }
         self.link(now, from, to);
-        let (at, index, port) = (self.described_time(now), self.index(from, to), self.part(from));
-        let (clock, receiver) = (now.since(Time::START), self.part(to));
+        let (at, index, port) =
+            (self.profile_time(now), self.index(from, to), self.profile_number(from));
+        let (clock, receiver) = (now.since(Time::START), self.profile_number(to));
         let [medium, downlink] = self.junction.hops(port, Some(receiver), clock);
         let wires = [(self.ports[port].as_mut(), clock, 1), medium, downlink];
         let link = self.links[index].as_mut().expect("made just now");
@@ -331,15 +332,20 @@ impl Network {
         self.readings[to].entry(from).or_default().received_bytes += bytes;
     }
 
-    fn send_once(&mut self, now: Time, parcel: Parcel, schedule: &mut Schedule) -> Sending {
-        let bytes = parcel.cargo.bytes();
-        match self.fate(now, parcel.from as usize, parcel.to as usize, bytes) {
+    fn send_once(
+        &mut self,
+        now: Time,
+        message: MessageInFlight,
+        schedule: &mut Schedule,
+    ) -> Sending {
+        let bytes = message.body.bytes();
+        match self.fate(now, message.from as usize, message.to as usize, bytes) {
             Fate::Drop(reason) => Sending::Lost(reason),
             Fate::Deliver { after, again } => {
                 if let Some(again) = again {
-                    schedule.push(now + again, Due::Deliver(parcel.clone()));
+                    schedule.push(now + again, Due::Deliver(message.clone()));
                 }
-                schedule.push(now + after, Due::Deliver(parcel));
+                schedule.push(now + after, Due::Deliver(message));
                 Sending::Arrives(now + after, again.map(|again| now + again))
             }
         }
@@ -348,18 +354,18 @@ impl Network {
     fn send_stream(
         &mut self,
         now: Time,
-        parcel: Parcel,
+        message: MessageInFlight,
         lane: Lane,
         schedule: &mut Schedule,
     ) -> Sending {
-        let (from, to) = (parcel.from as usize, parcel.to as usize);
-        let packets = parcel.cargo.bytes().div_ceil(PACKET_BYTES).max(1);
-        let bytes = parcel.cargo.bytes() / packets;
+        let (from, to) = (message.from as usize, message.to as usize);
+        let packets = message.body.bytes().div_ceil(PACKET_BYTES).max(1);
+        let bytes = message.body.bytes() / packets;
         let (arrival, lost) = self.send_packets(now, from, to, packets, bytes);
         let link = self.link(now, from, to).link();
         let keeps_order = link.loss == 0.0 && link.reorder == 0.0;
         if lost == 0 && keeps_order && link.cuts.is_empty() && self.streams.is_empty() {
-            schedule.push(arrival, Due::Deliver(parcel));
+            schedule.push(arrival, Due::Deliver(message));
             return Sending::Arrives(arrival, None);
         }
         let round = match lane {
@@ -368,12 +374,12 @@ impl Network {
             Lane::Vote => Some(RoundId(u64::MAX)),
             Lane::Exchange { round, .. } => Some(round),
         };
-        let connection = parcel.connection;
-        let key = StreamKey { from: parcel.from, to: parcel.to, connection, round };
+        let connection = message.connection;
+        let key = StreamKey { from: message.from, to: message.to, connection, round };
         let stream = self.streams.entry(key).or_default();
         let number = stream.first + stream.waiting.len() as u64;
         let done = lost == 0;
-        stream.waiting.push_back((parcel, done.then_some(arrival)));
+        stream.waiting.push_back((message, done.then_some(arrival)));
         if done {
             let before = stream.waiting.len();
             stream.release(schedule);
@@ -407,29 +413,29 @@ impl Network {
     }
 
     /// Sends lost packets again.
-    pub(super) fn resend(&mut self, now: Time, mut again: Box<Resend>, schedule: &mut Schedule) {
-        let (from, to) = (again.stream.from as usize, again.stream.to as usize);
+    pub(super) fn resend(&mut self, now: Time, mut retry: Box<Resend>, schedule: &mut Schedule) {
+        let (from, to) = (retry.stream.from as usize, retry.stream.to as usize);
         let alive =
-            self.is_connected(from, to) && self.connection(from, to) == again.stream.connection;
+            self.is_connected(from, to) && self.connection(from, to) == retry.stream.connection;
         if !alive {
-            self.streams.remove(&again.stream);
+            self.streams.remove(&retry.stream);
             return;
         }
-        let (arrival, lost) = self.send_packets(now, from, to, again.packets, again.bytes);
-        again.arrival = again.arrival.max(arrival);
+        let (arrival, lost) = self.send_packets(now, from, to, retry.packets, retry.bytes);
+        retry.arrival = retry.arrival.max(arrival);
         if lost > 0 {
             let timeout = self.probe_timeout(now, from, to);
-            let doubled = timeout * 2u32.pow(again.tries.min(BACKOFF_DOUBLINGS_MAX));
+            let doubled = timeout * 2u32.pow(retry.tries.min(BACKOFF_DOUBLINGS_MAX));
             let timeout = doubled.min(RESEND_MAX.max(timeout));
-            again.packets = lost;
-            again.tries += 1;
-            schedule.push(now + timeout, Due::Resend(again));
+            retry.packets = lost;
+            retry.tries += 1;
+            schedule.push(now + timeout, Due::Resend(retry));
             return;
         }
-        if let Some(stream) = self.streams.get_mut(&again.stream) {
-            let at = usize::try_from(again.number - stream.first).unwrap_or(usize::MAX);
+        if let Some(stream) = self.streams.get_mut(&retry.stream) {
+            let at = usize::try_from(retry.number - stream.first).unwrap_or(usize::MAX);
             if let Some((_, arrival)) = stream.waiting.get_mut(at) {
-                *arrival = Some(again.arrival);
+                *arrival = Some(retry.arrival);
             }
             stream.release(schedule);
         }
@@ -437,9 +443,9 @@ impl Network {
 
     /// Returns QUIC's probe timeout (RFC 9002, section 6.2.1) for a stable round-trip estimate.
     fn probe_timeout(&mut self, now: Time, from: usize, to: usize) -> Duration {
-        let spread =
+        let variance =
             (self.link(now, from, to).link().jitter + self.link(now, to, from).link().jitter) * 2;
-        self.round_trip(from, to) + spread.max(SPREAD_MIN) + ACK_DELAY_MAX
+        self.round_trip(from, to) + variance.max(VARIANCE_MIN) + ACK_DELAY_MAX
     }
 
     /// Removes streams with nothing in flight.
@@ -458,8 +464,8 @@ impl Stream {
         while let Some((_, Some(arrival))) = self.waiting.front() {
             self.last_arrival = self.last_arrival.max(*arrival);
             self.first += 1;
-            if let Some((parcel, _)) = self.waiting.pop_front() {
-                schedule.push(self.last_arrival, Due::Deliver(parcel));
+            if let Some((message, _)) = self.waiting.pop_front() {
+                schedule.push(self.last_arrival, Due::Deliver(message));
             }
         }
     }

@@ -25,7 +25,7 @@ pub(super) struct Periods {
     /// How many records have been seen.
     count: usize,
     /// The records that were sent within a period, and have no outcome yet.
-    open: Vec<(usize, Epoch)>,
+    pending: Vec<(usize, Epoch)>,
 }
 
 impl Periods {
@@ -41,11 +41,12 @@ impl Periods {
             }
         }
         for (at, record) in records.iter().enumerate().skip(self.count) {
-            self.open.extend(self.current(world, record).map(|period| (at, period)));
+            self.pending.extend(self.current(world, record).map(|period| (at, period)));
         }
         self.count = records.len();
         let has_reply = |it: &Record| it.is_acknowledged() || it.error.is_some();
-        for (at, period) in Vec::from_iter(self.open.extract_if(.., |it| has_reply(&records[it.0])))
+        for (at, period) in
+            Vec::from_iter(self.pending.extract_if(.., |it| has_reply(&records[it.0])))
         {
             records[at].period = self.current(world, &records[at]).filter(|it| *it == period);
         }
@@ -69,7 +70,10 @@ pub(super) fn check(records: &[Record]) -> Result<(), String> {
     for records in by_key(records).values() {
         for period in BTreeSet::from_iter(records.iter().filter_map(|it| it.period)) {
             let mut history = History::default();
-            records.iter().filter_map(|it| seen_from(period, it)).for_each(|it| history.push(it));
+            records
+                .iter()
+                .filter_map(|it| operation_in_period(period, it))
+                .for_each(|it| history.push(it));
             let verdict = history.check(SEARCH_BUDGET);
             if verdict.is_violated() {
                 return Err(format!("in strong mode after epoch {}: {verdict}", period.0));
@@ -80,7 +84,7 @@ pub(super) fn check(records: &[Record]) -> Result<(), String> {
 }
 
 /// Returns a record as it appears in the history of `period`, or `None` if it cannot affect that history.
-fn seen_from(period: Epoch, record: &Record) -> Option<Operation> {
+fn operation_in_period(period: Epoch, record: &Record) -> Option<Operation> {
     let operation = record.operation.clone();
     if record.period == Some(period) {
         return Some(operation);

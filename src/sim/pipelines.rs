@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::happening::Timer;
 use super::records::text;
-use super::requests::{Command, Told};
-use super::schedule::small;
+use super::requests::{ClientReply, Command};
+use super::schedule::to_u32;
 use super::world::World;
 use crate::protocol::operation::{Answer, Version};
 use crate::protocol::time::Time;
@@ -29,12 +29,12 @@ const CLIENTS: usize = 3;
 const ROUNDS: usize = 4;
 
 /// The first token of these clients: above those of plans and checkers, and below the stream client's.
-const TOKENS: u64 = 3 << 59;
+const TOKEN_BASE: u64 = 3 << 59;
 
 #[derive(Debug, Default)]
 pub(super) struct Pipelines {
     clients: Vec<Client>,
-    /// Indexed by token, counted from `TOKENS`.
+    /// Indexed by token, counted from `TOKEN_BASE`.
     requests: Vec<Request>,
 }
 
@@ -77,10 +77,11 @@ impl Pipelines {
             return;
         }
         for _ in 0..BURSTS {
-            let at = Time::START + world.plan().warm_up + world.up_to(world.plan().faults_end);
+            let at =
+                Time::START + world.plan().warm_up + world.random_delay(world.plan().faults_end);
             for _ in 0..CLIENTS {
-                let at = at + world.up_to(Duration::from_millis(5));
-                world.set_timer(at, Timer::Pipeline(small(self.clients.len())));
+                let at = at + world.random_delay(Duration::from_millis(5));
+                world.set_timer(at, Timer::Pipeline(to_u32(self.clients.len())));
                 self.clients.push(Client::default());
             }
         }
@@ -95,7 +96,8 @@ impl Pipelines {
             None if self.clients[client].rounds == ROUNDS => return,
             None => {
                 self.clients[client].rounds += 1;
-                let kinds = draw(world.network.rng(), self.clients[client].node.is_none());
+                let kinds =
+                    random_pipeline(world.network.rng(), self.clients[client].node.is_none());
                 kinds.into_iter().map(|kind| (kind, kind.command())).collect()
             }
         };
@@ -105,21 +107,26 @@ impl Pipelines {
         let request =
             |(kind, _): &(Kind, Command)| Request { client, first, kind: *kind, answer: None };
         self.requests.extend(commands.iter().map(request));
-        let tokens = (first as u64..).map(|it| Token(TOKENS + it));
+        let tokens = (first as u64..).map(|it| Token(TOKEN_BASE + it));
         let pipeline = tokens.zip(commands.into_iter().map(|(_, it)| it)).collect();
         world.with_host(node, |host| host.submit(pipeline));
     }
 
     /// Records a reply. Returns false if it is another client's.
-    pub(super) fn takes(&mut self, world: &mut World, token: Token, told: &Told) -> bool {
-        let own = token.0.checked_sub(TOKENS).and_then(|it| self.requests.get_mut(it as usize));
+    pub(super) fn take_reply(
+        &mut self,
+        world: &mut World,
+        token: Token,
+        reply: &ClientReply,
+    ) -> bool {
+        let own = token.0.checked_sub(TOKEN_BASE).and_then(|it| self.requests.get_mut(it as usize));
         let Some(request) = own else { return false };
-        if let Told::Answer(answer, _) = told {
+        if let ClientReply::Answer(answer, _) = reply {
             request.answer = Some(answer.clone());
         }
         self.clients[request.client].awaited -= 1;
         if self.clients[request.client].awaited == 0 {
-            world.set_timer(world.now(), Timer::Pipeline(small(request.client)));
+            world.set_timer(world.now(), Timer::Pipeline(to_u32(request.client)));
         }
         true
     }
@@ -139,7 +146,7 @@ impl Pipelines {
         }
         for pipeline in self.requests.chunk_by(|one, next| one.first == next.first) {
             for key in [BALANCE, COUNT] {
-                let seen = Vec::from_iter(pipeline.iter().filter_map(|it| it.sees(key)));
+                let seen = Vec::from_iter(pipeline.iter().filter_map(|it| it.observed_values(key)));
                 if seen.windows(2).any(|pair| pair[0].1 > pair[1].0) {
                     return Err(("order", format!("{key} fell within the pipeline {pipeline:?}")));
                 }
@@ -161,14 +168,14 @@ impl Pipelines {
             _ => Version::default(),
         };
         let watched = [BALANCE, SESSION].into_iter().zip(versions.iter().map(version));
-        let store = Kind::Store(read.sees(BALANCE)?.1 + 1);
+        let store = Kind::Store(read.observed_values(BALANCE)?.1 + 1);
         Some((store, store.command().watching(watched.collect())))
     }
 }
 
 impl Request {
     /// Returns the value of `key` before and after this request, if its reply reveals them.
-    fn sees(&self, key: &str) -> Option<(i64, i64)> {
+    fn observed_values(&self, key: &str) -> Option<(i64, i64)> {
         let shown = match (self.kind, self.answer.as_ref()?) {
             (Kind::Increment, Answer::Integer(sum)) if key == COUNT => {
                 return Some((sum - 1, *sum));
@@ -200,7 +207,7 @@ impl Kind {
 }
 
 /// A random pipeline. A client's first one renews the session.
-fn draw(rng: &mut fastrand::Rng, is_first: bool) -> Vec<Kind> {
+fn random_pipeline(rng: &mut fastrand::Rng, is_first: bool) -> Vec<Kind> {
     if is_first {
         let ttl = [100, 900, 900, 3_600_000][rng.usize(..4)];
         return vec![Kind::Renew(ttl), Kind::Increment, Kind::Get(COUNT)];

@@ -238,8 +238,8 @@ impl Plan {
 
     /// Returns all acts, both timed and triggered.
     fn all_acts(&self) -> impl Iterator<Item = &Act> {
-        let later = self.turns.iter().flat_map(|turn| &turn.acts);
-        self.acts.iter().chain(later).map(|(_, act)| act)
+        let triggered = self.turns.iter().flat_map(|trigger| &trigger.acts);
+        self.acts.iter().chain(triggered).map(|(_, act)| act)
     }
 
     fn requests(&self) -> impl Iterator<Item = &ClientRequest> {
@@ -271,11 +271,11 @@ impl Plan {
 
 /// The prefix of keys that may have a TTL. Their values depend on clocks, so the oracle does not model them. The
 /// checkers only require that the nodes agree on them, and purge them in the end.
-const ENDING_PREFIX: &[u8] = b"ending";
+const EXPIRING_PREFIX: &[u8] = b"ending";
 
 /// Whether a key of this name may have a TTL.
 pub fn is_ending(key: &[u8]) -> bool {
-    key.starts_with(ENDING_PREFIX)
+    key.starts_with(EXPIRING_PREFIX)
 }
 
 impl Default for Settings {

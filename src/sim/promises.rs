@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::happening::Timer;
 use super::plan::Act;
-use super::requests::{Command, Told};
+use super::requests::{ClientReply, Command};
 use super::world::{CLOCK_STOP_MIN, World};
 use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::operation::{Answer, Mode};
@@ -36,11 +36,11 @@ const CUTOFF_TIME: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 
 /// The first token of these clients, between those of the pipelines and of the stream client.
-const TOKENS: u64 = 7 << 58;
+const TOKEN_BASE: u64 = 7 << 58;
 
 #[derive(Debug, Default)]
-pub(super) struct Promises {
-    /// Indexed by token, counted from `TOKENS`.
+pub(super) struct GuaranteeChecker {
+    /// Indexed by token, counted from `TOKEN_BASE`.
     requests: Vec<Request>,
     /// The marks that have not appeared and may still do so, by their request.
     marks: BTreeMap<usize, Mark>,
@@ -49,7 +49,7 @@ pub(super) struct Promises {
     /// When each granted lock was requested and granted.
     grants: Vec<(Epoch, Time, Time)>,
     /// Whether a node with a wrong clock has ever been one of fewer than three voters, where it cannot be outvoted.
-    lacks_right_clocks: bool,
+    lacks_clock_majority: bool,
     /// When the virtual machine resumes from a short pause, after which it is asked for the lock.
     resumes_at: Option<Time>,
 }
@@ -59,7 +59,7 @@ struct Request {
     node: usize,
     incarnation: u32,
     epoch: Epoch,
-    asked: Time,
+    sent_at: Time,
     is_lock: bool,
 }
 
@@ -70,12 +70,12 @@ struct Mark {
 }
 
 /// The name of the checker that failed, and a description.
-type Objection = (&'static str, String);
+type CheckFailure = (&'static str, String);
 
-impl Promises {
+impl GuaranteeChecker {
     pub(super) fn start(world: &mut World) {
         if world.setup.level >= LEVEL_0_9 {
-            world.set_timer(Time::START + world.plan().warm_up, Timer::Promise);
+            world.set_timer(Time::START + world.plan().warm_up, Timer::Guarantee);
         }
     }
 
@@ -84,8 +84,8 @@ impl Promises {
         if now >= world.faults_end() {
             return;
         }
-        let next = now + world.up_to(PAUSE_MAX);
-        world.set_timer(next, Timer::Promise);
+        let next = now + world.random_delay(PAUSE_MAX);
+        world.set_timer(next, Timer::Guarantee);
         let is_ready = |it: &Shard| {
             it.has_log() && Some(it.state().epoch()) == epoch(world) && it.wire_level() >= LEVEL_0_9
         };
@@ -116,39 +116,41 @@ impl Promises {
             node,
             incarnation: world.incarnation(node),
             epoch,
-            asked: now,
+            sent_at: now,
             is_lock: kind < 2,
         });
-        world.with_host(node, |host| host.submit(vec![(Token(TOKENS + number as u64), command)]));
+        world.with_host(node, |host| {
+            host.submit(vec![(Token(TOKEN_BASE + number as u64), command)])
+        });
     }
 
-    /// Checks a step, and removes these clients' replies from `told`.
-    pub(super) fn judge(
+    /// Checks a step, and removes these clients' replies from `replies`.
+    pub(super) fn check_step(
         &mut self,
         world: &World,
-        told: &mut Vec<(Token, Told)>,
-    ) -> Result<(), Objection> {
+        replies: &mut Vec<(Token, ClientReply)>,
+    ) -> Result<(), CheckFailure> {
         if self.requests.is_empty() {
             return Ok(());
         }
         self.observe(world)?;
-        let own = TOKENS..TOKENS + self.requests.len() as u64;
-        for (token, told) in told.extract_if(.., |(token, _)| own.contains(&token.0)) {
-            let number = (token.0 - TOKENS) as usize;
+        let own = TOKEN_BASE..TOKEN_BASE + self.requests.len() as u64;
+        for (token, replies) in replies.extract_if(.., |(token, _)| own.contains(&token.0)) {
+            let number = (token.0 - TOKEN_BASE) as usize;
             let request = self.requests[number];
-            match told {
+            match replies {
                 _ if epoch(world) != Some(request.epoch) => {}
-                Told::Answer(answer, written) => {
+                ClientReply::Answer(answer, written) => {
                     self.settle_marks(world, request);
                     if let Some((_, dot)) = written
                         && request.is_lock
                         && answer == Answer::Ok
-                        && !self.lacks_right_clocks
+                        && !self.lacks_clock_majority
                     {
                         self.check_grant(world, request, dot).map_err(|what| ("lease", what))?;
                     }
                 }
-                Told::Unknown => {
+                ClientReply::Unknown => {
                     _ = self.marks.entry(number).and_modify(|it| it.given_up = Some(world.now()))
                 }
                 _ => _ = self.marks.remove(&number),
@@ -161,7 +163,7 @@ impl Promises {
     /// which discards those readings.
     fn pause_briefly(&mut self, world: &mut World, node: usize) {
         let begin = world.now() + CLOCK_STOP_MIN / 2;
-        let end = begin + CLOCK_STOP_MIN + world.up_to(CLOCK_STOP_MIN);
+        let end = begin + CLOCK_STOP_MIN + world.random_delay(CLOCK_STOP_MIN);
         if self.resumes_at.is_none() && end < world.faults_end() {
             world.add_act(begin, Act::Pause(node));
             world.add_act(end, Act::Resume(node));
@@ -169,9 +171,9 @@ impl Promises {
         }
     }
 
-    fn observe(&mut self, world: &World) -> Result<(), Objection> {
+    fn observe(&mut self, world: &World) -> Result<(), CheckFailure> {
         if let Some(node) = world.setup.wrong_clock.map(|it| it.0).or(world.setup.virtual_machine) {
-            self.lacks_right_clocks |= replicas(world)
+            self.lacks_clock_majority |= replicas(world)
                 .any(|it| it.ledger().voter_set.len() < 3 && it.votes(world.id(node)));
         }
         let is_away = |node| {
@@ -204,20 +206,20 @@ impl Promises {
     fn settle_marks(&mut self, world: &World, served: Request) {
         self.away.remove(&served.node);
         for (since, served_since) in self.away.values_mut() {
-            if served.asked > *since + world.plan().detection {
+            if served.sent_at > *since + world.plan().detection {
                 served_since.get_or_insert(world.now());
             }
         }
         for (number, mark) in &mut self.marks {
             let Request { node, incarnation, .. } = self.requests[*number];
-            let is_given_up = mark.given_up.is_some_and(|at| at < served.asked);
+            let is_given_up = mark.given_up.is_some_and(|at| at < served.sent_at);
             let is_followed =
                 is_given_up && (node, incarnation) == (served.node, served.incarnation);
             let is_cut_off = self
                 .away
                 .get(&node)
                 .and_then(|it| it.1)
-                .is_some_and(|at| at + CUTOFF_TIME <= served.asked);
+                .is_some_and(|at| at + CUTOFF_TIME <= served.sent_at);
             if is_followed || is_cut_off && (is_given_up || !world.still_runs(node, incarnation)) {
                 mark.settled.get_or_insert(world.now());
             }
@@ -227,19 +229,19 @@ impl Promises {
     fn check_grant(
         &mut self,
         world: &World,
-        Request { node, epoch, asked, .. }: Request,
+        Request { node, epoch, sent_at, .. }: Request,
         dot: Dot,
     ) -> Result<(), String> {
         let (now, ttl) = (world.now(), TTL - ROUNDING);
-        if self.grants.iter().any(|(of, other, granted)| {
-            *of == epoch && now < *other + ttl && *granted < asked + ttl
+        if self.grants.iter().any(|(grant_epoch, other, granted)| {
+            *grant_epoch == epoch && now < *other + ttl && *granted < sent_at + ttl
         }) {
             return Err(format!("n{} granted a lock that another client holds", node + 1));
         }
-        self.grants.push((epoch, asked, now));
+        self.grants.push((epoch, sent_at, now));
         let holders = replicas(world).filter(|it| it.store().stamp(dot).is_some());
         let deadline = holders.filter_map(|it| it.store().reader().deadline(LOCK.as_bytes())).max();
-        let due = world.setup.true_wall(asked + ttl);
+        let due = world.setup.true_wall(sent_at + ttl);
         match deadline.filter(|it| *it < due) {
             Some(it) => {
                 Err(format!("n{} granted a lock that ends {} ms early", node + 1, due.0 - it.0))

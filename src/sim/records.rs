@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::linearizable::{Action, Answer, History, Operation, Outcome};
 use super::periods::Periods;
-use super::requests::Told;
+use super::requests::ClientReply;
 use super::setup::Setup;
 use super::world::World;
 use crate::protocol::cell::Key;
@@ -29,7 +29,7 @@ pub(super) struct Record {
     /// The error that the client got.
     pub(super) error: Option<String>,
     /// Whether the write was lost in a way that its durability allows.
-    pub(super) has_died: bool,
+    pub(super) is_lost_in_crash: bool,
     /// The strong period that served it; see `periods`.
     pub(super) period: Option<Epoch>,
 }
@@ -37,7 +37,7 @@ pub(super) struct Record {
 #[derive(Debug, Default)]
 pub(super) struct Records {
     pub(super) all: Vec<Record>,
-    open: BTreeMap<Token, Range<usize>>,
+    pending: BTreeMap<Token, Range<usize>>,
     periods: Periods,
 }
 
@@ -78,7 +78,7 @@ impl Orphans {
 
 impl Records {
     /// Records a request; a read of several keys has one record for each.
-    pub(super) fn ask(
+    pub(super) fn on_request(
         &mut self,
         now: Time,
         token: Token,
@@ -87,7 +87,7 @@ impl Records {
         keys: &[String],
         action: &Action,
     ) {
-        self.open.insert(token, self.all.len()..self.all.len() + keys.len());
+        self.pending.insert(token, self.all.len()..self.all.len() + keys.len());
         for key in keys.iter().cloned() {
             let (action, outcome) = (action.clone(), Outcome::Unknown);
             let operation = Operation { client, key, action, asked: now, outcome };
@@ -99,15 +99,17 @@ impl Records {
     ///
     /// # Errors
     /// When the reply does not fit the request.
-    pub(super) fn settle(
+    pub(super) fn on_reply(
         &mut self,
         now: Time,
         token: Token,
-        told: &Told,
+        reply: &ClientReply,
     ) -> Result<Option<usize>, String> {
-        let Some(records) = self.open.remove(&token) else { return Ok(None) };
+        let Some(records) = self.pending.remove(&token) else { return Ok(None) };
         for (part, record) in self.all[records.clone()].iter_mut().enumerate() {
-            record.settle(now, part, told).ok_or_else(|| format!("{record} was told {told}"))?;
+            record
+                .on_reply(now, part, reply)
+                .ok_or_else(|| format!("{record} was told {reply}"))?;
         }
         Ok(Some(records.start))
     }
@@ -139,7 +141,14 @@ pub(super) fn by_key(records: &[Record]) -> BTreeMap<&str, Vec<&Record>> {
 
 impl Record {
     pub(super) fn new(pipeline: usize, operation: Operation) -> Self {
-        Self { pipeline, operation, written: None, error: None, has_died: false, period: None }
+        Self {
+            pipeline,
+            operation,
+            written: None,
+            error: None,
+            is_lost_in_crash: false,
+            period: None,
+        }
     }
 
     pub(super) fn key(&self) -> &str {
@@ -155,7 +164,7 @@ impl Record {
     }
 
     /// Returns the value of a successful read, where `Some(None)` is nil.
-    pub(super) fn shown(&self) -> Option<Option<&str>> {
+    pub(super) fn read_value(&self) -> Option<Option<&str>> {
         match self.operation.answer()? {
             Answer::Value(value) => Some(value.as_deref()),
             _ => None,
@@ -163,7 +172,7 @@ impl Record {
     }
 
     /// Returns the value that a `SET` stores, or `Some(None)` for a `DEL`.
-    pub(super) fn stores(&self) -> Option<Option<&str>> {
+    pub(super) fn stored_value(&self) -> Option<Option<&str>> {
         match &self.operation.action {
             Action::Write(value) | Action::CompareAndSet { new: value, .. } => Some(Some(value)),
             Action::Delete => Some(None),
@@ -172,15 +181,15 @@ impl Record {
     }
 
     /// Records the outcome. Returns `None` if the reply does not fit the request.
-    fn settle(&mut self, at: Time, part: usize, told: &Told) -> Option<()> {
+    fn on_reply(&mut self, at: Time, part: usize, reply: &ClientReply) -> Option<()> {
         use operation::Answer::{Array, Bulk, Integer, Nil, Ok};
-        let (answer, written) = match told {
-            Told::Answer(Array(all), written) => (all.get(part)?, *written),
-            Told::Answer(answer, written) => (answer, *written),
-            Told::Nonsense(_) => return None,
-            Told::Unknown | Told::NeedsStrong | Told::Refused(_) => {
-                self.error = Some(told.to_string());
-                if !matches!(told, Told::Unknown) {
+        let (answer, written) = match reply {
+            ClientReply::Answer(Array(all), written) => (all.get(part)?, *written),
+            ClientReply::Answer(answer, written) => (answer, *written),
+            ClientReply::Unexpected(_) => return None,
+            ClientReply::Unknown | ClientReply::NeedsStrong | ClientReply::Refused(_) => {
+                self.error = Some(reply.to_string());
+                if !matches!(reply, ClientReply::Unknown) {
                     self.operation.outcome = Outcome::Refused { at };
                 }
                 return Some(());

@@ -46,7 +46,7 @@ pub(super) type Watched = Vec<(&'static str, Version)>;
 /// A Redis command, its name first.
 #[derive(Debug)]
 pub(super) struct Command {
-    words: Vec<Vec<u8>>,
+    arguments: Vec<Vec<u8>>,
     /// The commands that follow it in a transaction.
     rest: Vec<Self>,
     /// The keys that its transaction watches.
@@ -56,7 +56,7 @@ pub(super) struct Command {
 
 /// A command in the form in which it is sent.
 pub(super) struct Prepared {
-    pub(super) shape: Shape,
+    pub(super) reply_format: ReplyFormat,
     calls: Vec<OwnedArguments>,
     watched: Watched,
     script: Option<&'static Script>,
@@ -65,7 +65,7 @@ pub(super) struct Prepared {
 
 /// How to decode the reply to a command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shape {
+pub(super) struct ReplyFormat {
     is_transaction: bool,
     /// Whether [`World::output`](super::world::World::output) shows it as [`Reply::Written`].
     is_plain_write: bool,
@@ -73,7 +73,7 @@ pub(super) struct Shape {
 
 /// A reply, as its client understands it.
 #[derive(Clone, Debug)]
-pub(super) enum Told {
+pub(super) enum ClientReply {
     /// The command ran. If it wrote, the write's stamp and last dot follow.
     Answer(Answer, Option<(Stamp, Dot)>),
     /// Nothing was changed, for this reason.
@@ -82,13 +82,13 @@ pub(super) enum Told {
     NeedsStrong,
     Unknown,
     /// A reply that no command of the simulator should get.
-    Nonsense(String),
+    Unexpected(String),
 }
 
 impl Command {
-    pub(super) fn new<W: AsRef<[u8]>>(words: impl IntoIterator<Item = W>) -> Self {
+    pub(super) fn new<W: AsRef<[u8]>>(arguments: impl IntoIterator<Item = W>) -> Self {
         Self {
-            words: words.into_iter().map(|word| word.as_ref().to_vec()).collect(),
+            arguments: arguments.into_iter().map(|argument| argument.as_ref().to_vec()).collect(),
             rest: Vec::new(),
             watched: Vec::new(),
             database: Database::DEFAULT,
@@ -96,7 +96,7 @@ impl Command {
     }
 
     /// Sets the database that the command's connection has selected.
-    pub(super) fn within(self, database: Database) -> Self {
+    pub(super) fn in_database(self, database: Database) -> Self {
         Self { database, ..self }
     }
 
@@ -118,8 +118,8 @@ impl Command {
         match request {
             ClientRequest::Set(key, value) => command("SET", &[key, value]),
             ClientRequest::SetAll(pairs) => {
-                let words = pairs.iter().flat_map(|(key, value)| [&key[..], &value[..]]);
-                command("MSET", &words.collect::<Vec<_>>())
+                let flattened = pairs.iter().flat_map(|(key, value)| [&key[..], &value[..]]);
+                command("MSET", &flattened.collect::<Vec<_>>())
             }
             ClientRequest::Delete(_) => command("DEL", &request.keys().collect::<Vec<_>>()),
             ClientRequest::Get(key) => command("GET", &[key]),
@@ -137,15 +137,15 @@ impl Command {
     /// Prepares the command without wrapping it.
     pub(super) fn plain(&self) -> Prepared {
         let is_plain_write =
-            matches!((self.name(), self.words.len()), (b"SET", 3) | (b"MSET" | b"DEL", _));
-        let shape = Shape { is_transaction: false, is_plain_write };
+            matches!((self.name(), self.arguments.len()), (b"SET", 3) | (b"MSET" | b"DEL", _));
+        let reply_format = ReplyFormat { is_transaction: false, is_plain_write };
         let calls = [self]
             .into_iter()
             .chain(&self.rest)
-            .map(|it| it.words.iter().map(Vec::as_slice).collect());
+            .map(|it| it.arguments.iter().map(Vec::as_slice).collect());
         let context = Context { database: self.database, ..Context::default() };
         Prepared {
-            shape,
+            reply_format,
             calls: calls.collect(),
             watched: self.watched.clone(),
             script: None,
@@ -162,17 +162,17 @@ impl Command {
             return Some(plain);
         }
         let keys: Vec<_> = Call::new(plain.calls[0].arguments()).ok()?.keys()?.collect();
-        let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
+        let arguments: Vec<&[u8]> = self.arguments.iter().map(Vec::as_slice).collect();
         // Several keys may be in several shards.
         let may_wrap = setup.varies_forms && (setup.layout.is_none() || keys.len() == 1);
-        let stray = [b"{", *keys.first()?, b"}"].concat();
-        let misdirected = |defect| match words[..] {
-            [b"SET", _, value] if setup.has(defect) => vec![words[0], &stray[..], value],
-            _ => words.clone(),
+        let wrong_key = [b"{", *keys.first()?, b"}"].concat();
+        let misdirected = |defect| match arguments[..] {
+            [b"SET", _, value] if setup.has(defect) => vec![arguments[0], &wrong_key[..], value],
+            _ => arguments.clone(),
         };
         Some(match may_wrap.then(|| rng.u8(..FORM_EVERY)) {
             Some(0) => {
-                let (eval, script): (&[u8], &'static Script) = match words[..] {
+                let (eval, script): (&[u8], &'static Script) = match arguments[..] {
                     [b"INCRBY", ..] if setup.is_always_strong => (b"EVAL", &INCREMENT),
                     [b"SET", _, _, b"NX"] if setup.is_always_strong => (b"EVAL", &SET_ABSENT),
                     [b"GET" | b"MGET" | b"PTTL" | b"XRANGE", ..] => (b"EVAL_RO", &CALL),
@@ -187,7 +187,7 @@ impl Command {
                 let mut calls = vec![OwnedArguments::from_iter([&b"EXISTS"[..], keys[0]])];
                 if self.name() == b"MSET" {
                     // `MSET` writes its cells in the order of the keys.
-                    let mut pairs: Vec<_> = words[1..].chunks(2).collect();
+                    let mut pairs: Vec<_> = arguments[1..].chunks(2).collect();
                     pairs.sort_by_key(|pair| pair[0]);
                     let set =
                         |pair: &[&[u8]]| OwnedArguments::from_iter([&b"SET"[..], pair[0], pair[1]]);
@@ -197,14 +197,18 @@ impl Command {
                         Defect::MisdirectsTransactions,
                     )));
                 }
-                Prepared { shape: Shape { is_transaction: true, ..plain.shape }, calls, ..plain }
+                Prepared {
+                    reply_format: ReplyFormat { is_transaction: true, ..plain.reply_format },
+                    calls,
+                    ..plain
+                }
             }
             _ => plain,
         })
     }
 
     fn name(&self) -> &[u8] {
-        self.words.first().map_or(&[], Vec::as_slice)
+        self.arguments.first().map_or(&[], Vec::as_slice)
     }
 }
 
@@ -235,53 +239,54 @@ impl Prepared {
     }
 }
 
-impl Shape {
+impl ReplyFormat {
     /// Converts a reply to the one that the unwrapped command would have got, in the public API's form, and decodes it.
-    pub(super) fn read(self, reply: Reply) -> (Reply, Option<Told>) {
+    pub(super) fn decode(self, reply: Reply) -> (Reply, Option<ClientReply>) {
         let Reply::Operated { answer, written } = reply else {
-            let told = match &reply {
-                Reply::Refused(Refusal::Unknown) => Told::Unknown,
-                Reply::Refused(why) => Told::Refused(format!("{why:?}")),
-                Reply::Unwritable => Told::Refused("Unwritable".to_owned()),
-                other => Told::Nonsense(format!("{other:?}")),
+            let decoded = match &reply {
+                Reply::Refused(Refusal::Unknown) => ClientReply::Unknown,
+                Reply::Refused(why) => ClientReply::Refused(format!("{why:?}")),
+                Reply::Unwritable => ClientReply::Refused("Unwritable".to_owned()),
+                other => ClientReply::Unexpected(format!("{other:?}")),
             };
-            return (reply, Some(told));
+            return (reply, Some(decoded));
         };
         let answer = match answer {
             Answer::Array(mut all) if self.is_transaction => all.pop().unwrap_or(Answer::NilArray),
             Answer::Status(text) if text == "OK" => Answer::Ok,
             answer => answer,
         };
-        let told = match &answer {
-            Answer::Refused(Refused::NeedsOrder(_)) => Told::NeedsStrong,
-            Answer::Misread(text) => Told::of_error(&String::from_utf8_lossy(text)),
-            answer => Told::Answer(answer.clone(), written),
+        let decoded = match &answer {
+            Answer::Refused(Refused::NeedsOrder(_)) => ClientReply::NeedsStrong,
+            Answer::Misread(text) => ClientReply::of_error(&String::from_utf8_lossy(text)),
+            answer => ClientReply::Answer(answer.clone(), written),
         };
-        let is_of_write = match &answer {
+        let is_write_reply = match &answer {
             Answer::Refused(_) | Answer::Integer(0) => true,
             Answer::Ok | Answer::Integer(_) => written.is_some(),
             _ => false,
         };
         let reply = Reply::Operated { answer, written };
-        let reply = if self.is_plain_write && is_of_write { Reply::of_write(reply) } else { reply };
-        (reply, Some(told))
+        let reply =
+            if self.is_plain_write && is_write_reply { Reply::of_write(reply) } else { reply };
+        (reply, Some(decoded))
     }
 }
 
-impl Told {
+impl ClientReply {
     fn of_error(text: &str) -> Self {
         match text.split_once("; nothing was changed") {
             Some((why, _)) => Self::Refused(why.to_owned()),
             None if text.contains("NEEDSSTRONG") => Self::NeedsStrong,
-            None => Self::Nonsense(text.to_owned()),
+            None => Self::Unexpected(text.to_owned()),
         }
     }
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for ClientReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refused(text) | Self::Nonsense(text) => f.write_str(text),
+            Self::Refused(text) | Self::Unexpected(text) => f.write_str(text),
             other => write!(f, "{other:?}"),
         }
     }

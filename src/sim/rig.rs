@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::experiment::Experiment;
 use super::happening::Happening;
 use super::plan::{Act, id_of, wall_at};
-use super::requests::{Command, Told};
+use super::requests::{ClientReply, Command};
 use super::setup::Setup;
 use super::tally::Count;
 use super::world::World;
@@ -32,12 +32,12 @@ const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 pub(super) const DETECTION: Duration = Duration::from_millis(1_700);
 
 /// The settings that an [`Experiment`] has no field for.
-pub(crate) struct Extras {
+pub(crate) struct RigOptions {
     pub(crate) clock: Clock,
     pub(crate) layout: Option<Layout>,
     pub(crate) overlay: Overlay,
     /// How many nodes start at once.
-    pub(crate) founders: usize,
+    pub(crate) initial_members: usize,
     /// Whether nodes will be started later, which needs disks and a roster.
     pub(crate) restarts: bool,
     /// `--conditional-writes local`.
@@ -47,7 +47,7 @@ pub(crate) struct Extras {
 }
 
 /// An output of a step.
-pub(crate) enum Heard<'a> {
+pub(crate) enum RigOutput<'a> {
     Event(usize, &'a Event),
     /// The reply to a command, with its write; `None` if it was refused.
     Reply(Token, Option<(Answer, Option<(Stamp, Dot)>)>),
@@ -63,16 +63,16 @@ pub(crate) struct Rig {
 
 impl Rig {
     /// Starts the initial members. The experiment's writes are not used.
-    pub(crate) fn new(experiment: &Experiment, extras: Extras) -> Self {
-        let Extras {
+    pub(crate) fn new(experiment: &Experiment, options: RigOptions) -> Self {
+        let RigOptions {
             clock,
             layout,
             overlay,
-            founders,
+            initial_members,
             restarts,
             decides_locally,
             orders_some_reads,
-        } = extras;
+        } = options;
         let mut plan = experiment.plan();
         let warm_up = std::mem::replace(&mut plan.warm_up, NEVER);
         let flag = layout.and_then(|_| plan.settings.strong.take()).map(|_| Mode::Strong);
@@ -82,16 +82,26 @@ impl Rig {
         }
         let (overlay, sync_time_max) = (Some(overlay), Duration::ZERO);
         plan.detection = DETECTION;
-        let latency =
-            experiment.profile.common_latency().filter(|_| !plan.settings.roster && founders > 1);
+        let latency = experiment
+            .profile
+            .common_latency()
+            .filter(|_| !plan.settings.roster && initial_members > 1);
         let plain = Setup {
             linked: latency.map(|it| 2 * it),
             decides_locally,
             orders_some_reads,
             ..Setup::plain(&plan)
         };
-        let setup =
-            Setup { layout, founders, flag, has_startup, clock, overlay, sync_time_max, ..plain };
+        let setup = Setup {
+            layout,
+            initial_members,
+            consistency_flag: flag,
+            has_startup,
+            clock,
+            overlay,
+            sync_time_max,
+            ..plain
+        };
         Self { world: World::with_setup(plan, setup, false), warm_up }
     }
 
@@ -134,15 +144,15 @@ impl Rig {
     /// Performs the next event that is due by `end`, and returns its node. If there is none, advances to `end` and
     /// returns `None`.
     pub(crate) fn step(&mut self, end: Time) -> Option<usize> {
-        let incident = self.world.next_incident(end)?;
-        let node = incident.node().unwrap_or_default();
-        self.world.perform_incident(incident);
+        let event = self.world.next_event(end)?;
+        let node = event.node().unwrap_or_default();
+        self.world.perform_event(event);
         Some(node)
     }
 
     /// Sends a Redis command to a node.
-    pub(crate) fn submit(&mut self, node: usize, token: Token, words: &[&[u8]]) {
-        self.world.with_host(node, |host| host.submit(vec![(token, Command::new(words))]));
+    pub(crate) fn submit(&mut self, node: usize, token: Token, arguments: &[&[u8]]) {
+        self.world.with_host(node, |host| host.submit(vec![(token, Command::new(arguments))]));
     }
 
     /// Answers a read from a replica's own data, as a server does after `READONLY`.
@@ -150,9 +160,9 @@ impl Rig {
         &self,
         node: usize,
         shard: ShardId,
-        words: &[&[u8]],
+        arguments: &[&[u8]],
     ) -> Option<Answer> {
-        let (read, wall) = (Command::new(words).plain(), wall_at(self.now()));
+        let (read, wall) = (Command::new(arguments).plain(), wall_at(self.now()));
         Some(
             read.task(wall)?
                 .read_store(self.shard(node, shard)?.store(), Moment { wall, dice: 0 })
@@ -161,34 +171,34 @@ impl Rig {
     }
 
     /// Makes a replica send the due queries of a wait for copies.
-    pub(crate) fn ask(&mut self, node: usize, shard: ShardId, copies: &mut Copies) {
-        self.world.with_host(node, |host| host.ask_for_copies(shard, copies));
+    pub(crate) fn request_copies(&mut self, node: usize, shard: ShardId, copies: &mut Copies) {
+        self.world.with_host(node, |host| host.request_copies(shard, copies));
     }
 
     /// Passes the outputs of the last step or request to a callback, and clears them.
-    pub(crate) fn hear(&mut self, mut hear: impl FnMut(Heard<'_>)) {
+    pub(crate) fn drain_outputs(&mut self, mut on_output: impl FnMut(RigOutput<'_>)) {
         let effects = &mut self.world.effects;
         for ((node, _), event) in effects.sources.iter().zip(&effects.output.events) {
-            hear(Heard::Event(*node, event));
+            on_output(RigOutput::Event(*node, event));
         }
         for (token, reply) in &effects.output.reply {
             if let Reply::Answer { .. } = reply {
-                hear(Heard::Answer(*token, reply));
+                on_output(RigOutput::Answer(*token, reply));
             }
         }
-        for (token, told) in effects.told.drain(..) {
-            let Told::Answer(answer, written) = told else {
-                hear(Heard::Reply(token, None));
+        for (token, reply) in effects.client_replies.drain(..) {
+            let ClientReply::Answer(answer, written) = reply else {
+                on_output(RigOutput::Reply(token, None));
                 continue;
             };
-            hear(Heard::Reply(token, Some((answer, written))));
+            on_output(RigOutput::Reply(token, Some((answer, written))));
         }
         self.world.begin_step();
     }
 
     /// Pauses or resumes a node. Its peers notice a pause only later.
-    pub(crate) fn silence(&mut self, node: usize, is_silent: bool) {
-        let act = if is_silent { Act::Pause(node) } else { Act::Resume(node) };
+    pub(crate) fn set_paused(&mut self, node: usize, is_paused: bool) {
+        let act = if is_paused { Act::Pause(node) } else { Act::Resume(node) };
         self.world.perform(Happening::Act(act));
     }
 
@@ -196,7 +206,7 @@ impl Rig {
     pub(crate) fn stop(&mut self, node: usize) {
         self.world.perform(Happening::Act(Act::End(node)));
         (0..self.world.plan.nodes)
-            .for_each(|peer| self.world.tell_down_after(peer, node, Duration::ZERO));
+            .for_each(|peer| self.world.schedule_peer_down(peer, node, Duration::ZERO));
     }
 
     /// Starts a node, which dials all others.

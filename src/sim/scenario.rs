@@ -9,7 +9,7 @@ mod deletion;
 mod strong;
 mod switching;
 
-pub(super) use deadlines::ENDING_MAX;
+pub(super) use deadlines::SCENARIO_TTL_MAX;
 pub use strong::STRONG;
 pub use switching::SWITCHING;
 
@@ -26,10 +26,10 @@ use crate::protocol::profile::{Link, Profile};
 pub const NODES_MAX: usize = 256;
 
 /// The share of requests that are pipelines of several.
-const PIPELINED: f64 = 0.1;
+const PIPELINED_SHARE: f64 = 0.1;
 
 /// The share of requests after which the client asks whether a peer has them.
-const ASKED: f64 = 0.2;
+const CONFIRMED_SHARE: f64 = 0.2;
 
 /// A named generator of plans with certain kinds of fault.
 #[derive(Clone, Copy)]
@@ -38,7 +38,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// What happens in it, in one sentence.
     pub about: &'static str,
-    draw: fn(&mut Draft),
+    draw: fn(&mut PlanBuilder),
 }
 
 /// The scenarios of eventual mode, the default one last.
@@ -163,15 +163,16 @@ impl Scenario {
     /// Generates the plan for `seed`. Unless `nodes` is given, the seed also decides the number of nodes.
     pub fn plan(&self, seed: u64, nodes: Option<usize>) -> Plan {
         let name = XxHash3_64::oneshot(self.name.as_bytes());
-        let mut draft = Draft::new(self.name, seed, fastrand::Rng::with_seed(seed ^ name), nodes);
-        (self.draw)(&mut draft);
-        draft.finish()
+        let mut builder =
+            PlanBuilder::new(self.name, seed, fastrand::Rng::with_seed(seed ^ name), nodes);
+        (self.draw)(&mut builder);
+        builder.finish()
     }
 }
 
 /// Builds a plan by adding random load and faults.
-struct Draft {
-    random: fastrand::Rng,
+struct PlanBuilder {
+    rng: fastrand::Rng,
     plan: Plan,
     link: Link,
     /// Replaces `link` if present.
@@ -182,32 +183,32 @@ struct Draft {
 
 const MS: Duration = Duration::from_millis(1);
 
-impl Draft {
-    fn new(name: &str, seed: u64, mut random: fastrand::Rng, nodes_wanted: Option<usize>) -> Self {
+impl PlanBuilder {
+    fn new(name: &str, seed: u64, mut rng: fastrand::Rng, nodes_wanted: Option<usize>) -> Self {
         let strategies = [Strategy::PushPull, Strategy::Push, Strategy::Pull];
         let settings = Settings {
-            strategy: strategies[random.usize(..3)],
-            eager: random.f64() < 0.7,
-            interval: MS * [50, 100, 200, 500, 1_000][random.usize(..5)],
-            fanout: [FANOUT_DEFAULT, 1, 2, 3][random.usize(..4)],
-            relay_window: [None, Some(Duration::ZERO), Some(20 * MS)][random.usize(..3)],
-            delta_bytes_max: [DELTA_BYTES_MAX_DEFAULT, 1, 100, 1_000][random.usize(..4)],
+            strategy: strategies[rng.usize(..3)],
+            eager: rng.f64() < 0.7,
+            interval: MS * [50, 100, 200, 500, 1_000][rng.usize(..5)],
+            fanout: [FANOUT_DEFAULT, 1, 2, 3][rng.usize(..4)],
+            relay_window: [None, Some(Duration::ZERO), Some(20 * MS)][rng.usize(..3)],
+            delta_bytes_max: [DELTA_BYTES_MAX_DEFAULT, 1, 100, 1_000][rng.usize(..4)],
             roster: true,
             ..Settings::default()
         };
-        let latency = Duration::from_micros(100 * random.u64(1..300));
-        let jitter = latency / 100 * random.u32(..=100);
+        let latency = Duration::from_micros(100 * rng.u64(1..300));
+        let jitter = latency / 100 * rng.u32(..=100);
         let link = Link { latency, jitter, ..Link::default() };
         // Drawn even if it is not used, so that later draws do not depend on `nodes_wanted`.
-        let drawn = random.usize(2..8);
+        let drawn = rng.usize(2..8);
         let nodes = nodes_wanted.unwrap_or(drawn);
         let plan = Plan {
             delivery: Delivery::Lossy,
-            detection: MS * random.u32(200..3_000),
-            faults_end: MS * random.u32(1_000..6_000),
+            detection: MS * rng.u32(200..3_000),
+            faults_end: MS * rng.u32(1_000..6_000),
             ..Plan::idle(name, seed, nodes, settings, Wires::Uniform(Arc::new(link.clone())))
         };
-        Self { random, plan, link, profile: None, nodes_wanted }
+        Self { rng, plan, link, profile: None, nodes_wanted }
     }
 
     fn finish(mut self) -> Plan {
@@ -222,17 +223,17 @@ impl Draft {
 
     /// Draws the number of nodes from `range`, unless the caller has fixed it.
     fn nodes(&mut self, range: std::ops::Range<usize>) {
-        let drawn = self.random.usize(range);
+        let drawn = self.rng.usize(range);
         self.plan.nodes = self.nodes_wanted.unwrap_or(drawn);
     }
 
     fn any_node(&mut self) -> usize {
-        self.random.usize(..self.plan.nodes)
+        self.rng.usize(..self.plan.nodes)
     }
 
     /// Returns a random time before the faults end.
-    fn instant(&mut self) -> Duration {
-        self.plan.faults_end.mul_f64(self.random.f64())
+    fn random_time(&mut self) -> Duration {
+        self.plan.faults_end.mul_f64(self.rng.f64())
     }
 
     fn act(&mut self, at: Duration, act: Act) {
@@ -242,8 +243,8 @@ impl Draft {
     /// Returns a random non-empty subset of the nodes. It is a proper subset if there are several.
     fn some_nodes(&mut self) -> Vec<usize> {
         let mut nodes: Vec<_> = (0..self.plan.nodes).collect();
-        self.random.shuffle(&mut nodes);
-        nodes.truncate(self.random.usize(1..self.plan.nodes.max(2)));
+        self.rng.shuffle(&mut nodes);
+        nodes.truncate(self.rng.usize(1..self.plan.nodes.max(2)));
         nodes
     }
 
@@ -251,12 +252,12 @@ impl Draft {
     /// `delete` the share of deletes.
     fn load(&mut self, writes: usize, keys: usize, value_bytes: usize, batch: f64, delete: f64) {
         for number in 0..writes {
-            let (at, node) = (self.instant(), self.any_node());
-            let pipelined = if self.random.f64() < PIPELINED { self.random.usize(2..6) } else { 1 };
+            let (at, node) = (self.random_time(), self.any_node());
+            let pipelined = if self.rng.f64() < PIPELINED_SHARE { self.rng.usize(2..6) } else { 1 };
             let request = |part| self.request(number * 8 + part, keys, value_bytes, batch, delete);
             let mut requests: Vec<_> = (0..pipelined).map(request).collect();
-            if self.plan.nodes > 1 && self.random.f64() < ASKED {
-                let other = (node + self.random.usize(1..self.plan.nodes)) % self.plan.nodes;
+            if self.plan.nodes > 1 && self.rng.f64() < CONFIRMED_SHARE {
+                let other = (node + self.rng.usize(1..self.plan.nodes)) % self.plan.nodes;
                 requests.push(ClientRequest::Ask(other));
             }
             self.act(at, Act::Ask { node, requests });
@@ -271,14 +272,14 @@ impl Draft {
         batch: f64,
         delete: f64,
     ) -> ClientRequest {
-        let several = if self.random.f64() < batch { self.random.usize(2..8) } else { 1 };
+        let key_count = if self.rng.f64() < batch { self.rng.usize(2..8) } else { 1 };
         let names: Vec<Vec<u8>> =
-            (0..several).map(|_| format!("k{}", self.random.usize(..keys)).into_bytes()).collect();
-        if self.random.f64() < delete {
+            (0..key_count).map(|_| format!("k{}", self.rng.usize(..keys)).into_bytes()).collect();
+        if self.rng.f64() < delete {
             return ClientRequest::Delete(names);
         }
-        let more = self.random.usize(..=value_bytes);
-        let value = |part: usize| format!("v{number}.{part}{}", "x".repeat(more)).into_bytes();
+        let padding = self.rng.usize(..=value_bytes);
+        let value = |part: usize| format!("v{number}.{part}{}", "x".repeat(padding)).into_bytes();
         let mut pairs: Vec<_> =
             names.into_iter().enumerate().map(|(part, key)| (key, value(part))).collect();
         match pairs.len() {
@@ -292,19 +293,19 @@ impl Draft {
 
     /// The load that most scenarios have.
     fn usual_load(&mut self) {
-        let (writes, keys) = (self.random.usize(20..200), self.random.usize(1..40));
+        let (writes, keys) = (self.rng.usize(20..200), self.rng.usize(1..40));
         self.load(writes, keys, 20, 0.1, 0.15);
     }
 
     /// Schedules `begin` at `at`, and `end` after a delay that is drawn from `millis`.
     fn outage(&mut self, at: Duration, begin: Act, end: Act, millis: std::ops::Range<u32>) {
-        let until = at + MS * self.random.u32(millis);
+        let until = at + MS * self.rng.u32(millis);
         self.plan.acts.extend([(at, begin), (until, end)]);
     }
 
     fn crashes(&mut self, times: usize) {
         for _ in 0..times {
-            let (at, node) = (self.instant(), self.any_node());
+            let (at, node) = (self.random_time(), self.any_node());
             self.outage(at, Act::Crash(node), Act::Restart(node), 1..2_000);
         }
     }
@@ -312,22 +313,22 @@ impl Draft {
     /// Adds graceful shutdowns or crashes, each followed by a restart from disk.
     fn restarts(&mut self, times: usize) {
         for _ in 0..times {
-            let (at, node) = (self.instant(), self.any_node());
-            let ends = if self.random.bool() { Act::End(node) } else { Act::Crash(node) };
-            self.outage(at, ends, Act::Restart(node), 1..2_000);
+            let (at, node) = (self.random_time(), self.any_node());
+            let stop = if self.rng.bool() { Act::End(node) } else { Act::Crash(node) };
+            self.outage(at, stop, Act::Restart(node), 1..2_000);
         }
     }
 
     /// Shuts down or crashes a node, and schedules `then` right afterwards.
-    fn bounce(&mut self, at: Duration, node: usize, then: Act) {
-        let ends = if self.random.bool() { Act::End(node) } else { Act::Crash(node) };
-        self.act(at, ends);
+    fn stop_then(&mut self, at: Duration, node: usize, then: Act) {
+        let stop = if self.rng.bool() { Act::End(node) } else { Act::Crash(node) };
+        self.act(at, stop);
         self.act(at + 5 * MS, then);
     }
 
     fn splits(&mut self, times: usize, one_way: bool) {
         for _ in 0..times {
-            let (at, from) = (self.instant(), self.some_nodes());
+            let (at, from) = (self.random_time(), self.some_nodes());
             let to = (0..self.plan.nodes).filter(|node| !from.contains(node)).collect();
             self.outage(at, Act::Cut { from, to, one_way }, Act::Heal, 10..4_000);
         }
@@ -335,18 +336,18 @@ impl Draft {
 
     fn pauses(&mut self, times: usize) {
         for _ in 0..times {
-            let (at, node) = (self.instant(), self.any_node());
+            let (at, node) = (self.random_time(), self.any_node());
             self.outage(at, Act::Pause(node), Act::Resume(node), 10..3_000);
         }
     }
 
     fn flaps(&mut self, times: usize) {
         for _ in 0..times {
-            let (at, from, to) = (self.instant(), self.any_node(), self.any_node());
-            let one_way = self.random.bool();
+            let (at, from, to) = (self.random_time(), self.any_node(), self.any_node());
+            let one_way = self.rng.bool();
             self.act(at, Act::Cut { from: vec![from], to: vec![to], one_way });
-            if self.random.bool() {
-                let length = MS * self.random.u32(1..1_000);
+            if self.rng.bool() {
+                let length = MS * self.rng.u32(1..1_000);
                 self.act(at + length, Act::Heal);
             }
         }
@@ -354,169 +355,169 @@ impl Draft {
 }
 
 /// The baseline: healthy links and a moderate load.
-fn calm(draft: &mut Draft) {
-    draft.usual_load();
+fn calm(builder: &mut PlanBuilder) {
+    builder.usual_load();
 }
 
 /// Nodes with disks shut down or crash, sometimes right after a write or all at once. A write that was durable when it
 /// was acknowledged must survive.
-fn disks(draft: &mut Draft) {
-    draft.plan.settings.durability =
-        if draft.random.bool() { Durability::Always } else { Durability::Interval };
-    draft.link.loss = 0.1 * draft.random.f64();
-    draft.usual_load();
-    let times = draft.random.usize(1..8);
-    draft.restarts(times);
-    if draft.random.bool() {
-        let at = draft.instant();
-        (0..draft.plan.nodes).for_each(|node| draft.act(at, Act::Crash(node)));
+fn disks(builder: &mut PlanBuilder) {
+    builder.plan.settings.durability =
+        if builder.rng.bool() { Durability::Always } else { Durability::Interval };
+    builder.link.loss = 0.1 * builder.rng.f64();
+    builder.usual_load();
+    let times = builder.rng.usize(1..8);
+    builder.restarts(times);
+    if builder.rng.bool() {
+        let at = builder.random_time();
+        (0..builder.plan.nodes).for_each(|node| builder.act(at, Act::Crash(node)));
     }
 }
 
 /// Up to half of all messages never arrive, of every kind: pushes, digests, chunks, credit.
-fn lossy(draft: &mut Draft) {
-    draft.link.loss = 0.5 * draft.random.f64();
-    draft.usual_load();
+fn lossy(builder: &mut PlanBuilder) {
+    builder.link.loss = 0.5 * builder.rng.f64();
+    builder.usual_load();
 }
 
 /// Up to half of all messages arrive twice: applying must be idempotent, exchanges must not mix.
-fn duplicates(draft: &mut Draft) {
-    draft.link.duplicate = 0.5 * draft.random.f64();
-    draft.link.loss = [0.0, 0.1][draft.random.usize(..2)];
-    draft.usual_load();
+fn duplicates(builder: &mut PlanBuilder) {
+    builder.link.duplicate = 0.5 * builder.rng.f64();
+    builder.link.loss = [0.0, 0.1][builder.rng.usize(..2)];
+    builder.usual_load();
 }
 
 /// Messages overtake each other: chunks before the ones they follow, old digests after new ones.
-fn reorder(draft: &mut Draft) {
-    draft.link.latency += 20 * MS;
-    draft.link.reorder = 0.5 * draft.random.f64();
-    draft.usual_load();
+fn reorder(builder: &mut PlanBuilder) {
+    builder.link.latency += 20 * MS;
+    builder.link.reorder = 0.5 * builder.rng.f64();
+    builder.usual_load();
 }
 
 /// The cluster splits into two sides that both keep writing, and heals, possibly several times.
-fn split(draft: &mut Draft) {
-    draft.nodes(2..9);
-    let times = draft.random.usize(1..4);
-    draft.splits(times, false);
-    draft.usual_load();
+fn split(builder: &mut PlanBuilder) {
+    builder.nodes(2..9);
+    let times = builder.rng.usize(1..4);
+    builder.splits(times, false);
+    builder.usual_load();
 }
 
 /// Links fail in one direction only, which naive failure detection gets wrong.
-fn one_way(draft: &mut Draft) {
-    let times = draft.random.usize(1..4);
-    draft.splits(times, true);
-    draft.usual_load();
+fn one_way(builder: &mut PlanBuilder) {
+    let times = builder.rng.usize(1..4);
+    builder.splits(times, true);
+    builder.usual_load();
 }
 
 /// Links flap, mostly for less than the detection time.
-fn flapping(draft: &mut Draft) {
-    let times = draft.random.usize(10..60);
-    draft.flaps(times);
-    draft.usual_load();
+fn flapping(builder: &mut PlanBuilder) {
+    let times = builder.rng.usize(10..60);
+    builder.flaps(times);
+    builder.usual_load();
 }
 
 /// Nodes freeze, as under a debugger or in a long garbage collection, and then process all queued inputs at once.
-fn pause(draft: &mut Draft) {
-    let times = draft.random.usize(1..5);
-    draft.pauses(times);
-    draft.usual_load();
+fn pause(builder: &mut PlanBuilder) {
+    let times = builder.rng.usize(1..5);
+    builder.pauses(times);
+    builder.usual_load();
 }
 
 /// One or two nodes crash, lose their data, and restart under a new origin.
-fn crash(draft: &mut Draft) {
-    let times = draft.random.usize(1..3);
-    draft.crashes(times);
-    draft.usual_load();
+fn crash(builder: &mut PlanBuilder) {
+    let times = builder.rng.usize(1..3);
+    builder.crashes(times);
+    builder.usual_load();
 }
 
 /// Nodes die and come back all the time, sometimes all of them at once.
-fn churn(draft: &mut Draft) {
-    let times = draft.random.usize(5..20);
-    draft.crashes(times);
-    draft.link.loss = [0.0, 0.2][draft.random.usize(..2)];
-    draft.usual_load();
+fn churn(builder: &mut PlanBuilder) {
+    let times = builder.rng.usize(5..20);
+    builder.crashes(times);
+    builder.link.loss = [0.0, 0.2][builder.rng.usize(..2)];
+    builder.usual_load();
 }
 
 /// All nodes write the same few keys over slow links, so nearly every write is concurrent with another.
-fn hot_key(draft: &mut Draft) {
-    draft.link.latency += 10 * MS;
-    draft.link.loss = [0.0, 0.2][draft.random.usize(..2)];
-    let (writes, keys) = (draft.random.usize(50..300), draft.random.usize(1..4));
-    draft.load(writes, keys, 2, 0.1, 0.1);
+fn hot_key(builder: &mut PlanBuilder) {
+    builder.link.latency += 10 * MS;
+    builder.link.loss = [0.0, 0.2][builder.rng.usize(..2)];
+    let (writes, keys) = (builder.rng.usize(50..300), builder.rng.usize(1..4));
+    builder.load(writes, keys, 2, 0.1, 0.1);
 }
 
 /// Most writes have several keys, and they overlap; some nodes die in between.
-fn batches(draft: &mut Draft) {
-    draft.link.loss = 0.3 * draft.random.f64();
-    let (writes, keys) = (draft.random.usize(30..200), draft.random.usize(3..15));
-    draft.load(writes, keys, 20, 0.7, 0.2);
-    let times = draft.random.usize(..3);
-    draft.crashes(times);
+fn batches(builder: &mut PlanBuilder) {
+    builder.link.loss = 0.3 * builder.rng.f64();
+    let (writes, keys) = (builder.rng.usize(30..200), builder.rng.usize(3..15));
+    builder.load(writes, keys, 20, 0.7, 0.2);
+    let times = builder.rng.usize(..3);
+    builder.crashes(times);
 }
 
 /// More nodes than the fan-out, so that writes are relayed by hubs, some of which die.
-fn large(draft: &mut Draft) {
-    draft.nodes(17..40);
-    draft.plan.settings.eager = true;
-    draft.plan.settings.interval = MS * 500;
-    draft.link.loss = [0.0, 0.1][draft.random.usize(..2)];
-    let (writes, times) = (draft.random.usize(10..60), draft.random.usize(..3));
-    draft.load(writes, 20, 20, 0.1, 0.1);
-    draft.crashes(times);
+fn large(builder: &mut PlanBuilder) {
+    builder.nodes(17..40);
+    builder.plan.settings.eager = true;
+    builder.plan.settings.interval = MS * 500;
+    builder.link.loss = [0.0, 0.1][builder.rng.usize(..2)];
+    let (writes, times) = (builder.rng.usize(10..60), builder.rng.usize(..3));
+    builder.load(writes, 20, 20, 0.1, 0.1);
+    builder.crashes(times);
 }
 
 /// Without pushes and with tiny chunks, exchanges take so long that cells are overwritten and nodes crash during them.
 /// This exposes bugs in which a vector contains dots whose cells never arrived.
-fn bulk(draft: &mut Draft) {
-    draft.nodes(2..6);
-    draft.plan.settings.eager = false;
-    draft.plan.settings.delta_bytes_max = [1, 60, 200][draft.random.usize(..3)];
-    draft.link.latency += 5 * MS;
-    draft.link.loss = [0.0, 0.0, 0.1][draft.random.usize(..3)];
-    draft.link.duplicate = [0.0, 0.3][draft.random.usize(..2)];
-    let (writes, keys) = (draft.random.usize(100..400), draft.random.usize(20..100));
-    let batch = [0.0, 0.3][draft.random.usize(..2)];
-    draft.load(writes, keys, 20, batch, 0.1);
-    let times = draft.random.usize(1..5);
-    draft.crashes(times);
+fn bulk(builder: &mut PlanBuilder) {
+    builder.nodes(2..6);
+    builder.plan.settings.eager = false;
+    builder.plan.settings.delta_bytes_max = [1, 60, 200][builder.rng.usize(..3)];
+    builder.link.latency += 5 * MS;
+    builder.link.loss = [0.0, 0.0, 0.1][builder.rng.usize(..3)];
+    builder.link.duplicate = [0.0, 0.3][builder.rng.usize(..2)];
+    let (writes, keys) = (builder.rng.usize(100..400), builder.rng.usize(20..100));
+    let batch = [0.0, 0.3][builder.rng.usize(..2)];
+    builder.load(writes, keys, 20, batch, 0.1);
+    let times = builder.rng.usize(1..5);
+    builder.crashes(times);
 }
 
 /// The faults of `mixed` with QUIC-like delivery: retransmission, ordered streams and closing connections.
-fn quic(draft: &mut Draft) {
-    mixed(draft);
-    draft.plan.delivery = Delivery::Reliable;
-    draft.link.loss /= 4.0;
+fn quic(builder: &mut PlanBuilder) {
+    mixed(builder);
+    builder.plan.delivery = Delivery::Reliable;
+    builder.link.loss /= 4.0;
 }
 
 /// The links follow a built-in profile, including its partitions, until the faults end, as in `quorumor compare`. Some
 /// nodes also freeze and crash.
-fn netconfig(draft: &mut Draft) {
+fn netconfig(builder: &mut PlanBuilder) {
     // Adding a profile here would change the plan of every seed.
     let names: Vec<_> = Profile::builtin_names().take(8).collect();
-    let name = names[draft.random.usize(..names.len())];
-    draft.profile = Some(Profile::builtin(name).expect("listed as built in"));
-    draft.plan.delivery = Delivery::Reliable;
-    draft.usual_load();
-    let (crashes, pauses) = (draft.random.usize(..3), draft.random.usize(..3));
-    draft.crashes(crashes);
-    draft.pauses(pauses);
+    let name = names[builder.rng.usize(..names.len())];
+    builder.profile = Some(Profile::builtin(name).expect("listed as built in"));
+    builder.plan.delivery = Delivery::Reliable;
+    builder.usual_load();
+    let (crashes, pauses) = (builder.rng.usize(..3), builder.rng.usize(..3));
+    builder.crashes(crashes);
+    builder.pauses(pauses);
 }
 
 /// A random mix of all the faults above.
-fn mixed(draft: &mut Draft) {
-    let random = &mut draft.random;
-    draft.link.loss = [0.0, 0.05, 0.3][random.usize(..3)];
-    draft.link.duplicate = [0.0, 0.05, 0.3][random.usize(..3)];
-    draft.link.reorder = [0.0, 0.05, 0.3][random.usize(..3)];
-    let times: Vec<usize> = (0..5).map(|_| [0, 0, 1, 3][random.usize(..4)]).collect();
-    let (writes, keys) = (random.usize(20..250), random.usize(1..60));
-    let (batch, delete) = (0.4 * random.f64(), 0.3 * random.f64());
-    draft.load(writes, keys, 30, batch, delete);
-    draft.crashes(times[0]);
-    draft.splits(times[1], false);
-    draft.splits(times[2], true);
-    draft.pauses(times[3]);
-    draft.flaps(10 * times[4]);
+fn mixed(builder: &mut PlanBuilder) {
+    let rng = &mut builder.rng;
+    builder.link.loss = [0.0, 0.05, 0.3][rng.usize(..3)];
+    builder.link.duplicate = [0.0, 0.05, 0.3][rng.usize(..3)];
+    builder.link.reorder = [0.0, 0.05, 0.3][rng.usize(..3)];
+    let times: Vec<usize> = (0..5).map(|_| [0, 0, 1, 3][rng.usize(..4)]).collect();
+    let (writes, keys) = (rng.usize(20..250), rng.usize(1..60));
+    let (batch, delete) = (0.4 * rng.f64(), 0.3 * rng.f64());
+    builder.load(writes, keys, 30, batch, delete);
+    builder.crashes(times[0]);
+    builder.splits(times[1], false);
+    builder.splits(times[2], true);
+    builder.pauses(times[3]);
+    builder.flaps(10 * times[4]);
 }
 
 impl std::fmt::Debug for Scenario {
@@ -549,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn every_scenario_is_found_and_an_unknown_one_is_told_which_there_are() {
+    fn scenarios_are_found_by_name_and_the_error_lists_them() {
         for scenario in all() {
             assert_eq!(Scenario::named(scenario.name).unwrap().name, scenario.name);
             let plan = scenario.plan(1, Some(1));

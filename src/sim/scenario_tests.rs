@@ -9,20 +9,20 @@ const OLDEST: u64 = 0;
 const CURRENT: u64 = 1;
 const PREVIOUS: u64 = 2;
 
-fn assert_sound(verdicts: impl Iterator<Item = Verdict>) {
-    let sound = verdicts.inspect(|it| {
+fn assert_all_pass(verdicts: impl Iterator<Item = Verdict>) {
+    let passed = verdicts.inspect(|it| {
         if let Some(fault) = &it.fault {
             panic!("{fault}\n{}", it.replay());
         }
     });
-    assert!(sound.map(|it| it.writes).sum::<usize>() > 100);
+    assert!(passed.map(|it| it.writes).sum::<usize>() > 100);
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn every_scenario_holds() {
     for seed in [CURRENT, PREVIOUS, OLDEST] {
-        assert_sound(scenario::all().map(|it| trial::run(it.plan(seed, None), None)));
+        assert_all_pass(scenario::all().map(|it| trial::run(it.plan(seed, None), None)));
     }
 }
 
@@ -30,7 +30,7 @@ fn every_scenario_holds() {
 #[ignore = "needs the optimised build of tests/run"]
 fn every_partitioned_scenario_holds() {
     for seed in [CURRENT, PREVIOUS] {
-        assert_sound(partitioned::SCENARIOS.iter().map(|it| it.run(seed, None, None)));
+        assert_all_pass(partitioned::SCENARIOS.iter().map(|it| it.run(seed, None, None)));
     }
 }
 
@@ -38,7 +38,7 @@ fn every_partitioned_scenario_holds() {
 #[ignore = "needs the optimised build of tests/run"]
 fn every_scenario_with_pictures_holds() {
     let run = |seed| load::SCENARIOS.iter().map(move |it| it.run(seed, None, None));
-    assert_sound([PREVIOUS, CURRENT].into_iter().flat_map(run));
+    assert_all_pass([PREVIOUS, CURRENT].into_iter().flat_map(run));
 }
 
 #[test]
@@ -58,10 +58,10 @@ fn the_seed_chooses_the_wire_level() {
 #[allow(clippy::disallowed_methods, reason = "the environment only chooses the run")]
 fn one_seed() {
     let run = std::env::var("QUORUMOR_TEST_RUN").unwrap_or("log 1".to_owned());
-    let mut words = run.split_whitespace();
-    let scenario = super::catalog::AnyScenario::named(words.next().expect("a scenario's name"));
-    let seed = words.next().map_or(1, |it| it.parse().expect("a seed"));
-    let nodes = words.next().map(|it| it.parse().expect("a number of nodes"));
+    let mut arguments = run.split_whitespace();
+    let scenario = super::catalog::AnyScenario::named(arguments.next().expect("a scenario's name"));
+    let seed = arguments.next().map_or(1, |it| it.parse().expect("a seed"));
+    let nodes = arguments.next().map(|it| it.parse().expect("a number of nodes"));
     let mut story = Story::default();
     let (verdict, _) = scenario.expect("a scenario").run(seed, nodes, Some(&mut story));
     if let Some(fault) = verdict.fault {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::happening::{Incident, Timer};
+use super::happening::{SimEvent, Timer};
 use crate::protocol::codec;
 use crate::protocol::message::{Envelope, RoundId};
 use crate::protocol::time::Time;
@@ -22,13 +22,13 @@ pub(super) enum Due {
     /// An act of the plan, by its number.
     Act(u32),
     /// A message arrives.
-    Deliver(Parcel),
+    Deliver(MessageInFlight),
     /// Lost packets of a message are sent again.
     Resend(Box<Resend>),
     /// A node's timer fires.
     Wake(u32),
     /// An event that was postponed, for example while its node was paused.
-    Late(Box<Incident>),
+    Postponed(Box<SimEvent>),
     /// A node learns that a peer can be reached.
     PeerUp(u32, u32),
     /// A node learns that a connection to a peer has ended.
@@ -38,7 +38,7 @@ pub(super) enum Due {
     /// The connection between two nodes times out, if it has been unusable ever since `since`.
     Detect { pair: (u32, u32), since: Time },
     /// A node's disk has synced `frames` frames. Ignored if the node has restarted since.
-    Sync { node: u32, instance: u32, frames: usize },
+    Sync { node: u32, incarnation: u32, frames: usize },
     /// Two nodes connect if they can.
     Connect(u32, u32),
     /// A node's transfers get their tick.
@@ -51,19 +51,19 @@ pub(super) enum Due {
 
 /// A message in flight.
 #[derive(Clone, Debug)]
-pub(super) struct Parcel {
+pub(super) struct MessageInFlight {
     pub(super) from: u32,
     pub(super) to: u32,
     /// The number of the connection that it was sent on.
     pub(super) connection: u32,
     /// The incarnation of the receiver that it was sent to.
     pub(super) incarnation: u32,
-    pub(super) cargo: Cargo,
+    pub(super) body: MessageBody,
 }
 
 /// The content of a message in flight.
 #[derive(Clone, Debug)]
-pub(super) enum Cargo {
+pub(super) enum MessageBody {
     Replication(Arc<Payload>),
     /// An encoded message of `protocol::cluster`.
     Routed(Arc<Vec<u8>>),
@@ -71,7 +71,7 @@ pub(super) enum Cargo {
     Transfer(Bytes),
 }
 
-impl Cargo {
+impl MessageBody {
     /// Its size on the wire.
     pub(super) fn bytes(&self) -> usize {
         match self {
@@ -105,7 +105,7 @@ impl Payload {
     }
 
     /// Like `read`, but avoids a clone for the last receiver.
-    pub(super) fn open(self) -> Envelope {
+    pub(super) fn into_envelope(self) -> Envelope {
         if self.frame.is_some() { self.read() } else { self.envelope }
     }
 }
@@ -159,6 +159,6 @@ impl<D> Schedule<D> {
 }
 
 /// Narrows the index of a node or an act for a queue entry.
-pub(super) fn small(number: usize) -> u32 {
+pub(super) fn to_u32(number: usize) -> u32 {
     u32::try_from(number).expect("fewer than four thousand million nodes and acts")
 }

@@ -39,21 +39,21 @@ pub(super) struct Setup {
     /// `None` is one shard on every node.
     pub(super) layout: Option<Layout>,
     /// A placement that never changes. Nodes then have no control shard.
-    pub(super) fixed: Option<Arc<StoredTable>>,
+    pub(super) fixed_table: Option<Arc<StoredTable>>,
     /// How many nodes start at once; the others wait for a restart.
-    pub(super) founders: usize,
+    pub(super) initial_members: usize,
     /// The round trip of all links, if nodes without a roster begin with their links open.
     pub(super) linked: Option<Duration>,
     /// The number of seed nodes, which all others get with `--peer`.
     pub(super) seeds: usize,
     /// The `--consistency` with which nodes start.
-    pub(super) flag: Option<Mode>,
+    pub(super) consistency_flag: Option<Mode>,
     /// The highest wire level that nodes speak.
     pub(super) level: u8,
     /// Whether nodes go through start-up and negotiate the level, as servers do. Otherwise they begin at `level`.
     pub(super) has_startup: bool,
     /// How often nodes look for origins to fold.
-    pub(super) folds: Option<Duration>,
+    pub(super) fold_interval: Option<Duration>,
     /// `--backlog-size`.
     pub(super) backlog_size: Option<usize>,
     /// `--conditional-writes local`.
@@ -78,7 +78,7 @@ pub(super) struct Setup {
     pub(super) defect: Option<Defect>,
     /// The bug that is injected into all shards.
     #[cfg(test)]
-    pub(super) careless: Careless,
+    pub(super) injected_bug: Careless,
     /// An injected bug: a restarted node keeps writing under its old origin.
     #[cfg(test)]
     pub(super) reuses_origins: bool,
@@ -97,14 +97,14 @@ impl Setup {
     pub(super) fn plain(plan: &Plan) -> Self {
         Self {
             layout: None,
-            fixed: None,
+            fixed_table: None,
             linked: None,
-            founders: plan.nodes,
+            initial_members: plan.nodes,
             seeds: plan.nodes,
-            flag: None,
+            consistency_flag: None,
             level: LEVEL_MAX,
             has_startup: false,
-            folds: None,
+            fold_interval: None,
             backlog_size: None,
             decides_locally: false,
             orders_some_reads: true,
@@ -118,7 +118,7 @@ impl Setup {
             sync_time_max: Duration::from_millis(3),
             defect: None,
             #[cfg(test)]
-            careless: Careless::No,
+            injected_bug: Careless::No,
             #[cfg(test)]
             reuses_origins: false,
             #[cfg(test)]

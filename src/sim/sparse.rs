@@ -8,14 +8,14 @@ use hashbrown::HashMap;
 #[derive(Debug, Default)]
 pub(super) struct Sparse<T> {
     changed: HashMap<usize, T, FixedState>,
-    usual: T,
+    default_value: T,
 }
 
 impl<T> Sparse<T> {
     /// Sets all entries.
     pub(super) fn fill(&mut self, value: T) {
         self.changed.clear();
-        self.usual = value;
+        self.default_value = value;
     }
 }
 
@@ -23,12 +23,12 @@ impl<T> Index<usize> for Sparse<T> {
     type Output = T;
 
     fn index(&self, at: usize) -> &T {
-        self.changed.get(&at).unwrap_or(&self.usual)
+        self.changed.get(&at).unwrap_or(&self.default_value)
     }
 }
 
 impl<T: Clone> IndexMut<usize> for Sparse<T> {
     fn index_mut(&mut self, at: usize) -> &mut T {
-        self.changed.entry(at).or_insert_with(|| self.usual.clone())
+        self.changed.entry(at).or_insert_with(|| self.default_value.clone())
     }
 }

@@ -26,12 +26,12 @@ impl World {
     }
 
     /// Asks a node for a switch. With a layout this is one compare-and-set, which the caller repeats.
-    pub(super) fn order_switch(&mut self, node: usize, order: &SwitchOrder) {
+    pub(super) fn request_switch(&mut self, node: usize, order: &SwitchOrder) {
         self.with_host(node, |host| match host.setup.layout {
-            None => host.order(Request::Switch(order)),
+            None => host.request_without_reply(Request::Switch(order)),
             Some(_) => {
                 for node in &order.without {
-                    host.order(Request::Retire { node: *node });
+                    host.request_without_reply(Request::Retire { node: *node });
                 }
                 let level = host.setup.level;
                 host.edit(|table| _ = switching::begin(table, order, level));
@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Returns why the running nodes have not converged, or `None` if they have and nothing is pending.
-    pub(super) fn unrest(&self) -> Option<String> {
+    pub(super) fn unsettled_reason(&self) -> Option<String> {
         if self.owes_reply() {
             return Some("a client waits".to_owned());
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::check::Fault;
-use super::happening::{Happening, Incident, Timer};
+use super::happening::{Happening, SimEvent, Timer};
 use super::network::Sending;
 use super::plan::{Act, ClientRequest, Delivery, Wires};
 use super::world::{Sent, World};
@@ -21,10 +21,10 @@ use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
 
 /// The maximum number of a message's writes, or of a request's keys, that are listed.
-const TOLD_MAX: usize = 3;
+const LISTED_MAX: usize = 3;
 
 /// How many bytes of a value are shown.
-const VALUE_BYTES_TOLD: usize = 16;
+const VALUE_BYTES_SHOWN: usize = 16;
 
 /// The trace of a run so far.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl Story {
         let _ = writeln!(self.text, "{:>15}  {sentence}", now.to_string());
     }
 
-    fn more(&mut self, sentence: &str) {
+    fn detail_line(&mut self, sentence: &str) {
         let _ = writeln!(self.text, "{:>15}    {sentence}", "");
     }
 
@@ -57,7 +57,7 @@ impl Story {
         let eager = if settings.eager { "with eager pushes" } else { "without eager pushes" };
         let sentence = format!(
             "{} nodes: {} rounds every {:?} {eager}, fan-out {}, chunks of {} bytes",
-            world.setup.founders,
+            world.setup.initial_members,
             settings.strategy,
             settings.interval,
             settings.fanout,
@@ -78,7 +78,7 @@ impl Story {
         let (durability, level, sync) = (settings.durability, setup.level, setup.sync_time_max);
         let flags = format!("{layout}--durability {durability} --wire-level {level}");
         self.line(world.now(), &format!("flags: {flags}; syncs within {sync:?}"));
-        self.rename(world);
+        self.name_new_origins(world);
     }
 
     pub(super) fn end(&mut self, world: &World, fault: Option<&Fault>) {
@@ -89,7 +89,7 @@ impl Story {
         self.line(world.now(), &sentence);
     }
 
-    fn rename(&mut self, world: &World) {
+    fn name_new_origins(&mut self, world: &World) {
         for (node, shard) in world.shards() {
             let origin = shard.config().origin;
             if self.names.contains_key(&origin) {
@@ -99,7 +99,7 @@ impl Story {
             *incarnations += 1;
             let name = match *incarnations {
                 1 => format!("n{}", node + 1),
-                instance => format!("n{}/{instance}", node + 1),
+                incarnation => format!("n{}/{incarnation}", node + 1),
             };
             self.names.insert(origin, name);
         }
@@ -113,15 +113,15 @@ impl Story {
 
     /// Returns the heading for an event, before it is performed. In a partitioned cluster only the plan's acts get one,
     /// and its checker adds the rest.
-    pub(super) fn head(&self, world: &World, incident: &Incident) -> Option<String> {
-        match incident {
-            Incident::Plain(Happening::Act(act)) => Some(describe_act(world, act)),
+    pub(super) fn heading(&self, world: &World, event: &SimEvent) -> Option<String> {
+        match event {
+            SimEvent::Plain(Happening::Act(act)) => Some(describe_act(world, act)),
             _ if world.setup.layout.is_some() => None,
-            Incident::Plain(happening) => Some(self.describe_happening(world, happening)),
-            Incident::Timer(Timer::Promise) => Some("a client may lock, mark or read".to_owned()),
-            Incident::Timer(Timer::Pipeline(_)) => Some("a client sends a pipeline".to_owned()),
-            Incident::Timer(Timer::Stream) => Some("a client uses the stream".to_owned()),
-            Incident::Timer(_) | Incident::Routed { .. } => None,
+            SimEvent::Plain(happening) => Some(self.describe_happening(world, happening)),
+            SimEvent::Timer(Timer::Guarantee) => Some("a client may lock, mark or read".to_owned()),
+            SimEvent::Timer(Timer::Pipeline(_)) => Some("a client sends a pipeline".to_owned()),
+            SimEvent::Timer(Timer::Stream) => Some("a client uses the stream".to_owned()),
+            SimEvent::Timer(_) | SimEvent::Routed { .. } => None,
         }
     }
 
@@ -129,13 +129,13 @@ impl Story {
         let name = |node: usize| format!("n{}", node + 1);
         match happening {
             Happening::Requests { node, requests } => {
-                let told: Vec<_> = requests
+                let listed: Vec<_> = requests
                     .iter()
-                    .take(TOLD_MAX)
+                    .take(LISTED_MAX)
                     .map(|(_, request)| describe_request(request))
                     .collect();
-                let more = if requests.len() > TOLD_MAX { ", and more" } else { "" };
-                format!("a client asks {} to {}{more}", name(*node), told.join(", to "))
+                let more = if requests.len() > LISTED_MAX { ", and more" } else { "" };
+                format!("a client asks {} to {}{more}", name(*node), listed.join(", to "))
             }
             Happening::Message { from, to, envelope } => {
                 let what = self.describe(&envelope.message);
@@ -153,16 +153,17 @@ impl Story {
         }
     }
 
-    /// Writes `head`, and under it the effects of the step that was just performed.
-    pub(super) fn step(&mut self, world: &World, head: String) {
-        self.rename(world);
+    /// Writes `heading`, and under it the effects of the step that was just performed.
+    pub(super) fn step(&mut self, world: &World, heading: String) {
+        self.name_new_origins(world);
         let output = world.output();
-        let silent = world.sent().is_empty() && output.events.is_empty() && head.ends_with("wakes");
+        let silent =
+            world.sent().is_empty() && output.events.is_empty() && heading.ends_with("wakes");
         if silent {
             return;
         }
-        self.line(world.now(), &head);
-        self.tell_sent(world.sent());
+        self.line(world.now(), &heading);
+        self.write_sent(world.sent());
         for (_, reply) in &output.reply {
             let sentence = match reply {
                 Reply::Written { stamp, .. } => format!("done as {}", self.stamp(*stamp)),
@@ -183,22 +184,26 @@ impl Story {
                 Reply::Answer { covers: true, .. } => "tells the client: yes, it has".to_owned(),
                 Reply::Answer { covers: false, .. } => "tells the client: not yet".to_owned(),
             };
-            self.more(&sentence);
+            self.detail_line(&sentence);
         }
         for event in &output.events {
             if let Some(sentence) = self.describe_event(world, event) {
-                self.more(&sentence);
+                self.detail_line(&sentence);
             }
         }
     }
 
-    fn tell_sent(&mut self, sent: &[Sent]) {
+    fn write_sent(&mut self, sent: &[Sent]) {
         // List all receivers of a message on one line.
         for group in sent.chunk_by(Sent::is_same_message) {
             let first = &group[0];
             let what = self.describe(first.message());
             let to: Vec<_> = group.iter().map(describe_sending).collect();
-            self.more(&format!("sends {what} ({} bytes) to {}", first.bytes(), to.join(", ")));
+            self.detail_line(&format!(
+                "sends {what} ({} bytes) to {}",
+                first.bytes(),
+                to.join(", ")
+            ));
         }
     }
 
@@ -208,13 +213,13 @@ impl Story {
                 let relay = if relay.is_some() { ", to be passed on" } else { "" };
                 format!("a push of {}{relay}", self.describe_writes(writes))
             }
-            Message::Open { digest, wish: interest, .. } => {
+            Message::Open { digest, wish: direction, .. } => {
                 let digest = if digest.is_some() { " and the digest" } else { "" };
-                let interest = describe_interest(interest.take, interest.give);
-                format!("the opening of a round to {interest}, with the hash{digest}")
+                let direction = describe_direction(direction.take, direction.give);
+                format!("the opening of a round to {direction}, with the hash{digest}")
             }
-            Message::Digest { wish: interest, .. } => {
-                format!("a digest, to {}", describe_interest(interest.take, interest.give))
+            Message::Digest { wish: direction, .. } => {
+                format!("a digest, to {}", describe_direction(direction.take, direction.give))
             }
             Message::Delta { chunk, digest, .. } => {
                 let digest = if digest.is_some() { ", with a digest" } else { "" };
@@ -228,12 +233,12 @@ impl Story {
             Message::Answer { covers: true, .. } => "the answer that it has it".to_owned(),
             Message::Answer { covers: false, .. } => "the answer that it lacks it".to_owned(),
             Message::Greet(handshake) => {
-                let filling = if handshake.filling { ", filling itself" } else { "" };
-                let you = handshake.you.map(|(_, standing)| standing);
+                let resyncing = if handshake.filling { ", filling itself" } else { "" };
+                let you = handshake.you.map(|(_, member_state)| member_state);
                 let asks = if handshake.asks { ", asking for one" } else { "" };
                 let entry = handshake.entry.as_ref().map(|entry| self.stamp(entry.stamp));
                 format!(
-                    "greeting {} of life {} at {}{filling}, entry {entry:?}: you are {you:?}{asks}",
+                    "greeting {} of life {} at {}{resyncing}, entry {entry:?}: you are {you:?}{asks}",
                     handshake.number, handshake.incarnation, handshake.lamport.0
                 )
             }
@@ -242,28 +247,28 @@ impl Story {
                 let wants = if wants.is_some() { " and wants to know more" } else { "" };
                 format!("a report:{vector}{wants}")
             }
-            Message::Strong(word) => word.to_string(),
+            Message::Strong(strong) => strong.to_string(),
             Message::Members { members } => format!("the addresses of {} members", members.len()),
             Message::Publish { messages } => format!("{} published messages", messages.len()),
         }
     }
 
     fn describe_writes(&self, writes: &[cell::Write]) -> String {
-        let mut words: Vec<String> = Vec::new();
-        for write in writes.iter().take(TOLD_MAX) {
+        let mut parts: Vec<String> = Vec::new();
+        for write in writes.iter().take(LISTED_MAX) {
             let cells: Vec<_> = write
                 .cells
                 .iter()
-                .take(TOLD_MAX)
+                .take(LISTED_MAX)
                 .map(|cell| format!("{} {}", cell.key, describe_content(&cell.content)))
                 .collect();
-            let more = if write.cells.len() > TOLD_MAX { ", …" } else { "" };
-            words.push(format!("{} ({}{more})", self.stamp(write.stamp), cells.join(", ")));
+            let more = if write.cells.len() > LISTED_MAX { ", …" } else { "" };
+            parts.push(format!("{} ({}{more})", self.stamp(write.stamp), cells.join(", ")));
         }
         match writes.len() {
             0 => "no writes".to_owned(),
-            count if count > TOLD_MAX => format!("{count} writes: {}, …", words.join(", ")),
-            _ => words.join(", "),
+            count if count > LISTED_MAX => format!("{count} writes: {}, …", parts.join(", ")),
+            _ => parts.join(", "),
         }
     }
 
@@ -327,7 +332,7 @@ fn describe_sending(sent: &Sent) -> String {
     }
 }
 
-fn describe_interest(take: bool, give: bool) -> &'static str {
+fn describe_direction(take: bool, give: bool) -> &'static str {
     match (take, give) {
         (true, true) => "take and give",
         (true, false) => "take",
@@ -339,11 +344,11 @@ fn describe_interest(take: bool, give: bool) -> &'static str {
 fn describe_content(content: &Content) -> String {
     match content {
         Content::Tombstone => "deleted".to_owned(),
-        Content::Value(value) if value.len() <= VALUE_BYTES_TOLD => {
+        Content::Value(value) if value.len() <= VALUE_BYTES_SHOWN => {
             format!("= {}", value.escape_ascii())
         }
         Content::Value(value) => {
-            let start = value.get(..VALUE_BYTES_TOLD).unwrap_or_default();
+            let start = value.get(..VALUE_BYTES_SHOWN).unwrap_or_default();
             format!("= {}…", start.escape_ascii())
         }
     }
@@ -351,8 +356,8 @@ fn describe_content(content: &Content) -> String {
 
 fn describe_request(request: &ClientRequest) -> String {
     let keys: Vec<_> =
-        request.keys().take(TOLD_MAX).map(|key| key.escape_ascii().to_string()).collect();
-    let more = if request.keys().count() > TOLD_MAX { ", …" } else { "" };
+        request.keys().take(LISTED_MAX).map(|key| key.escape_ascii().to_string()).collect();
+    let more = if request.keys().count() > LISTED_MAX { ", …" } else { "" };
     match request {
         ClientRequest::Set(_, value) => {
             let value = describe_content(&Content::from(&value[..]));

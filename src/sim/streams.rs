@@ -14,7 +14,7 @@ use super::defect::Defect;
 use super::happening::Timer;
 use super::plan::wall_at;
 use super::records::text;
-use super::requests::{Command, Told};
+use super::requests::{ClientReply, Command};
 use super::world::World;
 use crate::protocol::operation::{Answer, Moment};
 use crate::protocol::shard::Shard;
@@ -27,7 +27,7 @@ pub(super) const KEY: &str = "stream";
 const REQUESTS: u32 = 20;
 
 /// Where this client's tokens begin; all others are lower.
-const TOKENS: u64 = 1 << 61;
+const TOKEN_BASE: u64 = 1 << 61;
 
 /// An entry's ID, and its value: the number of the request that added it.
 type Entry = ((u64, u64), usize);
@@ -42,8 +42,8 @@ pub(super) struct Streams {
 #[derive(Clone, Debug)]
 struct Request {
     is_read: bool,
-    asked: Time,
-    reply: Option<(Time, Told)>,
+    sent_at: Time,
+    reply: Option<(Time, ClientReply)>,
 }
 
 impl Streams {
@@ -55,7 +55,7 @@ impl Streams {
 
     pub(super) fn send_next(&mut self, world: &mut World) {
         let (now, number) = (world.now(), self.requests.len());
-        let next = now + world.up_to(self.pause_max).max(Duration::from_millis(1));
+        let next = now + world.random_delay(self.pause_max).max(Duration::from_millis(1));
         if next < self.until {
             world.set_timer(next, Timer::Stream);
         }
@@ -69,15 +69,15 @@ impl Streams {
                 Command::new([&["XADD", KEY], limit, &["*", "n", &number.to_string()]].concat())
             }
         };
-        let token = Token(TOKENS + number as u64);
-        self.requests.push(Request { is_read, asked: now, reply: None });
+        let token = Token(TOKEN_BASE + number as u64);
+        self.requests.push(Request { is_read, sent_at: now, reply: None });
         world.with_host(node, |host| host.submit(vec![(token, command)]));
     }
 
     /// Records a reply. Returns false if it is another client's.
-    pub(super) fn takes(&mut self, now: Time, token: Token, told: &Told) -> bool {
-        let own = token.0.checked_sub(TOKENS).and_then(|it| self.requests.get_mut(it as usize));
-        own.map(|request| request.reply = Some((now, told.clone()))).is_some()
+    pub(super) fn take_reply(&mut self, now: Time, token: Token, reply: &ClientReply) -> bool {
+        let own = token.0.checked_sub(TOKEN_BASE).and_then(|it| self.requests.get_mut(it as usize));
+        own.map(|request| request.reply = Some((now, reply.clone()))).is_some()
     }
 
     /// Checks a replica of a converged cluster.
@@ -92,38 +92,36 @@ impl Streams {
 }
 
 fn check(requests: &[Request], entries: &[Entry], is_always_strong: bool) -> Result<(), String> {
-    let mut places = BTreeMap::new();
-    for (place, (id, number)) in entries.iter().enumerate() {
+    let mut positions = BTreeMap::new();
+    for (position, (id, number)) in entries.iter().enumerate() {
         let is_sent = requests.get(*number).is_some_and(|request| !request.is_read);
-        if !is_sent || places.insert(*number, place).is_some() {
+        if !is_sent || positions.insert(*number, position).is_some() {
             return Err(format!("entry {number} was added more often than it was sent"));
-        } else if place > 0 && entries[place - 1].0 >= *id {
+        } else if position > 0 && entries[position - 1].0 >= *id {
             return Err(format!("the ID of entry {number} does not rise"));
         }
     }
-    // How long the stream must be for a request that is sent at `asked`.
-    let length_at = |asked: Time| {
-        let is_done =
-            |it: &Request| matches!(&it.reply, Some((at, Told::Answer(..))) if *at < asked);
-        let done = places.iter().filter(|(number, _)| is_done(&requests[**number]));
-        done.map(|(_, place)| place + 1).max().unwrap_or(0)
+    // How long the stream must be for a request that is sent at `sent_at`.
+    let length_at = |sent_at: Time| {
+        let is_done = |it: &Request| matches!(&it.reply, Some((at, ClientReply::Answer(..))) if *at < sent_at);
+        let done = positions.iter().filter(|(number, _)| is_done(&requests[**number]));
+        done.map(|(_, position)| position + 1).max().unwrap_or(0)
     };
     for (number, request) in requests.iter().enumerate() {
-        let (place, least) = (places.get(&number).copied(), length_at(request.asked));
-        let is_right = match request.reply.as_ref().map(|(_, told)| told) {
-            _ if place.is_some_and(|place| place < least) => false,
-            None | Some(Told::Unknown) => true,
-            Some(Told::Refused(_)) => place.is_none(),
-            Some(Told::NeedsStrong) => place.is_none() && !is_always_strong,
-            Some(Told::Nonsense(_)) => false,
-            Some(Told::Answer(answer, _)) if request.is_read => {
-                entries_of(answer).is_some_and(|it| it.len() >= least && entries.starts_with(&it))
-            }
-            Some(Told::Answer(answer, _)) => {
-                place.is_some_and(|it| id_of(answer) == Some(entries[it].0))
+        let (position, length_min) = (positions.get(&number).copied(), length_at(request.sent_at));
+        let is_valid = match request.reply.as_ref().map(|(_, reply)| reply) {
+            _ if position.is_some_and(|position| position < length_min) => false,
+            None | Some(ClientReply::Unknown) => true,
+            Some(ClientReply::Refused(_)) => position.is_none(),
+            Some(ClientReply::NeedsStrong) => position.is_none() && !is_always_strong,
+            Some(ClientReply::Unexpected(_)) => false,
+            Some(ClientReply::Answer(answer, _)) if request.is_read => entries_of(answer)
+                .is_some_and(|it| it.len() >= length_min && entries.starts_with(&it)),
+            Some(ClientReply::Answer(answer, _)) => {
+                position.is_some_and(|it| id_of(answer) == Some(entries[it].0))
             }
         };
-        if !is_right {
+        if !is_valid {
             return Err(format!("request {number} was {request:?}, but the stream is {entries:?}"));
         }
     }
@@ -157,15 +155,17 @@ mod tests {
 
     #[test]
     fn a_lost_repeated_refused_or_reordered_entry_and_a_stale_read_are_noticed() {
-        let request = |is_read, asked: u64, told| {
-            let asked = Time::START + Duration::from_secs(asked);
-            Request { is_read, asked, reply: Some((asked + Duration::from_millis(1), told)) }
+        let request = |is_read, sent_at: u64, reply| {
+            let sent_at = Time::START + Duration::from_secs(sent_at);
+            Request { is_read, sent_at, reply: Some((sent_at + Duration::from_millis(1), reply)) }
         };
-        let added = |asked, id: &str| request(false, asked, Told::Answer(Answer::bulk(id), None));
+        let added = |sent_at, id: &str| {
+            request(false, sent_at, ClientReply::Answer(Answer::bulk(id), None))
+        };
         let mut requests = vec![
             added(1, "5-0"),
-            request(false, 2, Told::Unknown),
-            request(false, 3, Told::NeedsStrong),
+            request(false, 2, ClientReply::Unknown),
+            request(false, 3, ClientReply::NeedsStrong),
         ];
         let holds =
             |requests: &[Request], entries: &[Entry]| check(requests, entries, false).is_ok();
@@ -178,9 +178,9 @@ mod tests {
         assert!(
             !holds(&requests, &[((4, 0), 1), first]) && !holds(&requests, &[first, ((4, 0), 1)])
         );
-        requests.push(request(true, 0, Told::Answer(Answer::Array(Vec::new()), None)));
+        requests.push(request(true, 0, ClientReply::Answer(Answer::Array(Vec::new()), None)));
         assert!(holds(&requests, &[first]));
-        requests.push(request(true, 4, Told::Answer(Answer::Array(Vec::new()), None)));
+        requests.push(request(true, 4, ClientReply::Answer(Answer::Array(Vec::new()), None)));
         assert!(!holds(&requests, &[first]));
     }
 }

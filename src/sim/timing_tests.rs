@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::happening::{Happening, Incident};
+use super::happening::{Happening, SimEvent};
 use super::plan::{Act, Plan, Settings, StrongSettings, Wires};
-use super::requests::{Command, Told};
+use super::requests::{ClientReply, Command};
 use super::rig::DETECTION;
 use super::setup::Setup;
 use super::world::{World, number_of};
@@ -25,19 +25,19 @@ const HOUR_MILLISECONDS: i64 = 3_600_000;
 const REPLY_TIME_MAX: Duration = Duration::from_millis(4_800);
 
 /// A cluster in strong mode, with one node more than it has voters.
-struct Lan {
+struct TimingCluster {
     world: World,
     /// The voters, with the primary first.
     voters: Vec<usize>,
     /// The non-voter, which forwards or routes its requests.
-    outsider: usize,
+    non_voter: usize,
     /// The node whose syncs never complete.
     hung: Option<usize>,
-    asked: Vec<Time>,
-    replies: BTreeMap<Token, (Told, Duration)>,
+    sent_at: Vec<Time>,
+    replies: BTreeMap<Token, (ClientReply, Duration)>,
 }
 
-impl Lan {
+impl TimingCluster {
     fn new(is_partitioned: bool) -> Self {
         Self::with(is_partitioned, 3, "lan", |_| ())
     }
@@ -60,7 +60,7 @@ impl Lan {
         let plan = Plan { detection: DETECTION, ..plan };
         let mut setup = Setup {
             layout: is_partitioned.then(|| Layout::new(1, voters).unwrap()),
-            flag: is_partitioned.then_some(Mode::Strong),
+            consistency_flag: is_partitioned.then_some(Mode::Strong),
             has_startup: true,
             orders_some_reads: false,
             sync_time_max: MS / 2,
@@ -69,38 +69,39 @@ impl Lan {
         };
         change(&mut setup);
         let world = World::with_setup(plan, setup, false);
-        let (asked, replies) = Default::default();
-        let mut lan = Self { world, voters: Vec::new(), outsider: 0, hung: None, asked, replies };
-        lan.pass(15 * SECOND);
-        assert_eq!(lan.world.unrest(), None);
-        let voting = Vec::from_iter(lan.world.placed_replicas().filter(|it| it.2.has_vote()));
+        let (sent_at, replies) = Default::default();
+        let mut cluster =
+            Self { world, voters: Vec::new(), non_voter: 0, hung: None, sent_at, replies };
+        cluster.advance(15 * SECOND);
+        assert_eq!(cluster.world.unsettled_reason(), None);
+        let voting = Vec::from_iter(cluster.world.placed_replicas().filter(|it| it.2.has_vote()));
         let primary = voting[0].2.strong_status().primary.map(number_of);
-        lan.voters = voting.iter().map(|it| it.0).collect();
-        lan.voters.sort_by_key(|it| Some(*it) != primary);
-        assert_eq!(lan.voters.len(), voters);
-        lan.outsider = (0..).find(|it| !lan.voters.contains(it)).unwrap();
-        lan
+        cluster.voters = voting.iter().map(|it| it.0).collect();
+        cluster.voters.sort_by_key(|it| Some(*it) != primary);
+        assert_eq!(cluster.voters.len(), voters);
+        cluster.non_voter = (0..).find(|it| !cluster.voters.contains(it)).unwrap();
+        cluster
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let end = self.world.now() + time;
         while self.step(end) {}
     }
 
     fn step(&mut self, end: Time) -> bool {
-        match self.world.next_incident(end) {
+        match self.world.next_event(end) {
             None => return false,
-            Some(Incident::Plain(Happening::Synced { node, .. })) if self.hung == Some(node) => {}
-            Some(incident) => self.world.perform_incident(incident),
+            Some(SimEvent::Plain(Happening::Synced { node, .. })) if self.hung == Some(node) => {}
+            Some(event) => self.world.perform_event(event),
         }
         self.collect();
         true
     }
 
     fn collect(&mut self) {
-        for (token, told) in std::mem::take(&mut self.world.effects.told) {
+        for (token, outcome) in std::mem::take(&mut self.world.effects.client_replies) {
             self.replies
-                .insert(token, (told, self.world.now().since(self.asked[token.0 as usize])));
+                .insert(token, (outcome, self.world.now().since(self.sent_at[token.0 as usize])));
         }
     }
 
@@ -109,15 +110,15 @@ impl Lan {
     }
 
     fn send(&mut self, node: usize, line: &str) -> Token {
-        let token = Token(self.asked.len() as u64);
-        self.asked.push(self.world.now());
+        let token = Token(self.sent_at.len() as u64);
+        self.sent_at.push(self.world.now());
         self.world.with_host(node, |it| it.submit(vec![(token, Command::new(line.split(' ')))]));
         self.collect();
         token
     }
 
     /// Waits for a reply, and returns it with its latency.
-    fn reply(&mut self, token: Token) -> (Told, Duration) {
+    fn reply(&mut self, token: Token) -> (ClientReply, Duration) {
         let end = self.world.now() + 40 * SECOND;
         while !self.replies.contains_key(&token) {
             assert!(self.step(end), "no reply{}", self.world.describe_replicas());
@@ -125,42 +126,46 @@ impl Lan {
         self.replies[&token].clone()
     }
 
-    fn ask(&mut self, node: usize, line: &str) -> Told {
+    fn request(&mut self, node: usize, line: &str) -> ClientReply {
         let token = self.send(node, line);
         self.reply(token).0
     }
 
     #[track_caller]
     fn answer(&mut self, node: usize, line: &str) -> Answer {
-        match self.ask(node, line) {
-            Told::Answer(answer, _) => answer,
+        match self.request(node, line) {
+            ClientReply::Answer(answer, _) => answer,
             other => panic!("{line} at {node}: {other}{}", self.world.describe_replicas()),
         }
     }
 
     /// Pauses a node with all its clocks.
     fn pause_machine(&mut self, node: usize, time: Duration) {
-        self.pass(10 * MS);
+        self.advance(10 * MS);
         self.world.setup.virtual_machine = Some(node);
         self.act(Act::Pause(node));
-        self.pass(time);
+        self.advance(time);
         self.act(Act::Resume(node));
-        self.pass(Duration::ZERO);
+        self.advance(Duration::ZERO);
     }
 
     /// How long after `since` the key is gone, to within 50 ms, as a node sees it.
     fn lifetime(&mut self, node: usize, key: &str, since: Time) -> Duration {
-        while !matches!(self.ask(node, &format!("GET {key}")), Told::Answer(Answer::Nil, _)) {
-            self.pass(50 * MS);
+        while !matches!(
+            self.request(node, &format!("GET {key}")),
+            ClientReply::Answer(Answer::Nil, _)
+        ) {
+            self.advance(50 * MS);
         }
         self.world.now().since(since)
     }
 
     /// Takes a lock of 2 s. If it is granted, returns how long it lasts.
     fn lock(&mut self, node: usize, observer: usize) -> Option<Duration> {
-        let (asked, key) = (self.world.now(), format!("lock{}", self.asked.len()));
-        let told = self.ask(node, &format!("SET {key} held NX PX 2000"));
-        matches!(told, Told::Answer(Answer::Ok, _)).then(|| self.lifetime(observer, &key, asked))
+        let (sent_at, key) = (self.world.now(), format!("lock{}", self.sent_at.len()));
+        let outcome = self.request(node, &format!("SET {key} held NX PX 2000"));
+        matches!(outcome, ClientReply::Answer(Answer::Ok, _))
+            .then(|| self.lifetime(observer, &key, sent_at))
     }
 
     /// Sets a TTL at every running voter, which makes it read the other voters' clocks.
@@ -173,12 +178,12 @@ impl Lan {
     }
 }
 
-fn is_whole(lifetime: Duration) -> bool {
+fn lasts_full_ttl(lifetime: Duration) -> bool {
     lifetime + 3 * MS >= 2 * SECOND
 }
 
 fn is_exact(lifetime: Option<Duration>) -> bool {
-    lifetime.is_some_and(|it| is_whole(it) && it < 2_200 * MS)
+    lifetime.is_some_and(|it| lasts_full_ttl(it) && it < 2_200 * MS)
 }
 
 /// Returns (is partitioned, index into `voters`) for both layouts and the first `roles` voters.
@@ -190,23 +195,23 @@ fn cases(roles: usize) -> impl Iterator<Item = (bool, usize)> {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_voter_with_a_hung_disk_serves_reads_after_an_unknown() {
     for (is_partitioned, role) in cases(2) {
-        let mut lan = Lan::new(is_partitioned);
-        let node = lan.voters[role];
-        lan.answer(node, "SET key old");
-        lan.pass(SECOND);
-        lan.hung = Some(node);
+        let mut cluster = TimingCluster::new(is_partitioned);
+        let node = cluster.voters[role];
+        cluster.answer(node, "SET key old");
+        cluster.advance(SECOND);
+        cluster.hung = Some(node);
         // The other voters can still decide the first writes.
-        let mut written = (0..200).map(|it| lan.ask(node, &format!("SET key {it}")));
-        assert!(written.any(|it| matches!(it, Told::Unknown)) || role > 0);
-        let read = lan.send(node, "GET key");
-        let (Told::Answer(settled, _), waited) = lan.reply(read) else {
-            panic!("{:?} {is_partitioned} {role}", lan.reply(read))
+        let mut written = (0..200).map(|it| cluster.request(node, &format!("SET key {it}")));
+        assert!(written.any(|it| matches!(it, ClientReply::Unknown)) || role > 0);
+        let read = cluster.send(node, "GET key");
+        let (ClientReply::Answer(settled, _), waited) = cluster.reply(read) else {
+            panic!("{:?} {is_partitioned} {role}", cluster.reply(read))
         };
         assert!(waited < SECOND, "{waited:?}");
-        lan.hung = None;
-        lan.answer(lan.voters[2], "SET other 1");
-        lan.pass(3 * SECOND);
-        (0..4).for_each(|at| assert_eq!(lan.answer(at, "GET key"), settled));
+        cluster.hung = None;
+        cluster.answer(cluster.voters[2], "SET other 1");
+        cluster.advance(3 * SECOND);
+        (0..4).for_each(|at| assert_eq!(cluster.answer(at, "GET key"), settled));
     }
 }
 
@@ -217,24 +222,25 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
     for (is_partitioned, role) in cases(2) {
         for jumps in [false, true] {
             let error = if jumps { 0 } else { HOUR_MILLISECONDS };
-            let fast = Lan::new(is_partitioned).voters[role];
-            let mut lan =
-                Lan::with(is_partitioned, 3, "lan", |it| it.wrong_clock = Some((fast, error)));
-            lan.world.setup.wrong_clock = Some((fast, HOUR_MILLISECONDS));
-            lan.pass(5 * SECOND);
-            let others = Vec::from_iter(lan.voters.iter().copied().filter(|it| *it != fast));
+            let fast = TimingCluster::new(is_partitioned).voters[role];
+            let mut cluster = TimingCluster::with(is_partitioned, 3, "lan", |it| {
+                it.wrong_clock = Some((fast, error))
+            });
+            cluster.world.setup.wrong_clock = Some((fast, HOUR_MILLISECONDS));
+            cluster.advance(5 * SECOND);
+            let others = Vec::from_iter(cluster.voters.iter().copied().filter(|it| *it != fast));
             // A rolling restart: the second time, the right clock is that of a voter that has restarted.
             for (down, right) in [(others[0], others[1]), (others[1], others[0])] {
-                lan.act(Act::Crash(down));
-                lan.pass(3 * SECOND);
-                for node in [right, fast, lan.outsider] {
-                    let lifetime = lan.lock(node, right);
+                cluster.act(Act::Crash(down));
+                cluster.advance(3 * SECOND);
+                for node in [right, fast, cluster.non_voter] {
+                    let lifetime = cluster.lock(node, right);
                     assert!(is_exact(lifetime), "{lifetime:?} {is_partitioned} {role} {jumps}");
-                    lan.answer(node, "SET session 1 EX 47");
-                    assert_eq!(lan.answer(right, "TTL session"), Answer::Integer(47));
+                    cluster.answer(node, "SET session 1 EX 47");
+                    assert_eq!(cluster.answer(right, "TTL session"), Answer::Integer(47));
                 }
-                lan.act(Act::Restart(down));
-                lan.pass(5 * SECOND);
+                cluster.act(Act::Restart(down));
+                cluster.advance(5 * SECOND);
             }
         }
     }
@@ -244,22 +250,22 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
 /// reveals that.
 #[test]
 fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
-    let mut lan = Lan::new(false);
-    let [slow, fast, down] = lan.voters[..] else { unreachable!() };
-    lan.world.setup.wrong_clock = Some((fast, 10_000));
-    lan.pass(5 * SECOND);
-    lan.act(Act::Crash(down));
-    lan.pass(3 * SECOND);
-    assert!(is_exact(lan.lock(slow, fast)));
-    lan.world.setup.wrong_clock = Some((fast, 0));
-    lan.pass(5 * SECOND);
-    assert!(is_exact(lan.lock(slow, fast)));
-    lan.pause_machine(slow, 10 * SECOND);
-    lan.pass(3 * SECOND);
-    let asked = lan.world.now();
-    assert_eq!(lan.answer(slow, "SET lock held NX PX 2000"), Answer::Ok);
-    lan.act(Act::Restart(down));
-    assert!(is_whole(lan.lifetime(fast, "lock", asked)));
+    let mut cluster = TimingCluster::new(false);
+    let [slow, fast, down] = cluster.voters[..] else { unreachable!() };
+    cluster.world.setup.wrong_clock = Some((fast, 10_000));
+    cluster.advance(5 * SECOND);
+    cluster.act(Act::Crash(down));
+    cluster.advance(3 * SECOND);
+    assert!(is_exact(cluster.lock(slow, fast)));
+    cluster.world.setup.wrong_clock = Some((fast, 0));
+    cluster.advance(5 * SECOND);
+    assert!(is_exact(cluster.lock(slow, fast)));
+    cluster.pause_machine(slow, 10 * SECOND);
+    cluster.advance(3 * SECOND);
+    let sent_at = cluster.world.now();
+    assert_eq!(cluster.answer(slow, "SET lock held NX PX 2000"), Answer::Ok);
+    cluster.act(Act::Restart(down));
+    assert!(lasts_full_ttl(cluster.lifetime(fast, "lock", sent_at)));
 }
 
 /// The first lock may be refused or end in `UNKNOWN`, but must never expire early. Later ones are granted.
@@ -268,22 +274,25 @@ fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
 fn a_paused_machine_grants_no_short_lock() {
     for (is_partitioned, role) in cases(2) {
         for (voters, pause, down) in [(3, 1_200, 0), (3, 12_000, 1), (5, 200, 0), (5, 1_200, 2)] {
-            let mut lan = Lan::with(is_partitioned, voters, "lan", |_| ());
-            let (paused, other) = (lan.voters[role], lan.voters[1 - role]);
-            let down = lan.voters.split_off(voters - down);
-            down.iter().for_each(|node| lan.act(Act::Crash(*node)));
-            lan.pass(3 * SECOND);
-            lan.set_ttls();
-            lan.pause_machine(paused, pause * MS);
-            let asked = lan.world.now();
-            let first = lan.ask(paused, "SET lock held NX PX 2000");
+            let mut cluster = TimingCluster::with(is_partitioned, voters, "lan", |_| ());
+            let (paused, other) = (cluster.voters[role], cluster.voters[1 - role]);
+            let down = cluster.voters.split_off(voters - down);
+            down.iter().for_each(|node| cluster.act(Act::Crash(*node)));
+            cluster.advance(3 * SECOND);
+            cluster.set_ttls();
+            cluster.pause_machine(paused, pause * MS);
+            let sent_at = cluster.world.now();
+            let first = cluster.request(paused, "SET lock held NX PX 2000");
             // The log's time catches up with the right clocks.
-            down.iter().for_each(|node| lan.act(Act::Restart(*node)));
-            let lifetime = lan.lifetime(other, "lock", asked);
+            down.iter().for_each(|node| cluster.act(Act::Restart(*node)));
+            let lifetime = cluster.lifetime(other, "lock", sent_at);
             let case = format!("{is_partitioned} {role} {voters} {pause}: {first} {lifetime:?}");
-            assert!(is_whole(lifetime) || !matches!(first, Told::Answer(..)), "{case}");
-            lan.pass(3 * SECOND);
-            assert!(is_exact(lan.lock(paused, other)), "{case}");
+            assert!(
+                lasts_full_ttl(lifetime) || !matches!(first, ClientReply::Answer(..)),
+                "{case}"
+            );
+            cluster.advance(3 * SECOND);
+            assert!(is_exact(cluster.lock(paused, other)), "{case}");
         }
     }
 }
@@ -293,24 +302,24 @@ fn a_paused_machine_grants_no_short_lock() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_is_not_short_after_a_pause() {
     for (is_partitioned, role) in cases(3) {
-        let mut lan = Lan::new(is_partitioned);
-        let (paused, other) = (lan.voters[role], lan.voters[(role + 1) % 3]);
-        lan.set_ttls();
-        lan.pause_machine(paused, 1_200 * MS);
-        let lifetime = lan.lock(lan.outsider, other);
-        assert!(lifetime.is_none_or(is_whole), "{lifetime:?} {is_partitioned} {role}");
+        let mut cluster = TimingCluster::new(is_partitioned);
+        let (paused, other) = (cluster.voters[role], cluster.voters[(role + 1) % 3]);
+        cluster.set_ttls();
+        cluster.pause_machine(paused, 1_200 * MS);
+        let lifetime = cluster.lock(cluster.non_voter, other);
+        assert!(lifetime.is_none_or(lasts_full_ttl), "{lifetime:?} {is_partitioned} {role}");
     }
 }
 
 #[test]
 fn only_a_write_that_sets_a_ttl_fails_after_a_pause() {
-    let mut lan = Lan::new(false);
-    let node = lan.voters[0];
-    lan.set_ttls();
-    lan.pause_machine(node, 1_200 * MS);
+    let mut cluster = TimingCluster::new(false);
+    let node = cluster.voters[0];
+    cluster.set_ttls();
+    cluster.pause_machine(node, 1_200 * MS);
     let lines = ["SET a 1 EX 9", "SET b 1", "SET session 2 NX EX 9", "TTL session", "EXPIRE b 9"];
-    let tokens = lines.map(|line| lan.send(node, line));
-    let is_unknown = tokens.map(|token| matches!(lan.reply(token).0, Told::Unknown));
+    let tokens = lines.map(|line| cluster.send(node, line));
+    let is_unknown = tokens.map(|token| matches!(cluster.reply(token).0, ClientReply::Unknown));
     assert_eq!(is_unknown, [true, false, false, false, true]);
 }
 
@@ -319,17 +328,20 @@ fn only_a_write_that_sets_a_ttl_fails_after_a_pause() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_survives_its_voter() {
     for (is_partitioned, role) in cases(3) {
-        let mut lan = Lan::new(is_partitioned);
+        let mut cluster = TimingCluster::new(is_partitioned);
         for delay in (0..5).map(|it| it * 250 * Duration::from_micros(1)) {
-            lan.set_ttls();
-            let token =
-                lan.send(lan.outsider, &format!("SET {} held NX PX 9000", delay.as_micros()));
-            lan.pass(delay);
-            lan.act(Act::Crash(lan.voters[role]));
-            let (told, _) = lan.reply(token);
-            assert!(matches!(told, Told::Answer(Answer::Ok, _)), "{told} {is_partitioned} {role}");
-            lan.act(Act::Restart(lan.voters[role]));
-            lan.pass(3 * SECOND);
+            cluster.set_ttls();
+            let token = cluster
+                .send(cluster.non_voter, &format!("SET {} held NX PX 9000", delay.as_micros()));
+            cluster.advance(delay);
+            cluster.act(Act::Crash(cluster.voters[role]));
+            let (outcome, _) = cluster.reply(token);
+            assert!(
+                matches!(outcome, ClientReply::Answer(Answer::Ok, _)),
+                "{outcome} {is_partitioned} {role}"
+            );
+            cluster.act(Act::Restart(cluster.voters[role]));
+            cluster.advance(3 * SECOND);
         }
     }
 }
@@ -340,16 +352,16 @@ fn a_forwarded_lock_survives_its_voter() {
 fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
     for (voters, profile) in [(3, "lan"), (5, "lan"), (3, "wifi")] {
         let [before, after] = [LEVEL_0_9, LEVEL_MAX].map(|level| {
-            let mut lan = Lan::with(false, voters, profile, |it| it.level = level);
-            lan.set_ttls();
-            [lan.voters[0], lan.voters[1], lan.outsider].map(|node| {
-                lan.world.reset_tally();
+            let mut cluster = TimingCluster::with(false, voters, profile, |it| it.level = level);
+            cluster.set_ttls();
+            [cluster.voters[0], cluster.voters[1], cluster.non_voter].map(|node| {
+                cluster.world.reset_tally();
                 let mut waits = Vec::from_iter((0..300).map(|_| {
-                    let token = lan.send(node, "SET session 1 EX 9");
-                    lan.reply(token).1.as_secs_f64()
+                    let token = cluster.send(node, "SET session 1 EX 9");
+                    cluster.reply(token).1.as_secs_f64()
                 }));
                 waits.sort_by(f64::total_cmp);
-                let messages = lan.world.tally().kinds().map(|it| it.1.messages).sum::<u64>();
+                let messages = cluster.world.tally().kinds().map(|it| it.1.messages).sum::<u64>();
                 [waits[150], waits.iter().sum(), messages as f64]
             })
         });
@@ -367,29 +379,32 @@ fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
 #[ignore = "needs the optimised build of tests/run"]
 fn locks_are_granted_beside_large_values_and_a_slow_voter() {
     for is_partitioned in [false, true] {
-        let mut lan = Lan::with(is_partitioned, 3, "narrow", |_| ());
-        lan.world.network.set_delay(lan.voters[2], 150 * MS);
+        let mut cluster = TimingCluster::with(is_partitioned, 3, "narrow", |_| ());
+        cluster.world.network.set_delay(cluster.voters[2], 150 * MS);
         let mut tokens = Vec::new();
         for round in 0..12 {
             if round == 6 {
-                lan.act(Act::Crash(lan.voters[1]));
-                lan.pass(5 * SECOND);
+                cluster.act(Act::Crash(cluster.voters[1]));
+                cluster.advance(5 * SECOND);
             }
-            let nodes = [lan.voters[0], lan.voters[2], lan.outsider];
+            let nodes = [cluster.voters[0], cluster.voters[2], cluster.non_voter];
             if round % 2 == 0 {
                 let value = char::from(b'a' + round).to_string().repeat(1_000_000);
                 let line = format!("SET picture {value} EX 9");
-                tokens.push(lan.send(nodes[usize::from(round) / 2 % 3], &line));
+                tokens.push(cluster.send(nodes[usize::from(round) / 2 % 3], &line));
             }
-            lan.pass(300 * MS);
-            tokens.extend(nodes.map(|node| lan.send(node, "SET session 1 EX 9")));
-            lan.pass(700 * MS);
+            cluster.advance(300 * MS);
+            tokens.extend(nodes.map(|node| cluster.send(node, "SET session 1 EX 9")));
+            cluster.advance(700 * MS);
             if round == 5 {
-                tokens.iter().for_each(|token| _ = lan.reply(*token));
+                tokens.iter().for_each(|token| _ = cluster.reply(*token));
             }
         }
-        for (told, waited) in tokens.into_iter().map(|it| lan.reply(it)) {
-            assert!(matches!(told, Told::Answer(Answer::Ok, _)), "{told} after {waited:?}");
+        for (outcome, waited) in tokens.into_iter().map(|it| cluster.reply(it)) {
+            assert!(
+                matches!(outcome, ClientReply::Answer(Answer::Ok, _)),
+                "{outcome} after {waited:?}"
+            );
         }
     }
 }
@@ -401,32 +416,40 @@ fn locks_are_granted_beside_large_values_and_a_slow_voter() {
 fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
     for is_partitioned in [false, true] {
         for detection in [DETECTION, 8 * SECOND] {
-            let mut lan = Lan::new(is_partitioned);
-            lan.world.plan.detection = detection;
+            let mut cluster = TimingCluster::new(is_partitioned);
+            cluster.world.plan.detection = detection;
             let mut tokens = Vec::new();
             for round in 0..40 {
-                tokens.extend((0..4).map(|node| lan.send(node, "INCRBY count 1")));
-                lan.pass(if round < 4 { MS / 4 } else { 10 * MS });
+                tokens.extend((0..4).map(|node| cluster.send(node, "INCRBY count 1")));
+                cluster.advance(if round < 4 { MS / 4 } else { 10 * MS });
                 if round == 3 {
-                    lan.world.set_places(&[0, 1, 2, 3]);
+                    cluster.world.set_places(&[0, 1, 2, 3]);
                 }
             }
-            lan.pass(7 * SECOND);
-            lan.world.set_places(&[0; 4]);
-            let replies = Vec::from_iter(tokens.into_iter().map(|it| lan.reply(it)));
+            cluster.advance(7 * SECOND);
+            cluster.world.set_places(&[0; 4]);
+            let replies = Vec::from_iter(tokens.into_iter().map(|it| cluster.reply(it)));
             // A write that was refused without effect may be repeated.
-            let is_late =
-                |it: &(Told, Duration)| !matches!(it.0, Told::Refused(_)) && it.1 > REPLY_TIME_MAX;
+            let is_late = |it: &(ClientReply, Duration)| {
+                !matches!(it.0, ClientReply::Refused(_)) && it.1 > REPLY_TIME_MAX
+            };
             let late = replies.iter().enumerate().filter(|(_, it)| is_late(it));
             let late = Vec::from_iter(late.map(|(at, it)| (at % 4, it)));
-            assert!(late.is_empty(), "{is_partitioned} {detection:?} {:?}: {late:?}", lan.voters);
-            let count = |test: fn(&Told) -> bool| replies.iter().filter(|it| test(&it.0)).count();
-            let done = count(|it| matches!(it, Told::Answer(..)));
-            let unknown = count(|it| matches!(it, Told::Unknown));
-            lan.pass(5 * SECOND);
-            let totals = [0, 1, 2, 3, 0].map(|node| lan.answer(node, "INCRBY count 0"));
-            lan.pass(5 * SECOND);
-            let Answer::Integer(total) = lan.answer(0, "INCRBY count 0") else { unreachable!() };
+            assert!(
+                late.is_empty(),
+                "{is_partitioned} {detection:?} {:?}: {late:?}",
+                cluster.voters
+            );
+            let count =
+                |test: fn(&ClientReply) -> bool| replies.iter().filter(|it| test(&it.0)).count();
+            let done = count(|it| matches!(it, ClientReply::Answer(..)));
+            let unknown = count(|it| matches!(it, ClientReply::Unknown));
+            cluster.advance(5 * SECOND);
+            let totals = [0, 1, 2, 3, 0].map(|node| cluster.answer(node, "INCRBY count 0"));
+            cluster.advance(5 * SECOND);
+            let Answer::Integer(total) = cluster.answer(0, "INCRBY count 0") else {
+                unreachable!()
+            };
             assert!(unknown > 0 && (done..=done + unknown).contains(&(total as usize)));
             assert_eq!(totals[4], Answer::Integer(total));
         }
@@ -438,16 +461,16 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_is_not_given_up_with_an_older_one() {
     for is_partitioned in [false, true] {
-        let mut lan = Lan::new(is_partitioned);
-        let node = lan.voters[0];
-        lan.world.plan.detection = 20 * SECOND;
-        lan.world.set_places(&[0, 1, 2, 3]);
+        let mut cluster = TimingCluster::new(is_partitioned);
+        let node = cluster.voters[0];
+        cluster.world.plan.detection = 20 * SECOND;
+        cluster.world.set_places(&[0, 1, 2, 3]);
         let tokens = Vec::from_iter((0..60).map(|_| {
-            lan.pass(20 * MS);
-            lan.send(node, "INCRBY count 1")
+            cluster.advance(20 * MS);
+            cluster.send(node, "INCRBY count 1")
         }));
-        for (told, waited) in tokens.into_iter().map(|it| lan.reply(it)) {
-            assert!((4_500 * MS..REPLY_TIME_MAX).contains(&waited), "{told} {waited:?}");
+        for (outcome, waited) in tokens.into_iter().map(|it| cluster.reply(it)) {
+            assert!((4_500 * MS..REPLY_TIME_MAX).contains(&waited), "{outcome} {waited:?}");
         }
     }
 }
@@ -456,12 +479,15 @@ fn a_write_is_not_given_up_with_an_older_one() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_over_slow_links_gets_more_time() {
     for is_partitioned in [false, true] {
-        let mut lan = Lan::new(is_partitioned);
-        lan.world.plan.detection = 60 * SECOND;
-        lan.world.network.set_delay(lan.outsider, 2_400 * MS);
-        lan.pass(40 * SECOND);
-        let token = lan.send(lan.outsider, "INCRBY count 1");
-        let (told, waited) = lan.reply(token);
-        assert!(matches!(told, Told::Answer(..)) && waited > 4_700 * MS, "{told} {waited:?}");
+        let mut cluster = TimingCluster::new(is_partitioned);
+        cluster.world.plan.detection = 60 * SECOND;
+        cluster.world.network.set_delay(cluster.non_voter, 2_400 * MS);
+        cluster.advance(40 * SECOND);
+        let token = cluster.send(cluster.non_voter, "INCRBY count 1");
+        let (outcome, waited) = cluster.reply(token);
+        assert!(
+            matches!(outcome, ClientReply::Answer(..)) && waited > 4_700 * MS,
+            "{outcome} {waited:?}"
+        );
     }
 }

@@ -10,13 +10,13 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::check::{Checks, Fault};
-use super::happening::{Happening, Incident, Timer};
-use super::judged::Judged;
+use super::happening::{Happening, SimEvent, Timer};
+use super::judged::StrongChecker;
 use super::pipelines::Pipelines;
 use super::plan::Plan;
-use super::promises::Promises;
-use super::requests::Told;
-use super::scenario::ENDING_MAX;
+use super::promises::GuaranteeChecker;
+use super::requests::ClientReply;
+use super::scenario::SCENARIO_TTL_MAX;
 use super::setup::Setup;
 use super::story::Story;
 use super::streams::Streams;
@@ -30,7 +30,7 @@ use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
 /// How often a world in eventual mode is polled for convergence.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The length of the final idle period, in round intervals.
 const QUIET_ROUNDS: u32 = 3;
@@ -102,24 +102,24 @@ pub struct VerdictJson {
 /// A run in progress.
 pub(super) struct Trial<'a, J> {
     pub(super) world: World,
-    pub(super) judge: J,
+    pub(super) checks: J,
     pub(super) streams: Streams,
     pub(super) pipelines: Pipelines,
-    promises: Promises,
+    guarantees: GuaranteeChecker,
     story: Option<&'a mut Story>,
     verdict: Verdict,
 }
 
 /// The checkers of one kind of cluster.
-pub(super) trait Judge: Sized {
+pub(super) trait TrialChecker: Sized {
     /// Runs the trial from its start to its end.
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault>;
 
     /// Inspects a step before it is performed.
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault>;
 
-    /// Checks the results of a step. `told` holds its replies to commands.
-    fn after(trial: &mut Trial<'_, Self>, told: Vec<(Token, Told)>) -> Result<(), Fault>;
+    /// Checks the results of a step. `replies` holds its replies to commands.
+    fn after(trial: &mut Trial<'_, Self>, replies: Vec<(Token, ClientReply)>) -> Result<(), Fault>;
 
     /// Handles a timer that this checker has set.
     fn timer(_trial: &mut Trial<'_, Self>, _timer: Timer) -> Result<(), Fault> {
@@ -139,45 +139,49 @@ pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
     let setup = Setup::trial(&plan);
     let world = World::with_setup(plan, setup, story.is_some());
     match world.plan().settings.strong {
-        Some(_) => conduct(Judged::new(&world), world, story),
-        None => conduct(Checks::new(&world), world, story),
+        Some(_) => run_with_checker(StrongChecker::new(&world), world, story),
+        None => run_with_checker(Checks::new(&world), world, story),
     }
 }
 
 /// Runs a world that has not started yet under the given checker.
-pub(super) fn conduct<J: Judge>(judge: J, world: World, story: Option<&mut Story>) -> Verdict {
+pub(super) fn run_with_checker<J: TrialChecker>(
+    checks: J,
+    world: World,
+    story: Option<&mut Story>,
+) -> Verdict {
     let verdict = Verdict::new(&world);
-    let (streams, pipelines, promises) = Default::default();
-    let mut trial = Trial { world, judge, streams, pipelines, promises, story, verdict };
+    let (streams, pipelines, guarantees) = Default::default();
+    let mut trial = Trial { world, checks, streams, pipelines, guarantees, story, verdict };
     trial.story.iter_mut().for_each(|story| story.begin(&trial.world));
     let fault = J::run(&mut trial).err().or_else(|| {
         trial.pipelines.check().err().map(|(checker, what)| trial.fault(None, checker, what))
     });
-    let Trial { world, judge, story, mut verdict, .. } = trial;
+    let Trial { world, checks, story, mut verdict, .. } = trial;
     story.into_iter().for_each(|story| story.end(&world, fault.as_ref()));
     if verdict.converged_after.is_none() {
         verdict.tally = *world.tally();
     }
-    judge.count(&mut verdict);
+    checks.count(&mut verdict);
     Verdict { fault, lasted: world.now().since(Time::START), ..verdict }
 }
 
-impl<J: Judge> Trial<'_, J> {
+impl<J: TrialChecker> Trial<'_, J> {
     pub(super) fn run_until(&mut self, end: Time) -> Result<(), Fault> {
-        while let Some(incident) = self.world.next_incident(end) {
-            self.step(incident)?;
+        while let Some(event) = self.world.next_event(end) {
+            self.step(event)?;
         }
         Ok(())
     }
 
-    /// Runs until `holds`, which is polled every `interval`. Returns false if that takes longer than `patience`.
+    /// Runs until `holds`, which is polled every `interval`. Returns false if that takes longer than `timeout`.
     pub(super) fn wait_for(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         interval: Duration,
         holds: impl Fn(&Self) -> bool,
     ) -> Result<bool, Fault> {
-        let deadline = self.world.now() + patience;
+        let deadline = self.world.now() + timeout;
         while !holds(self) {
             if self.world.now() >= deadline {
                 return Ok(false);
@@ -187,21 +191,21 @@ impl<J: Judge> Trial<'_, J> {
         Ok(true)
     }
 
-    pub(super) fn step(&mut self, incident: Incident) -> Result<(), Fault> {
+    pub(super) fn step(&mut self, event: SimEvent) -> Result<(), Fault> {
         self.verdict.steps += 1;
-        let (before, timer) = match &incident {
-            Incident::Plain(happening) => (self.judge.before(&self.world, happening), None),
-            Incident::Routed { .. } => (Ok(()), None),
-            Incident::Timer(timer) => (Ok(()), Some(*timer)),
+        let (before, timer) = match &event {
+            SimEvent::Plain(happening) => (self.checks.before(&self.world, happening), None),
+            SimEvent::Routed { .. } => (Ok(()), None),
+            SimEvent::Timer(timer) => (Ok(()), Some(*timer)),
         };
-        let head = self.story.as_ref().and_then(|story| story.head(&self.world, &incident));
-        self.world.perform_incident(incident);
+        let head = self.story.as_ref().and_then(|story| story.heading(&self.world, &event));
+        self.world.perform_event(event);
         match timer {
             Some(Timer::Stream) => self.streams.send_next(&mut self.world),
             Some(Timer::Pipeline(client)) => {
                 self.pipelines.send_next(&mut self.world, client as usize)
             }
-            Some(Timer::Promise) => self.promises.send_next(&mut self.world),
+            Some(Timer::Guarantee) => self.guarantees.send_next(&mut self.world),
             Some(timer) => J::timer(self, timer)?,
             None => {}
         }
@@ -211,31 +215,34 @@ impl<J: Judge> Trial<'_, J> {
         let events = self.world.output().events.iter();
         self.verdict.conflicts +=
             events.filter(|it| matches!(it, Event::Conflict(_))).count() as u64;
-        let (now, mut told) = (self.world.now(), std::mem::take(&mut self.world.effects.told));
-        told.retain(|(token, told)| !self.streams.takes(now, *token, told));
-        told.retain(|(token, told)| !self.pipelines.takes(&mut self.world, *token, told));
+        let (now, mut replies) =
+            (self.world.now(), std::mem::take(&mut self.world.effects.client_replies));
+        replies.retain(|(token, replies)| !self.streams.take_reply(now, *token, replies));
+        replies.retain(|(token, replies)| {
+            !self.pipelines.take_reply(&mut self.world, *token, replies)
+        });
         before?;
-        self.promises
-            .judge(&self.world, &mut told)
+        self.guarantees
+            .check_step(&self.world, &mut replies)
             .map_err(|(checker, what)| self.fault(None, checker, what))?;
-        J::after(self, told)
+        J::after(self, replies)
     }
 
     /// Records that the cluster has converged after the faults.
-    pub(super) fn converged(&mut self) {
+    pub(super) fn record_convergence(&mut self) {
         self.verdict.converged_after = Some(self.world.now().since(self.world.faults_end()));
         self.verdict.tally = *self.world.tally();
-        self.tell(|_| "everybody has the same".to_owned());
+        self.trace(|_| "everybody has the same".to_owned());
     }
 
     /// Adds a line to the trace, if tracing is on.
-    pub(super) fn tell(&mut self, line: impl FnOnce(&J) -> String) {
+    pub(super) fn trace(&mut self, line: impl FnOnce(&J) -> String) {
         if let Some(story) = &mut self.story {
-            story.line(self.world.now(), &line(&self.judge));
+            story.line(self.world.now(), &line(&self.checks));
         }
     }
 
-    pub(super) fn is_told(&self) -> bool {
+    pub(super) fn is_traced(&self) -> bool {
         self.story.is_some()
     }
 
@@ -247,42 +254,43 @@ impl<J: Judge> Trial<'_, J> {
 /// A trial in eventual mode has four phases: load and faults; convergence within a time limit; a wait in which leftover
 /// exchanges time out; and an idle period, in which nodes only open rounds that find no difference. Contents are
 /// compared at convergence and at the end.
-impl Judge for Checks {
+impl TrialChecker for Checks {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         let plan = trial.world.plan();
         // With one peer per round, this lets every member exchange with every other a few times.
         let rounds = u32::try_from(4 * plan.nodes + 20).unwrap_or(u32::MAX);
-        let (interval, meeting) = (plan.settings.interval, plan.settings.interval * rounds);
+        let (interval, all_pairs_time) = (plan.settings.interval, plan.settings.interval * rounds);
         // Allow for reconnections, for stalled exchanges to time out, and for nodes that all resync to stop waiting for
         // a donor.
-        let patience = plan.detection * 3 + PATIENCE * 3 + LONELY_MAX + meeting;
+        let timeout = plan.detection * 3 + PATIENCE * 3 + LONELY_MAX + all_pairs_time;
         // Purging needs a few expiry watermarks from each member, well after the last expiry.
-        let expiring = if plan.has_deadlines() { ENDING_MAX + 2 * GRACE } else { Duration::ZERO };
+        let expiring =
+            if plan.has_deadlines() { SCENARIO_TTL_MAX + 2 * GRACE } else { Duration::ZERO };
         trial.run_until(trial.world.faults_end())?;
-        if !trial.wait_for(patience, LOOK_INTERVAL, |it| it.world.is_converged())? {
-            let what = match trial.judge.finish(&trial.world) {
-                Err(fault) => format!("differ {patience:?} after the faults have ended: {fault}"),
-                Ok(()) => format!("do not agree {patience:?} after the faults have ended"),
+        if !trial.wait_for(timeout, POLL_INTERVAL, |it| it.world.is_converged())? {
+            let what = match trial.checks.finish(&trial.world) {
+                Err(fault) => format!("differ {timeout:?} after the faults have ended: {fault}"),
+                Ok(()) => format!("do not agree {timeout:?} after the faults have ended"),
             };
             return Err(trial.fault(None, "same", what));
         }
-        trial.converged();
-        trial.judge.finish(&trial.world)?;
-        trial.wait_for(meeting + expiring, LOOK_INTERVAL, |it| it.world.has_collected())?;
+        trial.record_convergence();
+        trial.checks.finish(&trial.world)?;
+        trial.wait_for(all_pairs_time + expiring, POLL_INTERVAL, |it| it.world.has_collected())?;
         // Let any stalled exchange time out.
         trial.run_until(trial.world.now() + PATIENCE + PATIENCE / 2)?;
         trial.world.reset_tally();
         trial.run_until(trial.world.now() + interval * QUIET_ROUNDS)?;
-        trial.judge.quiet(&trial.world)?;
-        trial.judge.finish(&trial.world)
+        trial.checks.quiet(&trial.world)?;
+        trial.checks.finish(&trial.world)
     }
 
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
         Checks::before(self, world, happening)
     }
 
-    fn after(trial: &mut Trial<'_, Self>, _: Vec<(Token, Told)>) -> Result<(), Fault> {
-        trial.judge.after(&trial.world)
+    fn after(trial: &mut Trial<'_, Self>, _: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
+        trial.checks.after(&trial.world)
     }
 
     fn count(&self, verdict: &mut Verdict) {
@@ -296,7 +304,7 @@ impl Verdict {
         Self {
             scenario: world.plan().name.clone(),
             seed: world.plan().seed,
-            nodes: world.setup.founders,
+            nodes: world.setup.initial_members,
             fault: None,
             steps: 0,
             lasted: Duration::ZERO,
@@ -349,7 +357,7 @@ mod tests {
     /// A value reaches only one other node, which is away when the writer deletes the value right afterwards. The
     /// others collect the tombstone without ever having seen the value.
     #[test]
-    fn what_only_one_had_does_not_come_back() {
+    fn a_deleted_value_held_only_by_an_absent_node_stays_deleted() {
         let verdict = run(Scenario::named("returns").unwrap().plan(800_879, None), None);
         assert_eq!(verdict.fault, None);
     }
@@ -362,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_says_how_to_see_the_run_again() {
+    fn a_result_includes_its_replay_command() {
         let verdict = run(Scenario::named("calm").unwrap().plan(9, Some(3)), None);
         assert_eq!(
             verdict.replay(),

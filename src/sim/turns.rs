@@ -17,22 +17,22 @@ pub use super::plan::{Step, Whom};
 
 impl World {
     /// Fires the triggers that wait for this message of strong mode.
-    pub(super) fn take_turns(&mut self, from: usize, to: usize, message: &StrongMessage) {
+    pub(super) fn fire_triggers(&mut self, from: usize, to: usize, message: &StrongMessage) {
         if self.plan.turns.is_empty() {
             return;
         }
         let Some((step, driver_sends)) = Step::of(message) else { return };
         let (driver, member) = if driver_sends { (from, to) } else { (to, from) };
-        let mut turns = std::mem::take(&mut self.plan.turns);
-        turns.retain_mut(|turn| {
-            if turn.step != step {
+        let mut triggers = std::mem::take(&mut self.plan.turns);
+        triggers.retain_mut(|trigger| {
+            if trigger.step != step {
                 return true;
             }
-            turn.count -= 1;
-            if turn.count > 0 {
+            trigger.count -= 1;
+            if trigger.count > 0 {
                 return true;
             }
-            let first = match turn.whom {
+            let first = match trigger.whom {
                 Whom::Driver => driver,
                 Whom::Member => member,
                 Whom::Primary => {
@@ -41,17 +41,17 @@ impl World {
                     primary.map_or(driver, |id| self.node(id))
                 }
             };
-            self.take_turn(first, std::mem::take(&mut turn.acts));
+            self.schedule_triggered(first, std::mem::take(&mut trigger.acts));
             false
         });
-        self.plan.turns = turns;
+        self.plan.turns = triggers;
     }
 
-    fn take_turn(&mut self, first: usize, acts: Vec<(Duration, Act)>) {
+    fn schedule_triggered(&mut self, first: usize, acts: Vec<(Duration, Act)>) {
         let last = acts.iter().map(|(after, _)| *after).max().unwrap_or_default();
         if self.now + last < self.faults_end() {
             for (after, act) in acts {
-                self.add_act(self.now + after, act.counted_from(first, self.plan.nodes));
+                self.add_act(self.now + after, act.rotated(first, self.plan.nodes));
             }
         }
     }
@@ -59,23 +59,25 @@ impl World {
 
 impl Act {
     /// Rotates the act's node numbers, so that node 0 becomes `first`.
-    fn counted_from(mut self, first: usize, nodes: usize) -> Self {
-        let turn = |node: &mut usize| *node = (*node + first) % nodes;
+    fn rotated(mut self, first: usize, nodes: usize) -> Self {
+        let rotate = |node: &mut usize| *node = (*node + first) % nodes;
         match &mut self {
             Self::Ask { node, requests } => {
-                turn(node);
+                rotate(node);
                 for request in requests {
                     match request {
-                        ClientRequest::Ask(peer) => turn(peer),
-                        ClientRequest::Switch { without, .. } => without.iter_mut().for_each(turn),
+                        ClientRequest::Ask(peer) => rotate(peer),
+                        ClientRequest::Switch { without, .. } => {
+                            without.iter_mut().for_each(rotate)
+                        }
                         _ => {}
                     }
                 }
             }
-            Self::Cut { from, to, .. } => from.iter_mut().chain(to).for_each(turn),
+            Self::Cut { from, to, .. } => from.iter_mut().chain(to).for_each(rotate),
             Self::Retire { node, member } => {
-                turn(node);
-                turn(member);
+                rotate(node);
+                rotate(member);
             }
             Self::Pause(node)
             | Self::Resume(node)
@@ -89,7 +91,7 @@ impl Act {
             | Self::Leave(node)
             | Self::Go(node)
             | Self::Rebuild(node)
-            | Self::Tell { node, .. } => turn(node),
+            | Self::Tell { node, .. } => rotate(node),
             Self::Heal | Self::FaultsEnd => {}
         }
         self

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::disk::Disk;
-use super::happening::{Happening, Incident, Timer, token};
-use super::host::{Effects, Host, Running, last_dot};
+use super::happening::{Happening, SimEvent, Timer, token};
+use super::host::{Effects, Host, HostContext, last_dot};
 use super::network::{Network, Sending};
 use super::plan::{Act, ID_SHIFT, Plan, id_of};
-use super::schedule::{Due, Parcel, Payload, Schedule, small};
+use super::schedule::{Due, MessageInFlight, Payload, Schedule, to_u32};
 use super::setup::Setup;
 use super::sparse::Sparse;
 use super::tally::{Count, Tally};
@@ -78,16 +78,16 @@ pub(super) struct Node {
     /// connect, because enough of them would bootstrap a cluster of their own.
     pub(super) is_known: bool,
     /// The events that arrived while it was paused.
-    backlog: VecDeque<Incident>,
+    queued_events: VecDeque<SimEvent>,
     /// The transfer frames that arrived while it was paused.
-    unread: Vec<Parcel>,
+    queued_frames: Vec<MessageInFlight>,
     /// Whether a tick of its transfers is scheduled.
     is_ticking: bool,
     wants_wake: Option<Time>,
     /// The earliest wake that is scheduled.
     wake_scheduled: Option<Time>,
     /// For each peer, the number of the connection that this node believes to be up; 0 for none.
-    pub(super) sees: Sparse<u32>,
+    pub(super) connections: Sparse<u32>,
 }
 
 /// A cluster in virtual time. See the module's documentation.
@@ -100,13 +100,13 @@ pub struct World {
     pub(super) nodes: Vec<Node>,
     /// The outputs of the last step.
     pub(super) effects: Effects,
-    tells: bool,
+    keeps_sent: bool,
     sent: Vec<Sent>,
     /// The replication messages that were sent, and the routed ones.
     tally: Tally,
     pub(super) routed: Count,
     /// The sender, receiver and size of each frame sent over a link. Recorded only if a caller sets and drains it.
-    pub(super) carried: Option<Vec<(usize, usize, usize)>>,
+    pub(super) sent_frames: Option<Vec<(usize, usize, usize)>>,
     #[cfg(test)]
     pub(super) tamper: Option<Tamper>,
 }
@@ -148,15 +148,15 @@ impl Node {
 impl World {
     /// Creates the plan's initial world, in which every node is up and connected to every other.
     ///
-    /// `tells` keeps the messages of the last step for [`World::sent`].
-    pub fn new(plan: Plan, tells: bool) -> Self {
+    /// `keeps_sent` keeps the messages of the last step for [`World::sent`].
+    pub fn new(plan: Plan, keeps_sent: bool) -> Self {
         let setup = Setup::plain(&plan);
-        Self::with_setup(plan, setup, tells)
+        Self::with_setup(plan, setup, keeps_sent)
     }
 
     /// Creates a world with further settings. With a shard layout, the plan's timeline starts only at
     /// [`World::begin_load`].
-    pub(super) fn with_setup(plan: Plan, setup: Setup, tells: bool) -> Self {
+    pub(super) fn with_setup(plan: Plan, setup: Setup, keeps_sent: bool) -> Self {
         let nodes =
             (0..plan.nodes).map(|node| Node { is_known: node < setup.seeds, ..Node::default() });
         let mut world = Self {
@@ -165,30 +165,30 @@ impl World {
             network: Network::new(&plan, fastrand::Rng::with_seed(plan.seed).fork()),
             nodes: nodes.collect(),
             effects: Effects::default(),
-            tells,
+            keeps_sent,
             sent: Vec::new(),
             tally: Tally::default(),
             routed: Count::default(),
-            carried: None,
+            sent_frames: None,
             plan,
             setup,
             #[cfg(test)]
             tamper: None,
         };
-        let founders = world.setup.founders;
+        let initial_members = world.setup.initial_members;
         if world.setup.layout.is_some() {
-            (0..founders).for_each(|node| world.restart(node));
+            (0..initial_members).for_each(|node| world.restart(node));
             return world;
         }
         world.begin_load(world.plan.warm_up);
-        (0..founders).for_each(|node| world.start(node));
+        (0..initial_members).for_each(|node| world.start(node));
         if let Some(round_trip) = world.setup.linked {
             world.assume_links(round_trip);
             return world;
         }
-        for one in 0..founders {
-            for other in one + 1..founders {
-                world.schedule.push(Time::START, Due::Connect(small(one), small(other)));
+        for one in 0..initial_members {
+            for other in one + 1..initial_members {
+                world.schedule.push(Time::START, Due::Connect(to_u32(one), to_u32(other)));
             }
         }
         world
@@ -279,7 +279,7 @@ impl World {
     pub fn next(&mut self, end: Time) -> Option<Happening> {
         loop {
             // A world that was made from a plan alone has no other kind of event.
-            if let Incident::Plain(happening) = self.next_incident(end)? {
+            if let SimEvent::Plain(happening) = self.next_event(end)? {
                 return Some(happening);
             }
         }
@@ -298,10 +298,10 @@ impl World {
             }),
             Happening::PeerUp { node, peer } => {
                 let round_trip = self.network.round_trip(node, peer);
-                self.with_host(node, |host| host.link(peer, Some(round_trip)));
+                self.with_host(node, |host| host.on_link_change(peer, Some(round_trip)));
             }
             Happening::PeerDown { node, peer } => {
-                self.with_host(node, |host| host.link(peer, None))
+                self.with_host(node, |host| host.on_link_change(peer, None))
             }
             Happening::Wake { node } => self.with_host(node, |host| host.wake()),
             Happening::Synced { node, frames } => {
@@ -360,10 +360,10 @@ impl World {
 
     /// A random responsive node.
     pub(super) fn any_node(&mut self, except: Option<usize>) -> Option<usize> {
-        let able =
+        let candidates =
             (0..self.nodes.len()).filter(|it| self.is_responsive(*it) && Some(*it) != except);
-        let able: Vec<_> = able.collect();
-        self.network.rng().choice(able)
+        let candidates: Vec<_> = candidates.collect();
+        self.network.rng().choice(candidates)
     }
 
     /// The replica that a machine would have after a power failure now.
@@ -379,10 +379,10 @@ impl World {
         let begin = Time::START + warm_up;
         self.schedule.push(begin, Due::Begin);
         for (number, (at, _)) in self.plan.acts.iter().enumerate() {
-            self.schedule.push(begin + *at, Due::Act(small(number)));
+            self.schedule.push(begin + *at, Due::Act(to_u32(number)));
         }
         for (at, node, delay) in &self.setup.delays {
-            self.schedule.push(begin + *at, Due::Delay(small(*node), *delay));
+            self.schedule.push(begin + *at, Due::Delay(to_u32(*node), *delay));
         }
         self.schedule.push(self.faults_end(), Due::Act(u32::MAX));
     }
@@ -393,7 +393,7 @@ impl World {
 
     /// Adds an act to the plan while it runs.
     pub(super) fn add_act(&mut self, at: Time, act: Act) {
-        self.schedule.push(at, Due::Act(small(self.plan.acts.len())));
+        self.schedule.push(at, Due::Act(to_u32(self.plan.acts.len())));
         self.plan.acts.push((at.since(Time::START + self.plan.warm_up), act));
     }
 
@@ -402,11 +402,11 @@ impl World {
     }
 
     /// Like [`World::next`], but also returns routed messages and timers.
-    pub(super) fn next_incident(&mut self, end: Time) -> Option<Incident> {
+    pub(super) fn next_event(&mut self, end: Time) -> Option<SimEvent> {
         while let Some((at, due)) = self.schedule.pop_until(end) {
             self.now = self.now.max(at);
-            if let Some(incident) = self.due(due) {
-                return Some(incident);
+            if let Some(event) = self.process_due(due) {
+                return Some(event);
             }
         }
         self.now = self.now.max(end);
@@ -414,14 +414,14 @@ impl World {
     }
 
     /// Like [`World::perform`], for any event. The caller handles timers.
-    pub(super) fn perform_incident(&mut self, incident: Incident) {
-        match incident {
-            Incident::Plain(happening) => self.perform(happening),
-            Incident::Routed { from, to, frame } => {
+    pub(super) fn perform_event(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Plain(happening) => self.perform(happening),
+            SimEvent::Routed { from, to, frame } => {
                 self.begin_step();
                 self.with_host(to, |host| host.receive_routed(from, &frame));
             }
-            Incident::Timer(_) => self.begin_step(),
+            SimEvent::Timer(_) => self.begin_step(),
         }
     }
 
@@ -432,17 +432,20 @@ impl World {
     }
 
     /// Gives a running node an input, and carries out its syncs, messages and timer.
-    pub(super) fn with_host(&mut self, node: usize, input: impl FnOnce(&mut Running<'_>)) {
+    pub(super) fn with_host(&mut self, node: usize, input: impl FnOnce(&mut HostContext<'_>)) {
         let (now, lag) = (self.clock(node), self.nodes[node].clock_lag);
         let Self { plan, setup, nodes, effects, .. } = self;
         let Node { host: Some(host), disk, incarnation, .. } = &mut nodes[node] else { return };
-        let mut running = Running { now, plan, setup, host, disk, effects };
-        input(&mut running);
-        running.settle();
+        let mut context = HostContext { now, plan, setup, host, disk, effects };
+        input(&mut context);
+        context.run_deferred();
         let pause = setup.layout.map_or(Duration::ZERO, |_| WAKE_PAUSE_MIN);
         let (wake, instance) = (host.wake_at().map(|at| at.max(now + pause) + lag), *incarnation);
         for (after, frames) in self.effects.syncs.drain(..) {
-            self.schedule.push(self.now + after, Due::Sync { node: small(node), instance, frames });
+            self.schedule.push(
+                self.now + after,
+                Due::Sync { node: to_u32(node), incarnation: instance, frames },
+            );
         }
         self.send_all(node);
         self.set_wake(node, wake);
@@ -455,21 +458,21 @@ impl World {
             && state.wake_scheduled.is_none_or(|scheduled| at < scheduled)
         {
             state.wake_scheduled = Some(at);
-            self.schedule.push(at.max(self.now), Due::Wake(small(node)));
+            self.schedule.push(at.max(self.now), Due::Wake(to_u32(node)));
         }
     }
 
     /// Processes a queue entry. Returns the event for the caller, or `None` if the entry is internal or obsolete.
-    fn due(&mut self, due: Due) -> Option<Incident> {
+    fn process_due(&mut self, due: Due) -> Option<SimEvent> {
         match due {
             Due::Begin => {
                 self.begin();
                 None
             }
             Due::Act(u32::MAX) => Some(Happening::Act(Act::FaultsEnd).into()),
-            Due::Timer(timer) => Some(Incident::Timer(timer)),
-            Due::Act(number) => self.planned(number),
-            Due::Deliver(parcel) => self.arrival(parcel),
+            Due::Timer(timer) => Some(SimEvent::Timer(timer)),
+            Due::Act(number) => self.planned_event(number),
+            Due::Deliver(message) => self.deliver(message),
             Due::Resend(resend) => {
                 self.network.resend(self.now, resend, &mut self.schedule);
                 None
@@ -482,14 +485,22 @@ impl World {
                 self.network.set_delay(node as usize, delay);
                 None
             }
-            Due::Wake(node) => self.waking(node as usize),
-            Due::Late(happening) => self.unless_paused(*happening),
-            Due::Sync { node, instance, .. } if self.incarnation(node as usize) != instance => None,
+            Due::Wake(node) => self.wake_event(node as usize),
+            Due::Postponed(happening) => self.unless_paused(*happening),
+            Due::Sync { node, incarnation: instance, .. }
+                if self.incarnation(node as usize) != instance =>
+            {
+                None
+            }
             Due::Sync { node, frames, .. } => {
                 self.unless_paused(Happening::Synced { node: node as usize, frames })
             }
             // The node has crashed since, and would never learn that this link is down.
-            Due::PeerUp(node, peer) if self.nodes[node as usize].sees[peer as usize] == 0 => None,
+            Due::PeerUp(node, peer)
+                if self.nodes[node as usize].connections[peer as usize] == 0 =>
+            {
+                None
+            }
             Due::PeerUp(node, peer) => {
                 let (node, peer) = (node as usize, peer as usize);
                 self.unless_paused(Happening::PeerUp { node, peer })
@@ -501,7 +512,7 @@ impl World {
             }
             Due::PeerDown { node, peer, connection } => {
                 let (node, peer) = (node as usize, peer as usize);
-                let seen = &mut self.nodes[node].sees[peer];
+                let seen = &mut self.nodes[node].connections[peer];
                 if *seen != connection {
                     return None;
                 }
@@ -509,7 +520,7 @@ impl World {
                 self.unless_paused(Happening::PeerDown { node, peer })
             }
             Due::LinkChanges(one, other) => {
-                self.follow_description(one as usize, other as usize);
+                self.apply_profile_cuts(one as usize, other as usize);
                 None
             }
             Due::Detect { pair: (one, other), since } => {
@@ -541,12 +552,12 @@ impl World {
         self.tally = Tally::default();
         if self.plan.wires.have_cuts() {
             for one in 0..self.nodes.len() {
-                (one + 1..self.nodes.len()).for_each(|other| self.follow_description(one, other));
+                (one + 1..self.nodes.len()).for_each(|other| self.apply_profile_cuts(one, other));
             }
         }
     }
 
-    fn planned(&mut self, number: u32) -> Option<Incident> {
+    fn planned_event(&mut self, number: u32) -> Option<SimEvent> {
         let (_, act) = &self.plan.acts[number as usize];
         match act {
             Act::Ask { node, requests } => {
@@ -564,7 +575,7 @@ impl World {
         }
     }
 
-    fn waking(&mut self, node: usize) -> Option<Incident> {
+    fn wake_event(&mut self, node: usize) -> Option<SimEvent> {
         let now = self.now;
         let state = &mut self.nodes[node];
         if state.wake_scheduled.is_some_and(|at| at <= now) {
@@ -583,15 +594,15 @@ impl World {
     }
 
     /// Returns the event if its node can handle it now. Queues it at a paused node, and drops it at a stopped one.
-    fn unless_paused(&mut self, incident: impl Into<Incident>) -> Option<Incident> {
-        let incident = incident.into();
-        let Some(node) = incident.node() else { return Some(incident) };
+    fn unless_paused(&mut self, event: impl Into<SimEvent>) -> Option<SimEvent> {
+        let event = event.into();
+        let Some(node) = event.node() else { return Some(event) };
         let state = &mut self.nodes[node];
         if state.paused {
-            state.backlog.push_back(incident);
+            state.queued_events.push_back(event);
             return None;
         }
-        state.is_up().then_some(incident)
+        state.is_up().then_some(event)
     }
 
     // The plan's acts.
@@ -624,29 +635,33 @@ impl World {
             }
             Act::Resume(node) => self.resume(node),
             Act::Crash(node) => self.crash(node),
-            Act::End(node) => self.end(node),
+            Act::End(node) => self.shut_down(node),
             Act::Restart(node) => self.restart(node),
             Act::SlowDisk(node) => self.nodes[node].disk.is_slow = true,
             Act::Copy(node) => self.nodes[node].disk.copy(),
             Act::BringBack(node) | Act::Wipe(node) if self.nodes[node].is_up() => {}
-            Act::BringBack(node) => self.nodes[node].disk.bring_back(),
+            Act::BringBack(node) => self.nodes[node].disk.restore_copy(),
             Act::Wipe(node) => self.nodes[node].disk = Disk::default(),
             Act::Retire { node, member } => {
-                self.with_host(node, |it| it.order(Request::Retire { node: id_of(member) }));
+                self.with_host(node, |it| {
+                    it.request_without_reply(Request::Retire { node: id_of(member) })
+                });
             }
             Act::Leave(node) => self.with_host(node, |it| {
                 it.host.is_leaving = true;
-                it.order(Request::Leave);
+                it.request_without_reply(Request::Leave);
             }),
             Act::Go(node) if self.shard(node).is_some_and(Shard::has_vote) => {
                 self.with_host(node, |it| {
                     it.host.is_leaving = false;
-                    it.order(Request::Stay);
+                    it.request_without_reply(Request::Stay);
                 });
             }
-            Act::Go(node) => self.end(node),
-            Act::Rebuild(node) => self.with_host(node, |it| it.order(Request::Rebuild)),
-            Act::Tell { node, counter, value } => self.tell_late(node, counter, &value),
+            Act::Go(node) => self.shut_down(node),
+            Act::Rebuild(node) => {
+                self.with_host(node, |it| it.request_without_reply(Request::Rebuild))
+            }
+            Act::Tell { node, counter, value } => self.push_delayed_write(node, counter, &value),
             Act::FaultsEnd => {
                 self.network.end_faults();
                 for node in 0..self.nodes.len() {
@@ -676,11 +691,11 @@ impl World {
         if !self.nodes[node].unpause(self.now) {
             return;
         }
-        for late in std::mem::take(&mut self.nodes[node].backlog) {
-            self.schedule.push(self.now, Due::Late(Box::new(late)));
+        for late in std::mem::take(&mut self.nodes[node].queued_events) {
+            self.schedule.push(self.now, Due::Postponed(Box::new(late)));
         }
-        for parcel in std::mem::take(&mut self.nodes[node].unread) {
-            self.schedule.push(self.now, Due::Deliver(parcel));
+        for message in std::mem::take(&mut self.nodes[node].queued_frames) {
+            self.schedule.push(self.now, Due::Deliver(message));
         }
         self.review_links(node);
     }
@@ -704,26 +719,26 @@ impl World {
         state.last_incarnation =
             state.last_incarnation.max(host.home().map_or(0, |it| it.config().incarnation));
         state.unpause(self.now);
-        state.backlog.clear();
-        state.unread.clear();
+        state.queued_events.clear();
+        state.queued_frames.clear();
         state.wants_wake = None;
-        state.sees.fill(0);
+        state.connections.fill(0);
         for peer in 0..self.nodes.len() {
             if peer != node && self.network.is_connected(node, peer) {
                 self.network.disconnect(node, peer);
-                self.tell_down_later(peer, node, self.plan.detection);
+                self.schedule_peer_down_with_jitter(peer, node, self.plan.detection);
             }
         }
     }
 
     /// Shuts a node down gracefully: it syncs, and sends the replies and messages that waited for that.
-    fn end(&mut self, node: usize) {
-        self.with_host(node, |host| host.end());
+    fn shut_down(&mut self, node: usize) {
+        self.with_host(node, |host| host.shut_down());
         self.stop(node);
     }
 
     /// Makes a peer push a delayed write to `node`. It is the only write of an origin that has long been gone.
-    fn tell_late(&mut self, node: usize, counter: u64, value: &[u8]) {
+    fn push_delayed_write(&mut self, node: usize, counter: u64, value: &[u8]) {
         let Some((_, peer)) = self.shards().find(|(peer, _)| *peer != node) else { return };
         let origin = Origin::of(NodeId(1), 1);
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(counter), origin };

@@ -35,7 +35,7 @@ use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::{Token, Written};
 use crate::sim::experiment::Experiment;
 use crate::sim::plan::{Settings, StrongSettings};
-use crate::sim::rig::{Extras, Heard, Rig};
+use crate::sim::rig::{Rig, RigOptions, RigOutput};
 
 /// Performs run number `run` of one configuration.
 pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize) -> RunResult {
@@ -87,12 +87,12 @@ fn rig(point: &Point, seed: u64) -> Rig {
         deadline: config.deadline,
         seed,
     };
-    let extras = Extras {
+    let extras = RigOptions {
         clock: point.clock,
         layout: point.layout(),
         overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
         orders_some_reads: !point.conditions.counts_reads(),
-        founders: point.initial_nodes(),
+        initial_members: point.initial_nodes(),
         restarts: point.conditions.joiner.is_some(),
         decides_locally: point.conditions.workload == Some(Mix::Append),
     };
@@ -151,13 +151,13 @@ impl State {
                 run_state.observe_vector(node, now, id, shard.vector());
             }
         }
-        self.rig.hear(|output| match output {
-            Heard::Event(node, event) => run_state.observe(node, now, event),
-            Heard::Reply(token, reply) => {
+        self.rig.drain_outputs(|output| match output {
+            RigOutput::Event(node, event) => run_state.observe(node, now, event),
+            RigOutput::Reply(token, reply) => {
                 self.replies.insert(token, reply);
                 wake(&mut self.waiting, Awaited::Reply(token));
             }
-            Heard::Answer(token, answer) => {
+            RigOutput::Answer(token, answer) => {
                 self.copies.entry(token).and_modify(|it| it.on_reply(answer));
                 wake(&mut self.waiting, Awaited::Reply(token));
             }
@@ -289,7 +289,7 @@ impl Testbed for Simulated<'_> {
                 let state = &mut *self.state.borrow_mut();
                 let copies =
                     state.copies.entry(token).or_insert_with(|| Copies::new(token, written.dot));
-                state.rig.ask(querying_node, written.shard, copies);
+                state.rig.request_copies(querying_node, written.shard, copies);
                 state.process_output(self.run_state, querying_node);
             }
             let enough =
@@ -314,7 +314,7 @@ impl Testbed for Simulated<'_> {
     }
 
     fn silence(&self, node: usize, is_silent: bool) {
-        self.act(node, |rig| rig.silence(node, is_silent));
+        self.act(node, |rig| rig.set_paused(node, is_silent));
     }
 
     async fn stop(&self, node: usize) {

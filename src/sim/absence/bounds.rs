@@ -14,7 +14,7 @@ use crate::protocol::time::WallTime;
 /// One command of a write.
 struct Step<'a> {
     /// The position of the write in the history, and of the command in the write.
-    at: (usize, usize),
+    position: (usize, usize),
     write: &'a Write,
     action: &'a Action,
     reply: Option<&'a str>,
@@ -25,27 +25,30 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
     let steps = steps(history);
     let is_orphan = |step: &Step<'_>| history.orphans.contains(&step.write.stamp);
     // An offline write that an orphan has replaced has no cell of its own, and is set aside with the orphan.
-    let is_aside = |step: &Step<'_>| {
+    let is_set_aside = |step: &Step<'_>| {
         is_orphan(step)
             || step.write.is_past_backlog
                 && steps.iter().any(|it| is_orphan(it) && it.follows(step) && it.removes(step))
     };
     let is_removed = |step: &Step<'_>| {
-        let took_effect = |it: &Step<'_>| it.reply.is_some() && !is_aside(it);
+        let took_effect = |it: &Step<'_>| it.reply.is_some() && !is_set_aside(it);
         steps.iter().any(|it| took_effect(it) && it.follows(step) && it.removes(step))
     };
     let is_certain = |step: &Step<'_>| {
-        let endangers = |other: &Step<'_>| match other.action {
+        let may_remove = |other: &Step<'_>| match other.action {
             Action::Expire(at) => *at <= wall,
-            _ if other.of().is_some_and(|of| Some(of) != step.of()) => true,
-            _ => other.at != step.at && !step.follows(other) && other.removes(step),
+            _ if other.added_type().is_some_and(|key_type| Some(key_type) != step.added_type()) => {
+                true
+            }
+            _ => other.position != step.position && !step.follows(other) && other.removes(step),
         };
-        step.reply.is_some() && history.orphans.is_empty() && !steps.iter().any(endangers)
+        step.reply.is_some() && history.orphans.is_empty() && !steps.iter().any(may_remove)
     };
-    let possible: Vec<_> = steps.iter().filter(|it| it.of().is_some() && !is_removed(it)).collect();
+    let possible: Vec<_> =
+        steps.iter().filter(|it| it.added_type().is_some() && !is_removed(it)).collect();
     let certain: Vec<_> = possible.iter().copied().filter(|it| is_certain(it)).collect();
     let items: Vec<_> = shown.value.split(' ').collect();
-    let is_within = match (shown.of, shown.value.parse::<i64>()) {
+    let is_within = match (shown.key_type, shown.value.parse::<i64>()) {
         (None, _) => certain.is_empty(),
         (Some(Type::String), Ok(number)) => {
             let strings = possible.iter().filter(|it| matches!(it.action, Action::Set(_)));
@@ -54,18 +57,21 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
                 strings.map(|it| it.item().parse().unwrap_or(0)).chain(may_lack_base.then_some(0));
             bases.any(|base: i64| (sum(&certain)..=sum(&possible)).contains(&(number - base)))
         }
-        (of, _) => {
-            let is_written =
-                |item: &str| possible.iter().any(|it| it.of() == of && it.item() == item);
+        (key_type, _) => {
+            let is_written = |item: &str| {
+                possible.iter().any(|it| it.added_type() == key_type && it.item() == item)
+            };
             items
                 .iter()
                 .enumerate()
                 .all(|(at, item)| is_written(item) && !items[..at].contains(item))
-                && certain.iter().all(|it| it.of() != of || items.contains(&&*it.item()))
+                && certain
+                    .iter()
+                    .all(|it| it.added_type() != key_type || items.contains(&&*it.item()))
         }
     };
     let [certain, possible] =
-        [certain, possible].map(|all| Vec::from_iter(all.iter().map(|it| it.at.0)));
+        [certain, possible].map(|all| Vec::from_iter(all.iter().map(|it| it.position.0)));
     match is_within {
         true => Ok(()),
         false => Err(format!(
@@ -80,7 +86,7 @@ fn steps(history: &History) -> Vec<Step<'_>> {
     for (number, write) in history.writes.iter().enumerate() {
         for (index, action) in write.call.actions.iter().enumerate() {
             let reply = write.replies.as_ref().map(|all| &*all[index]);
-            steps.push(Step { at: (number, index), write, action, reply });
+            steps.push(Step { position: (number, index), write, action, reply });
         }
     }
     steps.retain(|it| {
@@ -99,10 +105,12 @@ fn sum(steps: &[&Step<'_>]) -> i64 {
 
 impl Step<'_> {
     /// Returns the type of the value that the command adds to, or `None` if it adds nothing.
-    fn of(&self) -> Option<Type> {
+    fn added_type(&self) -> Option<Type> {
         match self.action {
             Action::Set(_) => Some(Type::String),
-            Action::Increment(_) | Action::Put(..) | Action::Push(..) => self.action.needs(),
+            Action::Increment(_) | Action::Put(..) | Action::Push(..) => {
+                self.action.required_type()
+            }
             _ => None,
         }
     }
@@ -117,7 +125,8 @@ impl Step<'_> {
 
     /// Whether this command had seen `other`, or comes after it in the same transaction.
     fn follows(&self, other: &Self) -> bool {
-        self.write.view.seen.contains(&other.at.0) || self.at.0 == other.at.0 && self.at > other.at
+        self.write.view.seen.contains(&other.position.0)
+            || self.position.0 == other.position.0 && self.position > other.position
     }
 
     fn removes(&self, other: &Self) -> bool {
@@ -125,9 +134,9 @@ impl Step<'_> {
             (Action::Set(_) | Action::Delete, _) => true,
             (Action::Put(Type::Set, ..), _) => false,
             (
-                Action::Put(of, name, _) | Action::Remove(of, name),
-                Action::Put(other_of, other_name, _),
-            ) => (of, name) == (other_of, other_name),
+                Action::Put(key_type, name, _) | Action::Remove(key_type, name),
+                Action::Put(other_type, other_name, _),
+            ) => (key_type, name) == (other_type, other_name),
             (Action::Pop(_), Action::Push(_, element)) => self.reply.is_none_or(|it| it == element),
             _ => false,
         }

@@ -37,7 +37,7 @@ pub(super) enum Action {
     Expire(WallTime),
     Persist,
     /// Not a client command: a returning member deletes an expired key that has only late writes.
-    End,
+    DeleteExpired,
     /// Reads the whole value.
     Read(Type),
     ReadType,
@@ -59,7 +59,7 @@ impl Type {
     }
 
     /// The command that reads a whole key of this type.
-    pub(super) fn read(self, key: &str) -> String {
+    pub(super) fn read_command(self, key: &str) -> String {
         match self {
             Self::String => format!("GET {key}"),
             Self::Hash => format!("HGETALL {key}"),
@@ -73,8 +73,8 @@ impl Type {
 impl Action {
     /// Returns the key and the action. Panics on a command that the model does not know.
     pub(super) fn parse(line: &str) -> (&str, Self) {
-        let words: Vec<_> = line.split(' ').collect();
-        let action = match (words[0], &words[2..]) {
+        let arguments: Vec<_> = line.split(' ').collect();
+        let action = match (arguments[0], &arguments[2..]) {
             ("SET", &[value]) => Self::Set(value.into()),
             ("DEL", []) => Self::Delete,
             ("INCRBY", [by]) => Self::Increment(by.parse().expect("an increment is a number")),
@@ -93,18 +93,20 @@ impl Action {
             ("TYPE", []) => Self::ReadType,
             ("PEXPIRETIME", []) => Self::ReadExpiry,
             _ => {
-                let read = Type::ALL.into_iter().find(|it| it.read(words[1]) == line);
+                let read = Type::ALL.into_iter().find(|it| it.read_command(arguments[1]) == line);
                 Self::Read(read.expect("histories use only commands of the model"))
             }
         };
-        (words[1], action)
+        (arguments[1], action)
     }
 
     /// The type that an existing key must have.
-    pub(super) fn needs(&self) -> Option<Type> {
+    pub(super) fn required_type(&self) -> Option<Type> {
         match self {
             Self::Increment(_) => Some(Type::String),
-            Self::Put(of, ..) | Self::Remove(of, _) | Self::Read(of) => Some(*of),
+            Self::Put(key_type, ..) | Self::Remove(key_type, _) | Self::Read(key_type) => {
+                Some(*key_type)
+            }
             Self::Push(..) | Self::Pop(_) => Some(Type::List),
             _ => None,
         }
@@ -114,19 +116,19 @@ impl Action {
 /// All that a client can read of a key.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Contents {
-    pub(super) of: Option<Type>,
-    /// The reply to [`Type::read`].
+    pub(super) key_type: Option<Type>,
+    /// The reply to [`Type::read_command`].
     pub(super) value: String,
     pub(super) expiry: Option<u64>,
 }
 
 impl Contents {
-    /// Reads a key's type, value and expiry. `ask` runs a command and returns its reply.
-    pub(super) fn read(key: &str, ask: impl Fn(&str) -> String) -> Self {
-        let name = ask(&format!("TYPE {key}"));
-        let of = Type::ALL.into_iter().find(|it| it.name() == name);
-        let value = ask(&of.unwrap_or(Type::String).read(key));
-        Self { of, value, expiry: ask(&format!("PEXPIRETIME {key}")).parse().ok() }
+    /// Reads a key's type, value and expiry. `run_command` runs a command and returns its reply.
+    pub(super) fn read(key: &str, run_command: impl Fn(&str) -> String) -> Self {
+        let name = run_command(&format!("TYPE {key}"));
+        let key_type = Type::ALL.into_iter().find(|it| it.name() == name);
+        let value = run_command(&key_type.unwrap_or(Type::String).read_command(key));
+        Self { key_type, value, expiry: run_command(&format!("PEXPIRETIME {key}")).parse().ok() }
     }
 }
 

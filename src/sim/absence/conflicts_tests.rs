@@ -5,7 +5,7 @@
 //!
 //! Left out: a stale copy of a late value that a writer elsewhere saw and overwrote. The log's writes do not say what
 //! they had seen, so the copy's node cannot distinguish that case from
-//! [`a_late_value_that_the_log_has_overwritten_has_not_lost`].
+//! [`a_late_value_overwritten_through_the_log_is_no_conflict`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,33 +22,33 @@ use crate::sim::world::World;
 const NODES: usize = SERVERS + 2;
 
 /// Identifies a cell by the stamp of its write and its field.
-type Name = (Stamp, Field);
+type TrackedCellId = (Stamp, Field);
 
-struct Written {
+struct TrackedCell {
     dot: Dot,
     content: Content,
     /// The cells that this one overwrote at its node, and transitively those that they overwrote.
-    seen: BTreeSet<Name>,
+    seen: BTreeSet<TrackedCellId>,
     /// All cells of the same key that causally precede this one.
-    past: BTreeSet<Name>,
+    past: BTreeSet<TrackedCellId>,
 }
 
 #[derive(Default)]
 struct History {
-    cells: BTreeMap<Name, Written>,
+    cells: BTreeMap<TrackedCellId, TrackedCell>,
     /// By node: its cells after the last step, and all that it has held since its start.
-    held: BTreeMap<usize, (BTreeSet<Name>, BTreeSet<Name>)>,
+    held: BTreeMap<usize, (BTreeSet<TrackedCellId>, BTreeSet<TrackedCellId>)>,
     /// Whether a tombstone of the key has been collected, after which the key is no longer checked.
     has_collected: bool,
     /// The values that a concurrent write has replaced, each with whether it was a late write.
-    replaced: BTreeMap<Name, bool>,
+    replaced: BTreeMap<TrackedCellId, bool>,
     /// The values that a conflict record names as the loser.
-    recorded: BTreeSet<Name>,
+    recorded: BTreeSet<TrackedCellId>,
 }
 
 /// Tracks cells and conflict records after every step of a [`Lan`].
 #[derive(Default)]
-pub(super) struct Witness {
+pub(super) struct ConflictObserver {
     keys: BTreeMap<String, History>,
     layout: Option<Layout>,
     /// The conflict records of all nodes.
@@ -56,22 +56,22 @@ pub(super) struct Witness {
 }
 
 /// Whether a write of the first cell overwrites the second.
-fn covers((_, field): &Name, (_, other): &Name) -> bool {
+fn covers((_, field): &TrackedCellId, (_, other): &TrackedCellId) -> bool {
     field.is_whole_key() || field == other
 }
 
 impl History {
     /// Returns the node's current cells of `key`, and registers new ones. A cell appears first at the node that writes
     /// it.
-    fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<Name> {
-        let (_, ever) = self.held.entry(node).or_default();
-        let mut now = BTreeSet::new();
+    fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<TrackedCellId> {
+        let (_, ever_held) = self.held.entry(node).or_default();
+        let mut current = BTreeSet::new();
         for (stamp, dot, cell) in shard.store().cells_of(key.as_bytes()) {
             let name = (stamp, cell.field);
             if !self.cells.contains_key(&name) {
                 let (mut seen, mut past) = (BTreeSet::new(), BTreeSet::new());
                 for (other, written) in &self.cells {
-                    if ever.contains(other) && covers(&name, other) {
+                    if ever_held.contains(other) && covers(&name, other) {
                         seen.extend(
                             written
                                 .seen
@@ -85,21 +85,23 @@ impl History {
                         past.extend(written.past.iter().chain([other]).cloned());
                     }
                 }
-                self.cells.insert(name.clone(), Written { dot, content: cell.content, seen, past });
+                self.cells
+                    .insert(name.clone(), TrackedCell { dot, content: cell.content, seen, past });
             }
-            now.insert(name);
+            current.insert(name);
         }
-        ever.extend(now.iter().cloned());
+        ever_held.extend(current.iter().cloned());
         let is_collected =
-            |it: &Written| it.content == Content::Tombstone && shard.horizon().contains(it.dot);
+            |it: &TrackedCell| it.content == Content::Tombstone && shard.horizon().contains(it.dot);
         self.has_collected |= self.cells.values().any(is_collected);
-        now
+        current
     }
 }
 
-impl Witness {
+impl ConflictObserver {
     pub(super) fn observe(&mut self, world: &World, node: usize) {
-        let records = Vec::from_iter(world.effects.lost.iter().flat_map(|it| &it.records));
+        let records =
+            Vec::from_iter(world.effects.conflict_records.iter().flat_map(|it| &it.records));
         self.records.extend(records.iter().map(|(it, _)| it.clone()));
         for (key, history) in &mut self.keys {
             let id = self.layout.unwrap_or(Layout::ONE).shard_of(key.as_bytes());
@@ -107,9 +109,9 @@ impl Witness {
                 history.held.remove(&node);
                 continue;
             };
-            let now = history.observe(node, shard, key);
+            let current = history.observe(node, shard, key);
             let before =
-                std::mem::replace(&mut history.held.entry(node).or_default().0, now.clone());
+                std::mem::replace(&mut history.held.entry(node).or_default().0, current.clone());
             if history.has_collected {
                 continue;
             }
@@ -123,9 +125,9 @@ impl Witness {
                 }
             }
             for gone in
-                before.difference(&now).filter(|it| history.cells[it].content.value().is_some())
+                before.difference(&current).filter(|it| history.cells[it].content.value().is_some())
             {
-                let is_successor = |(name, it): (&Name, &Written)| {
+                let is_successor = |(name, it): (&TrackedCellId, &TrackedCell)| {
                     covers(name, gone)
                         && it.past.contains(gone)
                         && shard.state().context().contains(it.dot)
@@ -133,7 +135,7 @@ impl Witness {
                 if !history.cells.iter().any(is_successor) {
                     history
                         .replaced
-                        .insert(gone.clone(), now.iter().any(|it| it.0.epoch > gone.0.epoch));
+                        .insert(gone.clone(), current.iter().any(|it| it.0.epoch > gone.0.epoch));
                 }
             }
         }
@@ -146,7 +148,7 @@ fn run(seed: u64) -> (usize, usize) {
     let layout = Layout::new(2, 5).ok().filter(|_| seed.is_multiple_of(2));
     let chunk_bytes = [200, Conditions::default().chunk_bytes][rng.usize(..2)];
     let mut lan = Lan::new(Conditions { seed, layout, chunk_bytes, ..Conditions::default() });
-    lan.witness.layout = layout;
+    lan.conflict_observer.layout = layout;
     for step in 0..200 {
         let (node, laptop) = (rng.usize(..NODES), rng.usize(SERVERS..NODES));
         match rng.u8(..40) {
@@ -159,27 +161,27 @@ fn run(seed: u64) -> (usize, usize) {
                     ("s", _) | (_, 2) => format!("SET {key} v{step}"),
                     _ => format!("HSET {key} f{field} v{step}"),
                 };
-                lan.witness.keys.entry(key).or_default();
-                lan.unmodelled(if rng.bool() { node } else { laptop }, &[&line]);
-                lan.pass(Duration::from_millis(rng.u64(..4)));
+                lan.conflict_observer.keys.entry(key).or_default();
+                lan.run_unmodelled(if rng.bool() { node } else { laptop }, &[&line]);
+                lan.advance(Duration::from_millis(rng.u64(..4)));
             }
-            30..33 => lan.carry(&[laptop], HOME + rng.u8(..2)),
-            33 | 34 => lan.carry(&[laptop], OFFICE),
+            30..33 => lan.move_to(&[laptop], HOME + rng.u8(..2)),
+            33 | 34 => lan.move_to(&[laptop], OFFICE),
             35 => {
-                lan.witness.keys.values_mut().for_each(|it| drop(it.held.remove(&node)));
+                lan.conflict_observer.keys.values_mut().for_each(|it| drop(it.held.remove(&node)));
                 lan.restart(node);
             }
-            36 | 37 => lan.pass(SECOND * rng.u32(..4)),
-            38 => lan.pass(DAYS / 4),
+            36 | 37 => lan.advance(SECOND * rng.u32(..4)),
+            38 => lan.advance(DAYS / 4),
             _ => {
                 _ = lan.switch(if lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })
             }
         }
     }
-    lan.meet();
-    assert_eq!(lan.verdict().fault.map(|it| it.what), None);
+    lan.rejoin_and_check();
+    assert_eq!(lan.result().fault.map(|it| it.what), None);
     let mut counts = (0, 0);
-    for (key, history) in lan.witness.keys.iter().filter(|(_, it)| !it.has_collected) {
+    for (key, history) in lan.conflict_observer.keys.iter().filter(|(_, it)| !it.has_collected) {
         let is_overwritten = |name| history.cells.values().any(|it| it.seen.contains(name));
         for (name, is_late) in
             history.replaced.iter().filter(|(name, is_late)| !(**is_late && is_overwritten(*name)))
@@ -195,27 +197,27 @@ fn run(seed: u64) -> (usize, usize) {
 #[ignore = "needs the optimised build of tests/run"]
 #[allow(clippy::disallowed_macros, reason = "reports seeds")]
 fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
-    let mut demanded = [(0, 0); 2];
+    let mut required = [(0, 0); 2];
     for seed in 0..32 {
         eprintln!("seed {seed}");
-        let ((all, late), sum) = (run(seed), &mut demanded[seed as usize % 2]);
+        let ((all, late), sum) = (run(seed), &mut required[seed as usize % 2]);
         *sum = (sum.0 + all, sum.1 + late);
     }
-    assert!(demanded.iter().all(|(all, late)| *all > 100 && *late > 5), "{demanded:?}");
+    assert!(required.iter().all(|(all, late)| *all > 100 && *late > 5), "{required:?}");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_late_value_that_the_log_has_overwritten_has_not_lost() {
+fn a_late_value_overwritten_through_the_log_is_no_conflict() {
     let (mut lan, laptops) = (Lan::new(Conditions::default()), [SERVERS, SERVERS + 1]);
-    lan.witness.keys.entry("k".to_owned()).or_default();
+    lan.conflict_observer.keys.entry("k".to_owned()).or_default();
     lan.leave(&laptops);
-    lan.unmodelled(laptops[0], &["SET k late"]);
+    lan.run_unmodelled(laptops[0], &["SET k late"]);
     assert!(lan.switch(Mode::Strong));
-    lan.carry(&laptops[..1], OFFICE);
-    lan.pass(DAYS / 2);
-    lan.unmodelled(0, &["SET k strong"]);
-    lan.meet();
-    let history = &lan.witness.keys["k"];
+    lan.move_to(&laptops[..1], OFFICE);
+    lan.advance(DAYS / 2);
+    lan.run_unmodelled(0, &["SET k strong"]);
+    lan.rejoin_and_check();
+    let history = &lan.conflict_observer.keys["k"];
     assert_eq!((history.held[&laptops[1]].1.len(), history.recorded.len()), (2, 0));
 }

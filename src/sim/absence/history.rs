@@ -14,7 +14,7 @@ use crate::protocol::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::time::WallTime;
 
 /// The stamp with which the model runs a request that wrote nothing.
-const LAST: Stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
+const LAST_STAMP: Stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
 
 #[derive(Default)]
 pub(super) struct History {
@@ -56,9 +56,9 @@ pub(super) struct Write {
     pub(super) is_past_backlog: bool,
     /// Whether the write has a cell that replaces an expired key. No such cell is needed once all members have
     /// confirmed the expiry.
-    pub(super) replaces: bool,
+    pub(super) replaces_expired: bool,
     /// The effect that deletes the old key, if this write found it expired.
-    end: Option<Effect>,
+    expiry_delete: Option<Effect>,
     predicted: Vec<String>,
     effects: Vec<Effect>,
 }
@@ -83,12 +83,12 @@ impl History {
         stamp: Stamp,
         dots: Vec<Dot>,
     ) -> Result<(), String> {
-        view.seen = self.due(&call, &view);
+        view.seen = self.required_writes(&call, &view);
         let request = self.request(&view.seen, stamp, call.wall);
         let (predicted, effects) = request.run(&call.actions);
-        let end = request.run(&[Action::End]).1.pop();
+        let expiry_delete = request.run(&[Action::DeleteExpired]).1.pop();
         let higher = view.seen.iter().copied().find(|at| self.writes[*at].stamp >= stamp);
-        let is_needless = effects.is_empty();
+        let has_no_effect = effects.is_empty();
         let (replies, is_past_backlog) = (None, false);
         self.writes.push(Write {
             call,
@@ -97,8 +97,8 @@ impl History {
             dots,
             replies,
             is_past_backlog,
-            replaces: true,
-            end,
+            replaces_expired: true,
+            expiry_delete,
             predicted,
             effects,
         });
@@ -107,7 +107,7 @@ impl History {
             Some(at) => {
                 Err(format!("the stamp is not above that of write {at}, which it had seen"))
             }
-            None if is_needless => {
+            None if has_no_effect => {
                 Err("the command wrote, but changes nothing in the model".to_owned())
             }
             None => Ok(()),
@@ -116,7 +116,7 @@ impl History {
 
     /// Adds the delete of a key that has expired offline. Its stamp must be just above the key's writes, so that it
     /// deletes nothing that others have written since.
-    pub(super) fn add_end(
+    pub(super) fn add_expiry_delete(
         &mut self,
         view: View,
         wall: WallTime,
@@ -127,12 +127,17 @@ impl History {
         if last.is_none_or(|it| (stamp.epoch, stamp.lamport.0) != (it.epoch, it.lamport.0 + 1)) {
             return Err(format!("the end has the stamp {stamp}, after writes up to {last:?}"));
         }
-        self.add(Call { client: view.node, actions: vec![Action::End], wall }, view, stamp, dots)
+        self.add(
+            Call { client: view.node, actions: vec![Action::DeleteExpired], wall },
+            view,
+            stamp,
+            dots,
+        )
     }
 
     /// The position of the latest write that a client made.
     pub(super) fn latest(&self) -> Option<usize> {
-        self.writes.iter().rposition(|it| it.call.actions != [Action::End])
+        self.writes.iter().rposition(|it| it.call.actions != [Action::DeleteExpired])
     }
 
     /// Checks the replies to the latest write. `is_in_every_base` says that the writer takes part in every mode switch,
@@ -169,22 +174,23 @@ impl History {
             return Ok(());
         }
         let check = |view: &View| {
-            let seen = self.due(call, view);
-            let (predicted, effects) = self.request(&seen, LAST, call.wall).run(&call.actions);
+            let seen = self.required_writes(call, view);
+            let (predicted, effects) =
+                self.request(&seen, LAST_STAMP, call.wall).run(&call.actions);
             match (predicted == replies, effects.is_empty()) {
                 (true, true) => Ok(()),
                 (true, false) => Err("the model has a write".to_owned()),
                 (false, _) => Err(format!("the model has {predicted:?} after {seen:?}")),
             }
         };
-        let fitting: Vec<_> = views.iter().filter(|view| check(view).is_ok()).collect();
-        let Some(first) = fitting.first() else {
+        let matching: Vec<_> = views.iter().filter(|view| check(view).is_ok()).collect();
+        let Some(first) = matching.first() else {
             let reasons: BTreeSet<_> = views.iter().filter_map(|view| check(view).err()).collect();
             let reasons = Vec::from_iter(reasons).join(", or ");
             return Err(format!("the reply is {replies:?} without a write; {reasons}"));
         };
         let is_certain =
-            |at: &&usize| fitting.iter().all(|it| it.is_strong && it.seen.contains(at));
+            |at: &&usize| matching.iter().all(|it| it.is_strong && it.seen.contains(at));
         self.committed.extend(first.seen.iter().filter(is_certain));
         Ok(())
     }
@@ -201,7 +207,7 @@ impl History {
             return bounds::check(self, shown, wall);
         }
         seen.extend(self.select(|it| it.replies.is_some()));
-        let request = self.request(&seen, LAST, wall);
+        let request = self.request(&seen, LAST_STAMP, wall);
         let expected =
             Contents::read("key", |line| request.run(&[Action::parse(line).1]).0.concat());
         match *shown == expected {
@@ -218,15 +224,15 @@ impl History {
 
     /// Returns the writes that a call must reflect. In strong mode these include the committed writes and those of the
     /// client's own node, whether or not the replica has them.
-    fn due(&self, call: &Call, view: &View) -> BTreeSet<usize> {
-        let mut due = view.seen.clone();
+    fn required_writes(&self, call: &Call, view: &View) -> BTreeSet<usize> {
+        let mut required = view.seen.clone();
         if view.is_strong && self.is_exact() {
-            due.extend(&self.committed);
-            due.extend(self.select(|it| {
+            required.extend(&self.committed);
+            required.extend(self.select(|it| {
                 it.replies.is_some() && it.call.client == call.client && it.view.node == call.client
             }));
         }
-        due
+        required
     }
 
     fn select(&self, test: impl Fn(&Write) -> bool) -> BTreeSet<usize> {
@@ -239,7 +245,8 @@ impl History {
             .iter()
             .flat_map(|at| self.writes[*at].view.seen.difference(seen))
             .map(|at| &self.writes[*at]);
-        let confirmed = overtaken.filter(|it| !it.replaces).flat_map(|it| &it.end);
+        let confirmed =
+            overtaken.filter(|it| !it.replaces_expired).flat_map(|it| &it.expiry_delete);
         let seen = seen.iter().flat_map(|at| &self.writes[*at].effects).chain(confirmed).collect();
         Request { seen, ranks: &self.ranks, stamp, wall }
     }

@@ -30,8 +30,8 @@ impl History {
         self.check_read(&call(client, line), &[view], &[reply.to_owned()]).is_ok()
     }
 
-    fn may_show(&self, of: Type, value: &str) -> bool {
-        let shown = Contents { of: Some(of), value: value.to_owned(), expiry: None };
+    fn may_show(&self, key_type: Type, value: &str) -> bool {
+        let shown = Contents { key_type: Some(key_type), value: value.to_owned(), expiry: None };
         self.check_contents(&shown, [].into(), WallTime(1)).is_ok()
     }
 }
@@ -68,7 +68,7 @@ fn a_push_to_the_wrong_end_is_rejected() {
 }
 
 #[test]
-fn a_late_write_precedes_its_own_clients_and_never_disappears() {
+fn a_late_write_is_visible_at_its_own_node_and_stays_visible_once_read() {
     let mut history = History::default();
     history.write(3, "SET k late", &[], "OK").unwrap();
     assert!(history.may_answer(0, "GET k", &[], "nil"));

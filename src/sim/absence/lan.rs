@@ -33,10 +33,10 @@ use crate::protocol::time::{Time, WallTime};
 use crate::protocol::verdict::{Judge, Service, Step};
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::strong_message::StrongEvent;
-use crate::sim::happening::{Happening, Incident};
+use crate::sim::happening::{Happening, SimEvent};
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of, wall_at};
 use crate::sim::records;
-use crate::sim::requests::{Command, Told};
+use crate::sim::requests::{ClientReply, Command};
 use crate::sim::setup::Setup;
 use crate::sim::trial::Verdict;
 use crate::sim::world::World;
@@ -55,7 +55,7 @@ pub(super) const OFFICE: u8 = 0;
 pub(super) const HOME: u8 = 1;
 
 /// A key that no history changes. A node that lacks it has a partial store.
-const FIXED: &str = "fixed";
+const SENTINEL_KEY: &str = "fixed";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conditions {
@@ -69,7 +69,7 @@ pub(super) struct Conditions {
     /// `--conditional-writes local`.
     pub(super) decides_locally: bool,
     /// Whether members retire and fold within seconds, and only 3 vote.
-    pub(super) is_hurried: bool,
+    pub(super) has_short_timers: bool,
     /// `--wire-level`.
     pub(super) level: u8,
     pub(super) scenario: Scenario,
@@ -89,7 +89,7 @@ impl Default for Conditions {
             layout: None,
             chunk_bytes: DELTA_BYTES_MAX_DEFAULT,
             decides_locally: false,
-            is_hurried: false,
+            has_short_timers: false,
             level: LEVEL_MAX,
             scenario: Scenario::Merges,
             durability: Durability::Always,
@@ -113,15 +113,15 @@ pub(super) struct Lan {
     flags: Vec<Option<Mode>>,
     /// The reply to each request, by its token.
     replies: Vec<Option<String>>,
-    verdict: Verdict,
-    /// The nodes with an index below this must hold [`FIXED`] after every step.
-    whole: usize,
+    result: Verdict,
+    /// The nodes with an index below this must hold [`SENTINEL_KEY`] after every step.
+    sentinel_holders: usize,
     /// Whether a node has warned of a split before it retired the others.
-    has_cautioned: bool,
+    has_warned_of_split: bool,
     /// Whether two clusters have met that cannot merge. Only [`Self::reunite`] goes on from there.
     pub(super) is_split: bool,
     #[cfg(test)]
-    pub(super) witness: super::conflicts_tests::Witness,
+    pub(super) conflict_observer: super::conflicts_tests::ConflictObserver,
 }
 
 impl Lan {
@@ -134,13 +134,13 @@ impl Lan {
             layout,
             chunk_bytes,
             decides_locally,
-            is_hurried,
+            has_short_timers,
             level,
             scenario,
             durability,
             ..
         } = conditions;
-        let (retire_after, folds, voters) = match is_hurried {
+        let (retire_after, fold_interval, voters) = match has_short_timers {
             true => (8 * SECOND, 2 * SECOND, 3),
             false => (RETIRE_AFTER_DEFAULT, FOLD_INTERVAL, VOTERS_DEFAULT),
         };
@@ -153,52 +153,52 @@ impl Lan {
             ..Settings::default()
         };
         let link = Link { latency: Duration::from_millis(2), ..Link::default() };
-        let founders = SERVERS + laptops;
+        let initial_members = SERVERS + laptops;
         // The last machine is a spare, which a backup may seed.
         let plan = Plan::idle(
             scenario.name(),
             seed,
-            founders + 1,
+            initial_members + 1,
             settings,
             Wires::Uniform(Arc::new(link)),
         );
         let plan = Plan { detection: SECOND, ..plan };
         let setup = Setup {
             layout,
-            founders,
+            initial_members,
             clock,
             level,
             has_startup: true,
-            folds: Some(folds),
+            fold_interval: Some(fold_interval),
             decides_locally,
             backlog_size: backlog,
             ..Setup::plain(&plan)
         };
         let world = World::with_setup(plan, setup, false);
         let mut lan = Self {
-            places: vec![OFFICE; founders + 1],
-            verdict: Verdict::new(&world),
+            places: vec![OFFICE; initial_members + 1],
+            result: Verdict::new(&world),
             world,
             conditions,
             oracle: Oracle::default(),
             losses: Losses::default(),
             progress: Progress::default(),
             mode: Mode::Eventual,
-            flags: vec![None; founders + 1],
+            flags: vec![None; initial_members + 1],
             replies: Vec::new(),
-            whole: 0,
-            has_cautioned: false,
+            sentinel_holders: 0,
+            has_warned_of_split: false,
             is_split: false,
             #[cfg(test)]
-            witness: Default::default(),
+            conflict_observer: Default::default(),
         };
         lan.oracle.may_forget = backlog.is_some();
-        lan.note(&format!("{conditions:?}"));
-        lan.pass(4 * SECOND);
-        lan.meet();
-        lan.unmodelled(0, &[&format!("SET {FIXED} 1")]);
-        lan.meet();
-        lan.whole = if layout.is_none() { founders } else { 0 };
+        lan.trace(&format!("{conditions:?}"));
+        lan.advance(4 * SECOND);
+        lan.rejoin_and_check();
+        lan.run_unmodelled(0, &[&format!("SET {SENTINEL_KEY} 1")]);
+        lan.rejoin_and_check();
+        lan.sentinel_holders = if layout.is_none() { initial_members } else { 0 };
         lan
     }
 
@@ -206,50 +206,50 @@ impl Lan {
         wall_at(self.world.now())
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(super) fn result(&self) -> Verdict {
         let (fault, lasted) = (self.oracle.fault.clone(), self.world.now().since(Time::START));
-        Verdict { fault, lasted, tally: *self.world.tally(), ..self.verdict.clone() }
+        Verdict { fault, lasted, tally: *self.world.tally(), ..self.result.clone() }
     }
 
     pub(super) fn coverage(&self) -> Coverage {
-        self.oracle.coverage(self.progress.answered, self.losses.keys_held)
+        self.oracle.coverage(self.progress.answered, self.losses.keys_compared)
     }
 
     fn fail(&mut self, what: &str) {
         self.oracle.fail(&self.world, None, what);
     }
 
-    fn note(&mut self, what: &str) {
-        self.oracle.note(&self.world, None, what.to_owned());
+    fn trace(&mut self, what: &str) {
+        self.oracle.record(&self.world, None, what.to_owned());
     }
 
     /// Runs the world for `time`, or until `is_done`.
-    fn pass_until(&mut self, time: Duration, is_done: impl Fn(&Self) -> bool) {
+    fn advance_until(&mut self, time: Duration, is_done: impl Fn(&Self) -> bool) {
         let end = self.world.now() + time;
         while self.oracle.fault.is_none()
             && !self.is_split
             && !is_done(self)
-            && let Some(incident) = self.world.next_incident(end)
+            && let Some(event) = self.world.next_event(end)
         {
-            if let Incident::Plain(Happening::PeerUp { node, peer }) = &incident {
-                self.progress.link(&self.world, *node, *peer);
+            if let SimEvent::Plain(Happening::PeerUp { node, peer }) = &event {
+                self.progress.on_link_up(&self.world, *node, *peer);
             }
-            match incident.node() {
-                Some(node) => self.step(node, |world| world.perform_incident(incident)),
-                None => self.world.perform_incident(incident),
+            match event.node() {
+                Some(node) => self.step(node, |world| world.perform_event(event)),
+                None => self.world.perform_event(event),
             }
         }
     }
 
     /// Performs a step at a node, and passes its results to the checkers.
     fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
-        let Self { world, oracle, losses, progress, places, verdict, .. } = self;
+        let Self { world, oracle, losses, progress, places, result, .. } = self;
         let position = world.frames(node);
         world.begin_step();
         perform(world);
-        verdict.steps += 1;
+        result.steps += 1;
         #[cfg(test)]
-        self.witness.observe(world, node);
+        self.conflict_observer.observe(world, node);
         if world.frames(node) > position {
             oracle.observe_writes(world, node, position);
             losses.observe_origins(world, node);
@@ -258,11 +258,11 @@ impl Lan {
         for event in &world.output().events {
             match event {
                 Event::Conflict(conflict) => {
-                    verdict.conflicts += 1;
+                    result.conflicts += 1;
                     losses.conflicts.insert(records::text(&conflict.key));
                 }
                 Event::Rebuilding { why } => {
-                    oracle.note(world, None, format!("node {node} begins a join: {why:?}"));
+                    oracle.record(world, None, format!("node {node} begins a join: {why:?}"));
                     oracle.observe_keys(world);
                 }
                 Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
@@ -277,45 +277,47 @@ impl Lan {
             }
         }
         let mut unserved = progress.overdue(world.now());
-        for (token, told) in &world.effects.told {
-            verdict.writes += usize::from(matches!(told, Told::Answer(_, Some(_))));
-            self.replies[token.0 as usize] = Some(oracle.answer(world, *token, told));
-            losses.answer(world, *token, told);
+        for (token, reply) in &world.effects.client_replies {
+            result.writes += usize::from(matches!(reply, ClientReply::Answer(_, Some(_))));
+            self.replies[token.0 as usize] = Some(oracle.on_reply(world, *token, reply));
+            losses.on_reply(world, *token, reply);
             if self.conditions.scenario == Scenario::Losses {
-                losses.keys(*token).for_each(|key| oracle.note(world, key, format!("  -> {told}")));
+                losses
+                    .keys(*token)
+                    .for_each(|key| oracle.record(world, key, format!("  -> {reply}")));
             }
-            unserved = unserved.or(progress.answer(world.now(), *token, told));
+            unserved = unserved.or(progress.on_reply(world.now(), *token, reply));
         }
         if let Some(Unserved { key, what }) = unserved {
-            oracle.stall(world, Some(&key), &what);
+            oracle.fail_with_stall(world, Some(&key), &what);
         }
-        let shard = world.shard(node).filter(|_| node < self.whole);
-        if shard.is_some_and(|it| !it.store().reader().remains(FIXED.as_bytes())) {
+        let shard = world.shard(node).filter(|_| node < self.sentinel_holders);
+        if shard.is_some_and(|it| !it.store().reader().remains(SENTINEL_KEY.as_bytes())) {
             self.fail(&format!("node {node} has a partial store"));
         }
     }
 
     /// Waits until a laptop has a link to a server.
     pub(super) fn await_link(&mut self, laptop: usize) {
-        self.pass_until(5 * SECOND, |lan| {
+        self.advance_until(5 * SECOND, |lan| {
             (0..SERVERS).any(|it| lan.world.network.is_connected(laptop, it))
         });
     }
 
-    pub(super) fn pass(&mut self, time: Duration) {
-        self.pass_until(time, |_| false);
+    pub(super) fn advance(&mut self, time: Duration) {
+        self.advance_until(time, |_| false);
     }
 
     pub(super) fn act(&mut self, act: Act) {
-        self.note(&format!("{act:?}"));
+        self.trace(&format!("{act:?}"));
         if let Act::Crash(node) | Act::End(node) = act {
-            self.progress.lose(&self.world, &self.places, node);
+            self.progress.on_node_lost(&self.world, &self.places, node);
         }
         if let (Act::Crash(node), Durability::Interval) = (&act, self.conditions.durability) {
-            self.losses.crash(&self.world, *node);
+            self.losses.on_crash(&self.world, *node);
         }
         if let Act::Restart(node) = act {
-            self.flags[node] = self.world.setup.flag;
+            self.flags[node] = self.world.setup.consistency_flag;
         }
         match act {
             Act::Restart(node) | Act::End(node) | Act::Retire { node, .. } => {
@@ -331,19 +333,19 @@ impl Lan {
     }
 
     /// Moves nodes to a place. Only nodes at the same place reach each other.
-    pub(super) fn carry(&mut self, nodes: &[usize], place: u8) {
-        self.note(&format!("{nodes:?} go to place {place}"));
+    pub(super) fn move_to(&mut self, nodes: &[usize], place: u8) {
+        self.trace(&format!("{nodes:?} go to place {place}"));
         self.oracle.observe_keys(&self.world);
         for node in nodes {
             if std::mem::replace(&mut self.places[*node], place) != place {
-                self.progress.lose(&self.world, &self.places, *node);
+                self.progress.on_node_lost(&self.world, &self.places, *node);
             }
         }
         self.world.set_places(&self.places);
         // A node that still asks for strong mode holds its clients until the operator corrects its flag.
         for node in nodes.iter().filter(|_| place == OFFICE) {
             if self.flags[*node] == Some(Mode::Strong)
-                && self.world.setup.flag != Some(Mode::Strong)
+                && self.world.setup.consistency_flag != Some(Mode::Strong)
             {
                 self.restart(*node);
             }
@@ -352,7 +354,7 @@ impl Lan {
 
     /// Makes `node` retire all members that are at another place.
     pub(super) fn retire_others(&mut self, node: usize) {
-        self.has_cautioned |= self.world.shard(node).and_then(Shard::split_warning).is_some();
+        self.has_warned_of_split |= self.world.shard(node).and_then(Shard::split_warning).is_some();
         for member in 0..self.places.len() {
             if self.places[member] != self.places[node] {
                 self.act(Act::Retire { node, member });
@@ -364,7 +366,7 @@ impl Lan {
     pub(super) fn switch(&mut self, to: Mode) -> bool {
         let away = (0..self.places.len()).filter(|node| self.places[*node] != OFFICE);
         let without: Vec<_> = away.filter(|_| to == Mode::Strong).map(id_of).collect();
-        self.note(&format!("switch to {to}"));
+        self.trace(&format!("switch to {to}"));
         let (order, layout) =
             (SwitchOrder { without, ..SwitchOrder::to(to) }, self.conditions.layout);
         let must_finish = progress::can_switch(&self.world, &self.places);
@@ -373,11 +375,11 @@ impl Lan {
             self.world.hosts().map(|it| it.0).filter(|it| self.places[*it] == OFFICE),
         );
         let by_flag = self.conditions.switches_by_flag
-            && self.world.setup.flag.unwrap_or_default() != to
+            && self.world.setup.consistency_flag.unwrap_or_default() != to
             && 2 * office.len() > self.world.hosts().count();
         if by_flag {
-            self.note(&format!("restarts with --consistency {to}"));
-            self.world.setup.flag = Some(to);
+            self.trace(&format!("restarts with --consistency {to}"));
+            self.world.setup.consistency_flag = Some(to);
             office
                 .into_iter()
                 .flat_map(|it| [Act::End(it), Act::Restart(it)])
@@ -385,9 +387,9 @@ impl Lan {
         }
         for _ in 0..10 {
             if !by_flag {
-                self.step(0, |world| world.order_switch(0, &order));
+                self.step(0, |world| world.request_switch(0, &order));
             }
-            self.pass(2 * SECOND);
+            self.advance(2 * SECOND);
             let Some(host) = self.world.host(0) else { break };
             self.mode = match layout {
                 None => host.home().map_or(self.mode, Shard::mode),
@@ -400,20 +402,24 @@ impl Lan {
                     .shards()
                     .any(|(node, it)| self.places[node] == OFFICE && it.posture() == Posture::Held);
             if self.world.settled_mode(0) == Some(to) && !is_held {
-                self.verdict.switches += 1;
+                self.result.switches += 1;
                 return true;
             }
         }
-        self.note("the switch has not finished");
+        self.trace("the switch has not finished");
         if must_finish && !self.is_split {
-            self.oracle.stall(&self.world, None, "the office has a majority, but does not switch");
+            self.oracle.fail_with_stall(
+                &self.world,
+                None,
+                "the office has a majority, but does not switch",
+            );
         }
         false
     }
 
     /// Backs up a node, and returns the journal records that `quorumor restore --data` would write from that backup.
     pub(super) fn back_up(&mut self, node: usize) -> Append {
-        self.note(&format!("backup of {node}"));
+        self.trace(&format!("backup of {node}"));
         let (shard, mut append) =
             (self.world.shard(node).expect("the node runs"), Append::default());
         shard.export_head(&mut append);
@@ -423,7 +429,7 @@ impl Lan {
     }
 
     /// Starts the spare machine from a backup.
-    pub(super) fn seed(&mut self, backup: &Append) {
+    pub(super) fn start_spare_from(&mut self, backup: &Append) {
         let spare = self.places.len() - 1;
         self.world.nodes[spare].disk.append(ShardId(0), backup);
         self.act(Act::Restart(spare));
@@ -435,84 +441,75 @@ impl Lan {
 
     /// Sends a command, or a transaction of commands separated by `; `. Returns the reply if it comes in time.
     #[cfg(test)]
-    pub(super) fn request(
-        &mut self,
-        node: usize,
-        line: &str,
-        patience: Duration,
-    ) -> Option<String> {
-        self.request_within(Database::DEFAULT, node, line, patience)
+    pub(super) fn request(&mut self, node: usize, line: &str, timeout: Duration) -> Option<String> {
+        self.request_in_database(Database::DEFAULT, node, line, timeout)
     }
 
     /// Sends a command or transaction to `database`, and returns the reply if it comes in time. The model of the merge
     /// rules supports only the default database.
-    pub(super) fn request_within(
+    pub(super) fn request_in_database(
         &mut self,
         database: Database,
         node: usize,
         line: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<String> {
         let lines: Vec<_> = line.split("; ").collect();
         let token = Token(self.replies.len() as u64);
         let parsed = Vec::from_iter(lines.iter().map(|it| Line::new(database, it, self.wall())));
         match parsed[0].keys.first() {
-            Some(key) => self.progress.ask(&self.world, &self.places, token, node, key),
-            None => self.whole = 0,
+            Some(key) => self.progress.on_request(&self.world, &self.places, token, node, key),
+            None => self.sentinel_holders = 0,
         }
-        self.losses.ask(token, parsed);
+        self.losses.on_request(token, parsed);
         match self.conditions.scenario {
-            Scenario::Merges => self.oracle.ask(&self.world, token, node, &lines),
+            Scenario::Merges => self.oracle.on_request(&self.world, token, node, &lines),
             Scenario::Losses => {
                 let what = format!("node {node}, database {}: {line}", database.index());
                 self.losses
                     .keys(token)
-                    .for_each(|key| self.oracle.note(&self.world, key, what.clone()));
+                    .for_each(|key| self.oracle.record(&self.world, key, what.clone()));
             }
         }
         for (other, place) in self.places.iter().enumerate() {
             self.oracle.observe_views(&self.world, other, |client| self.places[client] == *place);
         }
-        let commands = lines.iter().map(|it| Command::new(it.split(' ')).within(database));
-        self.submit(node, Vec::from_iter(commands.reduce(Command::followed_by)), patience)
+        let commands = lines.iter().map(|it| Command::new(it.split(' ')).in_database(database));
+        self.submit(node, Vec::from_iter(commands.reduce(Command::followed_by)), timeout)
     }
 
-    /// Runs a pipeline that the oracle does not see. It may delete [`FIXED`], but no key that the oracle tracks.
-    pub(super) fn unmodelled(&mut self, node: usize, lines: &[&str]) {
-        self.whole = 0;
+    /// Runs a pipeline that the oracle does not see. It may delete [`SENTINEL_KEY`], but no key that the oracle tracks.
+    pub(super) fn run_unmodelled(&mut self, node: usize, lines: &[&str]) {
+        self.sentinel_holders = 0;
         self.submit(node, lines.iter().map(|it| Command::new(it.split(' '))).collect(), DAYS);
     }
 
     /// Submits a pipeline, and returns its last reply if that comes in time.
-    fn submit(
-        &mut self,
-        node: usize,
-        pipeline: Vec<Command>,
-        patience: Duration,
-    ) -> Option<String> {
+    fn submit(&mut self, node: usize, pipeline: Vec<Command>, timeout: Duration) -> Option<String> {
         let pipeline: Vec<_> = (self.replies.len() as u64..).map(Token).zip(pipeline).collect();
         self.replies.extend(pipeline.iter().map(|_| None));
         self.step(node, |world| world.with_host(node, |host| host.submit(pipeline)));
-        self.pass_until(patience, |lan| lan.replies.last().is_some_and(Option::is_some));
+        self.advance_until(timeout, |lan| lan.replies.last().is_some_and(Option::is_some));
         self.replies.last()?.clone()
     }
 
     /// Moves all nodes to the office, waits until they converge, and compares every replica with the model.
-    pub(super) fn meet(&mut self) {
-        self.carry(&(0..self.places.len()).collect::<Vec<_>>(), OFFICE);
-        let mut calm = 0;
+    pub(super) fn rejoin_and_check(&mut self) {
+        self.move_to(&(0..self.places.len()).collect::<Vec<_>>(), OFFICE);
+        let mut settled_polls = 0;
         for _ in 0..300 {
-            self.pass(SECOND / 2);
+            self.advance(SECOND / 2);
             if self.oracle.fault.is_some() || self.is_split {
                 return;
             }
-            calm = if self.world.unrest().is_none() { calm + 1 } else { 0 };
-            if calm == 4 {
+            settled_polls =
+                if self.world.unsettled_reason().is_none() { settled_polls + 1 } else { 0 };
+            if settled_polls == 4 {
                 return self.compare();
             }
         }
-        let what = format!("no rest: {}", self.world.unrest().unwrap_or_default());
-        self.oracle.stall(&self.world, None, &what);
+        let what = format!("no rest: {}", self.world.unsettled_reason().unwrap_or_default());
+        self.oracle.fail_with_stall(&self.world, None, &what);
     }
 
     /// Finishes a history in which the cluster has split in two. A node must have warned of the split, every node's
@@ -522,26 +519,28 @@ impl Lan {
         if !self.is_split || self.oracle.fault.is_some() {
             return;
         }
-        self.note("two separate clusters have met");
-        if !self.has_cautioned {
+        self.trace("two separate clusters have met");
+        if !self.has_warned_of_split {
             return self.fail("the cluster has split without a warning");
         }
-        self.carry(&Vec::from_iter(0..self.places.len()), OFFICE);
-        self.pass_unobserved(DAYS);
+        self.move_to(&Vec::from_iter(0..self.places.len()), OFFICE);
+        self.advance_unobserved(DAYS);
         let group = |shard: &Shard| shard.hard_state().initial_config.as_ref().map(|it| it.id);
-        let verdict =
+        let diagnose =
             |world: &World, shard: &Shard| Judge::new(shard, None, world.now()).conclude(None);
-        let is_silent = |(_, shard): &(usize, &Shard)| {
-            let told = verdict(&self.world, shard);
-            let words = Vec::from_iter(told.situation.split([' ', ',']));
+        let misses_split = |(_, shard): &(usize, &Shard)| {
+            let diagnosis = diagnose(&self.world, shard);
+            let words = Vec::from_iter(diagnosis.situation.split([' ', ',']));
             let is_right = |(_, other): (usize, &Shard)| {
                 words.contains(&&*other.config().name) == (group(other) != group(shard))
             };
-            told.step != Some(Step::Reunite) || !self.world.shards().all(is_right)
+            diagnosis.step != Some(Step::Reunite) || !self.world.shards().all(is_right)
         };
-        let silent = self.world.shards().find(is_silent);
-        if let Some((node, told)) = silent.map(|(node, it)| (node, verdict(&self.world, it))) {
-            return self.fail(&format!("node {node} does not name the split: {told}"));
+        let misdiagnosed = self.world.shards().find(misses_split);
+        if let Some((node, diagnosis)) =
+            misdiagnosed.map(|(node, it)| (node, diagnose(&self.world, it)))
+        {
+            return self.fail(&format!("node {node} does not name the split: {diagnosis}"));
         }
         let kept = self.world.shard(0).and_then(group);
         let given_up = self.world.shards().filter(|(_, it)| group(it) != kept);
@@ -549,27 +548,31 @@ impl Lan {
         for act in [Act::End, Act::Wipe, Act::Restart] {
             given_up.iter().for_each(|node| self.world.perform(Happening::Act(act(*node))));
         }
-        self.pass_unobserved(DAYS);
-        let mut told = self.world.shards().map(|(_, it)| verdict(&self.world, it));
-        let trouble = told.find(|it| it.service != Service::Normal).map(|it| it.to_string());
-        drop(told);
-        if let Some(trouble) = trouble.or_else(|| self.world.unrest()) {
-            self.oracle.stall(&self.world, None, &format!("the split has not ended: {trouble}"));
+        self.advance_unobserved(DAYS);
+        let mut diagnosis = self.world.shards().map(|(_, it)| diagnose(&self.world, it));
+        let trouble = diagnosis.find(|it| it.service != Service::Normal).map(|it| it.to_string());
+        drop(diagnosis);
+        if let Some(trouble) = trouble.or_else(|| self.world.unsettled_reason()) {
+            self.oracle.fail_with_stall(
+                &self.world,
+                None,
+                &format!("the split has not ended: {trouble}"),
+            );
         }
     }
 
-    fn pass_unobserved(&mut self, time: Duration) {
+    fn advance_unobserved(&mut self, time: Duration) {
         let end = self.world.now() + time;
-        while let Some(incident) = self.world.next_incident(end) {
+        while let Some(event) = self.world.next_event(end) {
             self.world.begin_step();
-            self.world.perform_incident(incident);
+            self.world.perform_event(event);
         }
     }
 
     fn compare(&mut self) {
         self.oracle.compare(&self.world);
         if let Err((key, what)) = self.losses.check(&self.world) {
-            self.oracle.lose(&self.world, &key, &what);
+            self.oracle.fail_with_loss(&self.world, &key, &what);
         }
         let suspicious = self.world.replicas().find(|(.., it)| it.counters().quarantined > 0);
         if let Some((node, ..)) = suspicious {

@@ -20,7 +20,7 @@ use crate::protocol::time::WallTime;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::plan::wall_at;
 use crate::sim::records;
-use crate::sim::requests::Told;
+use crate::sim::requests::ClientReply;
 use crate::sim::world::World;
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ pub(super) struct Losses {
     /// Each key's expiry times. For a relative TTL the time is known only as a range.
     expiries: BTreeMap<String, Vec<RangeInclusive<u64>>>,
     /// How many keys had no conflict and no orphan at the last check, and so had to match.
-    pub(super) keys_held: usize,
+    pub(super) keys_compared: usize,
 }
 
 struct Request {
@@ -58,10 +58,10 @@ impl Losses {
     /// Whether a command on this key would run after all earlier ones, and clearly before or after each expiry time.
     pub(super) fn can_predict(&self, key: &str, WallTime(now): WallTime) -> bool {
         let (before, after) = EXPIRY_MARGINS_MS;
-        !self.is_open(key) && !self.expires_within(key, now - after..=now + before)
+        !self.has_pending_request(key) && !self.expires_within(key, now - after..=now + before)
     }
 
-    pub(super) fn ask(&mut self, token: Token, lines: Vec<Line>) {
+    pub(super) fn on_request(&mut self, token: Token, lines: Vec<Line>) {
         self.requests.insert(token, Request { lines, reply: None });
     }
 
@@ -72,16 +72,18 @@ impl Losses {
         BTreeSet::from_iter(keys.map(|it| it.map(String::as_str))).into_iter()
     }
 
-    pub(super) fn answer(&mut self, world: &World, token: Token, told: &Told) {
+    pub(super) fn on_reply(&mut self, world: &World, token: Token, outcome: &ClientReply) {
         let wall = wall_at(world.now());
         let Some(Request { lines, reply }) = self.requests.get_mut(&token) else { return };
-        let (answers, stamp) = match told {
-            Told::Answer(Answer::Array(all), written) if lines.len() > 1 => (all.clone(), *written),
-            Told::Answer(answer, written) => (vec![answer.clone()], *written),
+        let (answers, stamp) = match outcome {
+            ClientReply::Answer(Answer::Array(all), written) if lines.len() > 1 => {
+                (all.clone(), *written)
+            }
+            ClientReply::Answer(answer, written) => (vec![answer.clone()], *written),
             // A flush that one shard refuses may have run in another.
-            Told::Refused(_) if lines[0].keys.is_empty() => (vec![Answer::Ok], None),
-            Told::Refused(_) | Told::NeedsStrong => (Vec::new(), None),
-            Told::Unknown | Told::Nonsense(_) => return,
+            ClientReply::Refused(_) if lines[0].keys.is_empty() => (vec![Answer::Ok], None),
+            ClientReply::Refused(_) | ClientReply::NeedsStrong => (Vec::new(), None),
+            ClientReply::Unknown | ClientReply::Unexpected(_) => return,
         };
         for line in lines.iter().take(answers.len()) {
             let (Some(first), Some(last)) = (line.keys.first(), line.keys.last()) else { continue };
@@ -98,12 +100,12 @@ impl Losses {
 
     /// Records the origins under which a node writes now. A node can take new origins while it runs.
     pub(super) fn observe_origins(&mut self, world: &World, node: usize) {
-        let replicas = world.replicas().filter(|(of, ..)| *of == node);
+        let replicas = world.replicas().filter(|(owner, ..)| *owner == node);
         self.writers.extend(replicas.map(|(.., shard)| (shard.config().origin, node)));
     }
 
     /// Records that a node is about to crash with the default durability, and so may lose its last eventual writes.
-    pub(super) fn crash(&mut self, world: &World, node: usize) {
+    pub(super) fn on_crash(&mut self, world: &World, node: usize) {
         let is_unsynced = |(writer, end)| writer == node && end > world.nodes[node].disk.durable();
         for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {
             reply.may_be_lost |= reply.written.is_some_and(is_unsynced);
@@ -113,8 +115,8 @@ impl Losses {
     /// Checks a converged cluster. The error is the first key that fails, and a description.
     pub(super) fn check(&mut self, world: &World) -> Result<(), (String, String)> {
         let orphans = world.replicas().flat_map(|(.., shard)| shard.orphans());
-        let mut excused: BTreeSet<_> = orphans.map(|it| records::text(&it.cell.key)).collect();
-        excused.extend(self.conflicts.iter().cloned());
+        let mut exempt: BTreeSet<_> = orphans.map(|it| records::text(&it.cell.key)).collect();
+        exempt.extend(self.conflicts.iter().cloned());
         let mut redis = Redis::default();
         for Request { lines, reply } in self.requests.values() {
             let Some(reply) = reply else { continue };
@@ -124,17 +126,17 @@ impl Losses {
                 // A conflict on a key explains what is missing under its new name. Past the backlog, a write that the
                 // `RENAME` had not seen stays under the old name.
                 if let ([from, to], Answer::Ok) = (&line.keys[..], answer)
-                    && (excused.contains(from) || self.has_forgotten)
+                    && (exempt.contains(from) || self.has_forgotten)
                 {
-                    excused.insert(to.clone());
+                    exempt.insert(to.clone());
                 }
             }
         }
-        self.keys_held = 0;
+        self.keys_compared = 0;
         for (key, values) in &redis.0 {
-            let is_held = !excused.contains(key) && !self.is_open(key);
-            self.keys_held += usize::from(is_held);
-            self.check_key(world, key, is_held.then_some(values))
+            let must_match = !exempt.contains(key) && !self.has_pending_request(key);
+            self.keys_compared += usize::from(must_match);
+            self.check_key(world, key, must_match.then_some(values))
                 .map_err(|it| (key.clone(), it))?;
         }
         Ok(())
@@ -161,11 +163,12 @@ impl Losses {
         }
         let difference = |value: &Value| {
             readings.iter().find_map(|(wall, shown)| {
-                let what = match (value.lacking(shown, *wall), value.outliving(shown, *wall)) {
-                    (Some(item), _) => format!("lacks {item}"),
-                    (_, Some(item)) if !self.has_forgotten => format!("has the expired {item}"),
-                    _ => return None,
-                };
+                let what =
+                    match (value.missing_item(shown, *wall), value.expired_item(shown, *wall)) {
+                        (Some(item), _) => format!("lacks {item}"),
+                        (_, Some(item)) if !self.has_forgotten => format!("has the expired {item}"),
+                        _ => return None,
+                    };
                 Some(format!("at {} the cluster {what}: it shows {shown:?}", wall.0))
             })
         };
@@ -177,9 +180,9 @@ impl Losses {
     }
 
     /// Whether a request on `key` has no known outcome.
-    fn is_open(&self, key: &str) -> bool {
-        let open = self.requests.values().filter(|it| it.reply.is_none());
-        open.flat_map(|it| &it.lines).any(|line| line.touches(key))
+    fn has_pending_request(&self, key: &str) -> bool {
+        let pending = self.requests.values().filter(|it| it.reply.is_none());
+        pending.flat_map(|it| &it.lines).any(|line| line.touches(key))
     }
 
     fn expires_within(&self, key: &str, times: RangeInclusive<u64>) -> bool {

@@ -24,26 +24,26 @@ impl Lan {
     }
 
     /// Gives a node's next writes higher stamps than the other side's.
-    fn get_ahead(&mut self, node: usize) {
+    fn raise_stamps(&mut self, node: usize) {
         let lines = Vec::from_iter((0..200).map(|it| format!("SET busy{it} 1")));
-        self.unmodelled(node, &Vec::from_iter(lines.iter().map(String::as_str)));
+        self.run_unmodelled(node, &Vec::from_iter(lines.iter().map(String::as_str)));
     }
 }
 
 /// Separates a laptop from the office, runs `rows` and rejoins them. The laptop writes first, and the office writes
 /// once the laptop's TTLs have run out. Node `ahead` gets the higher stamps.
-fn apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> Lan {
+fn write_while_apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> Lan {
     lan.send_each(LAPTOP, "reset", &["INCRBY 1"]);
     lan.leave(&[LAPTOP]);
     if mode == Mode::Strong {
         assert!(lan.switch(mode));
     }
-    lan.get_ahead(ahead);
+    lan.raise_stamps(ahead);
     rows.iter().for_each(|(key, offline, _)| lan.send_each(LAPTOP, key, offline));
-    lan.pass(12 * SECOND);
+    lan.advance(12 * SECOND);
     rows.iter().for_each(|(key, _, office)| lan.send_each(0, key, office));
     [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
-    lan.meet();
+    lan.rejoin_and_check();
     lan
 }
 
@@ -67,7 +67,7 @@ const MERGES: [Row; 4] = [
 
 fn assert_counts_conflicts(layout: Option<Layout>) {
     for (mode, ahead) in [(Mode::Eventual, 0), (Mode::Eventual, LAPTOP), (Mode::Strong, 0)] {
-        let lan = apart(lan(layout), &[&CONFLICTS[..], &MERGES].concat(), mode, ahead);
+        let lan = write_while_apart(lan(layout), &[&CONFLICTS[..], &MERGES].concat(), mode, ahead);
         assert_eq!(lan.oracle.fault.map(|it| it.what), None);
         let expected = CONFLICTS.iter().map(|(key, ..)| key.to_string()).collect();
         assert_eq!(lan.losses.conflicts, expected, "{mode}, node {ahead} is ahead");
@@ -87,7 +87,7 @@ fn the_same_conflicts_count_in_a_partitioned_cluster() {
 
 #[test]
 fn the_check_rejects_lost_and_expired_content_without_a_conflict() {
-    let mut lan = apart(lan(None), &CONFLICTS, Mode::Eventual, 0);
+    let mut lan = write_while_apart(lan(None), &CONFLICTS, Mode::Eventual, 0);
     let counted = lan.losses.conflicts.clone();
     for (key, what) in
         [("queue", "lacks o"), ("session", "has the expired admin=1"), ("types", "lacks f=v")]
@@ -101,33 +101,33 @@ fn the_check_rejects_lost_and_expired_content_without_a_conflict() {
 /// The office purges the expired key, so the join removes the content although the laptop has extended its TTL.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_write_that_meets_a_forgotten_expiry_is_a_conflict() {
+fn a_write_concurrent_with_a_purged_expiry_is_a_conflict() {
     let mut lan =
-        Lan::new(Conditions { backlog: Some(0), is_hurried: true, ..Conditions::default() });
-    lan.all(0, &["HSET s user one", &format!("PEXPIREAT s {}", lan.wall().0 + 20_000)]);
+        Lan::new(Conditions { backlog: Some(0), has_short_timers: true, ..Conditions::default() });
+    lan.run_all(0, &["HSET s user one", &format!("PEXPIREAT s {}", lan.wall().0 + 20_000)]);
     lan.leave(&[LAPTOP]);
-    lan.all(LAPTOP, &["PEXPIREAT s 900000"]);
-    lan.pass(WEEKS + DAYS);
-    lan.meet();
-    lan.expect(&[("s", "nil")]);
+    lan.run_all(LAPTOP, &["PEXPIREAT s 900000"]);
+    lan.advance(WEEKS + DAYS);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("s", "nil")]);
     assert!(lan.losses.conflicts.contains("s"));
 }
 
 #[test]
-fn nodes_that_end_the_same_expired_key_count_no_conflict() {
+fn nodes_that_recreate_the_same_expired_key_count_no_conflict() {
     let mut lan = lan(None);
     lan.send_each(0, "key", &["HSET f 1", "EXPIRE"]);
     lan.leave(&[LAPTOP]);
-    lan.pass(12 * SECOND);
+    lan.advance(12 * SECOND);
     lan.send_each(0, "key", &["HSET o 1"]);
     lan.send_each(LAPTOP, "key", &["HSET l 1"]);
-    lan.meet();
-    assert_eq!((lan.verdict().conflicts, lan.verdict().fault.map(|it| it.what)), (0, None));
+    lan.rejoin_and_check();
+    assert_eq!((lan.result().conflicts, lan.result().fault.map(|it| it.what)), (0, None));
 }
 
 /// The laptop gets the cells by origin, and so not in the order in which they were written.
 #[test]
-fn writes_that_follow_each_other_count_no_conflict() {
+fn causally_ordered_writes_count_no_conflict() {
     let mut lan = lan(None);
     let commands = [
         "SET 1", "INCRBY 1", "EXPIRE", "INCRBY 1", "DEL", "HSET a 1", "HDEL a", "RPUSH a", "EXPIRE",
@@ -135,18 +135,18 @@ fn writes_that_follow_each_other_count_no_conflict() {
     for (round, mode) in [Mode::Eventual, Mode::Strong, Mode::Eventual].into_iter().enumerate() {
         assert!(round == 0 || lan.switch(mode));
         lan.send_each(LAPTOP, "key8", &["SET 0"]);
-        lan.meet();
-        lan.carry(&[LAPTOP], HOME);
-        lan.pass(2 * SECOND);
+        lan.rejoin_and_check();
+        lan.move_to(&[LAPTOP], HOME);
+        lan.advance(2 * SECOND);
         for (step, command) in commands.into_iter().enumerate() {
             for key in step..commands.len() {
                 lan.send_each((step + key) % 3, &format!("key{key}"), &[command]);
             }
-            lan.pass(SECOND / 10);
+            lan.advance(SECOND / 10);
         }
         lan.restart(1);
-        lan.meet();
-        lan.pass(DAYS / 2);
+        lan.rejoin_and_check();
+        lan.advance(DAYS / 2);
     }
-    assert_eq!((lan.verdict().conflicts, lan.verdict().fault.map(|it| it.what)), (0, None));
+    assert_eq!((lan.result().conflicts, lan.result().fault.map(|it| it.what)), (0, None));
 }

@@ -88,7 +88,8 @@ impl Request<'_> {
                         .fold(at, WallTime::max);
                     (value, expired_at) = (Value::default(), self.wall.max(at));
                     changes.extend(
-                        (creates || *action == Action::End).then_some(Change::Recreate(at)),
+                        (creates || *action == Action::DeleteExpired)
+                            .then_some(Change::Recreate(at)),
                     );
                 }
                 // A new key does not inherit the TTL of a key that concurrent removals have emptied.
@@ -113,7 +114,7 @@ impl Request<'_> {
         changes: &mut Vec<Change>,
     ) -> String {
         let (visible, writer) = (value.visible_type(), self.stamp.origin);
-        if visible.zip(action.needs()).is_some_and(|(is, needed)| is != needed) {
+        if visible.zip(action.required_type()).is_some_and(|(is, needed)| is != needed) {
             return WRONG_TYPE.to_owned();
         }
         let flag = |is: bool| u8::from(is).to_string();
@@ -134,7 +135,7 @@ impl Request<'_> {
                 assign_if(visible.is_some(), Part::Expiry, Some(at.0.to_string()))
             }
             Action::Persist => assign_if(value.expiry().is_some(), Part::Expiry, None),
-            Action::End => String::new(),
+            Action::DeleteExpired => String::new(),
             Action::Increment(by) => {
                 let Ok(before) = value.string().map_or(Ok(0), |it| it.parse::<i64>()) else {
                     return NOT_INTEGER.to_owned();
@@ -144,15 +145,15 @@ impl Request<'_> {
                 changes.push(Change::Count { since, sum: sum + by });
                 (before + by).to_string()
             }
-            Action::Put(of, name, new) => {
-                let part = match of {
+            Action::Put(key_type, name, new) => {
+                let part = match key_type {
                     Type::Set => Part::Member(name.clone(), writer),
-                    _ => Part::Field(*of, name.clone()),
+                    _ => Part::Field(*key_type, name.clone()),
                 };
                 changes.push(Change::Assign(part, Some(new.clone())));
-                flag(value.parts(*of).all(|(part, _)| part.name() != name))
+                flag(value.parts(*key_type).all(|(part, _)| part.name() != name))
             }
-            Action::Remove(of, name) => flag(self.remove(value, *of, name, changes)),
+            Action::Remove(key_type, name) => flag(self.remove(value, *key_type, name, changes)),
             Action::Push(side, element) => {
                 changes.push(Change::Assign(Part::Element(element.clone()), Some(String::new())));
                 let (list, rank) = (value.items(Type::List, self.ranks), self.ranks.get(element));
@@ -171,7 +172,7 @@ impl Request<'_> {
                 element
             }
             Action::Read(Type::String) => value.string().unwrap_or_else(|| "nil".to_owned()),
-            Action::Read(of) => value.items(*of, self.ranks).join(" "),
+            Action::Read(key_type) => value.items(*key_type, self.ranks).join(" "),
             Action::ReadType => visible.map_or("none", Type::name).to_owned(),
             Action::ReadExpiry if visible.is_none() => "-2".to_owned(),
             Action::ReadExpiry => value.expiry().map_or("-1".to_owned(), |at| at.0.to_string()),
@@ -179,9 +180,15 @@ impl Request<'_> {
     }
 
     /// Removes a field, member or element. Returns whether it existed.
-    fn remove(&self, value: &Value<'_>, of: Type, name: &str, changes: &mut Vec<Change>) -> bool {
+    fn remove(
+        &self,
+        value: &Value<'_>,
+        key_type: Type,
+        name: &str,
+        changes: &mut Vec<Change>,
+    ) -> bool {
         let (found, rest): (Vec<_>, Vec<_>) =
-            value.parts(of).partition(|(it, _)| it.name() == name);
+            value.parts(key_type).partition(|(it, _)| it.name() == name);
         if found.is_empty() {
             return false;
         }
@@ -194,7 +201,7 @@ impl Request<'_> {
             changes.push(Change::Assign(Part::Expiry, None));
         }
         // Emptying a collection that hides a value of another type deletes the key.
-        if rest.is_empty() && value.0.keys().filter_map(Part::of).any(|it| it != of) {
+        if rest.is_empty() && value.0.keys().filter_map(Part::key_type).any(|it| it != key_type) {
             changes.push(Change::Assign(Part::Whole, None));
         }
         true
@@ -235,14 +242,17 @@ impl<'a> Value<'a> {
         Self(parts)
     }
 
-    fn parts(&self, of: Type) -> impl Iterator<Item = (&Part, &Effect)> {
-        self.0.iter().filter(move |(part, _)| part.of() == Some(of)).map(|(part, it)| (part, *it))
+    fn parts(&self, key_type: Type) -> impl Iterator<Item = (&Part, &Effect)> {
+        self.0
+            .iter()
+            .filter(move |(part, _)| part.key_type() == Some(key_type))
+            .map(|(part, it)| (part, *it))
     }
 
     /// Returns the type of the part with the highest stamp.
     fn visible_type(&self) -> Option<Type> {
-        let types = self.0.iter().filter_map(|(part, it)| Some((it.order, part.of()?)));
-        types.max().map(|(_, of)| of)
+        let types = self.0.iter().filter_map(|(part, it)| Some((it.order, part.key_type()?)));
+        types.max().map(|(_, key_type)| key_type)
     }
 
     fn expiry(&self) -> Option<WallTime> {
@@ -259,11 +269,11 @@ impl<'a> Value<'a> {
     }
 
     /// Returns a collection's items, in the order in which a read lists them.
-    fn items(&self, of: Type, ranks: &Ranks) -> Vec<String> {
+    fn items(&self, key_type: Type, ranks: &Ranks) -> Vec<String> {
         let items: BTreeSet<_> =
-            self.parts(of).map(|(part, it)| (part.name(), it.value())).collect();
+            self.parts(key_type).map(|(part, it)| (part.name(), it.value())).collect();
         let mut items = Vec::from_iter(items);
-        match of {
+        match key_type {
             Type::Set => items.sort_by_key(|(name, _)| name.len()),
             Type::List => items.sort_by_cached_key(|(name, _)| ranks.get(*name)),
             Type::Sorted => items.sort_by_key(|(_, score)| score.parse::<i64>().ok()),
@@ -289,11 +299,11 @@ impl Effect {
 }
 
 impl Part {
-    fn of(&self) -> Option<Type> {
+    fn key_type(&self) -> Option<Type> {
         match self {
             Self::Expiry => None,
             Self::Whole | Self::Count(_) => Some(Type::String),
-            Self::Field(of, _) => Some(*of),
+            Self::Field(key_type, _) => Some(*key_type),
             Self::Member(..) => Some(Type::Set),
             Self::Element(_) => Some(Type::List),
         }

@@ -29,7 +29,7 @@ use crate::protocol::wire::outcome::Token;
 use crate::sim::check::Fault;
 use crate::sim::plan::{id_of, wall_at};
 use crate::sim::records;
-use crate::sim::requests::{Command, Told};
+use crate::sim::requests::{ClientReply, Command};
 use crate::sim::world::World;
 
 /// The margins before and after an expiry within which a request may run on either side of it. The request may be held
@@ -55,18 +55,18 @@ pub(crate) struct Coverage {
 pub(super) struct Oracle {
     keys: BTreeMap<String, History>,
     /// The call on each key that may still run.
-    open: BTreeMap<String, Open>,
+    pending: BTreeMap<String, PendingKeyCall>,
     /// Whether a member can be past the backlog. If not, forgetting state that a member needs fails the check.
     pub(super) may_forget: bool,
     /// The tombstones that joins have made for forgotten deletes.
-    remade: BTreeSet<Dot>,
+    join_tombstones: BTreeSet<Dot>,
     replies_exact: usize,
     /// The run's trace: the time, the key if the line concerns only one, and the text.
     pub(super) trace: Vec<(Time, Option<String>, String)>,
     pub(super) fault: Option<Fault>,
 }
 
-struct Open {
+struct PendingKeyCall {
     token: Token,
     call: Call,
     /// The positions of its commands in a transaction.
@@ -78,7 +78,7 @@ struct Open {
 
 /// A write to one key, as one step has journaled it.
 #[derive(Default)]
-struct Journaled {
+struct JournaledWrite {
     dots: Vec<Dot>,
     /// The dots that the same step merged after this write.
     later: VersionVector,
@@ -88,15 +88,15 @@ struct Journaled {
     covered: Seen,
     has_value: bool,
     /// Whether it has a cell that replaces an expired key.
-    replaces: bool,
+    replaces_expired: bool,
     /// Whether it emptied the key, or found it empty.
-    starts: bool,
+    starts_empty: bool,
     /// Whether it marks an expiry.
-    ends: bool,
+    marks_expiry: bool,
 }
 
 impl Oracle {
-    pub(super) fn note(&mut self, world: &World, key: Option<&str>, what: String) {
+    pub(super) fn record(&mut self, world: &World, key: Option<&str>, what: String) {
         if self.fault.is_none() {
             self.trace.push((world.now(), key.map(str::to_owned), what));
         }
@@ -104,7 +104,10 @@ impl Oracle {
 
     /// Records a mismatch with the model, with the trace and the cells of its key. Only the first failure is kept.
     pub(super) fn fail(&mut self, world: &World, key: Option<&str>, what: &str) {
-        let lines = self.trace.iter().filter(|(_, of, _)| of.is_none() || of.as_deref() == key);
+        let lines = self
+            .trace
+            .iter()
+            .filter(|(_, line_key, _)| line_key.is_none() || line_key.as_deref() == key);
         let mut lines: String = lines.map(|(at, _, line)| format!("\n  {at} {line}")).collect();
         for (key, (node, shard)) in
             key.into_iter().flat_map(|key| replicas(world, key).map(move |it| (key, it)))
@@ -134,7 +137,7 @@ impl Oracle {
     }
 
     /// Like `fail`, for a silent loss.
-    pub(super) fn lose(&mut self, world: &World, key: &str, what: &str) {
+    pub(super) fn fail_with_loss(&mut self, world: &World, key: &str, what: &str) {
         if self.fault.is_none() {
             self.fail(world, Some(key), what);
             self.fault.iter_mut().for_each(|fault| fault.checker = "losses");
@@ -142,7 +145,7 @@ impl Oracle {
     }
 
     /// Like `fail`, for a lack of progress. Adds the state of each replica.
-    pub(super) fn stall(&mut self, world: &World, key: Option<&str>, what: &str) {
+    pub(super) fn fail_with_stall(&mut self, world: &World, key: Option<&str>, what: &str) {
         if self.fault.is_none() {
             self.fail(world, key, &format!("{what}{}", world.describe_replicas()));
             self.fault.iter_mut().for_each(|fault| fault.checker = "progress");
@@ -160,25 +163,31 @@ impl Oracle {
             write.expiries().any(|at| at.0 < now + before && now < at.0 + after)
                 || replicas(world, key).any(is_partial)
         };
-        !self.open.contains_key(key)
+        !self.pending.contains_key(key)
             && !self.keys.get(key).is_some_and(|it| it.writes.iter().any(is_unsettled))
     }
 
     /// Records a request before it is sent. Several `lines` are a transaction.
-    pub(super) fn ask(&mut self, world: &World, token: Token, client: usize, lines: &[&str]) {
+    pub(super) fn on_request(
+        &mut self,
+        world: &World,
+        token: Token,
+        client: usize,
+        lines: &[&str],
+    ) {
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for (position, (key, action)) in lines.iter().map(|it| Action::parse(it)).enumerate() {
             parts.entry(key).or_default().push((position, action));
         }
         for (key, part) in parts {
-            self.note(world, Some(key), format!("node {client}: {}", lines.join("; ")));
+            self.record(world, Some(key), format!("node {client}: {}", lines.join("; ")));
             let (positions, actions) = part.into_iter().unzip();
             let call = Call { client, actions, wall: wall_at(world.now()) };
             let positions = (lines.len() > 1).then_some(positions);
             self.keys.entry(key.to_owned()).or_default();
-            self.open.insert(
+            self.pending.insert(
                 key.to_owned(),
-                Open { token, call, positions, views: Vec::new(), has_written: false },
+                PendingKeyCall { token, call, positions, views: Vec::new(), has_written: false },
             );
         }
     }
@@ -190,26 +199,26 @@ impl Oracle {
         node: usize,
         reaches: impl Fn(usize) -> bool,
     ) {
-        for (key, open) in
-            self.open.iter_mut().filter(|(_, it)| !it.has_written && reaches(it.call.client))
+        for (key, pending) in
+            self.pending.iter_mut().filter(|(_, it)| !it.has_written && reaches(it.call.client))
         {
             let Some(shard) = replica(world, node, key) else { continue };
             let view = view(node, shard, &self.keys[key]);
-            let forwards = replica(world, open.call.client, key)
+            let forwards = replica(world, pending.call.client, key)
                 .is_some_and(|it| it.state().epoch().is_strong());
             let may_serve = view.is_strong
                 || forwards
-                || node == open.call.client
+                || node == pending.call.client
                 || world.setup.layout.is_some();
-            if may_serve && !open.views.contains(&view) {
-                open.views.push(view);
+            if may_serve && !pending.views.contains(&view) {
+                pending.views.push(view);
             }
         }
     }
 
     /// Finds the new writes in a node's journal from position `from` on.
     pub(super) fn observe_writes(&mut self, world: &World, node: usize, from: usize) {
-        let mut new = BTreeMap::<_, Journaled>::new();
+        let mut new = BTreeMap::<_, JournaledWrite>::new();
         let (mut earlier, mut purged) = (VersionVector::default(), BTreeSet::new());
         for piece in world.nodes[node].disk.records(from) {
             for record in record::read(piece, &mut None) {
@@ -243,12 +252,12 @@ impl Oracle {
                 write.covered.merge(&it.cell.seen);
                 let has_expired = Role::of(&it.cell.field) == Role::EndMarker
                     || it.cell.seen.expired_until() > WallTime(0);
-                write.replaces |= role::covers_older_cells(&it.cell.field)
+                write.replaces_expired |= role::covers_older_cells(&it.cell.field)
                     && has_expired
                     && !purged.contains(&it.cell.key);
-                write.starts |=
+                write.starts_empty |=
                     role::clears_held_cells(&it.cell.field) || role::is_filler(&it.cell);
-                write.ends |= Role::of(&it.cell.field) == Role::EndMarker;
+                write.marks_expiry |= Role::of(&it.cell.field) == Role::EndMarker;
                 write.has_value |= it.cell.content.value().is_some();
             }
         }
@@ -266,7 +275,16 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        Journaled { dots, later, later_cells, has_value, replaces, starts, ends, .. }: Journaled,
+        JournaledWrite {
+            dots,
+            later,
+            later_cells,
+            has_value,
+            replaces_expired,
+            starts_empty,
+            marks_expiry,
+            ..
+        }: JournaledWrite,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
@@ -283,27 +301,27 @@ impl Oracle {
         };
         let is_by_join =
             !has_value && ![Some(shard.config().origin), log].contains(&Some(stamp.origin));
-        if is_by_join && ends {
+        if is_by_join && marks_expiry {
             // A join in the same step records its whole vector, and brings the writes of later epochs.
             let mut seen = history.seen(|dot| holds(shard, dot) && !later_cells.contains(dot));
             seen.retain(|at| history.writes[*at].stamp < stamp);
             let line = format!("  write {} at node {node} ends {seen:?}", history.writes.len());
             let (view, wall) = (View { node, is_strong: false, seen }, wall_at(world.now()));
-            let added = history.add_end(view, wall, stamp, dots);
-            self.note(world, Some(key), line);
+            let added = history.add_expiry_delete(view, wall, stamp, dots);
+            self.record(world, Some(key), line);
             return added;
         }
-        let is_known = dots.iter().all(|dot| self.remade.contains(dot));
+        let is_known = dots.iter().all(|dot| self.join_tombstones.contains(dot));
         if is_by_join && (is_known || self.may_forget && history.writes.iter().any(is_forgotten)) {
-            self.remade.extend(dots);
+            self.join_tombstones.extend(dots);
             return Ok(());
         }
-        let Some(open) = self.open.get_mut(key).filter(|it| !it.has_written) else {
+        let Some(pending) = self.pending.get_mut(key).filter(|it| !it.has_written) else {
             return Err(format!("node {node} wrote {stamp} without a command"));
         };
-        open.has_written = true;
+        pending.has_written = true;
         let mut seen = history.seen(|dot| holds(shard, dot) && !later.contains(dot));
-        let before = open.views.iter().rfind(|it| it.node == node);
+        let before = pending.views.iter().rfind(|it| it.node == node);
         seen.extend(
             before
                 .iter()
@@ -311,10 +329,10 @@ impl Oracle {
                 .filter(|at| history.writes[**at].dots.iter().any(|dot| holds(shard, *dot))),
         );
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
-        let mut call = open.call.clone();
+        let mut call = pending.call.clone();
         // A request whose outcome was unknown may run at any time up to the log's clock, which the same step may have
         // advanced.
-        if view.is_strong && starts {
+        if view.is_strong && starts_empty {
             call.wall = call.wall.max(shard.ledger().wall);
         }
         let line = format!(
@@ -329,33 +347,38 @@ impl Oracle {
                 || other.vector().fold_order() > shard.vector().fold_order()
         };
         if let Some(write) = history.writes.last_mut() {
-            write.replaces = replaces;
+            write.replaces_expired = replaces_expired;
             write.is_past_backlog = self.may_forget && replicas(world, key).any(has_forgotten);
         }
-        self.note(world, Some(key), line);
+        self.record(world, Some(key), line);
         self.observe_key(world, key);
         added
     }
 
     /// Checks a reply, and returns it as text.
-    pub(super) fn answer(&mut self, world: &World, token: Token, told: &Told) -> String {
-        let reply = match told {
-            Told::Answer(answer, _) => text(answer),
-            Told::Refused(_) | Told::NeedsStrong => format!("refused: {told}"),
-            Told::Unknown | Told::Nonsense(_) => format!("unknown: {told}"),
+    pub(super) fn on_reply(
+        &mut self,
+        world: &World,
+        token: Token,
+        outcome: &ClientReply,
+    ) -> String {
+        let reply = match outcome {
+            ClientReply::Answer(answer, _) => text(answer),
+            ClientReply::Refused(_) | ClientReply::NeedsStrong => format!("refused: {outcome}"),
+            ClientReply::Unknown | ClientReply::Unexpected(_) => format!("unknown: {outcome}"),
         };
-        let calls: Vec<_> = self.open.extract_if(.., |_, it| it.token == token).collect();
-        for (key, open) in calls {
-            self.note(world, Some(&key), format!("  -> {reply}"));
+        let calls: Vec<_> = self.pending.extract_if(.., |_, it| it.token == token).collect();
+        for (key, pending) in calls {
+            self.record(world, Some(&key), format!("  -> {reply}"));
             self.observe_key(world, &key);
-            let checked = match told {
-                Told::Answer(answer, _) => self.check_reply(&key, &open, answer),
-                Told::Nonsense(what) => Err(format!("the reply is {what}")),
-                Told::Unknown => {
-                    self.open.extend((!open.has_written).then(|| (key.clone(), open)));
+            let checked = match outcome {
+                ClientReply::Answer(answer, _) => self.check_reply(&key, &pending, answer),
+                ClientReply::Unexpected(what) => Err(format!("the reply is {what}")),
+                ClientReply::Unknown => {
+                    self.pending.extend((!pending.has_written).then(|| (key.clone(), pending)));
                     Ok(())
                 }
-                _ if open.has_written => Err("a refused command wrote".to_owned()),
+                _ if pending.has_written => Err("a refused command wrote".to_owned()),
                 _ => Ok(()),
             };
             checked.unwrap_or_else(|what| self.fail(world, Some(&key), &what));
@@ -363,8 +386,13 @@ impl Oracle {
         reply
     }
 
-    fn check_reply(&mut self, key: &str, open: &Open, answer: &Answer) -> Result<(), String> {
-        let replies = match (&open.positions, answer) {
+    fn check_reply(
+        &mut self,
+        key: &str,
+        pending: &PendingKeyCall,
+        answer: &Answer,
+    ) -> Result<(), String> {
+        let replies = match (&pending.positions, answer) {
             (None, answer) => vec![text(answer)],
             (Some(positions), Answer::Array(all)) => {
                 positions.iter().map(|at| all.get(*at).map(text).unwrap_or_default()).collect()
@@ -373,9 +401,13 @@ impl Oracle {
         };
         let history = self.keys.get_mut(key).expect("a key with an open call has a history");
         self.replies_exact += usize::from(history.is_exact());
-        match history.latest().filter(|_| open.has_written).map(|at| history.writes[at].view.node) {
+        match history
+            .latest()
+            .filter(|_| pending.has_written)
+            .map(|at| history.writes[at].view.node)
+        {
             Some(writer) => history.acknowledge(replies, writer < SERVERS),
-            None => history.check_read(&open.call, &open.views, &replies),
+            None => history.check_read(&pending.call, &pending.views, &replies),
         }
     }
 
@@ -402,14 +434,14 @@ impl Oracle {
                 history.orphans.insert(orphan.stamp);
             }
             if was_exact && !history.is_exact() {
-                self.note(world, Some(key), format!("node {node} has forgotten a part of {key}"));
+                self.record(world, Some(key), format!("node {node} has forgotten a part of {key}"));
             }
         }
     }
 
     /// Compares every key of a converged cluster with the model.
     pub(super) fn compare(&mut self, world: &World) {
-        self.open.clear();
+        self.pending.clear();
         self.observe_keys(world);
         let wall = wall_at(world.now());
         let check = |key: &str, history: &History| {
@@ -490,7 +522,7 @@ pub(super) fn serving<'a>(
 pub(super) fn contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
     let (database, name) = Database::split(key.as_bytes());
     Contents::read(&records::text(name), |line| {
-        let prepared = Command::new(line.split(' ')).within(database).plain();
+        let prepared = Command::new(line.split(' ')).in_database(database).plain();
         let task = prepared.task(wall).expect("the reads are valid");
         text(&task.read_store(shard.store(), Moment { wall, dice: 0 }).answer)
     })

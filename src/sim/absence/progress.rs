@@ -14,7 +14,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
-use crate::sim::requests::Told;
+use crate::sim::requests::ClientReply;
 use crate::sim::world::{World, number_of};
 
 /// The longest wait for an answer: several failures in a row may each take a second to detect.
@@ -25,7 +25,7 @@ const OPENING_ROUND_TRIPS: u32 = 5;
 
 #[derive(Default)]
 pub(super) struct Progress {
-    owed: BTreeMap<Token, Owed>,
+    owed: BTreeMap<Token, OwedRequest>,
     /// The time from which a link is usable, by node, peer and connection.
     usable_at: BTreeMap<(usize, usize, u32), Time>,
     /// When the last link to a node that left or stopped is known to be down.
@@ -34,10 +34,10 @@ pub(super) struct Progress {
     pub(super) answered: usize,
 }
 
-struct Owed {
+struct OwedRequest {
     node: usize,
     key: String,
-    asked: Time,
+    sent_at: Time,
     /// Whether it may be routed without a ticket, so that the loss of its replica leaves the outcome unknown.
     lacks_ticket: bool,
 }
@@ -50,7 +50,7 @@ pub(super) struct Unserved {
 
 impl Progress {
     /// Starts to track a request, if it is owed an answer.
-    pub(super) fn ask(
+    pub(super) fn on_request(
         &mut self,
         world: &World,
         places: &[u8],
@@ -70,45 +70,50 @@ impl Progress {
             let lacks_ticket = world.setup.layout.is_some() && !is_strong;
             self.owed.insert(
                 token,
-                Owed { node, key: key.to_owned(), asked: world.now(), lacks_ticket },
+                OwedRequest { node, key: key.to_owned(), sent_at: world.now(), lacks_ticket },
             );
         }
     }
 
     /// Records that a node has learned of a new link.
-    pub(super) fn link(&mut self, world: &World, node: usize, peer: usize) {
+    pub(super) fn on_link_up(&mut self, world: &World, node: usize, peer: usize) {
         let at = world.now() + world.network.round_trip(node, peer) * OPENING_ROUND_TRIPS;
         self.usable_at.insert((node, peer, world.network.connection(node, peer)), at);
     }
 
     /// Records that a node has left its place or has stopped. Requests that depended on it are no longer owed an
     /// answer.
-    pub(super) fn lose(&mut self, world: &World, places: &[u8], node: usize) {
+    pub(super) fn on_node_lost(&mut self, world: &World, places: &[u8], node: usize) {
         self.loss_noticed = world.now() + world.plan().detection * 9 / 8;
         let stays = |it: usize| it != node && places[it] == OFFICE;
         self.owed
             .retain(|_, it| stays(it.node) && has_majority(world, world.shard_of(&it.key), stays));
     }
 
-    pub(super) fn answer(&mut self, now: Time, token: Token, told: &Told) -> Option<Unserved> {
+    pub(super) fn on_reply(
+        &mut self,
+        now: Time,
+        token: Token,
+        outcome: &ClientReply,
+    ) -> Option<Unserved> {
         let owed = self.owed.remove(&token)?;
-        match told {
-            Told::Answer(..) | Told::NeedsStrong => self.answered += 1,
-            Told::Unknown if owed.lacks_ticket && owed.asked <= self.loss_noticed => {}
-            _ => return Some(owed.unserved(now, &told.to_string())),
+        match outcome {
+            ClientReply::Answer(..) | ClientReply::NeedsStrong => self.answered += 1,
+            ClientReply::Unknown if owed.lacks_ticket && owed.sent_at <= self.loss_noticed => {}
+            _ => return Some(owed.unserved(now, &outcome.to_string())),
         }
         None
     }
 
     pub(super) fn overdue(&self, now: Time) -> Option<Unserved> {
-        let oldest = self.owed.values().next().filter(|it| now.since(it.asked) > WAIT_MAX)?;
+        let oldest = self.owed.values().next().filter(|it| now.since(it.sent_at) > WAIT_MAX)?;
         Some(oldest.unserved(now, "no reply"))
     }
 }
 
-impl Owed {
+impl OwedRequest {
     fn unserved(&self, now: Time, reply: &str) -> Unserved {
-        let (node, wait) = (self.node, now.since(self.asked));
+        let (node, wait) = (self.node, now.since(self.sent_at));
         let what =
             format!("node {node} reaches a majority, but its client has {reply} after {wait:.1?}");
         Unserved { key: self.key.clone(), what }
@@ -124,7 +129,7 @@ pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
 /// Whether the nodes that are present are a majority of a shard's holders, and in strong mode of its voters. During a
 /// voter change, the former voters still decide the slots up to the change.
 fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
-    let suffice = |all: Vec<NodeId>| {
+    let is_majority_present = |all: Vec<NodeId>| {
         all.is_empty()
             || 2 * all.iter().filter(|it| is_present(number_of(**it))).count() > all.len()
     };
@@ -133,12 +138,12 @@ fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> boo
         let voters = status.iter().filter(|it| it.mode == Mode::Strong).flat_map(|it| &it.voters);
         let holders = match host.stored().table.placement(shard) {
             Some(placement) => placement.serving().collect(),
-            None => (0..world.setup.founders).map(|node| world.id(node)).collect(),
+            None => (0..world.setup.initial_members).map(|node| world.id(node)).collect(),
         };
         let is_strong = status.as_ref().is_some_and(|it| it.mode == Mode::Strong);
         let deciding = host.shard(shard).filter(|_| is_strong).map(|it| it.deciding_voters());
-        suffice(holders)
-            && suffice(voters.map(|it| it.node).collect())
-            && deciding.into_iter().flatten().all(suffice)
+        is_majority_present(holders)
+            && is_majority_present(voters.map(|it| it.node).collect())
+            && deciding.into_iter().flatten().all(is_majority_present)
     })
 }

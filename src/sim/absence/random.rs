@@ -81,7 +81,7 @@ pub(crate) fn run(
             backlog: [None, None, Some(0), Some(0), Some(1_000), Some(4_000)][rng.usize(..6)],
             chunk_bytes: [200, conditions.chunk_bytes][rng.usize(..2)],
             decides_locally: rng.bool(),
-            is_hurried: true,
+            has_short_timers: true,
             ..conditions
         };
     }
@@ -109,7 +109,7 @@ pub(crate) fn run(
     if let Some(story) = story {
         driver.lan.oracle.trace.iter().for_each(|(at, _, line)| story.line(*at, line));
     }
-    (driver.lan.verdict(), driver.lan.coverage())
+    (driver.lan.result(), driver.lan.coverage())
 }
 
 struct Driver {
@@ -132,12 +132,12 @@ struct Driver {
 
 impl Driver {
     fn run(&mut self) {
-        self.work(0, 15);
+        self.send_requests(0, 15);
         let first_switch = self.rng.usize(..STEPS / 2);
         for step in 0..STEPS {
             if self.switches && step == first_switch {
                 self.leave_together();
-                self.toggle();
+                self.toggle_mode();
             }
             self.generation = step / GENERATION_STEPS;
             self.step();
@@ -146,44 +146,44 @@ impl Driver {
             }
         }
         self.come_back(&Vec::from_iter(SERVERS..self.nodes));
-        self.lan.meet();
+        self.lan.rejoin_and_check();
         // The merged data must survive tombstone collection and a restart.
-        self.lan.pass(DAYS / 2);
+        self.lan.advance(DAYS / 2);
         (0..self.nodes).for_each(|node| self.lan.restart(node));
-        self.lan.meet();
+        self.lan.rejoin_and_check();
     }
 
     fn step(&mut self) {
         let (node, laptop) = (self.rng.usize(..self.nodes), self.rng.usize(SERVERS..self.nodes));
         let place = self.lan.places[laptop];
         match self.rng.u8(..40) {
-            0..10 => self.work(node, 6),
-            10..17 => self.work(laptop, 6),
-            17..20 => self.lan.carry(&[laptop], self.rng.u8(HOME..HOME + 2)),
+            0..10 => self.send_requests(node, 6),
+            10..17 => self.send_requests(laptop, 6),
+            17..20 => self.lan.move_to(&[laptop], self.rng.u8(HOME..HOME + 2)),
             20 => self.leave_together(),
             21..25 if place != OFFICE => {
                 let together = (SERVERS..self.nodes).filter(|it| self.lan.places[*it] == place);
                 let laptops = if self.rng.bool() { together.collect() } else { vec![laptop] };
                 self.come_back(&laptops);
                 match self.rng.u8(..6) {
-                    0 | 1 => self.lan.carry(&[laptop], place),
+                    0 | 1 => self.lan.move_to(&[laptop], place),
                     2 => self.lan.restart(laptop),
                     3 => self.lan.restart(node),
                     _ => {}
                 }
             }
             25 | 26 => self.lan.restart(node),
-            27..31 => self.lan.pass(SECOND * self.rng.u32(..4)),
-            31..34 => self.lan.pass(if self.rng.u8(..8) == 0 { WEEKS } else { DAYS }),
-            34..37 if self.switches => self.toggle(),
+            27..31 => self.lan.advance(SECOND * self.rng.u32(..4)),
+            31..34 => self.lan.advance(if self.rng.u8(..8) == 0 { WEEKS } else { DAYS }),
+            34..37 if self.switches => self.toggle_mode(),
             37 if self.splits && place != OFFICE => {
-                self.lan.pass(2 * SECOND);
+                self.lan.advance(2 * SECOND);
                 self.lan.retire_others(laptop);
             }
             38 if self.restores && !self.switches && self.lan.world.host(self.nodes).is_none() => {
                 match self.backup.take() {
                     None => self.backup = Some(self.lan.back_up(node)),
-                    Some(backup) => self.lan.seed(&backup),
+                    Some(backup) => self.lan.start_spare_from(&backup),
                 }
             }
             39 if self.restores => self.copy_or_roll_back(laptop),
@@ -191,7 +191,7 @@ impl Driver {
         }
     }
 
-    fn toggle(&mut self) {
+    fn toggle_mode(&mut self) {
         for node in 0..self.nodes {
             self.send(node, Duration::ZERO);
         }
@@ -200,27 +200,27 @@ impl Driver {
 
     /// Moves all laptops to one place and writes there, so that they share their offline writes.
     fn leave_together(&mut self) {
-        self.lan.carry(&Vec::from_iter(SERVERS..self.nodes), HOME);
-        self.lan.pass(2 * SECOND);
-        (SERVERS..self.nodes).for_each(|laptop| self.work(laptop, 8));
+        self.lan.move_to(&Vec::from_iter(SERVERS..self.nodes), HOME);
+        self.lan.advance(2 * SECOND);
+        (SERVERS..self.nodes).for_each(|laptop| self.send_requests(laptop, 8));
     }
 
     /// Moves laptops to the office while clients on both sides send requests. Stops at a random point of the merge.
     fn come_back(&mut self, laptops: &[usize]) {
-        self.lan.carry(laptops, OFFICE);
+        self.lan.move_to(laptops, OFFICE);
         self.lan.await_link(laptops[0]);
         let pause_max_ms = [4, 30, 200][self.rng.usize(..3)];
         for _ in 0..self.rng.usize(..20) {
             let node = if self.rng.bool() { laptops[0] } else { self.rng.usize(..self.nodes) };
             self.send(node, Duration::ZERO);
-            self.lan.pass(Duration::from_millis(self.rng.u64(..pause_max_ms)));
+            self.lan.advance(Duration::from_millis(self.rng.u64(..pause_max_ms)));
         }
     }
 
     /// Copies a laptop's data directory, or restores the copy once the other nodes hold all writes that it lacks.
     fn copy_or_roll_back(&mut self, laptop: usize) {
         if self.copied.is_some() {
-            self.lan.meet();
+            self.lan.rejoin_and_check();
         }
         match self.copied.take() {
             _ if self.lan.orphans() > 0 => {}
@@ -238,19 +238,19 @@ impl Driver {
         }
     }
 
-    fn work(&mut self, node: usize, requests: usize) {
+    fn send_requests(&mut self, node: usize, requests: usize) {
         (0..requests).for_each(|_| self.send(node, SECOND / 20));
     }
 
-    /// Sends a command or a transaction, and waits up to `patience` for the reply.
-    fn send(&mut self, node: usize, patience: Duration) {
+    /// Sends a command or a transaction, and waits up to `timeout` for the reply.
+    fn send(&mut self, node: usize, timeout: Duration) {
         match self.scenario {
-            Scenario::Merges => self.send_modelled(node, patience),
-            Scenario::Losses => self.send_any(node, patience),
+            Scenario::Merges => self.send_modelled(node, timeout),
+            Scenario::Losses => self.send_any(node, timeout),
         }
     }
 
-    fn send_modelled(&mut self, node: usize, patience: Duration) {
+    fn send_modelled(&mut self, node: usize, timeout: Duration) {
         let (tag, count) = (self.rng.u8(..2), [1, 1, 1, 1, 2, 3][self.rng.usize(..6)]);
         let (mut lines, mut family) = (Vec::<String>::new(), self.rng.usize(..FAMILIES.len()));
         for _ in 0..count {
@@ -268,17 +268,17 @@ impl Driver {
             }
         }
         if !lines.is_empty() {
-            self.lan.request_within(Database::DEFAULT, node, &lines.join("; "), patience);
+            self.lan.request_in_database(Database::DEFAULT, node, &lines.join("; "), timeout);
         }
     }
 
-    fn send_any(&mut self, node: usize, patience: Duration) {
+    fn send_any(&mut self, node: usize, timeout: Duration) {
         let database = Database::try_from(i64::from(self.rng.u8(..4) == 0)).unwrap_or_default();
         if self.rng.u8(..100) == 0 {
             return self.flush(node, database);
         }
         let generation = self.generation.saturating_sub(usize::from(self.rng.u8(..4) == 0));
-        let name = |family: &Family| format!("{}{{{generation}}}", family.name);
+        let name = |family: &KeyFamily| format!("{}{{{generation}}}", family.name);
         let (mut lines, family) = (Vec::new(), &FAMILIES[self.rng.usize(..FAMILIES.len())]);
         let (key, other) = (name(family), name(&FAMILIES[self.rng.usize(..FAMILIES.len())]));
         for _ in 0..[1, 1, 1, 1, 2, 3][self.rng.usize(..6)] {
@@ -295,7 +295,7 @@ impl Driver {
         let wall = self.lan.wall();
         let mut keys = lines.iter().flat_map(|it| Line::new(database, it, wall).keys);
         if keys.all(|key| self.lan.losses.can_predict(&key, wall)) {
-            self.lan.request_within(database, node, &lines.join("; "), patience);
+            self.lan.request_in_database(database, node, &lines.join("; "), timeout);
         }
     }
 
@@ -308,19 +308,19 @@ impl Driver {
         // A flush runs in the background, beside other requests, only if it has many keys to delete.
         if how == "ASYNC" && self.lan.mode == Mode::Strong && database == Database::DEFAULT {
             let pairs = (0..=AT_ONCE_MAX).map(|it| format!(" many{it}{{0}} 1"));
-            self.lan.unmodelled(0, &[&format!("MSET{}", String::from_iter(pairs))]);
+            self.lan.run_unmodelled(0, &[&format!("MSET{}", String::from_iter(pairs))]);
         }
-        self.lan.request_within(database, node, &format!("{name} {how}"), DAYS);
+        self.lan.request_in_database(database, node, &format!("{name} {how}"), DAYS);
     }
 
-    fn command(&mut self, family: &Family, key: &str, may_pop: bool) -> String {
+    fn command(&mut self, family: &KeyFamily, key: &str, may_pop: bool) -> String {
         self.values += 1;
         let Self { rng, values: value, lan, .. } = self;
         let name = rng.u8(..3);
-        let (of, side) =
+        let (key_type, side) =
             (family.types[rng.usize(..family.types.len())], ["L", "R"][rng.usize(..2)]);
-        match (rng.u8(..20), of) {
-            (0..3, _) => of.read(key),
+        match (rng.u8(..20), key_type) {
+            (0..3, _) => key_type.read_command(key),
             (3, _) if family.expires => format!("PEXPIRETIME {key}"),
             (4..8, _) if family.expires => {
                 format!("PEXPIREAT {key} {}", lan.wall().0 + rng.u64(8_000..40_000))
@@ -343,7 +343,7 @@ impl Driver {
 }
 
 /// Keys that get the same commands.
-struct Family {
+struct KeyFamily {
     name: &'static str,
     types: &'static [Type],
     /// Whether they get `SET` and `DEL`.
@@ -351,16 +351,16 @@ struct Family {
     expires: bool,
 }
 
-const FAMILIES: [Family; 11] = [
-    Family { name: "string", types: &[Type::String], is_replaced: true, expires: false },
-    Family { name: "counter", types: &[Type::String], is_replaced: false, expires: false },
-    Family { name: "hash", types: &[Type::Hash], is_replaced: true, expires: false },
-    Family { name: "set", types: &[Type::Set], is_replaced: true, expires: false },
-    Family { name: "list", types: &[Type::List], is_replaced: true, expires: false },
-    Family { name: "sorted", types: &[Type::Sorted], is_replaced: true, expires: false },
-    Family { name: "mixed", types: &Type::ALL, is_replaced: true, expires: false },
-    Family { name: "limit", types: &[Type::String], is_replaced: true, expires: true },
-    Family { name: "session", types: &[Type::Hash], is_replaced: true, expires: true },
-    Family { name: "queue", types: &[Type::List], is_replaced: false, expires: true },
-    Family { name: "any", types: &Type::ALL, is_replaced: true, expires: true },
+const FAMILIES: [KeyFamily; 11] = [
+    KeyFamily { name: "string", types: &[Type::String], is_replaced: true, expires: false },
+    KeyFamily { name: "counter", types: &[Type::String], is_replaced: false, expires: false },
+    KeyFamily { name: "hash", types: &[Type::Hash], is_replaced: true, expires: false },
+    KeyFamily { name: "set", types: &[Type::Set], is_replaced: true, expires: false },
+    KeyFamily { name: "list", types: &[Type::List], is_replaced: true, expires: false },
+    KeyFamily { name: "sorted", types: &[Type::Sorted], is_replaced: true, expires: false },
+    KeyFamily { name: "mixed", types: &Type::ALL, is_replaced: true, expires: false },
+    KeyFamily { name: "limit", types: &[Type::String], is_replaced: true, expires: true },
+    KeyFamily { name: "session", types: &[Type::Hash], is_replaced: true, expires: true },
+    KeyFamily { name: "queue", types: &[Type::List], is_replaced: false, expires: true },
+    KeyFamily { name: "any", types: &Type::ALL, is_replaced: true, expires: true },
 ];

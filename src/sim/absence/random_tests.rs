@@ -10,18 +10,18 @@ use crate::sim::story::Story;
 fn random_histories_match_the_model() {
     let (mut failed, mut total) = (Vec::new(), Coverage::default());
     for seed in 1..41 {
-        let (verdict, coverage) = run(Scenario::Merges, seed, None, None);
+        let (result, coverage) = run(Scenario::Merges, seed, None, None);
         total += coverage;
-        if let Some(fault) = &verdict.fault {
+        if let Some(fault) = &result.fault {
             eprintln!(
                 "seed {seed}, {} switches: {fault}\nreplay: {}\n",
-                verdict.switches,
-                verdict.replay()
+                result.switches,
+                result.replay()
             );
             failed.push(seed);
         } else if seed % 2 == 1 {
             assert!(coverage.answers_owed > 0, "seed {seed}: {coverage}");
-            assert!(verdict.switches > 0, "seed {seed} has no switch");
+            assert!(result.switches > 0, "seed {seed} has no switch");
             assert!(
                 coverage.keys > 0 && coverage.keys_exact == coverage.keys,
                 "seed {seed}: {coverage}"
@@ -34,10 +34,10 @@ fn random_histories_match_the_model() {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn random_histories_lose_nothing_quietly() {
+fn random_histories_lose_nothing_silently() {
     for seed in 1..13 {
-        let (verdict, coverage) = run(Scenario::Losses, seed, None, None);
-        assert_eq!(verdict.fault.as_ref().map(|it| &it.what), None, "{}", verdict.replay());
+        let (result, coverage) = run(Scenario::Losses, seed, None, None);
+        assert_eq!(result.fault.as_ref().map(|it| &it.what), None, "{}", result.replay());
         assert!(coverage.keys_lossless > 0, "seed {seed}: {coverage}");
     }
 }
@@ -45,12 +45,12 @@ fn random_histories_lose_nothing_quietly() {
 /// A laptop retires the servers, and both sides restart with `--consistency strong`.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn random_histories_that_split_say_so() {
+fn random_histories_report_a_split_cluster() {
     let mut splits = 0;
     for seed in [6_001_024, 7_002_100] {
         let mut story = Story::default();
-        let (verdict, _) = run(Scenario::Losses, seed, None, Some(&mut story));
-        assert_eq!(verdict.fault.as_ref().map(|it| &it.what), None, "{}", verdict.replay());
+        let (result, _) = run(Scenario::Losses, seed, None, Some(&mut story));
+        assert_eq!(result.fault.as_ref().map(|it| &it.what), None, "{}", result.replay());
         splits += usize::from(story.text().contains("two separate clusters have met"));
     }
     assert!(splits > 0, "these seeds no longer split: choose others");

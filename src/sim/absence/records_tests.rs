@@ -35,7 +35,7 @@ const WRITES: [&str; 13] = [
 ];
 
 fn lan(layout: Option<Layout>, seed: u64) -> Lan {
-    Lan::new(Conditions { layout, seed, is_hurried: true, ..Conditions::default() })
+    Lan::new(Conditions { layout, seed, has_short_timers: true, ..Conditions::default() })
 }
 
 fn layouts() -> [Option<Layout>; 2] {
@@ -47,7 +47,7 @@ impl Lan {
     pub(super) fn write(&mut self, node: usize, key: &str, commands: &[&str]) {
         for command in commands.iter().filter(|it| !it.is_empty()) {
             let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
-            self.unmodelled(node, &[format!("{name} {key} {rest}").trim_end()]);
+            self.run_unmodelled(node, &[format!("{name} {key} {rest}").trim_end()]);
         }
     }
 
@@ -57,9 +57,10 @@ impl Lan {
     }
 
     /// Returns each key's conflict records, as the commands' names: "winner > loser".
-    fn listed(&self) -> BTreeMap<String, Vec<String>> {
+    fn listed_conflicts(&self) -> BTreeMap<String, Vec<String>> {
         let name = |side: &Side| Told::of(&side.field, &side.content).change;
-        let distinct = self.witness.records.iter().map(|it| ((it.key.clone(), it.loser.dot()), it));
+        let distinct =
+            self.conflict_observer.records.iter().map(|it| ((it.key.clone(), it.loser.dot()), it));
         let mut listed = BTreeMap::<_, Vec<_>>::new();
         for ((key, _), it) in BTreeMap::from_iter(distinct) {
             let pair = format!("{} > {}", name(&it.winner), name(&it.loser));
@@ -71,18 +72,20 @@ impl Lan {
 
 /// Whether the effect of `command` is visible in `read`.
 fn shows(read: &Contents, command: &str) -> bool {
-    let has = |of, item: &str| read.of == Some(of) && read.value.split(' ').any(|it| it == item);
-    let number = read.value.parse::<i64>().ok().filter(|_| read.of == Some(Type::String));
+    let has = |key_type, item: &str| {
+        read.key_type == Some(key_type) && read.value.split(' ').any(|it| it == item)
+    };
+    let number = read.value.parse::<i64>().ok().filter(|_| read.key_type == Some(Type::String));
     let is_part = |part: i64| number.is_some_and(|it| (it / 1_000) & part != 0);
     match Vec::from_iter(command.split(' '))[..] {
         ["SET", value] => {
             has(Type::String, value) || number.is_some_and(|it| Ok(it % 1_000) == value.parse())
         }
         ["INCRBY", by] => is_part(by.parse::<i64>().unwrap() / 1_000),
-        ["DEL"] => read.of.is_none(),
+        ["DEL"] => read.key_type.is_none(),
         ["HSET", field, value] => has(Type::Hash, &format!("{field}={value}")),
         ["HDEL", field] => {
-            read.of != Some(Type::Hash) || !read.value.contains(&format!("{field}="))
+            read.key_type != Some(Type::Hash) || !read.value.contains(&format!("{field}="))
         }
         ["SADD", member] => has(Type::Set, member),
         ["RPUSH", element] => has(Type::List, element),
@@ -102,7 +105,7 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
         lan.write(number % NODES, &key(number), &[before]);
     }
     [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
-    lan.pass(DAYS);
+    lan.advance(DAYS);
     lan.leave(&[LAPTOP]);
     (0..5_000).for_each(|it| lan.write(ahead, &format!("busy{}", it % 16), &["SET 1"]));
     let mut written = Vec::new();
@@ -115,8 +118,8 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
         }));
     }
     lan.restart(0);
-    lan.meet();
-    let (listed, mut faults, mut lost) = (lan.listed(), Vec::new(), 0);
+    lan.rejoin_and_check();
+    let (listed, mut faults, mut lost) = (lan.listed_conflicts(), Vec::new(), 0);
     for (number, ((before, _), sides)) in cases.iter().zip(&written).enumerate() {
         let read = lan.read(1, &key(number));
         let name = |it: &str| it.split(' ').next().unwrap().to_lowercase();
@@ -144,7 +147,7 @@ fn a_write_is_listed_exactly_if_a_reader_misses_it() {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_same_is_listed_whoever_is_ahead_and_with_shards() {
+fn lost_writes_are_listed_for_either_stamp_order_and_with_shards() {
     let [plain, sharded] = layouts();
     for (layout, ahead) in [(plain, LAPTOP), (sharded, 0), (sharded, LAPTOP)] {
         assert_lists_what_readers_lost(layout, ahead);
@@ -165,17 +168,17 @@ fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
     ];
     let mut lan = lan(None, 1);
     rows.iter().for_each(|(key, ..)| lan.write(1, key, &[&hash]));
-    lan.meet();
+    lan.rejoin_and_check();
     lan.leave(&[LAPTOP]);
     (0..200).for_each(|_| lan.write(0, "busy", &["SET 1"]));
     for (key, laptop, office) in rows {
         lan.write(LAPTOP, key, laptop);
         lan.write(0, key, office);
     }
-    lan.meet();
+    lan.rejoin_and_check();
     let expected = [("edited", "hset > hset"), ("hidden", "hset > set")];
     let expected = expected.map(|(key, pair)| (key.to_owned(), vec![pair.to_owned()]));
-    assert_eq!(lan.listed(), BTreeMap::from(expected));
+    assert_eq!(lan.listed_conflicts(), BTreeMap::from(expected));
 }
 
 /// Runs a history without concurrent writes, and returns its conflict count and records. Each write reaches all nodes
@@ -193,21 +196,21 @@ fn one_writer_at_a_time(seed: u64) -> (u64, BTreeMap<String, Vec<String>>) {
                 let command = if rng.u8(..5) == 0 { "DEL" } else { &command };
                 let key = format!("k{}", rng.u8(..6));
                 lan.write(node, &key, &[command]);
-                lan.pass(SECOND / [20, 20, 1][rng.usize(..3)]);
+                lan.advance(SECOND / [20, 20, 1][rng.usize(..3)]);
             }
             0..84 => {}
-            84..88 => lan.carry(&[laptop], HOME),
-            88..91 => lan.meet(),
+            84..88 => lan.move_to(&[laptop], HOME),
+            88..91 => lan.rejoin_and_check(),
             91..97 => {
                 lan.restart(node);
-                lan.pass(3 * SECOND);
+                lan.advance(3 * SECOND);
             }
-            _ => lan.pass(DAYS / 2),
+            _ => lan.advance(DAYS / 2),
         }
     }
-    lan.meet();
-    assert_eq!(lan.verdict().fault.map(|it| it.what), None);
-    (lan.verdict().conflicts, lan.listed())
+    lan.rejoin_and_check();
+    assert_eq!(lan.result().fault.map(|it| it.what), None);
+    (lan.result().conflicts, lan.listed_conflicts())
 }
 
 #[test]
@@ -226,22 +229,22 @@ fn one_writer_at_a_time_counts_no_conflict_for_minutes() {
 }
 
 #[test]
-fn restarts_and_folds_invent_no_conflict() {
+fn restarts_and_folds_cause_no_false_conflict() {
     let mut lan = lan(None, 1);
     lan.write(LAPTOP, "note", &["SET old"]);
     for _ in 0..3 {
         lan.write(LAPTOP, "count", &["INCRBY 1"]);
         lan.restart(LAPTOP);
-        lan.meet();
+        lan.rejoin_and_check();
     }
-    lan.pass(DAYS);
+    lan.advance(DAYS);
     assert!(lan.world.shard(0).unwrap().state().fold().is_some());
-    lan.carry(&[LAPTOP], HOME);
-    lan.pass(2 * SECOND);
+    lan.move_to(&[LAPTOP], HOME);
+    lan.advance(2 * SECOND);
     lan.write(0, "note", &["SET new"]);
-    lan.pass(SECOND);
+    lan.advance(SECOND);
     (0..SERVERS + 2).filter(|it| *it != LAPTOP).for_each(|node| lan.restart(node));
-    lan.pass(3 * SECOND);
-    lan.meet();
-    assert_eq!((lan.verdict().conflicts, lan.listed()), (0, BTreeMap::new()));
+    lan.advance(3 * SECOND);
+    lan.rejoin_and_check();
+    assert_eq!((lan.result().conflicts, lan.listed_conflicts()), (0, BTreeMap::new()));
 }

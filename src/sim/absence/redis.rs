@@ -18,7 +18,7 @@ use crate::protocol::time::WallTime;
 /// A key's contents, and the items of it that have expired.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Value {
-    of: Option<Type>,
+    key_type: Option<Type>,
     /// Fields, members and elements with their values or scores. A string has the empty name.
     items: BTreeMap<String, String>,
     expiry: Option<u64>,
@@ -30,7 +30,7 @@ pub(super) struct Value {
 pub(super) struct Line {
     pub(super) keys: Vec<String>,
     database: Database,
-    words: Vec<String>,
+    arguments: Vec<String>,
     wall: WallTime,
 }
 
@@ -41,19 +41,19 @@ pub(super) struct Redis(pub(super) BTreeMap<String, BTreeSet<Value>>);
 impl Line {
     /// Parses a command that was sent at `wall`.
     pub(super) fn new(database: Database, line: &str, wall: WallTime) -> Self {
-        let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        let count = match &*words[0] {
+        let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        let count = match &*arguments[0] {
             "FLUSHALL" | "FLUSHDB" => 0,
             "RENAME" => 2,
             _ => 1,
         };
-        let keys = words[1..=count].iter().map(|name| stored(database, name)).collect();
-        Self { keys, database, words, wall }
+        let keys = arguments[1..=count].iter().map(|name| stored_name(database, name)).collect();
+        Self { keys, database, arguments, wall }
     }
 
     /// Whether the command names `key`, or flushes the key's database.
     pub(super) fn touches(&self, key: &str) -> bool {
-        match &*self.words[0] {
+        match &*self.arguments[0] {
             "FLUSHALL" => true,
             "FLUSHDB" => Database::of(key.as_bytes()) == self.database,
             _ => self.keys.iter().any(|it| it == key),
@@ -62,7 +62,7 @@ impl Line {
 
     /// Whether the command deletes a key or its TTL.
     pub(super) fn deletes(&self) -> bool {
-        matches!(&*self.words[0], "DEL" | "PERSIST")
+        matches!(&*self.arguments[0], "DEL" | "PERSIST")
     }
 
     /// Returns the range of expiry times that the command may have set, if its reply came at `wall`.
@@ -72,20 +72,20 @@ impl Line {
 
     /// Returns the expiry time that the command sets if it runs at `wall`.
     fn expiry(&self, wall: WallTime) -> Option<u64> {
-        match self.words()[..] {
+        match self.arguments()[..] {
             ["PEXPIREAT", _, at] => at.parse().ok(),
             ["SET", .., "EX", seconds] => Some(wall.0 + 1_000 * seconds.parse::<u64>().ok()?),
             _ => None,
         }
     }
 
-    fn words(&self) -> Vec<&str> {
-        self.words.iter().map(String::as_str).collect()
+    fn arguments(&self) -> Vec<&str> {
+        self.arguments.iter().map(String::as_str).collect()
     }
 }
 
 /// The name under which replicas keep a key.
-pub(super) fn stored(database: Database, name: &str) -> String {
+pub(super) fn stored_name(database: Database, name: &str) -> String {
     String::from_utf8_lossy(&database.stored(name.as_bytes())).into_owned()
 }
 
@@ -121,10 +121,10 @@ impl Redis {
 
 impl Value {
     /// Returns an item that should exist at `wall` but is missing from `shown`.
-    pub(super) fn lacking(&self, shown: &Contents, wall: WallTime) -> Option<String> {
+    pub(super) fn missing_item(&self, shown: &Contents, wall: WallTime) -> Option<String> {
         let value = self.at(wall);
-        let is_shown = |item: &String| match value.of {
-            _ if shown.of != value.of => false,
+        let is_shown = |item: &String| match value.key_type {
+            _ if shown.key_type != value.key_type => false,
             Some(Type::String) => shown.value == *item || is_above(&shown.value, item),
             _ => shown.value.split(' ').any(|it| it == item),
         };
@@ -132,19 +132,20 @@ impl Value {
     }
 
     /// Returns an item of `shown` that should have expired by `wall`.
-    pub(super) fn outliving(&self, shown: &Contents, wall: WallTime) -> Option<String> {
-        let (value, of) = (self.at(wall), shown.of?);
+    pub(super) fn expired_item(&self, shown: &Contents, wall: WallTime) -> Option<String> {
+        let (value, key_type) = (self.at(wall), shown.key_type?);
         // Increments cannot be identified, so any difference in a string may be expired content.
-        let name = |item: &str| if of == Type::String { String::new() } else { item.to_owned() };
+        let name =
+            |item: &str| if key_type == Type::String { String::new() } else { item.to_owned() };
         let has_expired = |item: &&str| {
-            value.expired.contains(&(of, name(item))) && value.texts().all(|it| it != *item)
+            value.expired.contains(&(key_type, name(item))) && value.texts().all(|it| it != *item)
         };
         shown.value.split(' ').find(has_expired).map(str::to_owned)
     }
 
     /// The items as a read shows them.
     fn texts(&self) -> impl Iterator<Item = String> {
-        let text = |(name, value): (&String, &String)| match self.of {
+        let text = |(name, value): (&String, &String)| match self.key_type {
             Some(Type::String) => value.clone(),
             _ => pair(name, value),
         };
@@ -157,9 +158,9 @@ impl Value {
             return self.clone();
         }
         let mut value = self.clone().deleted();
-        match self.of {
+        match self.key_type {
             Some(Type::String) => _ = value.expired.insert((Type::String, String::new())),
-            Some(of) => value.expired.extend(self.texts().map(|item| (of, item))),
+            Some(key_type) => value.expired.extend(self.texts().map(|item| (key_type, item))),
             None => {}
         }
         value
@@ -171,7 +172,7 @@ impl Value {
 
     fn run(self, line: &Line, reply: &str) -> Vec<Self> {
         let expiry = line.expiry(line.wall);
-        let value = match line.words()[..] {
+        let value = match line.arguments()[..] {
             ["DEL" | "HDEL" | "SREM" | "ZREM" | "PEXPIREAT" | "PERSIST", ..] if reply == "0" => {
                 self
             }
@@ -201,22 +202,22 @@ impl Value {
         vec![value]
     }
 
-    fn put(mut self, of: Type, name: &str, value: &str) -> Self {
-        if *self.of.get_or_insert(of) == of {
+    fn put(mut self, key_type: Type, name: &str, value: &str) -> Self {
+        if *self.key_type.get_or_insert(key_type) == key_type {
             self.items.insert(name.to_owned(), value.to_owned());
-            if of != Type::String {
-                self.expired.remove(&(of, pair(name, value)));
+            if key_type != Type::String {
+                self.expired.remove(&(key_type, pair(name, value)));
             }
         }
         self
     }
 
-    fn remove(mut self, of: Type, name: &str) -> Vec<Self> {
-        if self.of == Some(of) {
+    fn remove(mut self, key_type: Type, name: &str) -> Vec<Self> {
+        if self.key_type == Some(key_type) {
             self.items.remove(name);
         }
         match self.items.is_empty() {
-            true => vec![Self { of: None, ..self.clone() }, self.deleted()],
+            true => vec![Self { key_type: None, ..self.clone() }, self.deleted()],
             false => vec![self],
         }
     }

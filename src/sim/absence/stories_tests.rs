@@ -1,4 +1,4 @@
-//! Scripted histories of laptops that leave the servers' office and return. [`Lan::meet`] compares every replica with
+//! Scripted histories of laptops that leave the servers' office and return. [`Lan::rejoin_and_check`] compares every replica with
 //! the model, and each test also asserts its expected values.
 
 use std::time::Duration;
@@ -12,16 +12,16 @@ use crate::protocol::shard::Shard;
 use crate::sim::plan::Act;
 
 pub(super) const LAPTOP: usize = 3;
-pub(super) const OTHER: usize = 4;
+pub(super) const OTHER_LAPTOP: usize = 4;
 
-fn hurried() -> Conditions {
-    Conditions { is_hurried: true, chunk_bytes: 300, ..Conditions::default() }
+fn short_timers() -> Conditions {
+    Conditions { has_short_timers: true, chunk_bytes: 300, ..Conditions::default() }
 }
 
 /// Returns conditions with the default backlog and with none, each with both clocks.
 fn unpartitioned() -> impl Iterator<Item = Conditions> {
     [None, Some(0)].into_iter().flat_map(|backlog| {
-        [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions { backlog, clock, ..hurried() })
+        [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions { backlog, clock, ..short_timers() })
     })
 }
 
@@ -54,7 +54,7 @@ impl Lan {
     }
 
     #[track_caller]
-    pub(super) fn all(&mut self, node: usize, lines: &[&str]) {
+    pub(super) fn run_all(&mut self, node: usize, lines: &[&str]) {
         for line in lines {
             self.run(node, line);
         }
@@ -70,25 +70,25 @@ impl Lan {
     }
 
     /// Sums a metric over all replicas.
-    pub(super) fn count(&self, of: impl Fn(&Shard) -> u64) -> u64 {
-        self.world.replicas().map(|(.., shard)| of(shard)).sum()
+    pub(super) fn sum_over_replicas(&self, metric: impl Fn(&Shard) -> u64) -> u64 {
+        self.world.replicas().map(|(.., shard)| metric(shard)).sum()
     }
 
     pub(super) fn leave(&mut self, laptops: &[usize]) {
-        self.meet();
-        self.carry(laptops, HOME);
-        self.pass(3 * SECOND);
+        self.rejoin_and_check();
+        self.move_to(laptops, HOME);
+        self.advance(3 * SECOND);
     }
 
     /// Lets days pass in which a server restarts, so that there is a finished origin to fold.
-    pub(super) fn work(&mut self) {
-        self.pass(DAYS);
+    pub(super) fn advance_until_fold(&mut self) {
+        self.advance(DAYS);
         self.restart(1);
-        self.pass(DAYS);
+        self.advance(DAYS);
     }
 
     #[track_caller]
-    pub(super) fn expect(&mut self, values: &[(&str, &str)]) {
+    pub(super) fn assert_values(&mut self, values: &[(&str, &str)]) {
         for (key, value) in values {
             let shown = self.shown(key);
             self.ensure(shown == *value, Some(key), &format!("shows {shown:?}, not {value:?}"));
@@ -97,7 +97,7 @@ impl Lan {
     }
 
     #[track_caller]
-    pub(super) fn toggle(&mut self, to: Mode) {
+    pub(super) fn switch_to(&mut self, to: Mode) {
         let has_switched = self.switch(to);
         self.ensure(has_switched, None, "no switch");
     }
@@ -105,40 +105,40 @@ impl Lan {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn an_interrupted_return_leaves_the_store_whole() {
+fn an_interrupted_return_leaves_the_store_complete() {
     for conditions in unpartitioned() {
         let mut lan = Lan::new(conditions);
-        (0..40).for_each(|key| lan.all(0, &[&format!("SET k{key} 1")]));
+        (0..40).for_each(|key| lan.run_all(0, &[&format!("SET k{key} 1")]));
         lan.leave(&[LAPTOP]);
-        lan.all(0, &["DEL k0"]);
-        lan.work();
+        lan.run_all(0, &["DEL k0"]);
+        lan.advance_until_fold();
         for (count, pause) in (2..).zip((0..600).step_by(30)) {
-            lan.carry(&[LAPTOP], OFFICE);
-            lan.pass(Duration::from_millis(pause));
-            lan.carry(&[LAPTOP], HOME);
+            lan.move_to(&[LAPTOP], OFFICE);
+            lan.advance(Duration::from_millis(pause));
+            lan.move_to(&[LAPTOP], HOME);
             lan.restart(LAPTOP);
             assert_eq!(lan.run(LAPTOP, "INCRBY k39 1"), count.to_string());
         }
-        lan.meet();
-        lan.expect(&[("k0", "nil"), ("k39", "21")]);
+        lan.rejoin_and_check();
+        lan.assert_values(&[("k0", "nil"), ("k39", "21")]);
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_second_laptop_brings_back_nothing_that_the_first_one_brought() {
+fn a_second_laptop_does_not_resurrect_deleted_offline_writes() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
-        lan.leave(&[LAPTOP, OTHER]);
-        lan.work();
-        (0..12).for_each(|key| lan.all(LAPTOP + key % 2, &[&format!("SET k{key} 1")]));
-        lan.pass(3 * SECOND);
-        lan.carry(&[LAPTOP], OFFICE);
-        lan.pass(DAYS);
+        lan.leave(&[LAPTOP, OTHER_LAPTOP]);
+        lan.advance_until_fold();
+        (0..12).for_each(|key| lan.run_all(LAPTOP + key % 2, &[&format!("SET k{key} 1")]));
+        lan.advance(3 * SECOND);
+        lan.move_to(&[LAPTOP], OFFICE);
+        lan.advance(DAYS);
         (0..12).for_each(|key| assert_eq!(lan.run(0, &format!("DEL k{key}")), "1"));
-        lan.work();
-        lan.meet();
-        (0..12).for_each(|key| lan.expect(&[(&format!("k{key}"), "nil")]));
+        lan.advance_until_fold();
+        lan.rejoin_and_check();
+        (0..12).for_each(|key| lan.assert_values(&[(&format!("k{key}"), "nil")]));
     }
 }
 
@@ -147,19 +147,19 @@ fn a_second_laptop_brings_back_nothing_that_the_first_one_brought() {
 fn an_offline_write_keeps_its_stamp() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
-        lan.all(0, &["SET deleted 0", "SET edited 0"]);
+        lan.run_all(0, &["SET deleted 0", "SET edited 0"]);
         lan.leave(&[LAPTOP]);
-        lan.all(LAPTOP, &["SET deleted day1", "SET edited day1"]);
-        lan.pass(DAYS);
-        (0..20).for_each(|_| lan.all(0, &["SET edited day2"]));
-        lan.all(0, &["DEL deleted"]);
-        lan.work();
-        lan.meet();
+        lan.run_all(LAPTOP, &["SET deleted day1", "SET edited day1"]);
+        lan.advance(DAYS);
+        (0..20).for_each(|_| lan.run_all(0, &["SET edited day2"]));
+        lan.run_all(0, &["DEL deleted"]);
+        lan.advance_until_fold();
+        lan.rejoin_and_check();
         // A write survives a forgotten delete that it had not seen.
         let deleted = if conditions.backlog.is_none() { "nil" } else { "day1" };
-        lan.expect(&[("deleted", deleted), ("edited", "day2")]);
-        assert!(lan.count(|it| it.counters().conflicts) > 0);
-        assert_eq!(lan.count(|it| it.counters().damage), 0);
+        lan.assert_values(&[("deleted", deleted), ("edited", "day2")]);
+        assert!(lan.sum_over_replicas(|it| it.counters().conflicts) > 0);
+        assert_eq!(lan.sum_over_replicas(|it| it.counters().damage), 0);
     }
 }
 
@@ -168,19 +168,19 @@ fn an_offline_write_keeps_its_stamp() {
 fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
-        lan.all(1, &["INCRBY n 60", "HSET hash a 1", "SET kept 1"]);
-        lan.all(2, &["INCRBY n 40"]);
-        lan.meet();
-        lan.all(0, &["PEXPIREAT hash 30000", "PEXPIREAT kept 30000"]);
+        lan.run_all(1, &["INCRBY n 60", "HSET hash a 1", "SET kept 1"]);
+        lan.run_all(2, &["INCRBY n 40"]);
+        lan.rejoin_and_check();
+        lan.run_all(0, &["PEXPIREAT hash 30000", "PEXPIREAT kept 30000"]);
         lan.leave(&[LAPTOP]);
-        lan.all(LAPTOP, &["DEL n", "INCRBY n 5", "HSET hash b 2", "PERSIST kept"]);
+        lan.run_all(LAPTOP, &["DEL n", "INCRBY n 5", "HSET hash b 2", "PERSIST kept"]);
         lan.restart(2);
-        lan.work();
-        lan.pass(WEEKS);
-        lan.meet();
+        lan.advance_until_fold();
+        lan.advance(WEEKS);
+        lan.rejoin_and_check();
         // A forgotten expiry counts as a delete.
         let (hash, kept) = if conditions.backlog.is_none() { ("nil", "1") } else { ("b=2", "nil") };
-        lan.expect(&[("n", "5"), ("hash", hash), ("kept", kept)]);
+        lan.assert_values(&[("n", "5"), ("hash", hash), ("kept", kept)]);
     }
 }
 
@@ -189,15 +189,15 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
 fn an_increment_never_brings_back_a_deleted_count() {
     for (conditions, restarts) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
         let mut lan = Lan::new(conditions);
-        lan.all(LAPTOP, &["INCRBY n 100"]);
+        lan.run_all(LAPTOP, &["INCRBY n 100"]);
         lan.leave(&[LAPTOP]);
-        lan.all(0, &["DEL n"]);
+        lan.run_all(0, &["DEL n"]);
         if restarts {
             lan.restart(LAPTOP);
         }
-        lan.all(LAPTOP, &["INCRBY n 5", "INCRBY new 1", "INCRBY new 1"]);
-        lan.work();
-        lan.meet();
+        lan.run_all(LAPTOP, &["INCRBY n 5", "INCRBY new 1", "INCRBY new 1"]);
+        lan.advance_until_fold();
+        lan.rejoin_and_check();
         assert!(["nil", "5"].contains(&&*lan.shown("n")), "{} in {conditions:?}", lan.shown("n"));
         // Hybrid stamps do not always show that a count began offline. The count then becomes an orphan.
         if conditions.clock == Clock::Lamport || conditions.backlog.is_none() {
@@ -212,32 +212,32 @@ fn strong_mode_removes_a_member_that_a_laptop_added() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
         lan.leave(&[LAPTOP]);
-        lan.all(LAPTOP, &["SADD set a", "SADD set b"]);
-        lan.all(0, &["SET gone 1", "DEL gone"]);
-        lan.work();
-        lan.meet();
-        lan.toggle(Mode::Strong);
+        lan.run_all(LAPTOP, &["SADD set a", "SADD set b"]);
+        lan.run_all(0, &["SET gone 1", "DEL gone"]);
+        lan.advance_until_fold();
+        lan.rejoin_and_check();
+        lan.switch_to(Mode::Strong);
         assert_eq!([(); 2].map(|()| lan.run(0, "SREM set a")), ["1", "0"]);
-        lan.meet();
-        lan.expect(&[("set", "b")]);
+        lan.rejoin_and_check();
+        lan.assert_values(&[("set", "b")]);
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn twelve_laptops_count_at_home() {
-    let mut lan = Lan::new(Conditions { laptops: 12, ..hurried() });
-    (0..15).for_each(|node| lan.all(node, &["INCRBY n 1"]));
-    lan.meet();
+fn offline_increments_of_twelve_laptops_add_up() {
+    let mut lan = Lan::new(Conditions { laptops: 12, ..short_timers() });
+    (0..15).for_each(|node| lan.run_all(node, &["INCRBY n 1"]));
+    lan.rejoin_and_check();
     for laptop in LAPTOP..15 {
-        lan.carry(&[laptop], laptop as u8);
+        lan.move_to(&[laptop], laptop as u8);
         lan.act(Act::Retire { node: 0, member: laptop });
-        lan.all(laptop, &["INCRBY n 100"]);
-        lan.pass(DAYS / 4);
+        lan.run_all(laptop, &["INCRBY n 100"]);
+        lan.advance(DAYS / 4);
     }
-    lan.work();
-    lan.meet();
-    lan.expect(&[("n", "1215")]);
+    lan.advance_until_fold();
+    lan.rejoin_and_check();
+    lan.assert_values(&[("n", "1215")]);
 }
 
 #[test]
@@ -245,27 +245,27 @@ fn twelve_laptops_count_at_home() {
 fn deletes_last_when_both_sides_retire_each_other() {
     for (conditions, deleter) in unpartitioned().flat_map(|it| [(it, 0), (it, LAPTOP)]) {
         let mut lan = Lan::new(conditions);
-        (0..20).for_each(|key| lan.all(0, &[&format!("SET k{key} 1")]));
-        lan.toggle(Mode::Strong);
-        lan.toggle(Mode::Eventual);
-        lan.leave(&[LAPTOP, OTHER]);
+        (0..20).for_each(|key| lan.run_all(0, &[&format!("SET k{key} 1")]));
+        lan.switch_to(Mode::Strong);
+        lan.switch_to(Mode::Eventual);
+        lan.leave(&[LAPTOP, OTHER_LAPTOP]);
         lan.retire_others(0);
         lan.retire_others(LAPTOP);
-        (0..20).for_each(|key| lan.all(deleter, &[&format!("DEL k{key}")]));
-        lan.all(LAPTOP - deleter, &["SET other 1", "DEL other"]);
-        lan.work();
-        lan.meet();
-        (0..20).for_each(|key| lan.expect(&[(&format!("k{key}"), "nil")]));
-        assert_eq!(lan.count(|it| it.counters().damage), 0);
+        (0..20).for_each(|key| lan.run_all(deleter, &[&format!("DEL k{key}")]));
+        lan.run_all(LAPTOP - deleter, &["SET other 1", "DEL other"]);
+        lan.advance_until_fold();
+        lan.rejoin_and_check();
+        (0..20).for_each(|key| lan.assert_values(&[(&format!("k{key}"), "nil")]));
+        assert_eq!(lan.sum_over_replicas(|it| it.counters().damage), 0);
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn writes_that_missed_a_switch_return_by_themselves() {
+fn writes_that_missed_a_switch_are_merged_automatically() {
     for (conditions, stays_strong) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
         let mut lan = Lan::new(conditions);
-        lan.all(
+        lan.run_all(
             LAPTOP,
             &["INCRBY n 100", "SET plain 10", "SET old 1", "SET both 0", "HSET hash a 1"],
         );
@@ -278,14 +278,14 @@ fn writes_that_missed_a_switch_return_by_themselves() {
             "SET new 1",
             "SET both laptop",
         ];
-        lan.all(LAPTOP, &lines);
-        lan.all(
+        lan.run_all(LAPTOP, &lines);
+        lan.run_all(
             LAPTOP,
             &["HSET hash b 2", "SADD set m", "RPUSH list x", "INCRBY fresh 1", "INCRBY fresh 1"],
         );
-        lan.all(0, &["INCRBY n 1"]);
-        lan.toggle(Mode::Strong);
-        lan.all(
+        lan.run_all(0, &["INCRBY n 1"]);
+        lan.switch_to(Mode::Strong);
+        lan.run_all(
             0,
             &[
                 "INCRBY n 1000",
@@ -296,20 +296,20 @@ fn writes_that_missed_a_switch_return_by_themselves() {
             ],
         );
         if !stays_strong {
-            lan.toggle(Mode::Eventual);
+            lan.switch_to(Mode::Eventual);
         }
-        lan.work();
-        lan.meet();
+        lan.advance_until_fold();
+        lan.rejoin_and_check();
         let counters = [("n", "1106"), ("plain", "112"), ("fresh", "102")];
         let others =
             [("old", "nil"), ("new", "1"), ("hash", "a=1 b=2 c=3"), ("set", "m"), ("list", "x")];
-        lan.expect(&[&counters[..], &others, &[("both", "office")]].concat());
+        lan.assert_values(&[&counters[..], &others, &[("both", "office")]].concat());
         // The late writes must not be applied a second time.
-        lan.all(0, &["DEL new", "SET n 0"]);
+        lan.run_all(0, &["DEL new", "SET n 0"]);
         lan.restart(LAPTOP);
-        lan.work();
-        lan.meet();
-        lan.expect(&[("n", "0"), ("new", "nil")]);
+        lan.advance_until_fold();
+        lan.rejoin_and_check();
+        lan.assert_values(&[("n", "0"), ("new", "nil")]);
     }
 }
 
@@ -319,57 +319,57 @@ fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
     let keys = ["hash", "set", "list", "sorted", "count"];
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
-        lan.all(
+        lan.run_all(
             0,
             &["HSET hash a 1", "SADD set a", "RPUSH list a", "ZADD sorted 1 a", "INCRBY count 1"],
         );
         lan.leave(&[LAPTOP]);
-        keys.iter().for_each(|key| lan.all(LAPTOP, &[&format!("DEL {key}")]));
-        lan.toggle(Mode::Strong);
-        lan.meet();
-        lan.expect(&keys.map(|key| (key, "nil")));
+        keys.iter().for_each(|key| lan.run_all(LAPTOP, &[&format!("DEL {key}")]));
+        lan.switch_to(Mode::Strong);
+        lan.rejoin_and_check();
+        lan.assert_values(&keys.map(|key| (key, "nil")));
     }
 }
 
 #[test]
 fn a_backup_seeds_a_member_after_a_fold() {
-    let mut lan = Lan::new(hurried());
-    lan.all(1, &["INCRBY n 1", "SET gone 1"]);
-    lan.meet();
+    let mut lan = Lan::new(short_timers());
+    lan.run_all(1, &["INCRBY n 1", "SET gone 1"]);
+    lan.rejoin_and_check();
     let backup = lan.back_up(0);
     (0..5).for_each(|node| lan.restart(node));
-    lan.pass(3 * SECOND);
-    lan.all(1, &["INCRBY n 1", "DEL gone"]);
-    lan.work();
-    lan.seed(&backup);
-    lan.meet();
+    lan.advance(3 * SECOND);
+    lan.run_all(1, &["INCRBY n 1", "DEL gone"]);
+    lan.advance_until_fold();
+    lan.start_spare_from(&backup);
+    lan.rejoin_and_check();
     assert_eq!((lan.run(5, "GET n"), lan.run(5, "GET gone")), ("2".to_owned(), "nil".to_owned()));
 }
 
 #[test]
 fn a_fold_does_not_uncover_a_hidden_counter() {
-    let mut lan = Lan::new(hurried());
+    let mut lan = Lan::new(short_timers());
     lan.leave(&[LAPTOP]);
-    (0..2).for_each(|server| lan.all(server, &["INCRBY k 1"]));
-    (0..50).for_each(|_| lan.all(LAPTOP, &["HSET k a 1"]));
-    lan.meet();
+    (0..2).for_each(|server| lan.run_all(server, &["INCRBY k 1"]));
+    (0..50).for_each(|_| lan.run_all(LAPTOP, &["HSET k a 1"]));
+    lan.rejoin_and_check();
     (0..5).for_each(|node| lan.restart(node));
-    lan.pass(DAYS);
-    lan.meet();
-    assert_eq!(lan.count(|it| it.store().has_merged_count(b"k").into()), 5);
-    lan.expect(&[("k", "a=1")]);
+    lan.advance(DAYS);
+    lan.rejoin_and_check();
+    assert_eq!(lan.sum_over_replicas(|it| it.store().has_merged_count(b"k").into()), 5);
+    lan.assert_values(&[("k", "a=1")]);
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_returns_often_does_not_wait() {
-    let mut lan = Lan::new(Conditions { backlog: Some(0), ..hurried() });
+    let mut lan = Lan::new(Conditions { backlog: Some(0), ..short_timers() });
     for day in 0..12 {
-        lan.carry(&[LAPTOP], HOME);
-        lan.all(0, &["SET gone 1", "DEL gone", &format!("SET day {day}")]);
-        lan.pass(DAYS / 2);
-        lan.carry(&[LAPTOP], OFFICE);
-        lan.pass(2 * SECOND);
+        lan.move_to(&[LAPTOP], HOME);
+        lan.run_all(0, &["SET gone 1", "DEL gone", &format!("SET day {day}")]);
+        lan.advance(DAYS / 2);
+        lan.move_to(&[LAPTOP], OFFICE);
+        lan.advance(2 * SECOND);
         assert_eq!(lan.run(LAPTOP, "GET day"), day.to_string());
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, WEEKS};
-use super::stories_tests::{LAPTOP, OTHER};
+use super::stories_tests::{LAPTOP, OTHER_LAPTOP};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::SwitchOrder;
@@ -59,18 +59,18 @@ fn a_laptop_retires_the_servers_and_both_sides_switch() {
         let conditions = Conditions { layout, switches_by_flag: true, ..Conditions::default() };
         let mut lan = Lan::new(conditions);
         lan.leave(&[LAPTOP]);
-        lan.toggle(Mode::Strong);
+        lan.switch_to(Mode::Strong);
         lan.retire_others(LAPTOP);
         // `restart` crashes the node, which would lose the roster entries that are not synced yet.
-        lan.pass(2 * SECOND);
+        lan.advance(2 * SECOND);
         lan.restart(LAPTOP);
-        lan.pass(5 * SECOND);
+        lan.advance(5 * SECOND);
         // `--consistency strong` alone would wait for three nodes.
-        lan.world.order_switch(LAPTOP, &SwitchOrder::to(Mode::Strong));
-        lan.pass(DAYS);
-        lan.meet();
+        lan.world.request_switch(LAPTOP, &SwitchOrder::to(Mode::Strong));
+        lan.advance(DAYS);
+        lan.rejoin_and_check();
         lan.reunite();
-        lan.expect(&[]);
+        lan.assert_values(&[]);
         assert_eq!(lan.is_split, layout.is_none());
     }
 }
@@ -83,20 +83,20 @@ impl Lan {
     /// Runs `shared` at a laptop, `offline` there after both laptops have left, and `strong` at a server in strong
     /// mode.
     pub(super) fn diverge(&mut self, shared: &[&str], offline: &[&str], strong: &[&str]) {
-        self.all(LAPTOP, shared);
-        self.leave(&[LAPTOP, OTHER]);
-        self.all(LAPTOP, offline);
-        self.toggle(Mode::Strong);
-        self.all(0, strong);
+        self.run_all(LAPTOP, shared);
+        self.leave(&[LAPTOP, OTHER_LAPTOP]);
+        self.run_all(LAPTOP, offline);
+        self.switch_to(Mode::Strong);
+        self.run_all(0, strong);
     }
 
     /// Queues jobs offline, switches, and returns the jobs when the first laptop has a link again.
     fn return_with_jobs(&mut self) -> Vec<String> {
         let jobs: Vec<_> = (0..JOBS).map(|job| format!("job{job}")).collect();
-        self.leave(&[LAPTOP, OTHER]);
-        jobs.iter().for_each(|job| self.all(LAPTOP, &[&format!("RPUSH jobs {job}")]));
-        self.toggle(Mode::Strong);
-        self.carry(&[LAPTOP], OFFICE);
+        self.leave(&[LAPTOP, OTHER_LAPTOP]);
+        jobs.iter().for_each(|job| self.run_all(LAPTOP, &[&format!("RPUSH jobs {job}")]));
+        self.switch_to(Mode::Strong);
+        self.move_to(&[LAPTOP], OFFICE);
         self.await_link(LAPTOP);
         jobs
     }
@@ -110,43 +110,43 @@ fn shared_offline_pushes_are_delivered_once(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let jobs = lan.return_with_jobs();
     let mut delivered = lan.pop_jobs(JOBS / 2);
-    lan.carry(&[OTHER], OFFICE);
+    lan.move_to(&[OTHER_LAPTOP], OFFICE);
     delivered.extend(lan.pop_jobs(2 * JOBS));
-    lan.meet();
+    lan.rejoin_and_check();
     delivered.extend(lan.pop_jobs(JOBS));
     assert_eq!(delivered, jobs);
-    lan.expect(&[("jobs", "nil")]);
+    lan.assert_values(&[("jobs", "nil")]);
 }
 
 fn an_interrupted_return_delivers_each_push_once(cluster: &dyn Fn() -> Lan) {
     for pause_ms in [5, 15, 30, 60, 120, 400] {
         let mut lan = cluster();
         let jobs = lan.return_with_jobs();
-        lan.pass(Duration::from_millis(pause_ms));
-        lan.carry(&[LAPTOP], HOME);
+        lan.advance(Duration::from_millis(pause_ms));
+        lan.move_to(&[LAPTOP], HOME);
         lan.restart(LAPTOP);
         let mut delivered = lan.pop_jobs(JOBS / 2);
-        lan.meet();
+        lan.rejoin_and_check();
         delivered.extend(lan.pop_jobs(JOBS));
         assert_eq!(delivered, jobs, "killed after {pause_ms} ms");
-        lan.expect(&[("jobs", "nil")]);
+        lan.assert_values(&[("jobs", "nil")]);
     }
 }
 
 fn a_client_that_works_through_the_return_sees_one_redis(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&["SET old 1"], &["INCRBY n 54", "DEL old", "SET k0 1", "RPUSH list 0"], &[]);
-    lan.carry(&[LAPTOP], OFFICE);
+    lan.move_to(&[LAPTOP], OFFICE);
     for turn in 1..=60 {
         assert_eq!(lan.run(LAPTOP, "INCRBY n 1"), (54 + turn).to_string());
         assert_eq!(lan.run(LAPTOP, "GET old"), "nil");
         assert_eq!(lan.run(LAPTOP, &format!("DEL k{}", turn - 1)), "1");
-        lan.all(LAPTOP, &[&format!("SET k{turn} 1"), &format!("RPUSH list {turn}")]);
-        lan.pass(SECOND / 50);
+        lan.run_all(LAPTOP, &[&format!("SET k{turn} 1"), &format!("RPUSH list {turn}")]);
+        lan.advance(SECOND / 50);
     }
-    lan.meet();
+    lan.rejoin_and_check();
     let list = Vec::from_iter((0..=60).map(|it| it.to_string())).join(" ");
-    lan.expect(&[("n", "114"), ("old", "nil"), ("k0", "nil"), ("list", &list)]);
+    lan.assert_values(&[("n", "114"), ("old", "nil"), ("k0", "nil"), ("list", &list)]);
 }
 
 fn both_sides_add_to_a_new_or_drained_key(cluster: &dyn Fn() -> Lan) {
@@ -155,9 +155,9 @@ fn both_sides_add_to_a_new_or_drained_key(cluster: &dyn Fn() -> Lan) {
         let mut lan = cluster();
         let offline = "RPUSH {t}list a; HSET {t}hash a 1; SADD {t}set a; SET {t}done 1";
         lan.diverge(shared, &[offline], &["LPOP {t}list", "HDEL {t}hash old", "SREM {t}set old"]);
-        lan.all(0, &["RPUSH {t}list b", "HSET {t}hash b 2", "SADD {t}set b"]);
-        lan.meet();
-        lan.expect(&[("{t}hash", "a=1 b=2"), ("{t}set", "a b"), ("{t}done", "1")]);
+        lan.run_all(0, &["RPUSH {t}list b", "HSET {t}hash b 2", "SADD {t}set b"]);
+        lan.rejoin_and_check();
+        lan.assert_values(&[("{t}hash", "a=1 b=2"), ("{t}set", "a b"), ("{t}done", "1")]);
         assert!(["a b", "b a"].contains(&&*lan.shown("{t}list")));
     }
 }
@@ -165,57 +165,57 @@ fn both_sides_add_to_a_new_or_drained_key(cluster: &dyn Fn() -> Lan) {
 fn a_key_that_expired_offline_starts_empty(cluster: &dyn Fn() -> Lan) {
     for is_ttl_shared in [false, true] {
         let mut lan = cluster();
-        lan.all(0, &["HSET hash old 1", "INCRBY n 100"]);
-        lan.meet();
+        lan.run_all(0, &["HSET hash old 1", "INCRBY n 100"]);
+        lan.rejoin_and_check();
         let ttls = ["PEXPIREAT hash 35000", "PEXPIREAT n 35000"];
         let (shared, offline) = ttls.split_at(if is_ttl_shared { 2 } else { 0 });
         lan.diverge(shared, offline, &[]);
-        lan.pass(DAYS);
-        lan.all(LAPTOP, &["HSET hash new 2", "INCRBY n 1"]);
-        lan.meet();
-        lan.expect(&[("hash", "new=2"), ("n", "1")]);
+        lan.advance(DAYS);
+        lan.run_all(LAPTOP, &["HSET hash new 2", "INCRBY n 1"]);
+        lan.rejoin_and_check();
+        lan.assert_values(&[("hash", "new=2"), ("n", "1")]);
     }
 }
 
 fn an_extended_ttl_keeps_the_other_sides_field(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
-    lan.all(0, &["HSET hash a 1", "PEXPIREAT hash 35000"]);
+    lan.run_all(0, &["HSET hash a 1", "PEXPIREAT hash 35000"]);
     lan.leave(&[LAPTOP]);
-    lan.all(LAPTOP, &["PEXPIREAT hash 900000"]);
-    lan.all(0, &["HSET hash b 2"]);
-    lan.toggle(Mode::Strong);
-    lan.pass(WEEKS);
+    lan.run_all(LAPTOP, &["PEXPIREAT hash 900000"]);
+    lan.run_all(0, &["HSET hash b 2"]);
+    lan.switch_to(Mode::Strong);
+    lan.advance(WEEKS);
     assert_eq!(lan.run(0, "TYPE hash"), "none");
-    lan.meet();
-    lan.expect(&[("hash", "a=1 b=2 until 900000")]);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("hash", "a=1 b=2 until 900000")]);
 }
 
 fn a_repeated_strong_add_beats_an_offline_removal(cluster: &dyn Fn() -> Lan) {
     let (mut lan, adds) = (cluster(), ["SADD set x", "ZADD sorted 1 x", "HSET hash x 1"]);
     lan.diverge(&adds, &["SREM set x", "ZREM sorted x", "HDEL hash x"], &adds);
-    lan.meet();
-    lan.expect(&[("set", "x"), ("sorted", "x=1"), ("hash", "x=1")]);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("set", "x"), ("sorted", "x=1"), ("hash", "x=1")]);
 }
 
 fn offline_and_strong_increments_add_up_under_the_ttl(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let offline = ["INCRBY new 5", "PEXPIREAT new 900000", "INCRBY old 5", "PEXPIREAT old 900000"];
     lan.diverge(&["SET old 100"], &offline, &["INCRBY new 1", "INCRBY old 1"]);
-    lan.meet();
-    lan.expect(&[("new", "6 until 900000"), ("old", "106 until 900000")]);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("new", "6 until 900000"), ("old", "106 until 900000")]);
 }
 
 fn a_shared_offline_write_stays_replaced(cluster: &dyn Fn() -> Lan) {
-    for first in [LAPTOP, OTHER] {
+    for first in [LAPTOP, OTHER_LAPTOP] {
         let mut lan = cluster();
         lan.diverge(&[], &["SET edited old", "SET deleted old", "HSET hash a old"], &[]);
-        lan.carry(&[OTHER], HOME + 1);
-        lan.pass(3 * SECOND);
-        lan.all(OTHER, &["SET edited new", "DEL deleted", "HSET hash a new"]);
-        lan.carry(&[first], OFFICE);
-        lan.pass(DAYS);
-        lan.meet();
-        lan.expect(&[("edited", "new"), ("deleted", "nil"), ("hash", "a=new")]);
+        lan.move_to(&[OTHER_LAPTOP], HOME + 1);
+        lan.advance(3 * SECOND);
+        lan.run_all(OTHER_LAPTOP, &["SET edited new", "DEL deleted", "HSET hash a new"]);
+        lan.move_to(&[first], OFFICE);
+        lan.advance(DAYS);
+        lan.rejoin_and_check();
+        lan.assert_values(&[("edited", "new"), ("deleted", "nil"), ("hash", "a=new")]);
     }
 }
 
@@ -223,78 +223,78 @@ fn a_switch_there_and_back_changes_no_data(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let offline = ["INCRBY n 5", "DEL old", "SADD set a", "RPUSH list b"];
     lan.diverge(&["SET old 1", "RPUSH list a"], &offline, &["INCRBY n 1", "SADD set b"]);
-    lan.toggle(Mode::Eventual);
-    lan.meet();
-    lan.expect(&[("n", "6"), ("old", "nil"), ("set", "a b"), ("list", "a b")]);
+    lan.switch_to(Mode::Eventual);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("n", "6"), ("old", "nil"), ("set", "a b"), ("list", "a b")]);
 }
 
 fn a_strong_set_or_delete_defeats_unmerged_writes(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&["HSET hash a 1"], &["HSET hash b 2", "INCRBY n 5"], &["DEL hash", "SET n 100"]);
-    lan.pass(DAYS);
-    lan.meet();
-    lan.expect(&[("hash", "nil"), ("n", "100")]);
+    lan.advance(DAYS);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("hash", "nil"), ("n", "100")]);
 }
 
 fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let keys: Vec<_> = (0..50).map(|key| format!("k{key}")).collect();
     for key in &keys {
-        lan.all(0, &[&format!("HSET {key} old 1; PEXPIREAT {key} 20000")]);
+        lan.run_all(0, &[&format!("HSET {key} old 1; PEXPIREAT {key} 20000")]);
     }
-    lan.toggle(Mode::Strong);
-    lan.pass(Duration::from_millis(75_000 - lan.wall().0));
-    let kept = |lan: &Lan| lan.count(|it| it.store().keys_with_deadline() as u64);
+    lan.switch_to(Mode::Strong);
+    lan.advance(Duration::from_millis(75_000 - lan.wall().0));
+    let kept = |lan: &Lan| lan.sum_over_replicas(|it| it.store().keys_with_deadline() as u64);
     assert_eq!(kept(&lan), 250);
     for key in &keys[1..] {
-        lan.all(1, &[&format!("HSET {key} new 2")]);
-        lan.pass(SECOND);
+        lan.run_all(1, &[&format!("HSET {key} new 2")]);
+        lan.advance(SECOND);
     }
     assert_eq!(kept(&lan), 0);
-    lan.meet();
-    keys[1..].iter().for_each(|key| lan.expect(&[(key, "new=2")]));
-    assert_eq!(lan.count(|it| it.counters().damage), 0);
+    lan.rejoin_and_check();
+    keys[1..].iter().for_each(|key| lan.assert_values(&[(key, "new=2")]));
+    assert_eq!(lan.sum_over_replicas(|it| it.counters().damage), 0);
 }
 
 fn a_key_that_is_recreated_during_a_flush_starts_empty(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
-    lan.unmodelled(0, &["HSET hash old 1", "INCRBY n 100"]);
+    lan.run_unmodelled(0, &["HSET hash old 1", "INCRBY n 100"]);
     let filler: String = (0..1_100).map(|key| format!(" {{hash}}{key} 1")).collect();
-    lan.unmodelled(0, &[&format!("MSET{filler}")]);
+    lan.run_unmodelled(0, &[&format!("MSET{filler}")]);
     lan.diverge(&[], &["SET offline 1"], &[]);
-    lan.unmodelled(0, &["FLUSHALL ASYNC", "HSET hash new 2", "INCRBY n 1"]);
-    lan.pass(5 * SECOND);
-    lan.meet();
-    lan.expect(&[("hash", "new=2"), ("n", "1"), ("{hash}0", "nil"), ("offline", "1")]);
+    lan.run_unmodelled(0, &["FLUSHALL ASYNC", "HSET hash new 2", "INCRBY n 1"]);
+    lan.advance(5 * SECOND);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("hash", "new=2"), ("n", "1"), ("{hash}0", "nil"), ("offline", "1")]);
 }
 
 fn a_drained_list_uncovers_no_late_value_of_another_type(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&[], &["HSET one a 1", "SET two text"], &["RPUSH one x", "RPUSH two y"]);
-    lan.meet();
+    lan.rejoin_and_check();
     assert_eq!([lan.run(0, "LPOP one"), lan.run(0, "LPOP two")], ["x", "y"]);
-    lan.meet();
-    lan.expect(&[("one", "nil"), ("two", "nil")]);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("one", "nil"), ("two", "nil")]);
 }
 
 fn a_pop_spares_an_element_that_was_pushed_after_an_offline_delete(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&["RPUSH list old"], &["DEL list", "RPUSH list new"], &[]);
     assert_eq!(lan.run(0, "LPOP list"), "old");
-    lan.meet();
-    lan.expect(&[("list", "new")]);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("list", "new")]);
 }
 
 fn a_merged_write_is_not_merged_again_after_restarts(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&[], &["INCRBY n 5", "RPUSH list a", "SET gone 1"], &["INCRBY n 1"]);
-    lan.carry(&[LAPTOP], OFFICE);
-    lan.pass(DAYS);
+    lan.move_to(&[LAPTOP], OFFICE);
+    lan.advance(DAYS);
     assert_eq!([lan.run(0, "LPOP list"), lan.run(0, "DEL gone")], ["a", "1"]);
-    (0..=OTHER).for_each(|node| lan.restart(node));
-    lan.pass(DAYS);
-    lan.meet();
-    lan.expect(&[("n", "6"), ("list", "nil"), ("gone", "nil")]);
+    (0..=OTHER_LAPTOP).for_each(|node| lan.restart(node));
+    lan.advance(DAYS);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("n", "6"), ("list", "nil"), ("gone", "nil")]);
 }
 
 fn a_transaction_that_drains_a_key_removes_its_ttl(cluster: &dyn Fn() -> Lan) {
@@ -304,6 +304,6 @@ fn a_transaction_that_drains_a_key_removes_its_ttl(cluster: &dyn Fn() -> Lan) {
         &["HSET hash b 2"],
         &["HDEL hash a; TYPE hash"],
     );
-    lan.meet();
-    lan.expect(&[("hash", "b=2")]);
+    lan.rejoin_and_check();
+    lan.assert_values(&[("hash", "b=2")]);
 }

@@ -44,24 +44,25 @@ struct Write {
 impl Write {
     /// Whether the write's effect is visible in `read`: its value, or for a delete the key's absence.
     fn shows_in(&self, read: &Contents) -> bool {
-        let has =
-            |of, item: &str| read.of == Some(of) && read.value.split(' ').any(|it| it == item);
-        let number = read.value.parse::<i64>().ok().filter(|_| read.of == Some(Type::String));
+        let has = |key_type, item: &str| {
+            read.key_type == Some(key_type) && read.value.split(' ').any(|it| it == item)
+        };
+        let number = read.value.parse::<i64>().ok().filter(|_| read.key_type == Some(Type::String));
         match &self.action {
             Action::Set(value) => {
                 has(Type::String, value) || number.is_some_and(|it| Ok(it % 1_000) == value.parse())
             }
             Action::Increment(by) => number.is_some_and(|it| (it / 1_000) & (by / 1_000) != 0),
-            Action::Put(of, name, value) => has(*of, &pair(name, value)),
+            Action::Put(key_type, name, value) => has(*key_type, &pair(name, value)),
             Action::Push(_, element) => has(Type::List, element),
-            Action::Delete => read.of.is_none(),
+            Action::Delete => read.key_type.is_none(),
             _ => false,
         }
     }
 
     /// Whether this write takes the place of an `earlier` one, which then needs no record of its own.
-    fn continues(&self, earlier: &Self) -> bool {
-        let is_continued = match (&earlier.action, &self.action) {
+    fn supersedes(&self, earlier: &Self) -> bool {
+        let is_superseded = match (&earlier.action, &self.action) {
             // A counter's record has its node's total.
             (Action::Increment(_), Action::Increment(_)) => {
                 self.stamp.origin == earlier.stamp.origin
@@ -71,7 +72,7 @@ impl Write {
             (Action::Delete, _) => self.side == earlier.side,
             _ => false,
         };
-        is_continued && self.stamp > earlier.stamp
+        is_superseded && self.stamp > earlier.stamp
     }
 }
 
@@ -87,8 +88,9 @@ fn write(
         let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
         Action::parse(format!("{name} {key} {rest}").trim_end()).1
     };
-    let of = lan.read(node, key).of;
-    let is_other_type = |it: &str| parse(it).needs().zip(of).is_some_and(|(needs, is)| needs != is);
+    let key_type = lan.read(node, key).key_type;
+    let is_other_type =
+        |it: &str| parse(it).required_type().zip(key_type).is_some_and(|(needs, is)| needs != is);
     let number = writes.len() + 1;
     let mut commands = std::iter::repeat_with(|| COMMANDS[rng.usize(..COMMANDS.len())])
         .map(|it| it.replace('#', &number.to_string()).replace('%', &(1u64 << number).to_string()));
@@ -121,10 +123,10 @@ fn run(seed: u64) -> (usize, Vec<String>) {
     lan.leave(&[SERVERS, SERVERS + 1]);
     let mut sides = vec![0..SERVERS, SERVERS..SERVERS + 2];
     if has_three_sides {
-        lan.carry(&[SERVERS], HOME + 1);
+        lan.move_to(&[SERVERS], HOME + 1);
         sides.splice(1.., [SERVERS..SERVERS + 1, SERVERS + 1..SERVERS + 2]);
     }
-    lan.pass(3 * SECOND);
+    lan.advance(3 * SECOND);
     for _ in 0..ROUNDS {
         for (side, nodes) in sides.iter().enumerate() {
             rng.shuffle(&mut keys);
@@ -133,23 +135,23 @@ fn run(seed: u64) -> (usize, Vec<String>) {
                 write(&mut lan, &mut rng, (side, node), key, writes);
             }
         }
-        lan.pass(SECOND / 2);
+        lan.advance(SECOND / 2);
     }
     let reads = |key: &str| Vec::from_iter(sides.iter().map(|it| lan.read(it.start, key)));
     let reads = Vec::from_iter(keys.iter().map(|(key, _)| reads(key)));
     lan.restart(rng.usize(..SERVERS + 2));
-    lan.meet();
-    assert_eq!(lan.verdict().fault.map(|it| it.what), None, "seed {seed}");
+    lan.rejoin_and_check();
+    assert_eq!(lan.result().fault.map(|it| it.what), None, "seed {seed}");
 
     let (mut count, mut faults) = (0, Vec::new());
     for ((key, writes), before) in keys.iter().zip(reads) {
         let after = lan.read(0, key);
-        let records = lan.witness.records.iter().filter(|it| *it.key == *key.as_bytes());
+        let records = lan.conflict_observer.records.iter().filter(|it| *it.key == *key.as_bytes());
         let listed = BTreeSet::from_iter(records.map(|it| it.loser.stamp));
         for write in writes {
             let Some(before) = before.get(write.side) else { continue };
-            let is_continued = writes.iter().any(|it| it.continues(write));
-            let is_lost = write.shows_in(before) && !is_continued && !write.shows_in(&after);
+            let is_superseded = writes.iter().any(|it| it.supersedes(write));
+            let is_lost = write.shows_in(before) && !is_superseded && !write.shows_in(&after);
             // Otherwise the key passes through states in which other writes are hidden.
             let is_exact = !has_three_sides && !has_small_chunks && write.action != Action::Delete;
             count += usize::from(is_lost);
@@ -184,14 +186,14 @@ fn every_lost_value_is_listed_when_keys_change_their_type() {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_same_holds_with_shards_three_sides_and_small_chunks() {
+fn every_lost_value_is_listed_with_shards_three_sides_and_small_chunks() {
     assert_lists_every_loss(1..8);
 }
 
 #[test]
 fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
     let listed = |lan: &mut Lan| {
-        let records = std::mem::take(&mut lan.witness.records);
+        let records = std::mem::take(&mut lan.conflict_observer.records);
         let fields = records.iter().filter(|it| Role::of(&it.loser.field) == Role::Hash);
         BTreeSet::from_iter(fields.map(|it| text(role::name(&it.loser.field))))
     };
@@ -205,13 +207,13 @@ fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
     lan.write(0, "large", &[&format!("SADD{members}")]);
     lan.write(SERVERS, "busy", &["SET 1"; 300]);
     lan.write(SERVERS, "small", &["HSET top 6"]);
-    lan.meet();
-    assert_eq!(lan.read(0, "small").of, Some(Type::Hash));
+    lan.rejoin_and_check();
+    assert_eq!(lan.read(0, "small").key_type, Some(Type::Hash));
     assert_eq!(Vec::from_iter(listed(&mut lan)), ["a", "b", "c"]);
 
     (0..SERVERS).for_each(|node| lan.write(node, "large", &["SADD more", "SREM m1"]));
     lan.write(1, "small", &["HDEL top"]);
-    lan.meet();
+    lan.rejoin_and_check();
     assert_eq!(lan.read(0, "small").value, "m");
     assert_eq!(Vec::from_iter(listed(&mut lan)), ["d", "e"]);
 }

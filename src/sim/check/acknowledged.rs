@@ -12,21 +12,21 @@
 use std::collections::BTreeMap;
 
 use super::Fault;
-use super::oracle::{Oracle, Record};
+use super::oracle::{Oracle, OracleWrite};
 use crate::protocol::stamp::Stamp;
 use crate::sim::world::World;
 
 /// The checker's state. See the module's documentation.
 #[derive(Debug, Default)]
-pub(super) struct Acknowledged {
+pub(super) struct DurabilityChecker {
     /// The lowest stamp that each key may have at the end.
     floors: BTreeMap<usize, Stamp>,
-    cells_died: usize,
+    cells_lost: usize,
 }
 
-impl Acknowledged {
+impl DurabilityChecker {
     /// Raises the floors for a write that was acknowledged to its client.
-    pub(super) fn add(&mut self, record: &Record) {
+    pub(super) fn add(&mut self, record: &OracleWrite) {
         for cell in &record.cells {
             let floor = self.floors.entry(cell.key).or_insert(record.stamp);
             *floor = record.stamp.max(*floor);
@@ -34,28 +34,29 @@ impl Acknowledged {
     }
 
     /// Lowers the floors after a crash. The oracle must already have dropped the writes that the node lost.
-    pub(super) fn died(&mut self, world: &World, oracle: &Oracle) {
+    pub(super) fn on_crash(&mut self, world: &World, oracle: &Oracle) {
         let nodes = 0..world.plan().nodes;
         let others: Vec<_> =
             nodes.filter(|node| world.has_disks() || world.shard(*node).is_some()).collect();
         let before = std::mem::take(&mut self.floors);
         for (key, floor) in &before {
             let shown = others.iter().filter_map(|other| oracle.shown(*other, *key));
-            if let Some(left) = shown.map(|(record, _)| record.stamp).max() {
-                self.floors.insert(*key, left);
+            if let Some(surviving) = shown.map(|(record, _)| record.stamp).max() {
+                self.floors.insert(*key, surviving);
             }
-            let left = self.floors.get(key);
-            let gone = |record: &&Record| {
-                record.stamp <= *floor && left.is_none_or(|left| record.stamp > *left)
+            let surviving = self.floors.get(key);
+            let is_lost = |record: &&OracleWrite| {
+                record.stamp <= *floor
+                    && surviving.is_none_or(|surviving| record.stamp > *surviving)
             };
             let records = oracle.records().iter().filter(|record| record.cell(*key).is_some());
-            self.cells_died += records.filter(gone).count();
+            self.cells_lost += records.filter(is_lost).count();
         }
     }
 
     /// Returns how many cells of acknowledged writes were lost in crashes, including overwritten ones.
-    pub(super) fn cells_died(&self) -> usize {
-        self.cells_died
+    pub(super) fn cells_lost(&self) -> usize {
+        self.cells_lost
     }
 
     /// Checks that every running node shows at least the floor of each key.
@@ -64,7 +65,8 @@ impl Acknowledged {
             let reader = shard.reader();
             for (key, floor) in &self.floors {
                 let shown = reader.stamp(oracle.key(*key)).map(|(stamp, _)| stamp);
-                if shown.is_none_or(|shown| shown < *floor) && !oracle.may_pass(*key, *floor, shown)
+                if shown.is_none_or(|shown| shown < *floor)
+                    && !oracle.is_explained_by_delete(*key, *floor, shown)
                 {
                     let key = oracle.key(*key);
                     let text = format!("{floor} of {key} was acknowledged; it shows {shown:?}");

@@ -16,28 +16,28 @@ use crate::sim::world::World;
 
 /// Tracks the queries in flight. See the module's documentation.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
-    asked: BTreeMap<Token, Asked>,
+pub(super) struct ConfirmationChecker {
+    queried: BTreeMap<Token, ConfirmationQuery>,
 }
 
 /// A query whether `peer` holds a node's writes up to `dot`.
 #[derive(Debug)]
-struct Asked {
+struct ConfirmationQuery {
     peer: usize,
     /// The peer's incarnation when the query was sent.
     incarnation: u32,
     /// How often the peer had resynced by then.
-    rebuilds: u64,
+    resyncs: u64,
     dot: Option<Dot>,
 }
 
-impl Answers {
+impl ConfirmationChecker {
     /// Records that a node asks a peer whether it holds all of the node's writes.
-    pub(super) fn asked(&mut self, world: &World, node: usize, token: Token, peer: usize) {
+    pub(super) fn queried(&mut self, world: &World, node: usize, token: Token, peer: usize) {
         let dot = world.last_dot(node);
         let incarnation = world.incarnation(peer);
-        let rebuilds = rebuilds(world, peer);
-        self.asked.insert(token, Asked { peer, incarnation, rebuilds, dot });
+        let resyncs = resyncs(world, peer);
+        self.queried.insert(token, ConfirmationQuery { peer, incarnation, resyncs, dot });
     }
 
     /// Checks the confirmations that a node received in the last step.
@@ -49,15 +49,16 @@ impl Answers {
     ) -> Result<(), Fault> {
         for (token, reply) in &world.output().reply {
             let Reply::Answer { covers, .. } = reply else { continue };
-            let Some(Asked { peer, incarnation, rebuilds: begun, dot }) = self.asked.remove(token)
+            let Some(ConfirmationQuery { peer, incarnation, resyncs: resyncs_before, dot }) =
+                self.queried.remove(token)
             else {
                 let text = "got an answer to a question that nobody asked".to_owned();
                 return Err(Fault::at(node, "answer", text));
             };
-            let incarnations =
-                world.incarnation(peer) == incarnation && rebuilds(world, peer) == begun;
+            let is_same_incarnation =
+                world.incarnation(peer) == incarnation && resyncs(world, peer) == resyncs_before;
             let Some(shard) = world.shard(peer) else { continue };
-            let Some(dot) = dot.filter(|_| *covers && incarnations) else { continue };
+            let Some(dot) = dot.filter(|_| *covers && is_same_incarnation) else { continue };
             for dot in (1..=dot.seq).map(|seq| Dot { seq, ..dot }) {
                 let Some((stamp, cell)) = oracle.find(dot) else { continue };
                 let shown = oracle.shown(peer, cell.key).map(|(record, _)| record.stamp);
@@ -74,6 +75,6 @@ impl Answers {
     }
 }
 
-fn rebuilds(world: &World, node: usize) -> u64 {
+fn resyncs(world: &World, node: usize) -> u64 {
     world.shard(node).map_or(0, |shard| shard.counters().rebuilds)
 }

@@ -27,15 +27,20 @@ pub(super) fn check(
         }
         let shown = |key| reader.stamp(oracle.key(key)).map(|(stamp, _)| stamp);
         let mut parts = record.cells.iter().map(|cell| cell.key);
-        let Some(here) = parts.find(|key| shown(*key) == Some(record.stamp)) else { continue };
+        let Some(visible_key) = parts.find(|key| shown(*key) == Some(record.stamp)) else {
+            continue;
+        };
         for cell in &record.cells {
             let shown = shown(cell.key);
             if shown.is_none_or(|shown| shown < record.stamp)
                 && !oracle.is_superseded(cell.key, record.stamp)
                 && !oracle.is_collected(shard, cell.key, record.stamp)
             {
-                let (here, there) = (oracle.key(here), oracle.key(cell.key));
-                let text = format!("{} shows for {here}, but {there} has {shown:?}", record.stamp);
+                let (visible_key, missing_key) = (oracle.key(visible_key), oracle.key(cell.key));
+                let text = format!(
+                    "{} shows for {visible_key}, but {missing_key} has {shown:?}",
+                    record.stamp
+                );
                 return Err(Fault::at(node, "batch", text));
             }
         }

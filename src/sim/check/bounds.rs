@@ -15,7 +15,7 @@ use crate::protocol::wire::strong_message::StrongEvent;
 use crate::sim::world::World;
 
 /// The maximum number of differing cells that a failure lists.
-const DIFFERENT_TOLD_MAX: usize = 8;
+const DIFFERENCES_LISTED_MAX: usize = 8;
 
 /// Checks the number of a node's exchanges after a step.
 pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<(), Fault> {
@@ -33,12 +33,12 @@ pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<
 fn difference(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     let cells = |shard: &Shard| -> BTreeSet<String> {
         let store = shard.store();
-        let stays =
+        let is_comparable =
             |key: &Key| store.ended(key, store.bound()).is_none() && !oracle.may_have_survivor(key);
-        let cells = store.all().filter(|(_, _, cell)| stays(&cell.key));
+        let cells = store.all().filter(|(_, _, cell)| is_comparable(&cell.key));
         cells.map(|(stamp, _, cell)| format!("{} {:?} {stamp}", cell.key, cell.field)).collect()
     };
-    cells(one).symmetric_difference(&cells(other)).take(DIFFERENT_TOLD_MAX).cloned().collect()
+    cells(one).symmetric_difference(&cells(other)).take(DIFFERENCES_LISTED_MAX).cloned().collect()
 }
 
 /// Checks that a node has not reported, quarantined or refused a peer in the last step.
@@ -48,17 +48,18 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
         match event {
             Event::Damage { peer, hash } => {
                 let other = world.node(*peer);
-                let differ =
+                let differences =
                     world.shard(other).map_or_else(Vec::new, |it| difference(shard, it, oracle));
                 // One node merged a write while it had the tombstone, and the other after collecting it. Repair
                 // resolves that.
-                if differ.is_empty() && oracle.keys().any(|(_, key)| oracle.may_have_survivor(key))
+                if differences.is_empty()
+                    && oracle.keys().any(|(_, key)| oracle.may_have_survivor(key))
                 {
                     continue;
                 }
                 let peer = other + 1;
                 let text =
-                    format!("holds what n{peer} holds ({hash}), but other cells: {differ:?}");
+                    format!("holds what n{peer} holds ({hash}), but other cells: {differences:?}");
                 return Err(Fault::at(node, "alarm", text));
             }
             Event::Quarantined { peer, why } => {

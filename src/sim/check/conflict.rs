@@ -18,21 +18,21 @@ pub(super) fn check(
     world: &World,
     node: usize,
     oracle: &Oracle,
-    foreseen: &[Conflict],
+    predicted: &[Conflict],
 ) -> Result<(), Fault> {
-    let excused = |conflict: &Conflict| {
+    let is_exempt = |conflict: &Conflict| {
         oracle.was_collected(&conflict.key)
             || is_ending(&conflict.key)
             || oracle.has_lost_in_join(conflict)
     };
-    let told = world.output().events.iter().filter_map(|event| match event {
-        Event::Conflict(conflict) => Some(conflict).filter(|it| !excused(it)),
+    let reported = world.output().events.iter().filter_map(|event| match event {
+        Event::Conflict(conflict) => Some(conflict).filter(|it| !is_exempt(it)),
         _ => None,
     });
-    let mut missing: Vec<&Conflict> = foreseen.iter().filter(|it| !excused(it)).collect();
-    for conflict in told {
+    let mut missing: Vec<&Conflict> = predicted.iter().filter(|it| !is_exempt(it)).collect();
+    for conflict in reported {
         let Conflict { key, winner, loser } = conflict;
-        match missing.iter().position(|foreseen| *foreseen == conflict) {
+        match missing.iter().position(|predicted| *predicted == conflict) {
             Some(at) => {
                 missing.remove(at);
             }

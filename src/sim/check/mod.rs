@@ -49,14 +49,14 @@ use crate::protocol::message::Message;
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
-use acknowledged::Acknowledged;
-use answer::Answers;
+use acknowledged::DurabilityChecker;
+use answer::ConfirmationChecker;
 use oracle::Oracle;
-use shown::Shown;
-use vector::Vectors;
+use shown::VisibilityChecker;
+use vector::VectorChecker;
 
 /// Mutes only the part of the checker *invented* that inspects messages.
-const FORGERY: &str = "invented in messages";
+const INVENTED_IN_MESSAGES: &str = "invented in messages";
 
 /// An invariant violation that a checker found, as opposed to an injected fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,25 +75,25 @@ pub struct Fault {
 #[derive(Debug)]
 pub struct Checks {
     oracle: Oracle,
-    shown: Shown,
-    vectors: Vectors,
-    acknowledged: Acknowledged,
-    answers: Answers,
+    shown: VisibilityChecker,
+    vectors: VectorChecker,
+    acknowledged: DurabilityChecker,
+    answers: ConfirmationChecker,
     /// The writes whose replies have not reached their clients, as indexes of the oracle's records.
-    made: BTreeMap<Token, usize>,
+    unacknowledged: BTreeMap<Token, usize>,
     /// The expected results of the current step.
-    expected: Expected,
+    expected: ExpectedStep,
     /// The checkers whose failures are ignored, so that tests can reach the others.
     pub(super) muted: &'static [&'static str],
     /// The limit on a node's concurrent exchanges in one direction.
     pub(super) exchanges_max: usize,
     /// Whether the checkers are notified of crashes. Only tests turn this off.
-    pub(super) hears_of_deaths: bool,
+    pub(super) observes_crashes: bool,
 }
 
 /// The inputs and expected results of a step, computed before it is performed.
 #[derive(Debug, Default)]
-struct Expected {
+struct ExpectedStep {
     node: Option<usize>,
     requests: Vec<(Token, ClientRequest)>,
     /// The keys that the step may change.
@@ -103,7 +103,7 @@ struct Expected {
     dots: BTreeSet<Dot>,
     conflicts: Vec<Conflict>,
     /// The node that stops or is rolled back in this step.
-    dies: Option<usize>,
+    stopped_node: Option<usize>,
     /// The cells in a chunk of a full copy, as (write, key, dot if it is new to the node). The node merges them at once
     /// only if it was empty.
     copied: Vec<(usize, usize, Option<Dot>)>,
@@ -135,20 +135,20 @@ impl Checks {
         let nodes = world.plan().nodes;
         Self {
             oracle: Oracle::new(nodes),
-            shown: Shown::new(nodes),
-            vectors: Vectors::new(nodes),
-            acknowledged: Acknowledged::default(),
-            answers: Answers::default(),
-            made: BTreeMap::new(),
-            expected: Expected::default(),
+            shown: VisibilityChecker::new(nodes),
+            vectors: VectorChecker::new(nodes),
+            acknowledged: DurabilityChecker::default(),
+            answers: ConfirmationChecker::default(),
+            unacknowledged: BTreeMap::new(),
+            expected: ExpectedStep::default(),
             muted: &[],
             exchanges_max: EXCHANGES_MAX,
-            hears_of_deaths: true,
+            observes_crashes: true,
         }
     }
 
     /// Drops a violation if its checker is muted, and otherwise sets its time to now.
-    fn heard(&self, world: &World, result: Result<(), Fault>) -> Result<(), Fault> {
+    fn unless_muted(&self, world: &World, result: Result<(), Fault>) -> Result<(), Fault> {
         match result {
             Err(fault) if self.muted.contains(&fault.checker) => Ok(()),
             Err(fault) => Err(Fault { at: world.now(), ..fault }),
@@ -158,7 +158,7 @@ impl Checks {
 
     /// How many acknowledged writes were lost with the last node that had them.
     pub fn writes_died(&self) -> usize {
-        self.acknowledged.cells_died()
+        self.acknowledged.cells_lost()
     }
 
     /// How many writes were acknowledged.
@@ -171,8 +171,8 @@ impl Checks {
     /// # Errors
     /// When a message carries a cell that no client wrote.
     pub fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
-        let result = self.expect(world, happening);
-        self.heard(world, result)
+        let result = self.predict(world, happening);
+        self.unless_muted(world, result)
     }
 
     /// Checks the world after a step.
@@ -180,12 +180,12 @@ impl Checks {
     /// # Errors
     /// The first invariant that is violated.
     pub fn after(&mut self, world: &World) -> Result<(), Fault> {
-        if let Some(node) = self.expected.dies {
-            self.death(world, node);
+        if let Some(node) = self.expected.stopped_node {
+            self.on_crash(world, node);
         }
-        let result = self.follow(world);
+        let result = self.check_step(world);
         for token in world.released() {
-            if let Some(record) = self.made.remove(token) {
+            if let Some(record) = self.unacknowledged.remove(token) {
                 self.acknowledged.add(&self.oracle.records()[record]);
             }
         }
@@ -193,32 +193,32 @@ impl Checks {
     }
 
     /// Records that a node has stopped and lost everything that is not on its disk.
-    fn death(&mut self, world: &World, node: usize) {
-        self.oracle.lose(node, world.frames(node));
+    fn on_crash(&mut self, world: &World, node: usize) {
+        self.oracle.roll_back(node, world.frames(node));
         self.shown.forget(node);
         self.vectors.forget(node);
-        self.acknowledged.died(world, &self.oracle);
+        self.acknowledged.on_crash(world, &self.oracle);
     }
 
-    fn follow(&mut self, world: &World) -> Result<(), Fault> {
+    fn check_step(&mut self, world: &World) -> Result<(), Fault> {
         let Some(node) = self.expected.node else { return Ok(()) };
         for (token, request) in std::mem::take(&mut self.expected.requests) {
             let result = self.acknowledge(world, node, token, &request);
-            self.heard(world, result)?;
+            self.unless_muted(world, result)?;
         }
-        self.tell(world, node);
+        self.observe_events(world, node);
         let answers = self.answers.check(world, node, &self.oracle);
-        self.heard(world, answers)?;
-        let Expected { conflicts, touched, writes, .. } = &self.expected;
-        self.heard(world, bounds::check(world, node, self.exchanges_max))?;
-        self.heard(world, bounds::check_alarms(world, node, &self.oracle))?;
-        self.heard(world, conflict::check(world, node, &self.oracle, conflicts))?;
+        self.unless_muted(world, answers)?;
+        let ExpectedStep { conflicts, touched, writes, .. } = &self.expected;
+        self.unless_muted(world, bounds::check(world, node, self.exchanges_max))?;
+        self.unless_muted(world, bounds::check_alarms(world, node, &self.oracle))?;
+        self.unless_muted(world, conflict::check(world, node, &self.oracle, conflicts))?;
         let shown = self.shown.check(world, node, &self.oracle, touched);
-        self.heard(world, shown)?;
-        self.heard(world, resurrection::check(world, node, &self.oracle, touched))?;
-        self.heard(world, batch::check(world, node, &self.oracle, writes))?;
+        self.unless_muted(world, shown)?;
+        self.unless_muted(world, resurrection::check(world, node, &self.oracle, touched))?;
+        self.unless_muted(world, batch::check(world, node, &self.oracle, writes))?;
         let vector = self.vectors.check(world, node, &self.oracle);
-        self.heard(world, vector)?;
+        self.unless_muted(world, vector)?;
         if world.has_disks() {
             self.oracle.checkpoint(node, world.frames(node));
         }
@@ -230,12 +230,12 @@ impl Checks {
     /// # Errors
     /// The first invariant that is violated.
     pub fn finish(&self, world: &World) -> Result<(), Fault> {
-        self.heard(world, same::check(world, &self.oracle))?;
+        self.unless_muted(world, same::check(world, &self.oracle))?;
         let keys: Vec<usize> = self.oracle.keys().map(|(key, _)| key).collect();
         for (node, _) in world.shards() {
-            self.heard(world, resurrection::check(world, node, &self.oracle, &keys))?;
+            self.unless_muted(world, resurrection::check(world, node, &self.oracle, &keys))?;
         }
-        self.heard(world, self.acknowledged.check(world, &self.oracle))
+        self.unless_muted(world, self.acknowledged.check(world, &self.oracle))
     }
 
     /// Checks the messages sent in an idle period after convergence.
@@ -243,15 +243,17 @@ impl Checks {
     /// # Errors
     /// When nodes sent anything but the opening messages of rounds.
     pub fn quiet(&self, world: &World) -> Result<(), Fault> {
-        self.heard(world, same::check_quiet(world))
+        self.unless_muted(world, same::check_quiet(world))
     }
 
     /// Updates the oracle with a node's own actions: internal writes, joins and tombstone collection.
-    fn tell(&mut self, world: &World, node: usize) {
+    fn observe_events(&mut self, world: &World, node: usize) {
         let Some(shard) = world.shard(node) else { return };
         for &(number, key, new) in &self.expected.copied {
             let is_merged = new.is_some_and(|dot| shard.vector().contains(dot));
-            self.expected.conflicts.extend(self.oracle.copied(node, number, key, is_merged));
+            self.expected
+                .conflicts
+                .extend(self.oracle.on_copied_cell(node, number, key, is_merged));
         }
         for event in &world.output().events {
             match event {
@@ -263,17 +265,17 @@ impl Checks {
                     self.expected.touched = self.oracle.keys().map(|(key, _)| key).collect();
                 }
                 Event::Collected { .. } => {
-                    self.oracle.collect(shard);
+                    self.oracle.on_collection(shard);
                     self.expected.touched = self.oracle.keys().map(|(key, _)| key).collect();
                 }
                 _ => {}
             }
         }
-        self.oracle.note_survivors(node, shard, &self.expected.touched);
+        self.oracle.reload_survivors(node, shard, &self.expected.touched);
     }
 
-    fn expect(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
-        self.expected = Expected::default();
+    fn predict(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
+        self.expected = ExpectedStep::default();
         match happening {
             Happening::Requests { node, requests } => {
                 self.expected.node = Some(*node);
@@ -281,13 +283,13 @@ impl Checks {
             }
             Happening::Message { from, to, envelope } => {
                 self.expected.node = Some(*to);
-                let taken = world.shard(*to).is_some_and(|shard| {
+                let is_admitted = world.shard(*to).is_some_and(|shard| {
                     shard.admits(world.id(*from), envelope.origin, &envelope.message)
                 });
                 if let Message::Greet(handshake) = &envelope.message {
                     self.expect_writes(world, *to, handshake.entry.as_slice(), false)?;
                 }
-                if !taken {
+                if !is_admitted {
                     return Ok(());
                 }
                 match &envelope.message {
@@ -311,12 +313,12 @@ impl Checks {
             | Happening::Synced { node, .. }
             | Happening::Wake { node } => self.expected.node = Some(*node),
             Happening::Act(Act::Crash(node) | Act::End(node))
-                if self.hears_of_deaths && world.shard(*node).is_some() =>
+                if self.observes_crashes && world.shard(*node).is_some() =>
             {
-                self.expected.dies = Some(*node);
+                self.expected.stopped_node = Some(*node);
             }
             Happening::Act(Act::BringBack(node)) if world.shard(*node).is_none() => {
-                self.expected.dies = Some(*node);
+                self.expected.stopped_node = Some(*node);
             }
             Happening::Act(Act::Retire { node, .. } | Act::Rebuild(node)) => {
                 self.expected.node = Some(*node);
@@ -341,11 +343,13 @@ impl Checks {
                 continue;
             }
             if write.cells.iter().any(|cell| is_ending(&cell.key)) {
-                self.oracle.leave_out(write.last_dot());
+                self.oracle.exclude_write(write.last_dot());
                 continue;
             }
             let number = match self.oracle.recognise(node, write) {
-                Err(_) if self.muted.contains(&FORGERY) => self.oracle.by_stamp(write.stamp),
+                Err(_) if self.muted.contains(&INVENTED_IN_MESSAGES) => {
+                    self.oracle.by_stamp(write.stamp)
+                }
                 recognised => Some(recognised?),
             };
             let Some(number) = number else { continue };
@@ -353,7 +357,7 @@ impl Checks {
                 for (seq, cell) in (write.seq..).zip(&write.cells) {
                     let new =
                         Some(Dot { seq, ..write.dot() }).filter(|it| !shard.vector().contains(*it));
-                    self.expected.copied.push((number, self.oracle.number(&cell.key), new));
+                    self.expected.copied.push((number, self.oracle.key_number(&cell.key), new));
                 }
                 continue;
             }
@@ -363,15 +367,15 @@ impl Checks {
             let covered = write.seq.saturating_sub(u64::from(write.covers))..write.seq;
             self.expected.dots.extend(covered.map(|seq| Dot { origin, seq }));
             for (seq, cell) in (write.seq..).zip(&write.cells) {
-                let key = self.oracle.number(&cell.key);
+                let key = self.oracle.key_number(&cell.key);
                 self.expected.touched.push(key);
                 let dot = Dot { origin, seq };
-                if self.oracle.is_passed_over(node, shard, dot) {
+                if self.oracle.is_skipped_after_join(node, shard, dot) {
                     continue;
                 }
                 let repeated = !self.expected.dots.insert(dot);
-                let meets = !repeated && !shard.vector().contains(dot);
-                self.expected.conflicts.extend(self.oracle.reach(node, number, key, meets));
+                let is_merged = !repeated && !shard.vector().contains(dot);
+                self.expected.conflicts.extend(self.oracle.deliver(node, number, key, is_merged));
             }
         }
         Ok(())
@@ -386,16 +390,16 @@ impl Checks {
         request: &ClientRequest,
     ) -> Result<(), Fault> {
         if let ClientRequest::Ask(peer) = request {
-            self.answers.asked(world, node, token, *peer);
+            self.answers.queried(world, node, token, *peer);
             return Ok(());
         }
         let reply = world.output().reply.iter().find(|(to, _)| *to == token);
-        let is_followed = matches!(
+        let is_modelled = matches!(
             request,
             ClientRequest::Set(..) | ClientRequest::SetAll(_) | ClientRequest::Delete(_)
         );
-        if let Some((_, Reply::Operated { written, .. })) = reply.filter(|_| !is_followed) {
-            written.iter().for_each(|(_, dot)| self.oracle.leave_out(*dot));
+        if let Some((_, Reply::Operated { written, .. })) = reply.filter(|_| !is_modelled) {
+            written.iter().for_each(|(_, dot)| self.oracle.exclude_write(*dot));
             return Ok(());
         }
         let cells = self.cells(node, request);
@@ -414,10 +418,10 @@ impl Checks {
             }
         };
         self.expected.touched.extend(cells.iter().map(|(key, _)| *key));
-        self.oracle.written(node, stamp, dot, cells)?;
+        self.oracle.record_write(node, stamp, dot, cells)?;
         let record = self.oracle.records().len() - 1;
         self.expected.writes.push(record);
-        self.made.insert(token, record);
+        self.unacknowledged.insert(token, record);
         Ok(())
     }
 
@@ -431,16 +435,16 @@ impl Checks {
         };
         match request {
             ClientRequest::Set(key, value) => {
-                set(self.oracle.number(key), Content::from(&value[..]));
+                set(self.oracle.key_number(key), Content::from(&value[..]));
             }
             ClientRequest::SetAll(pairs) => {
                 for (key, value) in pairs {
-                    set(self.oracle.number(key), Content::from(&value[..]));
+                    set(self.oracle.key_number(key), Content::from(&value[..]));
                 }
             }
             ClientRequest::Delete(keys) => {
                 for key in keys {
-                    let key = self.oracle.number(key);
+                    let key = self.oracle.key_number(key);
                     let shown = self.oracle.shown(node, key);
                     if shown.is_some_and(|(_, cell)| cell.content.value().is_some()) {
                         set(key, Content::Tombstone);

@@ -19,11 +19,11 @@ use crate::protocol::stamp::{Dot, Stamp};
 
 /// A bit set of writes to one key, indexed by their position in the key's history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Known(Vec<u64>);
+pub(super) struct WriteBitSet(Vec<u64>);
 
 /// A client's write.
 #[derive(Debug)]
-pub(super) struct Record {
+pub(super) struct OracleWrite {
     pub(super) stamp: Stamp,
     pub(super) cells: Vec<CellRecord>,
 }
@@ -34,19 +34,19 @@ pub(super) struct CellRecord {
     pub(super) dot: Dot,
     pub(super) key: usize,
     /// The position in the key's history.
-    place: usize,
+    position: usize,
     pub(super) content: Content,
     /// The writes to the key that the writer had seen.
-    past: Known,
+    past: WriteBitSet,
 }
 
 /// The expected state of a node.
 #[derive(Clone, Debug, Default)]
-struct Model {
+struct NodeModel {
     /// For each key, the greatest write that reached the node.
-    shows: BTreeMap<usize, usize>,
+    visible: BTreeMap<usize, usize>,
     /// For each key, the writes that the node has merged, with their causal pasts.
-    known: BTreeMap<usize, Known>,
+    known: BTreeMap<usize, WriteBitSet>,
     /// Whether the node has joined a full copy. It then holds its peer's dots without having received each write.
     has_joined: bool,
 }
@@ -57,12 +57,12 @@ pub(super) struct Oracle {
     numbers: BTreeMap<Key, usize>,
     keys: Vec<Key>,
     /// The number of writes to each key.
-    lengths: Vec<usize>,
-    records: Vec<Record>,
+    write_counts: Vec<usize>,
+    records: Vec<OracleWrite>,
     by_stamp: BTreeMap<Stamp, usize>,
     /// For each dot, the number of its write and the index of its cell in that write.
     by_dot: BTreeMap<Dot, (usize, usize)>,
-    models: Vec<Model>,
+    models: Vec<NodeModel>,
     /// For each key, the writes that deleted it.
     deletions: BTreeMap<usize, Vec<usize>>,
     /// Deletions that were collected anywhere.
@@ -70,23 +70,23 @@ pub(super) struct Oracle {
     /// The dots that are not modelled, such as those of the store's internal cells.
     reserved: BTreeSet<Dot>,
     /// For each node, its expected state at each length of its journal, in frames.
-    checkpoints: Vec<Vec<(usize, Model)>>,
+    checkpoints: Vec<Vec<(usize, NodeModel)>>,
     /// Whether any node has joined a copy. From then on a write may survive a delete that had not seen it.
     has_joined: bool,
     /// The writes, by key and stamp, that a node held after a join without showing them.
     lost_in_join: BTreeSet<(usize, Stamp)>,
 }
 
-impl Known {
-    fn insert(&mut self, place: usize) {
-        if self.0.len() <= place / 64 {
-            self.0.resize(place / 64 + 1, 0);
+impl WriteBitSet {
+    fn insert(&mut self, position: usize) {
+        if self.0.len() <= position / 64 {
+            self.0.resize(position / 64 + 1, 0);
         }
-        self.0[place / 64] |= 1 << (place % 64);
+        self.0[position / 64] |= 1 << (position % 64);
     }
 
-    fn contains(&self, place: usize) -> bool {
-        self.0.get(place / 64).is_some_and(|word| word & (1 << (place % 64)) != 0)
+    fn contains(&self, position: usize) -> bool {
+        self.0.get(position / 64).is_some_and(|word| word & (1 << (position % 64)) != 0)
     }
 
     fn merge(&mut self, other: &Self) {
@@ -100,7 +100,7 @@ impl Known {
 impl Oracle {
     pub(super) fn new(nodes: usize) -> Self {
         Self {
-            models: vec![Model::default(); nodes],
+            models: vec![NodeModel::default(); nodes],
             checkpoints: vec![Vec::new(); nodes],
             ..Self::default()
         }
@@ -116,22 +116,22 @@ impl Oracle {
     }
 
     /// Returns the number of a key, and assigns the next one to a new key.
-    pub(super) fn number(&mut self, key: &[u8]) -> usize {
+    pub(super) fn key_number(&mut self, key: &[u8]) -> usize {
         if let Some(number) = self.numbers.get(key) {
             return *number;
         }
         let number = self.keys.len();
         self.keys.push(Key::from(key));
-        self.lengths.push(0);
+        self.write_counts.push(0);
         self.numbers.insert(Key::from(key), number);
         number
     }
 
-    pub(super) fn record(&self, number: usize) -> &Record {
+    pub(super) fn record(&self, number: usize) -> &OracleWrite {
         &self.records[number]
     }
 
-    pub(super) fn records(&self) -> &[Record] {
+    pub(super) fn records(&self) -> &[OracleWrite] {
         &self.records
     }
 
@@ -143,8 +143,8 @@ impl Oracle {
     }
 
     /// The write that a node should show for a key, and its cell.
-    pub(super) fn shown(&self, node: usize, key: usize) -> Option<(&Record, &CellRecord)> {
-        let record = &self.records[*self.models[node].shows.get(&key)?];
+    pub(super) fn shown(&self, node: usize, key: usize) -> Option<(&OracleWrite, &CellRecord)> {
+        let record = &self.records[*self.models[node].visible.get(&key)?];
         record.cell(key).map(|cell| (record, cell))
     }
 
@@ -154,7 +154,7 @@ impl Oracle {
     }
 
     /// Excludes from the checks the write whose last dot is `last`: that dot, and the unknown ones directly before it.
-    pub(super) fn leave_out(&mut self, last: Dot) {
+    pub(super) fn exclude_write(&mut self, last: Dot) {
         let known = |dot: &Dot| self.by_dot.contains_key(dot) || self.reserved.contains(dot);
         let new = (1..=last.seq).rev().map(|seq| Dot { seq, ..last });
         let new: Vec<_> = new.take_while(|dot| !known(dot)).collect();
@@ -178,7 +178,12 @@ impl Oracle {
 
     /// Whether a delete explains why a node shows less than the acknowledged write `floor`. The key may be absent after
     /// a delete. Once the delete is collected, the key may also have a value that the delete had not seen.
-    pub(super) fn may_pass(&self, key: usize, floor: Stamp, shown: Option<Stamp>) -> bool {
+    pub(super) fn is_explained_by_delete(
+        &self,
+        key: usize,
+        floor: Stamp,
+        shown: Option<Stamp>,
+    ) -> bool {
         let shown = shown.and_then(|shown| self.records[self.by_stamp(shown)?].cell(key));
         // An earlier tombstone counts as an absent key.
         let shown = shown.filter(|shown| shown.content != Content::Tombstone);
@@ -186,13 +191,13 @@ impl Oracle {
             let was_collected = self.collected.contains(&deletion.dot);
             match shown {
                 None => at == floor || was_collected,
-                Some(shown) => was_collected && !deletion.knew(shown),
+                Some(shown) => was_collected && !deletion.had_seen(shown),
             }
         })
     }
 
     /// Records the deletes that a node has collected.
-    pub(super) fn collect(&mut self, shard: &Shard) {
+    pub(super) fn on_collection(&mut self, shard: &Shard) {
         for (key, deletions) in &self.deletions {
             let cells = deletions.iter().filter_map(|number| self.records[*number].cell(*key));
             let dots = cells.map(|cell| cell.dot).filter(|dot| shard.horizon().contains(*dot));
@@ -221,13 +226,13 @@ impl Oracle {
     }
 
     /// Whether the node skips a cell with this dot, because it already holds the dot after a join.
-    pub(super) fn is_passed_over(&self, node: usize, shard: &Shard, dot: Dot) -> bool {
+    pub(super) fn is_skipped_after_join(&self, node: usize, shard: &Shard, dot: Dot) -> bool {
         self.models[node].has_joined && shard.vector().contains(dot)
     }
 
     /// Records the arrival of a cell of a full copy. A node that began empty merges it at once, which can reveal a
     /// conflict.
-    pub(super) fn copied(
+    pub(super) fn on_copied_cell(
         &mut self,
         node: usize,
         number: usize,
@@ -235,7 +240,7 @@ impl Oracle {
         is_merged: bool,
     ) -> Option<Conflict> {
         self.has_joined = true;
-        is_merged.then(|| self.reach(node, number, key, true))?
+        is_merged.then(|| self.deliver(node, number, key, true))?
     }
 
     /// Resets a node's model to its actual contents after a join. `vector` and `resurrection` then check those
@@ -254,7 +259,7 @@ impl Oracle {
 
     /// Resets a node's model to its actual contents, for those `keys` that [may have a
     /// survivor](Self::may_have_survivor).
-    pub(super) fn note_survivors(&mut self, node: usize, shard: &Shard, keys: &[usize]) {
+    pub(super) fn reload_survivors(&mut self, node: usize, shard: &Shard, keys: &[usize]) {
         for &key in keys {
             if self.may_have_survivor(&self.keys[key]) {
                 self.reload(node, shard, key);
@@ -269,10 +274,10 @@ impl Oracle {
     }
 
     fn reload(&mut self, node: usize, shard: &Shard, key: usize) {
-        self.models[node].shows.remove(&key);
+        self.models[node].visible.remove(&key);
         let shown = shard.reader().stamp(&self.keys[key]);
         if let Some(number) = shown.and_then(|(stamp, _)| self.by_stamp(stamp)) {
-            self.reach(node, number, key, true);
+            self.deliver(node, number, key, true);
         }
     }
 
@@ -285,14 +290,15 @@ impl Oracle {
     }
 
     /// Rolls a node's model back after a crash that kept only the first `frames` of its journal.
-    pub(super) fn lose(&mut self, node: usize, frames: usize) {
+    pub(super) fn roll_back(&mut self, node: usize, frames: usize) {
         let checkpoints = &mut self.checkpoints[node];
         checkpoints.retain(|(after, _)| *after <= frames);
-        self.models[node] = checkpoints.last().map_or_else(Model::default, |last| last.1.clone());
+        self.models[node] =
+            checkpoints.last().map_or_else(NodeModel::default, |last| last.1.clone());
     }
 
     /// Records a client's write, and checks its dots and stamp. `last` is the dot of its last cell.
-    pub(super) fn written(
+    pub(super) fn record_write(
         &mut self,
         node: usize,
         stamp: Stamp,
@@ -301,19 +307,19 @@ impl Oracle {
     ) -> Result<(), Fault> {
         let number = self.records.len();
         let first = (last.seq + 1).saturating_sub(cells.len() as u64);
-        let mut record = Record { stamp, cells: Vec::new() };
+        let mut record = OracleWrite { stamp, cells: Vec::new() };
         for (at, (key, content)) in cells.into_iter().enumerate() {
             let dot = Dot { origin: last.origin, seq: first + at as u64 };
             if dot.seq == 0 || self.by_dot.insert(dot, (number, at)).is_some() {
                 return Err(Fault::at(node, "dots", format!("{dot} was given to two cells")));
             }
-            let place = self.lengths[key];
-            self.lengths[key] += 1;
+            let position = self.write_counts[key];
+            self.write_counts[key] += 1;
             let past = self.models[node].known.get(&key).cloned().unwrap_or_default();
             if content == Content::Tombstone {
                 self.deletions.entry(key).or_default().push(number);
             }
-            record.cells.push(CellRecord { dot, key, place, content, past });
+            record.cells.push(CellRecord { dot, key, position, content, past });
         }
         if self.by_stamp.insert(stamp, number).is_some() {
             return Err(Fault::at(node, "dots", format!("{stamp} was given to two writes")));
@@ -327,7 +333,7 @@ impl Oracle {
                 let text = format!("a new write got {stamp}, not above {} shown", shown.stamp);
                 return Err(Fault::at(node, "order", text));
             }
-            self.reach(node, number, key, true);
+            self.deliver(node, number, key, true);
         }
         Ok(())
     }
@@ -372,27 +378,27 @@ impl Oracle {
         later.any(|record| record.cell(key).is_some())
     }
 
-    /// Records that a cell of a write has reached a node, and returns the conflict that the node should report. `meets`
+    /// Records that a cell of a write has reached a node, and returns the conflict that the node should report. `is_merged`
     /// says that the node merges the cell, rather than skipping it as already known.
-    pub(super) fn reach(
+    pub(super) fn deliver(
         &mut self,
         node: usize,
         number: usize,
         key: usize,
-        meets: bool,
+        is_merged: bool,
     ) -> Option<Conflict> {
-        let conflict = if meets { self.conflict(node, number, key) } else { None };
+        let conflict = if is_merged { self.conflict(node, number, key) } else { None };
         let new = &self.records[number];
         let cell = new.cell(key)?;
         let model = &mut self.models[node];
-        let shows = model.shows.entry(key).or_insert(number);
-        if self.records[*shows].stamp < new.stamp {
-            *shows = number;
+        let visible = model.visible.entry(key).or_insert(number);
+        if self.records[*visible].stamp < new.stamp {
+            *visible = number;
         }
-        if meets {
+        if is_merged {
             let known = model.known.entry(key).or_default();
             known.merge(&cell.past);
-            known.insert(cell.place);
+            known.insert(cell.position);
         }
         conflict
     }
@@ -401,8 +407,9 @@ impl Oracle {
         let new = &self.records[number];
         let (old, old_cell) = self.shown(node, key)?;
         let new_cell = new.cell(key)?;
-        let knew = old_cell.past.contains(new_cell.place) || new_cell.past.contains(old_cell.place);
-        if old.stamp == new.stamp || knew {
+        let had_seen =
+            old_cell.past.contains(new_cell.position) || new_cell.past.contains(old_cell.position);
+        if old.stamp == new.stamp || had_seen {
             return None;
         }
         let (winner, loser) = (old.stamp.max(new.stamp), old.stamp.min(new.stamp));
@@ -412,12 +419,12 @@ impl Oracle {
 
 impl CellRecord {
     /// Whether this cell's writer had seen `other`.
-    pub(super) fn knew(&self, other: &Self) -> bool {
-        self.past.contains(other.place)
+    pub(super) fn had_seen(&self, other: &Self) -> bool {
+        self.past.contains(other.position)
     }
 }
 
-impl Record {
+impl OracleWrite {
     /// Returns the write's cell for `key`.
     pub(super) fn cell(&self, key: usize) -> Option<&CellRecord> {
         self.cells.iter().find(|cell| cell.key == key)

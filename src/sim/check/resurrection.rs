@@ -23,7 +23,7 @@ pub(super) fn check(
         let Some(number) = oracle.by_stamp(stamp) else { continue };
         let Some(shown) = oracle.record(number).cell(key) else { continue };
         for (deleted, cell) in oracle.deletions(key) {
-            if deleted > stamp && cell.knew(shown) && shard.vector().contains(cell.dot) {
+            if deleted > stamp && cell.had_seen(shown) && shard.vector().contains(cell.dot) {
                 let key = oracle.key(key);
                 let text = format!("{key} shows {stamp}, which was deleted by {deleted}");
                 return Err(Fault::at(node, "resurrection", text));

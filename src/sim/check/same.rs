@@ -19,9 +19,9 @@ pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
     let Some((first, one)) = shards.next() else { return Ok(()) };
     for (node, other) in shards {
         for (number, key) in oracle.keys() {
-            let (here, there) = (content(one, key), content(other, key));
+            let (expected, actual) = (content(one, key), content(other, key));
             // One of the two may have collected a deletion that the other still has.
-            let collected = match (&here, &there) {
+            let collected = match (&expected, &actual) {
                 (None, Some((stamp, Content::Tombstone))) => {
                     oracle.is_collected(one, number, *stamp)
                 }
@@ -30,14 +30,14 @@ pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
                 }
                 _ => false,
             };
-            if here != there && !collected {
-                let text = format!("{key} is {there:?}, at n{} it is {here:?}", first + 1);
+            if expected != actual && !collected {
+                let text = format!("{key} is {actual:?}, at n{} it is {expected:?}", first + 1);
                 return Err(Fault::at(node, "same", text));
             }
         }
-        let (here, there) = (one.summary(), other.summary());
-        if here != there {
-            let text = format!("sums up as {there:?}, n{} as {here:?}", first + 1);
+        let (expected, actual) = (one.summary(), other.summary());
+        if expected != actual {
+            let text = format!("sums up as {actual:?}, n{} as {expected:?}", first + 1);
             return Err(Fault::at(node, "same", text));
         }
     }

@@ -17,12 +17,12 @@ use crate::sim::world::World;
 
 /// The checker's state. See the module's documentation.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct VisibilityChecker {
     /// For each node and key, the last stamp shown, and whether it was a value rather than a tombstone.
     last: Vec<BTreeMap<usize, (Stamp, bool)>>,
 }
 
-impl Shown {
+impl VisibilityChecker {
     pub(super) fn new(nodes: usize) -> Self {
         Self { last: vec![BTreeMap::new(); nodes] }
     }
@@ -44,31 +44,34 @@ impl Shown {
         let reader = shard.reader();
         for &key in keys {
             let name = oracle.key(key);
-            let now = reader.stamp(name);
-            let before = match now {
-                Some(now) => self.last[node].insert(key, now),
+            let current = reader.stamp(name);
+            let before = match current {
+                Some(current) => self.last[node].insert(key, current),
                 None => self.last[node].get(&key).copied(),
             };
             // A collected tombstone leaves the key absent, but no older version may take its place.
             let collected = before.is_some_and(|(stamp, value)| {
-                !value && now.is_none() && oracle.is_collected(shard, key, stamp)
+                !value && current.is_none() && oracle.is_collected(shard, key, stamp)
             });
-            only_up(before.filter(|_| !collected && !oracle.may_have_survivor(name)), now)
-                .map_err(|what| Fault::at(node, "order", format!("{name}: {what}")))?;
+            check_monotonic(
+                before.filter(|_| !collected && !oracle.may_have_survivor(name)),
+                current,
+            )
+            .map_err(|what| Fault::at(node, "order", format!("{name}: {what}")))?;
             let Some((record, cell)) = oracle.shown(node, key) else { continue };
-            match now {
+            match current {
                 Some((stamp, _)) if stamp == record.stamp => {}
                 None if oracle.is_collected(shard, key, record.stamp) => continue,
                 _ => {
-                    let (now, best) = (now.map(|(stamp, _)| stamp), record.stamp);
-                    let text = format!("{name} shows {now:?}, where {best} has reached it");
+                    let (current, best) = (current.map(|(stamp, _)| stamp), record.stamp);
+                    let text = format!("{name} shows {current:?}, where {best} has reached it");
                     return Err(Fault::at(node, "shown", text));
                 }
             }
-            let shows = reader.string(name, WallTime(0), |value| value.map(Content::from));
-            let shows = shows.unwrap_or(Content::Tombstone);
-            if shows != cell.content {
-                let text = format!("{name} shows {shows:?}, written {:?}", cell.content);
+            let content = reader.string(name, WallTime(0), |value| value.map(Content::from));
+            let content = content.unwrap_or(Content::Tombstone);
+            if content != cell.content {
+                let text = format!("{name} shows {content:?}, written {:?}", cell.content);
                 return Err(Fault::at(node, "invented", text));
             }
         }
@@ -77,14 +80,17 @@ impl Shown {
 }
 
 /// Fails if a key has disappeared or its stamp has decreased.
-fn only_up(before: Option<(Stamp, bool)>, now: Option<(Stamp, bool)>) -> Result<(), String> {
-    match (before, now) {
+fn check_monotonic(
+    before: Option<(Stamp, bool)>,
+    current: Option<(Stamp, bool)>,
+) -> Result<(), String> {
+    match (before, current) {
         (Some((before, _)), None) => Err(format!("shows nothing after {before}")),
-        (Some((before, false)), Some((now, true))) if now < before => {
-            Err(format!("{now} has come back after its deletion by {before}"))
+        (Some((before, false)), Some((current, true))) if current < before => {
+            Err(format!("{current} has come back after its deletion by {before}"))
         }
-        (Some((before, _)), Some((now, _))) if now < before => {
-            Err(format!("shows {now} after {before}"))
+        (Some((before, _)), Some((current, _))) if current < before => {
+            Err(format!("shows {current} after {before}"))
         }
         _ => Ok(()),
     }

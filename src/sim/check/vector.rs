@@ -12,11 +12,11 @@ use crate::sim::world::World;
 
 /// Holds each node's vector as of its last check. See the module's documentation.
 #[derive(Debug)]
-pub(super) struct Vectors {
+pub(super) struct VectorChecker {
     last: Vec<VersionVector>,
 }
 
-impl Vectors {
+impl VectorChecker {
     pub(super) fn new(nodes: usize) -> Self {
         Self { last: vec![VersionVector::default(); nodes] }
     }
@@ -34,16 +34,16 @@ impl Vectors {
         oracle: &Oracle,
     ) -> Result<(), Fault> {
         let Some(shard) = world.shard(node) else { return Ok(()) };
-        let (now, before) = (shard.vector(), &self.last[node]);
-        if now == before {
+        let (current, before) = (shard.vector(), &self.last[node]);
+        if current == before {
             return Ok(());
         }
-        if !now.covers(before) {
-            let gone = before.minus(now);
+        if !current.covers(before) {
+            let gone = before.minus(current);
             return Err(Fault::at(node, "vector", format!("no longer claims {gone:?}")));
         }
         let reader = shard.reader();
-        for (origin, ranges) in now.minus(before) {
+        for (origin, ranges) in current.minus(before) {
             for seq in ranges.into_iter().flat_map(|(first, last)| first..=last) {
                 let dot = Dot { origin, seq };
                 if oracle.is_reserved(dot) {
@@ -63,7 +63,7 @@ impl Vectors {
                 }
             }
         }
-        self.last[node] = now.clone();
+        self.last[node] = current.clone();
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::{Replica, Running};
+use super::{HostContext, Replica};
 use crate::protocol::boundary::Reply;
 use crate::protocol::cluster::outbound::Outbound;
 use crate::protocol::command::task::Task;
@@ -20,7 +20,7 @@ pub(super) struct Connection {
     rest: VecDeque<(Token, Command)>,
 }
 
-impl Running<'_> {
+impl HostContext<'_> {
     /// Submits one client's pipeline.
     pub(in crate::sim) fn submit(&mut self, mut pipeline: Vec<(Token, Command)>) {
         if self.setup.has(Defect::ReversesPipelines) {
@@ -30,7 +30,7 @@ impl Running<'_> {
             self.execute_alone(*token, command);
             return self.finish_pipeline();
         }
-        self.take_turn(pipeline.into());
+        self.submit_run(pipeline.into());
     }
 
     /// Resumes a connection if this was the last reply that it waited for.
@@ -38,7 +38,7 @@ impl Running<'_> {
         let is_free = |it: &mut Connection| it.awaited.remove(&token) && it.awaited.is_empty();
         if let Some(at) = self.host.connections.iter_mut().position(is_free) {
             let connection = self.host.connections.remove(at);
-            self.take_turn(connection.rest);
+            self.submit_run(connection.rest);
         }
     }
 
@@ -61,12 +61,12 @@ impl Running<'_> {
     pub(super) fn finish_pipeline(&mut self) {
         // Like the real listener, the host calls the shard again, so pushes may be held back for batching.
         self.host.replicas.iter_mut().for_each(|home| home.output.comes_back = true);
-        self.carry_out(self.home());
+        self.process_output(self.home());
     }
 
     /// Submits as many commands as may be in flight together, and queues the rest.
-    fn take_turn(&mut self, mut rest: VecDeque<(Token, Command)>) {
-        let (mut under_way, mut awaited) = (InFlightTasks::default(), BTreeSet::new());
+    fn submit_run(&mut self, mut rest: VecDeque<(Token, Command)>) {
+        let (mut in_flight, mut awaited) = (InFlightTasks::default(), BTreeSet::new());
         let mut outbound = Outbound::default();
         while let Some((token, command)) = rest.front() {
             let (token, prepared) = (*token, self.prepare(*token, command));
@@ -80,13 +80,13 @@ impl Running<'_> {
             };
             let access = Access::of(&task);
             let path = order::path(access, false, place);
-            let Some(joined) = under_way.admit(access, path, 0) else { break };
-            let is_later = match path {
-                Path::Route => self.route(token, &task, under_way.is_empty(), &mut outbound),
+            let Some(joined) = in_flight.admit(access, path, 0) else { break };
+            let is_pending = match path {
+                Path::Route => self.route(token, &task, in_flight.is_empty(), &mut outbound),
                 _ => self.execute(token, &task, joined.is_writing()),
             };
-            if is_later {
-                under_way = joined;
+            if is_pending {
+                in_flight = joined;
                 awaited.insert(token);
             }
             rest.pop_front();
@@ -103,7 +103,7 @@ impl Running<'_> {
     /// Encodes a command as plain, scripted or transactional, and records how to decode its reply.
     fn prepare(&mut self, token: Token, command: &Command) -> Option<Prepared> {
         let prepared = command.prepare(self.setup, &mut self.host.rng)?;
-        self.host.asked.insert(token, prepared.shape);
+        self.host.pending_commands.insert(token, prepared.reply_format);
         Some(prepared)
     }
 

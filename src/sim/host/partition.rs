@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Deferred, Host, Running};
+use super::{Deferred, Host, HostContext};
 use crate::protocol::boundary::Input;
 use crate::protocol::cluster::agent::{Draft, NodeAgent, PASS_INTERVAL_MIN};
 use crate::protocol::cluster::host::{self, Host as _};
@@ -34,11 +34,11 @@ pub(super) struct Partition {
     pub(super) template: Template,
     agent: NodeAgent,
     pub(super) pass_at: Option<Time>,
-    passed_at: Time,
+    last_pass_at: Time,
     /// The agent's proposal that is in flight.
     proposal: Option<(Token, Proposal)>,
     /// The last token given to a proposal.
-    tokens: u64,
+    last_token: u64,
     /// The table that the routes follow.
     stored: Arc<StoredTable>,
     pub(super) links: BTreeMap<NodeId, Duration>,
@@ -65,7 +65,7 @@ impl Host {
     }
 }
 
-impl Running<'_> {
+impl HostContext<'_> {
     /// Tries once to commit an operator's edit of the table.
     pub(in crate::sim) fn edit(&mut self, edit: impl FnOnce(&mut Table)) {
         let Some(stored) = self.host.shard(CONTROL).and_then(StoredTable::read) else { return };
@@ -87,11 +87,11 @@ impl Running<'_> {
         Partition {
             layout,
             template: Template::new(layout, self.launch(), self.setup.clock, self.levels()),
-            agent: NodeAgent::new(me, layout, self.setup.flag, seed),
+            agent: NodeAgent::new(me, layout, self.setup.consistency_flag, seed),
             pass_at: Some(self.now),
-            passed_at: self.now,
+            last_pass_at: self.now,
             proposal: None,
-            tokens: 0,
+            last_token: 0,
             stored: Arc::default(),
             links: BTreeMap::new(),
             routes: BTreeMap::new(),
@@ -99,17 +99,17 @@ impl Running<'_> {
         }
     }
 
-    pub(super) fn pass(&mut self) {
+    pub(super) fn reconcile_pass(&mut self) {
         let (now, setup) = (self.now, self.setup);
         let Host { partition: Some(partition), replicas, .. } = &mut *self.host else { return };
-        let pass = match (&setup.fixed, replicas.last()) {
+        let current_pass = match (&setup.fixed_table, replicas.last()) {
             (Some(stored), _) => partition.agent.begin_with_table(now, Arc::clone(stored)),
             (None, Some(control)) => partition.agent.begin(now, &control.shard),
             (None, None) => return,
         };
-        let draft = host::follow_table(self, pass);
+        let draft = host::follow_table(self, current_pass);
         self.partition().tickets = draft.tickets();
-        let (held, has_control) = (self.held(), setup.fixed.is_none());
+        let (held, has_control) = (self.held(), setup.fixed_table.is_none());
         if has_control && let Some(proposal) = self.partition().agent.propose(now, draft, &held) {
             let token = self.propose(&proposal);
             self.partition().proposal = Some((token, proposal));
@@ -117,14 +117,16 @@ impl Running<'_> {
         let is_searching = host::tick_routes(self);
         let partition = self.partition();
         let next = now + partition.agent.interval(is_searching);
-        (partition.passed_at, partition.pass_at) =
+        (partition.last_pass_at, partition.pass_at) =
             (now, (has_control || is_searching).then_some(next));
     }
 
     /// Handles the control shard's outcome for a proposal.
-    pub(super) fn proposed(&mut self, token: Token, outcome: &Outcome) {
+    pub(super) fn on_proposal_outcome(&mut self, token: Token, outcome: &Outcome) {
         let (now, partition) = (self.now, self.partition());
-        let Some((_, proposal)) = partition.proposal.take_if(|(of, _)| *of == token) else {
+        let Some((_, proposal)) =
+            partition.proposal.take_if(|(pending_token, _)| *pending_token == token)
+        else {
             return;
         };
         let is_committed = Proposal::is_committed(outcome);
@@ -151,11 +153,11 @@ impl Running<'_> {
         may_bypass: bool,
         outbound: &mut Outbound,
     ) -> bool {
-        let (dice, accepts_stale) = (self.host.rng.u64(..), self.setup.has(Defect::ReadsLocally));
-        let parts = split::split(self.partition().layout, task, dice);
+        let (seed, accepts_stale) = (self.host.rng.u64(..), self.setup.has(Defect::ReadsLocally));
+        let parts = split::split(self.partition().layout, task, seed);
         if may_bypass
             && let Split::One(shard) = parts
-            && self.execute_directly(shard, token, task, dice)
+            && self.execute_directly(shard, token, task, seed)
         {
             return false;
         }
@@ -185,19 +187,19 @@ impl Running<'_> {
         shard: ShardId,
         token: Token,
         task: &Task<'_>,
-        dice: u64,
+        seed: u64,
     ) -> bool {
-        let (now, layout, mut leads_here) = (self.now, self.partition().layout, false);
-        self.with_route(shard, |route, _| leads_here = route.is_local(now));
+        let (now, layout, mut is_local) = (self.now, self.partition().layout, false);
+        self.with_route(shard, |route, _| is_local = route.is_local(now));
         let wall = self.setup.wall(self.host.number, now);
-        let Some(replica) = self.host.replica(shard).filter(|_| leads_here) else { return false };
+        let Some(replica) = self.host.replica(shard).filter(|_| is_local) else { return false };
         if replica.with_agent(now, self.setup, |agent, step| agent.serves_directly(step.shard))
             != Some(true)
         {
             return false;
         }
         let (task, moment) =
-            (split::confined(layout, shard, Cow::Borrowed(task)), Moment { wall, dice });
+            (split::confined(layout, shard, Cow::Borrowed(task)), Moment { wall, dice: seed });
         replica.output.comes_back = true;
         let outcome =
             replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
@@ -206,7 +208,7 @@ impl Running<'_> {
         if let Some(written) = written {
             self.with_route(shard, |route, _| route.wrote_directly(now, written));
         }
-        self.carry_out(shard);
+        self.process_output(shard);
         true
     }
 
@@ -215,8 +217,8 @@ impl Running<'_> {
     }
 
     fn propose(&mut self, proposal: &Proposal) -> Token {
-        self.partition().tokens += 1;
-        let (token, task) = (Token(self.partition().tokens), proposal.operation().into());
+        self.partition().last_token += 1;
+        let (token, task) = (Token(self.partition().last_token), proposal.operation().into());
         let moment = Moment {
             wall: self.setup.wall(self.host.number, self.now),
             dice: self.host.rng.u64(..),
@@ -229,19 +231,19 @@ impl Running<'_> {
             );
             control.shard.answered().extend(outcome.map(|outcome| (token, outcome)));
         }
-        self.carry_out(CONTROL);
+        self.process_output(CONTROL);
         token
     }
 
-    fn event(&mut self, shard: ShardId, event: Event) {
+    fn notify_agent(&mut self, shard: ShardId, event: Event) {
         let Some(replica) = self.host.replica(shard) else { return };
         replica.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         replica.with_agent(self.now, self.setup, |agent, step| agent.handle(step, event));
-        self.carry_out(shard);
+        self.process_output(shard);
     }
 }
 
-impl host::Host for Running<'_> {
+impl host::Host for HostContext<'_> {
     fn now(&self) -> Time {
         self.now
     }
@@ -263,7 +265,7 @@ impl host::Host for Running<'_> {
         }
         let fate =
             replica.with_agent(self.now, self.setup, |agent, step| agent.reconcile(step, draft));
-        self.carry_out(shard);
+        self.process_output(shard);
         fate.filter(|_| !self.setup.has(Defect::KeepsReplicas))
     }
 
@@ -271,7 +273,7 @@ impl host::Host for Running<'_> {
         let Ok(at) = self.host.index(shard) else { return };
         let (replica, durable) = (self.host.replicas.remove(at), self.disk.durable());
         self.disk.delete(shard);
-        self.host.waiting.retain(|(position, of, _)| *of != shard || *position <= durable);
+        self.host.waiting.retain(|(position, owner, _)| *owner != shard || *position <= durable);
         self.effects.reports.push(Report::Deleted(Box::new(replica.shard)));
     }
 
@@ -283,10 +285,10 @@ impl host::Host for Running<'_> {
             if self.setup.has(Defect::IgnoresEarlierWrites) {
                 batch.after.clear();
             } else if self.setup.has(Defect::RepeatsBatches) && self.host.rng.u8(..) == 0 {
-                self.event(shard, Event::Message(*from, Message::Batch(batch.clone())));
+                self.notify_agent(shard, Event::Message(*from, Message::Batch(batch.clone())));
             }
         }
-        self.event(shard, event);
+        self.notify_agent(shard, event);
         None
     }
 
@@ -338,6 +340,6 @@ impl host::Host for Running<'_> {
 
     fn request_pass(&mut self) {
         let (now, partition) = (self.now, self.partition());
-        partition.pass_at = Some(now.max(partition.passed_at + PASS_INTERVAL_MIN));
+        partition.pass_at = Some(now.max(partition.last_pass_at + PASS_INTERVAL_MIN));
     }
 }

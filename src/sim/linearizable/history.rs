@@ -126,15 +126,21 @@ impl History {
     /// # Panics
     /// When the operation belongs to another history, or its outcome is already known.
     pub fn answer(&mut self, operation: OperationId, answer: Answer, now: Time) {
-        self.settle(operation, Outcome::Answered { at: now, answer, witness: None });
+        self.set_outcome(operation, Outcome::Answered { at: now, answer, witness: None });
     }
 
     /// Records an operation's answer with its witness.
     ///
     /// # Panics
     /// As [`Self::answer`].
-    pub fn answer_at(&mut self, operation: OperationId, answer: Answer, at: Witness, now: Time) {
-        self.settle(operation, Outcome::Answered { at: now, answer, witness: Some(at) });
+    pub fn answer_at(
+        &mut self,
+        operation: OperationId,
+        answer: Answer,
+        witness: Witness,
+        now: Time,
+    ) {
+        self.set_outcome(operation, Outcome::Answered { at: now, answer, witness: Some(witness) });
     }
 
     /// Records that an operation was refused, and so certainly has no effect.
@@ -142,11 +148,11 @@ impl History {
     /// # Panics
     /// As [`Self::answer`].
     pub fn refuse(&mut self, operation: OperationId, now: Time) {
-        self.settle(operation, Outcome::Refused { at: now });
+        self.set_outcome(operation, Outcome::Refused { at: now });
     }
 
-    fn settle(&mut self, OperationId(place): OperationId, outcome: Outcome) {
-        let operation = self.operations.get_mut(place).expect("an operation of this history");
+    fn set_outcome(&mut self, OperationId(index): OperationId, outcome: Outcome) {
+        let operation = self.operations.get_mut(index).expect("an operation of this history");
         assert_eq!(operation.outcome, Outcome::Unknown, "{operation} has its outcome");
         operation.outcome = outcome;
     }
@@ -162,8 +168,8 @@ impl History {
     }
 
     /// Returns the operation with this id.
-    pub fn get(&self, OperationId(place): OperationId) -> Option<&Operation> {
-        self.operations.get(place)
+    pub fn get(&self, OperationId(index): OperationId) -> Option<&Operation> {
+        self.operations.get(index)
     }
 
     /// All operations, as they were recorded.

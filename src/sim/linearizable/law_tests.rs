@@ -12,7 +12,7 @@ use crate::protocol::time::Time;
 
 /// The parameters of a random history.
 #[derive(Clone, Copy)]
-struct Draw {
+struct HistoryParameters {
     clients: usize,
     operations: usize,
     /// Whether it has only reads, and writes of unique values.
@@ -23,8 +23,13 @@ struct Draw {
     delay_nanos: u64,
 }
 
-const SMALL: Draw =
-    Draw { clients: 3, operations: 7, is_plain: false, unknown_one_in: 4, delay_nanos: 6 };
+const SMALL: HistoryParameters = HistoryParameters {
+    clients: 3,
+    operations: 7,
+    is_plain: false,
+    unknown_one_in: 4,
+    delay_nanos: 6,
+};
 
 fn action(random: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
     match random.u8(..if is_plain { 2 } else { 7 }) {
@@ -42,33 +47,33 @@ fn action(random: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
 }
 
 /// Generates a linearizable history: that of a single copy whose answers are delayed and sometimes lost.
-fn single_copy(random: &mut fastrand::Rng, draw: Draw) -> History {
+fn single_copy(random: &mut fastrand::Rng, parameters: HistoryParameters) -> History {
     let mut planned = Vec::new();
-    let mut free = vec![0; draw.clients];
-    for number in 0..draw.operations {
-        let client = random.usize(..draw.clients);
-        let asked = free[client] + random.u64(..draw.delay_nanos);
-        let effect = asked + random.u64(..draw.delay_nanos);
-        let answered = effect + random.u64(..draw.delay_nanos);
-        let is_unknown = random.u64(..draw.unknown_one_in) == 0;
+    let mut free_at = vec![0; parameters.clients];
+    for number in 0..parameters.operations {
+        let client = random.usize(..parameters.clients);
+        let sent = free_at[client] + random.u64(..parameters.delay_nanos);
+        let effect = sent + random.u64(..parameters.delay_nanos);
+        let answered = effect + random.u64(..parameters.delay_nanos);
+        let is_unknown = random.u64(..parameters.unknown_one_in) == 0;
         // The client gives up, and its request may take effect later, or never.
         let effect = match is_unknown {
-            true => random.bool().then(|| effect + random.u64(..8 * draw.delay_nanos)),
+            true => random.bool().then(|| effect + random.u64(..8 * parameters.delay_nanos)),
             false => Some(effect),
         };
-        free[client] = answered + 1;
-        let action = action(random, draw.is_plain, number);
-        planned.push((effect, client, action, asked, (!is_unknown).then_some(answered)));
+        free_at[client] = answered + 1;
+        let action = action(random, parameters.is_plain, number);
+        planned.push((effect, client, action, sent, (!is_unknown).then_some(answered)));
     }
     planned.sort_by_key(|(effect, ..)| *effect);
     let (mut value, mut index) = (Value::None, 0);
     let mut history = History::default();
-    for (effect, client, action, asked, answered) in planned {
-        let id = history.ask(client, "k", action.clone(), Time::from_nanos(asked));
+    for (effect, client, action, sent, answered) in planned {
+        let id = history.ask(client, "k", action.clone(), Time::from_nanos(sent));
         if effect.is_none() {
             continue;
         }
-        let (next, answer) = model::carry_out(&value, &action);
+        let (next, answer) = model::apply(&value, &action);
         if let Some(next) = next {
             value = next;
             index += 1;
@@ -91,8 +96,8 @@ fn corrupt(history: &History, random: &mut fastrand::Rng) -> Option<History> {
         })
         .chain([None])
         .collect();
-    let place = random.usize(..operations.len());
-    let Outcome::Answered { answer, .. } = &mut operations[place].outcome else { return None };
+    let index = random.usize(..operations.len());
+    let Outcome::Answered { answer, .. } = &mut operations[index].outcome else { return None };
     match answer {
         Answer::Value(value) => *value = values[random.usize(..values.len())].clone(),
         Answer::Changed(changed) => *changed = !*changed,
@@ -106,21 +111,25 @@ fn corrupt(history: &History, random: &mut fastrand::Rng) -> Option<History> {
 }
 
 /// Decides linearizability by trying every order, with every subset of the unknown operations.
-fn brute_force(left: &[&Operation], value: &Value) -> bool {
-    if left.iter().all(|it| it.answer().is_none()) {
+fn brute_force(remaining: &[&Operation], value: &Value) -> bool {
+    if remaining.iter().all(|it| it.answer().is_none()) {
         return true;
     }
-    (0..left.len()).any(|place| {
-        let operation = left[place];
-        if left.iter().any(|other| other.done_by() < operation.asked) {
+    (0..remaining.len()).any(|index| {
+        let operation = remaining[index];
+        if remaining.iter().any(|other| other.done_by() < operation.asked) {
             return false;
         }
-        let (next, answer) = model::carry_out(value, &operation.action);
-        if operation.answer().is_some_and(|told| *told != answer) {
+        let (next, answer) = model::apply(value, &operation.action);
+        if operation.answer().is_some_and(|recorded| *recorded != answer) {
             return false;
         }
-        let rest: Vec<&Operation> =
-            left.iter().enumerate().filter(|(at, _)| *at != place).map(|(_, it)| *it).collect();
+        let rest: Vec<&Operation> = remaining
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| *at != index)
+            .map(|(_, it)| *it)
+            .collect();
         brute_force(&rest, &next.unwrap_or_else(|| value.clone()))
     })
 }
@@ -128,28 +137,28 @@ fn brute_force(left: &[&Operation], value: &Value) -> bool {
 /// Compares each applicable algorithm with brute force.
 fn compare(history: &History, are_witnesses_true: bool) {
     let operations: Vec<&Operation> = history.operations().iter().collect();
-    let truth = brute_force(&operations, &None);
-    let told = || {
+    let expected = brute_force(&operations, &None);
+    let describe = || {
         let lines: Vec<String> = operations.iter().map(|it| it.to_string()).collect();
         lines.join("\n")
     };
     let searched = search::check(&operations, Budget::default());
-    assert!(!matches!(searched, Verdict::Undecided(_)), "{}", told());
-    assert_eq!(searched.is_linearizable(), truth, "search: {searched}\n{}", told());
+    assert!(!matches!(searched, Verdict::Undecided(_)), "{}", describe());
+    assert_eq!(searched.is_linearizable(), expected, "search: {searched}\n{}", describe());
     if let Some(zones) = zones::check(&operations) {
-        assert_eq!(zones.is_linearizable(), truth, "zones: {zones}\n{}", told());
+        assert_eq!(zones.is_linearizable(), expected, "zones: {zones}\n{}", describe());
     }
     if let Some(witness) = witness::check(&operations) {
         // A wrong witness may be rejected although another order explains the answers.
-        assert!(truth || witness.is_violated(), "witness: {witness}\n{}", told());
-        assert!(!are_witnesses_true || witness.is_linearizable(), "{witness}\n{}", told());
+        assert!(expected || witness.is_violated(), "witness: {witness}\n{}", describe());
+        assert!(!are_witnesses_true || witness.is_linearizable(), "{witness}\n{}", describe());
     }
     let verdict = history.check(Budget::default());
-    assert!(truth || verdict.is_violated(), "{verdict}\n{}", told());
-    if !truth {
+    assert!(expected || verdict.is_violated(), "{verdict}\n{}", describe());
+    if !expected {
         return;
     }
-    assert!(history.stale_reads().is_empty(), "{}", told());
+    assert!(history.stale_reads().is_empty(), "{}", describe());
 }
 
 proptest! {
@@ -160,7 +169,7 @@ proptest! {
     #[test]
     fn small_histories(seed: u64, is_plain: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
-        let history = single_copy(random, Draw { is_plain, ..SMALL });
+        let history = single_copy(random, HistoryParameters { is_plain, ..SMALL });
         compare(&history, true);
         if let Some(corrupted) = corrupt(&history, random) {
             compare(&corrupted, false);
@@ -200,7 +209,7 @@ proptest! {
     #[ignore = "needs the optimised build of tests/run"]
     fn long_histories(seed: u64, is_plain: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
-        let draw = Draw {
+        let draw = HistoryParameters {
             clients: 8, operations: 1_000, is_plain, unknown_one_in: 100, delay_nanos: 50,
         };
         let history = single_copy(random, draw);
@@ -220,12 +229,12 @@ proptest! {
 /// Shows that the properties above are not vacuous: the generator yields both valid and invalid histories for each
 /// algorithm.
 #[test]
-fn histories_are_of_both_sorts() {
+fn the_generator_yields_valid_and_invalid_histories() {
     let mut seen = BTreeSet::new();
     for seed in 0..500 {
         let random = &mut fastrand::Rng::with_seed(seed);
         let is_plain = random.bool();
-        let history = single_copy(random, Draw { is_plain, ..SMALL });
+        let history = single_copy(random, HistoryParameters { is_plain, ..SMALL });
         let Some(corrupted) = corrupt(&history, random) else { continue };
         let operations: Vec<&Operation> = corrupted.operations().iter().collect();
         let by_zones = zones::check(&operations).is_some();

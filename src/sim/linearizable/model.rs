@@ -8,7 +8,7 @@ use super::history::{Action, Answer};
 pub(super) type Value = Option<Arc<str>>;
 
 /// Applies an action. Returns the new value, or `None` if it is unchanged, and the answer.
-pub(super) fn carry_out(value: &Value, action: &Action) -> (Option<Value>, Answer) {
+pub(super) fn apply(value: &Value, action: &Action) -> (Option<Value>, Answer) {
     let set = |text: &str| Some(Some(Arc::from(text)));
     match action {
         Action::Write(text) => (set(text), Answer::Done),
@@ -16,8 +16,8 @@ pub(super) fn carry_out(value: &Value, action: &Action) -> (Option<Value>, Answe
         Action::Delete if value.is_some() => (Some(None), Answer::Changed(true)),
         Action::Delete => (None, Answer::Changed(false)),
         Action::CompareAndSet { expected, new } => {
-            let fits = value.as_deref() == expected.as_deref();
-            (fits.then(|| set(new)).flatten(), Answer::Changed(fits))
+            let matches = value.as_deref() == expected.as_deref();
+            (matches.then(|| set(new)).flatten(), Answer::Changed(matches))
         }
         Action::Increment(by) => {
             let number = value.as_deref().map_or(Some(0), |text| text.parse::<i64>().ok());

@@ -46,12 +46,12 @@ struct Attempt {
     base: usize,
     /// The sorted indexes of the placed operations above `base`.
     extras: Vec<usize>,
-    /// How many unknown operations are placed, by index into `Search::kinds`. Zero counts are omitted.
+    /// How many unknown operations are placed, by index into `Search::unknown_groups`. Zero counts are omitted.
     used: BTreeMap<usize, usize>,
     value: Value,
     /// Whether the last operation was an unknown one, which must not be overwritten next.
-    is_hanging: bool,
-    /// The operation that set the value: an index into `Search::answered`, continued by `Search::kinds`.
+    ends_with_unknown: bool,
+    /// The operation that set the value: an index into `Search::answered`, continued by `Search::unknown_groups`.
     changed_by: Option<usize>,
 }
 
@@ -60,7 +60,7 @@ struct Search<'a> {
     /// The answered operations, sorted by invocation time.
     answered: Vec<&'a Operation>,
     /// The unknown operations, grouped by action. Each group is sorted by invocation time.
-    kinds: Vec<Vec<&'a Operation>>,
+    unknown_groups: Vec<Vec<&'a Operation>>,
     /// A number for each value seen, for use in fingerprints.
     values: BTreeMap<Value, usize>,
 }
@@ -72,107 +72,109 @@ pub(super) fn check(operations: &[&Operation], budget: Budget) -> Verdict {
     answered.sort_by_key(|it| it.asked);
     unknown.retain(|it| it.action != Action::Read);
     unknown.sort_by_key(|it| it.asked);
-    let mut kinds: Vec<Vec<&Operation>> = Vec::new();
+    let mut unknown_groups: Vec<Vec<&Operation>> = Vec::new();
     for operation in unknown {
-        match kinds.iter_mut().find(|kind| kind[0].action == operation.action) {
-            Some(kind) => kind.push(operation),
-            None => kinds.push(vec![operation]),
+        match unknown_groups.iter_mut().find(|group| group[0].action == operation.action) {
+            Some(group) => group.push(operation),
+            None => unknown_groups.push(vec![operation]),
         }
     }
-    Search { answered, kinds, values: BTreeMap::new() }.run(budget)
+    Search { answered, unknown_groups, values: BTreeMap::new() }.run(budget)
 }
 
 impl<'a> Search<'a> {
     fn run(mut self, budget: Budget) -> Verdict {
-        let mut met = BTreeSet::new();
-        let mut open = vec![Attempt {
+        let mut visited = BTreeSet::new();
+        let mut stack = vec![Attempt {
             base: 0,
             extras: Vec::new(),
             used: BTreeMap::new(),
             value: None,
-            is_hanging: false,
+            ends_with_unknown: false,
             changed_by: None,
         }];
         let mut longest: Option<Attempt> = None;
-        while let Some(attempt) = open.pop() {
+        while let Some(attempt) = stack.pop() {
             if attempt.base == self.answered.len() {
                 return Verdict::Linearizable;
             }
             let fingerprint = self.fingerprint(&attempt);
-            if !met.insert(fingerprint) {
+            if !visited.insert(fingerprint) {
                 continue;
             }
-            if met.len() > budget.steps {
+            if visited.len() > budget.steps {
                 let key = self.answered[0].key.clone();
                 return Verdict::Undecided(vec![key]);
             }
-            self.go_on(&attempt, &mut open);
+            self.push_successors(&attempt, &mut stack);
             if longest.as_ref().is_none_or(|longest| longest.placed() < attempt.placed()) {
                 longest = Some(attempt);
             }
         }
         match longest {
-            Some(longest) => self.stuck(&longest),
+            Some(longest) => self.report_violation(&longest),
             None => Verdict::Linearizable,
         }
     }
 
     /// Pushes the successors of `attempt`. The likeliest goes last, so that it is tried first.
-    fn go_on(&self, attempt: &Attempt, open: &mut Vec<Attempt>) {
-        let next = self.next(attempt);
-        let mut fitting = Vec::new();
-        for place in &next {
-            let operation = self.answered[*place];
-            let (value, answer) = model::carry_out(&attempt.value, &operation.action);
+    fn push_successors(&self, attempt: &Attempt, stack: &mut Vec<Attempt>) {
+        let next = self.candidates(attempt);
+        let mut matching = Vec::new();
+        for index in &next {
+            let operation = self.answered[*index];
+            let (value, answer) = model::apply(&attempt.value, &operation.action);
             if Some(&answer) != operation.answer() {
                 continue;
             }
             let Some(value) = value else {
-                open.push(attempt.placing(*place, None));
+                stack.push(attempt.with_placed(*index, None));
                 return;
             };
-            if !(attempt.is_hanging && matches!(operation.action, Action::Write(_))) {
-                fitting.push((*place, value));
+            if !(attempt.ends_with_unknown && matches!(operation.action, Action::Write(_))) {
+                matching.push((*index, value));
             }
         }
-        let by = next.iter().map(|place| self.answered[*place].done_by()).min();
-        for (number, kind) in self.kinds.iter().enumerate() {
+        let deadline = next.iter().map(|index| self.answered[*index].done_by()).min();
+        for (number, group) in self.unknown_groups.iter().enumerate() {
             let used = attempt.used.get(&number).copied().unwrap_or_default();
-            let Some(operation) = kind.get(used) else { continue };
-            if by.is_some_and(|by| operation.asked > by)
-                || attempt.is_hanging && model::is_blind(&operation.action)
+            let Some(operation) = group.get(used) else { continue };
+            if deadline.is_some_and(|deadline| operation.asked > deadline)
+                || attempt.ends_with_unknown && model::is_blind(&operation.action)
             {
                 continue;
             }
-            if let (Some(value), _) = model::carry_out(&attempt.value, &operation.action)
+            if let (Some(value), _) = model::apply(&attempt.value, &operation.action)
                 && value != attempt.value
             {
                 let mut taken = attempt.clone();
                 *taken.used.entry(number).or_default() += 1;
                 taken.value = value;
-                taken.is_hanging = true;
+                taken.ends_with_unknown = true;
                 taken.changed_by = Some(self.answered.len() + number);
-                open.push(taken);
+                stack.push(taken);
             }
         }
         // Try the earliest answer first, because that is usually the real order.
-        fitting.sort_by_key(|(place, _)| std::cmp::Reverse(self.answered[*place].done_by()));
-        open.extend(fitting.into_iter().map(|(place, value)| attempt.placing(place, Some(value))));
+        matching.sort_by_key(|(index, _)| std::cmp::Reverse(self.answered[*index].done_by()));
+        stack.extend(
+            matching.into_iter().map(|(index, value)| attempt.with_placed(index, Some(value))),
+        );
     }
 
     /// Returns the unplaced answered operations that no other unplaced one must precede.
-    fn next(&self, attempt: &Attempt) -> Vec<usize> {
+    fn candidates(&self, attempt: &Attempt) -> Vec<usize> {
         let mut next: Vec<usize> = Vec::new();
         let mut earliest = None;
         let mut extras = attempt.extras.iter().peekable();
-        for (place, operation) in self.answered.iter().enumerate().skip(attempt.base) {
-            if extras.next_if(|extra| **extra == place).is_some() {
+        for (index, operation) in self.answered.iter().enumerate().skip(attempt.base) {
+            if extras.next_if(|extra| **extra == index).is_some() {
                 continue;
             }
             if earliest.is_some_and(|earliest| operation.asked > earliest) {
                 break;
             }
-            next.push(place);
+            next.push(index);
             let done_by = operation.done_by();
             earliest = Some(earliest.map_or(done_by, |earliest| done_by.min(earliest)));
         }
@@ -182,14 +184,14 @@ impl<'a> Search<'a> {
     fn fingerprint(&mut self, attempt: &Attempt) -> Vec<usize> {
         let fresh = self.values.len();
         let value = *self.values.entry(attempt.value.clone()).or_insert(fresh);
-        let mut fingerprint = vec![attempt.base, value, usize::from(attempt.is_hanging)];
+        let mut fingerprint = vec![attempt.base, value, usize::from(attempt.ends_with_unknown)];
         fingerprint.push(attempt.extras.len());
         fingerprint.extend(&attempt.extras);
-        fingerprint.extend(attempt.used.iter().flat_map(|(kind, count)| [*kind, *count]));
+        fingerprint.extend(attempt.used.iter().flat_map(|(group, count)| [*group, *count]));
         fingerprint
     }
 
-    fn stuck(&self, longest: &Attempt) -> Verdict {
+    fn report_violation(&self, longest: &Attempt) -> Verdict {
         let held = match &longest.value {
             Some(value) => format!("{value:?}"),
             None => "nothing".to_owned(),
@@ -197,12 +199,12 @@ impl<'a> Search<'a> {
         let mut named = Vec::new();
         if let Some(number) = longest.changed_by {
             let taken = || {
-                let kind = number - self.answered.len();
-                self.kinds[kind][longest.used[&kind] - 1]
+                let group = number - self.answered.len();
+                self.unknown_groups[group][longest.used[&group] - 1]
             };
             named.push(self.answered.get(number).copied().unwrap_or_else(taken));
         }
-        named.extend(self.next(longest).into_iter().map(|place| self.answered[place]));
+        named.extend(self.candidates(longest).into_iter().map(|index| self.answered[index]));
         let why = format!(
             "of {} answered operations {} can be put in order at most; then the key holds {held}, \
              and none of those that must come next has the right answer",
@@ -218,18 +220,18 @@ impl Attempt {
         self.base + self.extras.len()
     }
 
-    fn placing(&self, place: usize, value: Option<Value>) -> Self {
+    fn with_placed(&self, index: usize, value: Option<Value>) -> Self {
         let mut next = self.clone();
-        next.is_hanging = false;
-        let at = next.extras.partition_point(|extra| *extra < place);
-        next.extras.insert(at, place);
+        next.ends_with_unknown = false;
+        let at = next.extras.partition_point(|extra| *extra < index);
+        next.extras.insert(at, index);
         let run = next.extras.iter().enumerate().take_while(|(at, it)| **it == next.base + at);
         let run = run.count();
         next.extras.drain(..run);
         next.base += run;
         if let Some(value) = value {
             next.value = value;
-            next.changed_by = Some(place);
+            next.changed_by = Some(index);
         }
         next
     }

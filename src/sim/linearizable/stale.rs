@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::history::{Action, Answer, History, Operation};
-use super::zones::{self, Origin};
+use super::zones::{self, ValueSource};
 use crate::protocol::time::Time;
 
 /// A read of a value that had been replaced.
@@ -24,12 +24,16 @@ pub struct StaleRead<'a> {
 impl History {
     /// Returns all stale reads. Covers only keys that have nothing but reads and writes of unique values.
     pub fn stale_reads(&self) -> Vec<StaleRead<'_>> {
-        self.by_key().iter().filter_map(|operations| of_key(operations)).flatten().collect()
+        self.by_key()
+            .iter()
+            .filter_map(|operations| stale_reads_of_key(operations))
+            .flatten()
+            .collect()
     }
 }
 
-fn of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<'a>>> {
-    let origins: BTreeMap<Option<&str>, Origin<'_>> = zones::origins(operations)?;
+fn stale_reads_of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<'a>>> {
+    let sources: BTreeMap<Option<&str>, ValueSource<'_>> = zones::sources(operations)?;
     // For each acknowledgement time, the most recently sent of the writes acknowledged by then.
     let mut writes: Vec<(Time, &Operation)> = operations
         .iter()
@@ -37,19 +41,19 @@ fn of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<'a>>> {
         .filter_map(|it| Some((it.answered()?, *it)))
         .collect();
     writes.sort_by_key(|(at, _)| *at);
-    for place in 1..writes.len() {
-        if writes[place].1.asked < writes[place - 1].1.asked {
-            writes[place].1 = writes[place - 1].1;
+    for index in 1..writes.len() {
+        if writes[index].1.asked < writes[index - 1].1.asked {
+            writes[index].1 = writes[index - 1].1;
         }
     }
     let mut stale = Vec::new();
     for read in operations {
         let Some(Answer::Value(value)) = read.answer() else { continue };
         let before = writes.partition_point(|(at, _)| *at < read.asked);
-        let Some((_, last)) = before.checked_sub(1).map(|place| writes[place]) else { continue };
-        let is_replaced = match origins.get(&value.as_deref()) {
-            Some(Origin::Start) => true,
-            Some(Origin::Write(write)) => write.done_by() < last.asked,
+        let Some((_, last)) = before.checked_sub(1).map(|index| writes[index]) else { continue };
+        let is_replaced = match sources.get(&value.as_deref()) {
+            Some(ValueSource::Start) => true,
+            Some(ValueSource::Write(write)) => write.done_by() < last.asked,
             // A value that was never written is a different violation.
             None => false,
         };

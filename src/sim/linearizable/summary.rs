@@ -42,8 +42,8 @@ impl Gap {
 impl History {
     /// Returns the history's statistics.
     pub fn summary(&self) -> Summary {
-        let count = |which: fn(&Operation) -> bool| {
-            self.operations().iter().filter(|operation| which(operation)).count()
+        let count = |predicate: fn(&Operation) -> bool| {
+            self.operations().iter().filter(|operation| predicate(operation)).count()
         };
         Summary {
             operations: self.operations().len(),
@@ -107,8 +107,8 @@ mod tests {
     #[test]
     fn the_longest_gap_is_between_acknowledgements() {
         let mut history = History::default();
-        let write = |history: &mut History, client, asked, answered| {
-            let operation = history.ask(client, "k", Action::Write(format!("{asked}")), at(asked));
+        let write = |history: &mut History, client, sent, answered| {
+            let operation = history.ask(client, "k", Action::Write(format!("{sent}")), at(sent));
             history.answer(operation, Answer::Done, at(answered));
         };
         write(&mut history, 1, 0, 100);

@@ -45,9 +45,9 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     unknown.retain(|it| it.action != Action::Read);
     unknown.sort_by_key(|it| it.asked);
     // An append's answer is only a length, which does not reveal the previous value.
-    let hides = |it: &&Operation| matches!(it.action, Action::Append(_));
-    let is_open = !unknown.is_empty() && answered.iter().any(|(_, _, it)| hides(it));
-    Replay { value: None, changed_by: None, latest: None, unknown, is_open }.run(&answered)
+    let is_append = |it: &&Operation| matches!(it.action, Action::Append(_));
+    let is_ambiguous = !unknown.is_empty() && answered.iter().any(|(_, _, it)| is_append(it));
+    Replay { value: None, changed_by: None, latest: None, unknown, is_ambiguous }.run(&answered)
 }
 
 /// Whether an operation with this answer changed anything.
@@ -64,7 +64,7 @@ struct Replay<'a> {
     /// The unknown operations that are not applied yet, in the order sent.
     unknown: Vec<&'a Operation>,
     /// Whether an answer had several explanations, or may have had.
-    is_open: bool,
+    is_ambiguous: bool,
 }
 
 /// The result of searching for unknown operations that explain an answer.
@@ -78,17 +78,17 @@ enum Explanation {
 impl<'a> Replay<'a> {
     fn run<W>(mut self, answered: &[(W, bool, &'a Operation)]) -> Option<Verdict> {
         for (_, _, operation) in answered {
-            let (mut next, mut answer) = model::carry_out(&self.value, &operation.action);
+            let (mut next, mut answer) = model::apply(&self.value, &operation.action);
             if Some(&answer) != operation.answer() {
                 match self.explain(operation) {
-                    Explanation::Found(places, is_open) => {
-                        self.is_open |= is_open;
-                        self.apply(places);
-                        (next, answer) = model::carry_out(&self.value, &operation.action);
+                    Explanation::Found(indexes, is_ambiguous) => {
+                        self.is_ambiguous |= is_ambiguous;
+                        self.apply(indexes);
+                        (next, answer) = model::apply(&self.value, &operation.action);
                         assert_eq!(Some(&answer), operation.answer(), "it was explained");
                     }
                     Explanation::TooMany => return None,
-                    Explanation::None if self.is_open => return None,
+                    Explanation::None if self.is_ambiguous => return None,
                     Explanation::None => return Some(self.unexplained(operation, &answer)),
                 }
             }
@@ -98,9 +98,9 @@ impl<'a> Replay<'a> {
                 let why = "an operation claims a place after one that was asked only after the \
                            first had been answered";
                 let verdict = Verdict::violated(why.to_owned(), &[operation, latest]);
-                return (!self.is_open).then_some(verdict);
+                return (!self.is_ambiguous).then_some(verdict);
             }
-            self.passes(operation);
+            self.update_latest(operation);
             if let Some(value) = next {
                 self.value = value;
                 self.changed_by = Some(operation);
@@ -109,77 +109,76 @@ impl<'a> Replay<'a> {
         Some(Verdict::Linearizable)
     }
 
-    fn passes(&mut self, operation: &'a Operation) {
+    fn update_latest(&mut self, operation: &'a Operation) {
         if self.latest.is_none_or(|latest| latest.asked < operation.asked) {
             self.latest = Some(operation);
         }
     }
 
     /// Applies the unknown operations with these indexes.
-    fn apply(&mut self, mut places: Vec<usize>) {
-        for place in &places {
-            let operation = self.unknown[*place];
-            if let (Some(value), _) = model::carry_out(&self.value, &operation.action) {
+    fn apply(&mut self, mut indexes: Vec<usize>) {
+        for index in &indexes {
+            let operation = self.unknown[*index];
+            if let (Some(value), _) = model::apply(&self.value, &operation.action) {
                 self.value = value;
             }
             self.changed_by = Some(operation);
-            self.passes(operation);
+            self.update_latest(operation);
         }
-        places.sort_unstable();
-        for place in places.into_iter().rev() {
-            self.unknown.remove(place);
+        indexes.sort_unstable();
+        for index in indexes.into_iter().rev() {
+            self.unknown.remove(index);
         }
     }
 
     /// Searches breadth-first for the fewest unknown operations after which `operation` gets its recorded answer.
     fn explain(&self, operation: &Operation) -> Explanation {
-        let by = operation.done_by();
+        let deadline = operation.done_by();
         let mut level: Vec<(Value, Vec<usize>)> = vec![(self.value.clone(), Vec::new())];
         let mut tried = 0;
         while !level.is_empty() {
             let mut next = Vec::new();
             let mut found: Option<Vec<usize>> = None;
-            let mut ways = 0;
+            let mut explanations = 0;
             for (value, used) in &level {
-                for place in self.candidates(used, by) {
+                for index in self.candidates(used, deadline) {
                     tried += 1;
                     if tried > COMBINATIONS_MAX {
                         return Explanation::TooMany;
                     }
-                    let (Some(value), _) = model::carry_out(value, &self.unknown[place].action)
-                    else {
+                    let (Some(value), _) = model::apply(value, &self.unknown[index].action) else {
                         continue;
                     };
-                    let used: Vec<usize> = used.iter().copied().chain([place]).collect();
-                    let (_, answer) = model::carry_out(&value, &operation.action);
+                    let used: Vec<usize> = used.iter().copied().chain([index]).collect();
+                    let (_, answer) = model::apply(&value, &operation.action);
                     if Some(&answer) == operation.answer() {
-                        ways += 1;
+                        explanations += 1;
                         found.get_or_insert(used);
                     } else {
                         next.push((value, used));
                     }
                 }
             }
-            if let Some(places) = found {
-                return Explanation::Found(places, ways > 1);
+            if let Some(indexes) = found {
+                return Explanation::Found(indexes, explanations > 1);
             }
             level = next;
         }
         Explanation::None
     }
 
-    /// Returns the unknown operations, sent no later than `by`, that may follow `used`. It takes the earliest for each
+    /// Returns the unknown operations, sent no later than `deadline`, that may follow `used`. It takes the earliest for each
     /// action, and no blind write that would overwrite the previous operation.
-    fn candidates(&self, used: &[usize], by: Time) -> Vec<usize> {
+    fn candidates(&self, used: &[usize], deadline: Time) -> Vec<usize> {
         let mut candidates: Vec<usize> = Vec::new();
-        for (place, operation) in self.unknown.iter().enumerate() {
-            if operation.asked > by {
+        for (index, operation) in self.unknown.iter().enumerate() {
+            if operation.asked > deadline {
                 break;
             }
-            let hides = !used.is_empty() && model::is_blind(&operation.action);
+            let overwrites = !used.is_empty() && model::is_blind(&operation.action);
             let is_same = |other: &usize| self.unknown[*other].action == operation.action;
-            if !hides && !used.contains(&place) && !candidates.iter().any(is_same) {
-                candidates.push(place);
+            if !overwrites && !used.contains(&index) && !candidates.iter().any(is_same) {
+                candidates.push(index);
             }
         }
         candidates

@@ -28,7 +28,7 @@ use crate::protocol::time::Time;
 
 /// Where a value comes from.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Origin<'a> {
+pub(super) enum ValueSource<'a> {
     /// The key's initial absence.
     Start,
     Write(&'a Operation),
@@ -36,8 +36,8 @@ pub(super) enum Origin<'a> {
 
 /// A write and its reads, reduced to the bounds of their zone.
 #[derive(Clone, Copy, Debug)]
-struct Cluster<'a> {
-    origin: Origin<'a>,
+struct ValueCluster<'a> {
+    source: ValueSource<'a>,
     /// The time of the earliest answer, and its operation.
     first: Option<(Time, Option<&'a Operation>)>,
     /// The time of the latest invocation, and its operation.
@@ -47,15 +47,15 @@ struct Cluster<'a> {
 
 /// Returns the source of every value. Returns `None` if the key has operations other than reads and writes, a value is
 /// written twice, or an answer's type does not match its request.
-pub(super) fn origins<'a>(
+pub(super) fn sources<'a>(
     operations: &[&'a Operation],
-) -> Option<BTreeMap<Option<&'a str>, Origin<'a>>> {
-    let mut origins = BTreeMap::from([(None, Origin::Start)]);
+) -> Option<BTreeMap<Option<&'a str>, ValueSource<'a>>> {
+    let mut sources = BTreeMap::from([(None, ValueSource::Start)]);
     for operation in operations {
         match (&operation.action, operation.answer()) {
             (Action::Read, None | Some(Answer::Value(_))) => {}
             (Action::Write(value), None | Some(Answer::Done)) => {
-                let known = origins.insert(Some(value.as_str()), Origin::Write(operation));
+                let known = sources.insert(Some(value.as_str()), ValueSource::Write(operation));
                 if known.is_some() {
                     return None;
                 }
@@ -63,21 +63,21 @@ pub(super) fn origins<'a>(
             _ => return None,
         }
     }
-    Some(origins)
+    Some(sources)
 }
 
 /// Checks one key. Returns `None` if the zone algorithm does not apply.
 pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
-    let origins = origins(operations)?;
-    let mut clusters: BTreeMap<Option<&str>, Cluster<'_>> =
-        origins.iter().map(|(value, origin)| (*value, Cluster::new(*origin))).collect();
+    let sources = sources(operations)?;
+    let mut clusters: BTreeMap<Option<&str>, ValueCluster<'_>> =
+        sources.iter().map(|(value, source)| (*value, ValueCluster::new(*source))).collect();
     for read in operations {
         let Some(Answer::Value(value)) = read.answer() else { continue };
         let Some(cluster) = clusters.get_mut(&value.as_deref()) else {
             let why = "a value was read that nobody had asked to write".to_owned();
             return Some(Verdict::violated(why, &[read]));
         };
-        if let Origin::Write(write) = cluster.origin
+        if let ValueSource::Write(write) = cluster.source
             && read.done_by() < write.asked
         {
             let why = "a value was read before anybody asked to write it".to_owned();
@@ -85,9 +85,9 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
         }
         cluster.add(read);
     }
-    let zones = clusters.into_values().filter(Cluster::took_effect);
-    let (mut forward, backward): (Vec<_>, Vec<_>) = zones.partition(Cluster::is_forward);
-    forward.sort_by_key(Cluster::first);
+    let zones = clusters.into_values().filter(ValueCluster::took_effect);
+    let (mut forward, backward): (Vec<_>, Vec<_>) = zones.partition(ValueCluster::is_forward);
+    forward.sort_by_key(ValueCluster::first);
     for pair in forward.windows(2) {
         if pair[1].first() < Some(pair[0].last.0) {
             return Some(conflict(&pair[0], &pair[1]));
@@ -95,7 +95,7 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     }
     for zone in backward {
         let before = forward.partition_point(|other| other.first() < Some(zone.last.0));
-        if let Some(other) = before.checked_sub(1).map(|place| &forward[place])
+        if let Some(other) = before.checked_sub(1).map(|index| &forward[index])
             && zone.first() < Some(other.last.0)
         {
             return Some(conflict(other, &zone));
@@ -104,15 +104,15 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     Some(Verdict::Linearizable)
 }
 
-impl<'a> Cluster<'a> {
-    fn new(origin: Origin<'a>) -> Self {
-        match origin {
+impl<'a> ValueCluster<'a> {
+    fn new(source: ValueSource<'a>) -> Self {
+        match source {
             // The initial state precedes `Time::START`, so it must not count as answered at that time.
-            Origin::Start => {
-                Self { origin, first: None, last: (Time::START, None), is_read: false }
+            ValueSource::Start => {
+                Self { source, first: None, last: (Time::START, None), is_read: false }
             }
-            Origin::Write(write) => Self {
-                origin,
+            ValueSource::Write(write) => Self {
+                source,
                 first: Some((write.done_by(), Some(write))),
                 last: (write.asked, Some(write)),
                 is_read: false,
@@ -137,9 +137,9 @@ impl<'a> Cluster<'a> {
     }
 
     fn took_effect(&self) -> bool {
-        match self.origin {
-            Origin::Start => self.is_read,
-            Origin::Write(write) => self.is_read || write.answered().is_some(),
+        match self.source {
+            ValueSource::Start => self.is_read,
+            ValueSource::Write(write) => self.is_read || write.answered().is_some(),
         }
     }
 
@@ -148,19 +148,19 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the cluster's write and the operations that bound its zone.
-    fn named(&self) -> Vec<&'a Operation> {
-        let write = match self.origin {
-            Origin::Start => None,
-            Origin::Write(write) => Some(write),
+    fn evidence(&self) -> Vec<&'a Operation> {
+        let write = match self.source {
+            ValueSource::Start => None,
+            ValueSource::Write(write) => Some(write),
         };
         let first = self.first.and_then(|(_, operation)| operation);
         [write, first, self.last.1].into_iter().flatten().collect()
     }
 
     fn value(&self) -> String {
-        match self.origin {
-            Origin::Start => "its absence at the start".to_owned(),
-            Origin::Write(write) => match &write.action {
+        match self.source {
+            ValueSource::Start => "its absence at the start".to_owned(),
+            ValueSource::Write(write) => match &write.action {
                 Action::Write(value) => format!("{value:?}"),
                 other => other.to_string(),
             },
@@ -168,12 +168,12 @@ impl<'a> Cluster<'a> {
     }
 }
 
-fn conflict(one: &Cluster<'_>, other: &Cluster<'_>) -> Verdict {
+fn conflict(one: &ValueCluster<'_>, other: &ValueCluster<'_>) -> Verdict {
     let why = format!(
         "{one} must come before {other}, as an operation on it ended before one on the other began, \
          and {other} before {one} likewise",
         one = one.value(),
         other = other.value()
     );
-    Verdict::violated(why, &[one.named(), other.named()].concat())
+    Verdict::violated(why, &[one.evidence(), other.evidence()].concat())
 }

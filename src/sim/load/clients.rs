@@ -11,7 +11,7 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::plan::wall_at;
-use crate::sim::requests::{Command, Told};
+use crate::sim::requests::{ClientReply, Command};
 use crate::sim::world::World;
 
 /// One version of a key that a client has set.
@@ -40,7 +40,7 @@ pub struct Answered {
 
 /// The reply that a request must get, from the weakest requirement to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Owed {
+pub(super) enum OwedReply {
     Nothing,
     /// Any reply, including "outcome unknown".
     Reply,
@@ -52,8 +52,8 @@ pub(super) struct Request {
     pub(super) node: usize,
     pub(super) key: Key,
     pub(super) is_read: bool,
-    pub(super) asked: Time,
-    pub(super) owed: Owed,
+    pub(super) sent_at: Time,
+    pub(super) owed: OwedReply,
     /// The repeating client that sent it.
     pub(super) client: Option<u32>,
 }
@@ -70,7 +70,7 @@ pub(super) struct Requests {
     /// All requests, indexed by token.
     all: Vec<(Request, Outcome)>,
     /// The requests that are still owed a reply.
-    open: BTreeSet<usize>,
+    pending: BTreeSet<usize>,
     /// How many requests had been sent when the cluster last converged.
     settled: usize,
     /// Since when the cluster is in strong mode, unless a switch runs.
@@ -131,34 +131,34 @@ impl Requests {
         lacking.map(|(node, ..)| node).collect()
     }
 
-    pub(super) fn ask(&mut self, request: Request) -> (Token, Command) {
+    pub(super) fn register(&mut self, request: Request) -> (Token, Command) {
         let (number, key) = (self.all.len(), request.key);
         let command = match request.is_read {
             true => key.read(),
             false => Command::new([&b"SET"[..], key.name().as_bytes(), &key.value()]),
         };
-        self.open.extend((request.owed > Owed::Nothing).then_some(number));
+        self.pending.extend((request.owed > OwedReply::Nothing).then_some(number));
         self.all.push((request, Outcome::Unknown));
         (Token(number as u64), command)
     }
 
     /// Lowers the requirement for a node's pending requests to at most `owed`.
-    pub(super) fn excuse(&mut self, node: usize, owed: Owed) {
-        self.open.retain(|number| {
+    pub(super) fn lower_owed(&mut self, node: usize, owed: OwedReply) {
+        self.pending.retain(|number| {
             let (request, _) = &mut self.all[*number];
             if request.node == node {
                 request.owed = request.owed.min(owed);
             }
-            request.owed > Owed::Nothing
+            request.owed > OwedReply::Nothing
         });
     }
 
     /// Validates a reply, and returns its request.
-    pub(super) fn reply(
+    pub(super) fn check_reply(
         &mut self,
         world: &World,
         token: Token,
-        told: &Told,
+        reply: &ClientReply,
     ) -> Result<&Request, String> {
         let number = token.0 as usize;
         let (request, _) = &self.all[number];
@@ -166,34 +166,41 @@ impl Requests {
         let has_lost_route = || {
             let route = (request.node, world.shard_of(&request.key.name()));
             !request.is_read
-                && self.broken_routes.get(&route).is_some_and(|until| request.asked <= *until)
+                && self.broken_routes.get(&route).is_some_and(|until| request.sent_at <= *until)
         };
-        self.all[number].1 = match told {
-            Told::Answer(answer, written) if self.is_right(request, answer) => {
+        self.all[number].1 = match reply {
+            ClientReply::Answer(answer, written) if self.is_valid_answer(request, answer) => {
                 Outcome::Answered(now, written.map(|(_, dot)| dot))
             }
-            Told::Refused(_) if request.owed < Owed::Answer => Outcome::Refused,
-            Told::Unknown if request.owed <= Owed::Reply || has_lost_route() => Outcome::Unknown,
-            Told::Answer(Answer::Bulk(_), _) => return Err(format!("{request} got a wrong value")),
+            ClientReply::Refused(_) if request.owed < OwedReply::Answer => Outcome::Refused,
+            ClientReply::Unknown if request.owed <= OwedReply::Reply || has_lost_route() => {
+                Outcome::Unknown
+            }
+            ClientReply::Answer(Answer::Bulk(_), _) => {
+                return Err(format!("{request} got a wrong value"));
+            }
             _ => {
-                return Err(format!("{request} got {told} after {:.1?}", now.since(request.asked)));
+                return Err(format!(
+                    "{request} got {reply} after {:.1?}",
+                    now.since(request.sent_at)
+                ));
             }
         };
-        self.open.remove(&number);
+        self.pending.remove(&number);
         Ok(&self.all[number].0)
     }
 
     pub(super) fn is_given_up(&self, key: Key) -> bool {
-        matches!(self.all[key.number].1, Outcome::Unknown) && !self.open.contains(&key.number)
+        matches!(self.all[key.number].1, Outcome::Unknown) && !self.pending.contains(&key.number)
     }
 
     /// The requests that wait, oldest first.
-    pub(super) fn open(&self) -> impl Iterator<Item = &Request> {
-        self.open.iter().map(|number| &self.all[*number].0)
+    pub(super) fn pending(&self) -> impl Iterator<Item = &Request> {
+        self.pending.iter().map(|number| &self.all[*number].0)
     }
 
     pub(super) fn answered(&self) -> impl Iterator<Item = Answered> {
-        self.all.iter().filter_map(|(Request { node, key, asked, .. }, outcome)| {
+        self.all.iter().filter_map(|(Request { node, key, sent_at: asked, .. }, outcome)| {
             let Outcome::Answered(at, _) = outcome else { return None };
             Some(Answered { node: *node, bytes: key.bytes, asked: *asked, wait: at.since(*asked) })
         })
@@ -207,7 +214,7 @@ impl Requests {
     }
 
     /// Checks that the replicas of a converged cluster have every acknowledged write, and no refused one.
-    pub(super) fn settle(&mut self, world: &World) -> Result<(), String> {
+    pub(super) fn check_contents(&mut self, world: &World) -> Result<(), String> {
         let moment = Moment { wall: wall_at(world.now()), dice: 0 };
         let replicas: Vec<_> = world.placed_replicas().collect();
         let mut keys = BTreeSet::new();
@@ -233,14 +240,14 @@ impl Requests {
         Ok(())
     }
 
-    fn is_right(&self, request: &Request, answer: &Answer) -> bool {
+    fn is_valid_answer(&self, request: &Request, answer: &Answer) -> bool {
         if !request.is_read {
             return *answer == Answer::Ok;
         }
         let (write, outcome) = &self.all[request.key.number];
-        let is_ordered = self.strong_since.is_some_and(|since| since <= write.asked)
-            && write.owed.min(request.owed) == Owed::Answer;
-        let is_visible = matches!(outcome, Outcome::Answered(at, _) if *at <= request.asked)
+        let is_ordered = self.strong_since.is_some_and(|since| since <= write.sent_at)
+            && write.owed.min(request.owed) == OwedReply::Answer;
+        let is_visible = matches!(outcome, Outcome::Answered(at, _) if *at <= request.sent_at)
             && (is_ordered || request.key.number < self.settled);
         request.key.is_in(answer) || *answer == Answer::Nil && !is_visible
     }

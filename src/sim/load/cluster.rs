@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::clients::{Answered, Key, Owed, Request, Requests};
+use super::clients::{Answered, Key, OwedReply, Request, Requests};
 use super::meter::Meter;
 use super::trace::{self, Trace};
 use crate::protocol::cluster::layout::Layout;
@@ -16,7 +16,7 @@ use crate::protocol::profile::Profile;
 use crate::protocol::strong::SwitchOrder;
 use crate::protocol::time::Time;
 use crate::sim::check::Fault;
-use crate::sim::happening::{Happening, Incident, Timer};
+use crate::sim::happening::{Happening, SimEvent, Timer};
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of};
 use crate::sim::rig::DETECTION;
 use crate::sim::setup::Setup;
@@ -43,7 +43,7 @@ const NORMAL_TIME_MAX: Duration = Duration::from_millis(200);
 const NORMAL_ROUND_TRIPS_MAX: u32 = 10;
 
 /// How often a wait polls its condition, and how often an edit of the placement table is repeated.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const EDIT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The disks are fast, so that the links set the pace.
@@ -75,7 +75,7 @@ pub struct Cluster {
     clients: BTreeMap<u32, Client>,
     clients_started: u32,
     /// For each node, the reply that a new request there must get.
-    owed: Vec<Owed>,
+    owed: Vec<OwedReply>,
     meter: Meter,
     trace: Trace,
     verdict: Verdict,
@@ -135,7 +135,7 @@ impl Cluster {
             requests: Requests::default(),
             clients: BTreeMap::new(),
             clients_started: 0,
-            owed: vec![Owed::Answer; nodes],
+            owed: vec![OwedReply::Answer; nodes],
             meter,
             trace,
         }
@@ -200,7 +200,7 @@ impl Cluster {
     /// Waits until a write is at the replicas of all healthy nodes, unless it was allowed to end in `UNKNOWN`.
     pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Fault> {
         self.wait(REQUEST_TIME_MAX, |it| {
-            let late = it.lacking(key).into_iter().find(|node| it.owed[*node] == Owed::Answer);
+            let late = it.lacking(key).into_iter().find(|node| it.owed[*node] == OwedReply::Answer);
             let late = late.filter(|_| !it.requests.is_given_up(key));
             Ok(late.map(|node| format!("node {node} lacks a value of {} bytes", key.bytes)))
         })
@@ -228,17 +228,17 @@ impl Cluster {
 
     /// Declares that the load exceeds the links, so that requests may be refused until [`Cluster::settle`].
     pub fn overload(&mut self) {
-        self.note("an overload begins".to_owned());
+        self.trace_step("an overload begins".to_owned());
         for (node, owed) in self.owed.iter_mut().enumerate() {
-            *owed = Owed::AnswerOrRefusal.min(*owed);
-            self.requests.excuse(node, *owed);
+            *owed = OwedReply::AnswerOrRefusal.min(*owed);
+            self.requests.lower_owed(node, *owed);
         }
     }
 
     /// Takes a node off the network without notice. It keeps running, and must give each request some reply.
     pub fn cut_off(&mut self, node: usize) {
-        self.note(format!("node {node} is cut off"));
-        self.set_owed(node, Owed::Reply);
+        self.trace_step(format!("node {node} is cut off"));
+        self.set_owed(node, OwedReply::Reply);
     }
 
     /// Cuts a node off during a burst of small writes, so that some have left the node and their votes never reach it.
@@ -254,7 +254,7 @@ impl Cluster {
     /// Relaxes the checks for a node that is about to fail in eventual mode. A routed write has no ticket there, so by
     /// invariant 12 of ARCHITECTURE.md it may end in `UNKNOWN` if it was sent to that node before the failure was
     /// detected.
-    pub(super) fn excuse_writes_routed_to(&mut self, lost: usize) {
+    pub(super) fn allow_unknown_writes_via(&mut self, lost: usize) {
         let held = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
         let shards = held.iter().filter(|(node, _)| *node == lost).map(|(_, id)| *id);
         let routes = shards.flat_map(|id| (0..self.owed.len()).map(move |node| (node, id)));
@@ -265,7 +265,7 @@ impl Cluster {
 
     /// Adds a one-way delay to all links of a node, without notice, until [`Cluster::settle`].
     pub fn set_delay(&mut self, node: usize, delay: Duration) {
-        self.note(format!("the links of node {node} get {delay:?} of extra delay"));
+        self.trace_step(format!("the links of node {node} get {delay:?} of extra delay"));
         self.world.network.set_delay(node, delay);
     }
 
@@ -278,26 +278,26 @@ impl Cluster {
 
     /// Kills a node.
     pub fn crash(&mut self, node: usize) {
-        self.note(format!("node {node} crashes"));
+        self.trace_step(format!("node {node} crashes"));
         self.halt(node, Act::Crash(node));
     }
 
     /// Stops a node's process, which keeps its memory.
     pub fn freeze(&mut self, node: usize) {
-        self.note(format!("node {node} freezes"));
+        self.trace_step(format!("node {node} freezes"));
         self.halt(node, Act::Pause(node));
     }
 
     fn halt(&mut self, node: usize, act: Act) {
         self.world.perform(Happening::Act(act));
         self.clients.retain(|_, client| client.node != node);
-        self.set_owed(node, Owed::Nothing);
+        self.set_owed(node, OwedReply::Nothing);
     }
 
     /// Brings back a node that was cut off, frozen or killed. It may refuse requests until [`Cluster::settle`].
     pub fn bring_back(&mut self, node: usize) -> Result<(), Fault> {
-        self.note(format!("node {node} returns"));
-        self.set_owed(node, Owed::AnswerOrRefusal);
+        self.trace_step(format!("node {node} returns"));
+        self.set_owed(node, OwedReply::AnswerOrRefusal);
         let act = if self.world.is_paused(node) { Act::Resume(node) } else { Act::Restart(node) };
         self.step(node, |world| world.perform(Happening::Act(act)))
     }
@@ -305,13 +305,13 @@ impl Cluster {
     /// Switches the mode without the nodes that are away, and waits for that.
     pub fn switch(&mut self, to: Mode) -> Result<(), Fault> {
         let (away, present): (Vec<_>, Vec<_>) =
-            (0..self.owed.len()).partition(|node| self.owed[*node] <= Owed::Reply);
+            (0..self.owed.len()).partition(|node| self.owed[*node] <= OwedReply::Reply);
         let has_switched =
             |it: &Self| present.iter().all(|at| it.world.settled_mode(*at) == Some(to));
         if has_switched(self) {
             return Ok(());
         }
-        self.note(format!("switch to {to}"));
+        self.trace_step(format!("switch to {to}"));
         let without = away.into_iter().filter(|_| to == Mode::Strong).map(id_of).collect();
         let order = SwitchOrder { without, ..SwitchOrder::to(to) };
         let layout = self.world.setup.layout;
@@ -324,7 +324,7 @@ impl Cluster {
         self.wait(SWITCH_TIME_MAX, |it| {
             if order_at.is_some_and(|at| at <= it.now()) {
                 order_at = layout.map(|_| it.now() + EDIT_INTERVAL);
-                it.step(present[0], |world| world.order_switch(present[0], &order))?;
+                it.step(present[0], |world| world.request_switch(present[0], &order))?;
             }
             Ok((!has_switched(it)).then(|| format!("the switch to {to} has not finished")))
         })?;
@@ -336,16 +336,16 @@ impl Cluster {
     /// Runs the simulation for `time`.
     pub fn pass(&mut self, time: Duration) -> Result<(), Fault> {
         let end = self.now() + time;
-        while let Some(incident) = self.world.next_incident(end) {
-            if let Incident::Routed { from, to, frame } = &incident {
-                self.detail(frame.len(), || {
+        while let Some(event) = self.world.next_event(end) {
+            if let SimEvent::Routed { from, to, frame } = &event {
+                self.trace_detail(frame.len(), || {
                     format!("{to} <- {from}: {} routed bytes", frame.len())
                 });
             }
-            match (incident.node(), incident) {
-                (_, Incident::Timer(Timer::Client(client))) => self.repeat(client)?,
-                (Some(node), incident) => self.step(node, |it| it.perform_incident(incident))?,
-                (None, incident) => self.world.perform_incident(incident),
+            match (event.node(), event) {
+                (_, SimEvent::Timer(Timer::Client(client))) => self.repeat(client)?,
+                (Some(node), event) => self.step(node, |it| it.perform_event(event))?,
+                (None, event) => self.world.perform_event(event),
             }
         }
         Ok(())
@@ -355,8 +355,8 @@ impl Cluster {
     pub fn await_replies(&mut self) -> Result<(), Fault> {
         let now = self.now();
         self.wait(REQUEST_TIME_MAX, |it| {
-            let is_due = |request: &&Request| it.owed[request.node] > Owed::Reply;
-            let oldest = it.requests.open().find(is_due).filter(|it| it.asked <= now);
+            let is_due = |request: &&Request| it.owed[request.node] > OwedReply::Reply;
+            let oldest = it.requests.pending().find(is_due).filter(|it| it.sent_at <= now);
             Ok(oldest.map(|it| format!("{it} has no reply")))
         })
     }
@@ -367,18 +367,18 @@ impl Cluster {
         self.clients.clear();
         (0..self.owed.len()).for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
         self.await_rest()?;
-        self.note(format!("at rest after {} bytes", self.meter.sent));
+        self.trace_step(format!("at rest after {} bytes", self.meter.sent));
         self.pass(RECOVERY_TIME)?;
         let received = self.meter.received.clone();
-        self.requests.settle(&self.world).map_err(|what| self.fault(&what))?;
-        self.owed.fill(Owed::Answer);
+        self.requests.check_contents(&self.world).map_err(|what| self.fault(&what))?;
+        self.owed.fill(OwedReply::Answer);
         for node in 0..self.owed.len() {
             let key = self.set(node, SMALL_BYTES)?;
             self.get(node, key)?;
         }
         let round_trip = 2 * self.world.plan().wires.latency_max(self.owed.len());
         self.pass(NORMAL_TIME_MAX + NORMAL_ROUND_TRIPS_MAX * round_trip)?;
-        if let Some(slow) = self.requests.open().next() {
+        if let Some(slow) = self.requests.pending().next() {
             return Err(self.fault(&format!("{slow} is slow, although the links are idle")));
         }
         for _ in 0..=UPKEEP_SECONDS_MAX {
@@ -390,7 +390,7 @@ impl Cluster {
             }
         }
         self.meter
-            .check_calm(self.now())
+            .check_idle(self.now())
             .map_err(|what| self.fault(&format!("at rest, {what}")))?;
         self.meter.reset(self.now());
         Ok(received)
@@ -398,16 +398,16 @@ impl Cluster {
 
     /// Returns the result of a script that has ended with `fault`, and writes its trace to `story`.
     pub(super) fn verdict(self, fault: Option<Fault>, story: Option<&mut Story>) -> Verdict {
-        story.into_iter().for_each(|story| self.trace.tell(story));
+        story.into_iter().for_each(|story| self.trace.write_to(story));
         let (lasted, writes) = (self.now().since(Time::START), self.requests.written().count());
         Verdict { fault, lasted, writes, tally: *self.world.tally(), ..self.verdict }
     }
 
-    pub(super) fn note(&mut self, line: String) {
+    pub(super) fn trace_step(&mut self, line: String) {
         self.trace.step(self.world.now(), line);
     }
 
-    fn detail(&mut self, bytes: usize, line: impl FnOnce() -> String) {
+    fn trace_detail(&mut self, bytes: usize, line: impl FnOnce() -> String) {
         if bytes >= trace::BYTES_MIN {
             self.trace.detail(self.world.now(), &line());
         }
@@ -418,10 +418,10 @@ impl Cluster {
         Fault { at: self.now(), node: None, checker: "progress", what }
     }
 
-    fn set_owed(&mut self, node: usize, owed: Owed) {
+    fn set_owed(&mut self, node: usize, owed: OwedReply) {
         self.owed[node] = owed;
-        self.requests.excuse(node, owed);
-        self.world.set_places(&Vec::from_iter(self.owed.iter().map(|it| *it <= Owed::Reply)));
+        self.requests.lower_owed(node, owed);
+        self.world.set_places(&Vec::from_iter(self.owed.iter().map(|it| *it <= OwedReply::Reply)));
     }
 
     fn await_rest(&mut self) -> Result<(), Fault> {
@@ -429,25 +429,25 @@ impl Cluster {
             let (network, nodes) = (&it.world.network, it.owed.len());
             let is_linked = (0..nodes).all(|one| (0..one).all(|it| network.is_connected(one, it)));
             Ok(match is_linked && it.meter.is_drained(it.now()) {
-                true => it.world.unrest(),
+                true => it.world.unsettled_reason(),
                 false => Some("the links are busy or down".to_owned()),
             })
         })
     }
 
-    /// Runs the simulation while `obstacle` returns a reason to wait. Fails after `time_max` plus the load's transfer
+    /// Runs the simulation while `blocker` returns a reason to wait. Fails after `time_max` plus the load's transfer
     /// time.
     fn wait(
         &mut self,
         time_max: Duration,
-        mut obstacle: impl FnMut(&mut Self) -> Result<Option<String>, Fault>,
+        mut blocker: impl FnMut(&mut Self) -> Result<Option<String>, Fault>,
     ) -> Result<(), Fault> {
         let (begin, time_max) = (self.now(), time_max + self.meter.allowance());
-        while let Some(what) = obstacle(self)? {
+        while let Some(what) = blocker(self)? {
             if self.now().since(begin) > time_max {
                 return Err(self.fault(&format!("after {time_max:.1?}, {what}")));
             }
-            self.pass(LOOK_INTERVAL)?;
+            self.pass(POLL_INTERVAL)?;
         }
         Ok(())
     }
@@ -455,7 +455,7 @@ impl Cluster {
     fn start(&mut self, client: Client) {
         self.clients_started += 1;
         self.clients.insert(self.clients_started, client);
-        let at = self.now() + self.world.up_to(client.pause);
+        let at = self.now() + self.world.random_delay(client.pause);
         self.world.set_timer(at, Timer::Client(self.clients_started));
     }
 
@@ -476,10 +476,10 @@ impl Cluster {
         client: Option<u32>,
     ) -> Result<(), Fault> {
         let request =
-            Request { node, key, is_read, asked: self.now(), owed: self.owed[node], client };
-        self.detail(key.bytes, || request.to_string());
+            Request { node, key, is_read, sent_at: self.now(), owed: self.owed[node], client };
+        self.trace_detail(key.bytes, || request.to_string());
         self.meter.offer(key.bytes);
-        let command = self.requests.ask(request);
+        let command = self.requests.register(request);
         self.step(node, |world| world.with_host(node, |host| host.submit(vec![command])))
     }
 
@@ -490,13 +490,13 @@ impl Cluster {
         self.verdict.steps += 1;
         self.meter.observe(&mut self.world);
         self.trace.observe(&self.world, node);
-        self.judge().map_err(|what| self.fault(&what))
+        self.check_step().map_err(|what| self.fault(&what))
     }
 
-    fn judge(&mut self) -> Result<(), String> {
+    fn check_step(&mut self) -> Result<(), String> {
         let now = self.now();
-        for (token, told) in std::mem::take(&mut self.world.effects.told) {
-            let request = self.requests.reply(&self.world, token, &told)?;
+        for (token, reply) in std::mem::take(&mut self.world.effects.client_replies) {
+            let request = self.requests.check_reply(&self.world, token, &reply)?;
             if request.key.bytes >= trace::BYTES_MIN {
                 self.trace.detail(now, &format!("{request} has its reply"));
             }
@@ -509,8 +509,8 @@ impl Cluster {
             }
         }
         let wait_max = REQUEST_TIME_MAX + self.meter.allowance();
-        let oldest = self.requests.open().find(|it| it.owed == Owed::Answer);
-        match oldest.filter(|it| now.since(it.asked) > wait_max) {
+        let oldest = self.requests.pending().find(|it| it.owed == OwedReply::Answer);
+        match oldest.filter(|it| now.since(it.sent_at) > wait_max) {
             Some(request) => Err(format!("after {wait_max:.1?}, {request} has no reply")),
             None => self.meter.check(now),
         }

@@ -13,7 +13,7 @@ const REQUEST_BYTES: usize = 500;
 
 /// The extra bytes that a request may cause between any two nodes, because all voters propose while the primary is
 /// silent.
-const CONTEST_BYTES_MAX: usize = 2_000;
+const CONTENTION_BYTES_MAX: usize = 2_000;
 
 /// How often a value may cross each link in a run with faults: ahead of a failover, after it, and in a catch-up.
 const COPIES_MAX: usize = 3;
@@ -80,11 +80,11 @@ impl Meter {
 
     /// Counts what the nodes have sent since the last call.
     pub(super) fn observe(&mut self, world: &mut World) {
-        for (from, to, bytes) in world.carried.replace(Vec::new()).unwrap_or_default() {
+        for (from, to, bytes) in world.sent_frames.replace(Vec::new()).unwrap_or_default() {
             self.occupy(
                 world.now(),
                 Wire::Link(from, to),
-                time_at(world.network.described(from, to).bandwidth, bytes),
+                time_at(world.network.profile_link(from, to).bandwidth, bytes),
             );
             self.occupy(world.now(), Wire::Port(from), time_at(self.ports.rate(from), bytes));
             let on_air = bytes * world.network.crossings(from, to);
@@ -114,15 +114,15 @@ impl Meter {
     }
 
     /// Like `check`, for a period without switches, failovers or moves.
-    pub(super) fn check_calm(&self, now: Time) -> Result<(), String> {
+    pub(super) fn check_idle(&self, now: Time) -> Result<(), String> {
         self.check_with(now, 0)
     }
 
     fn check_with(&self, now: Time, control_bytes: usize) -> Result<(), String> {
         let (time, needed) = (now.since(self.since), self.offered * self.peers());
         let idle = ((time.as_secs() as usize + 1) * IDLE_BYTES_MAX + control_bytes) * self.channels;
-        let contest = self.requests * CONTEST_BYTES_MAX * self.received.len() * self.peers();
-        if self.sent <= COPIES_MAX * needed + contest + idle {
+        let contention = self.requests * CONTENTION_BYTES_MAX * self.received.len() * self.peers();
+        if self.sent <= COPIES_MAX * needed + contention + idle {
             return Ok(());
         }
         Err(format!(

@@ -77,7 +77,7 @@ struct Script {
     has_stream: bool,
     loses_forwarder: bool,
     /// Whether a random node's links get extra delay in each episode.
-    has_laptops: bool,
+    varies_delays: bool,
 }
 
 impl Scenario {
@@ -109,7 +109,7 @@ impl Scenario {
             bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
             has_stream: level >= LEVEL_0_7,
             loses_forwarder: seed % 2 == 1,
-            has_laptops: seed % 5 == 4,
+            varies_delays: seed % 5 == 4,
             rng,
         };
         let fault = script.run().err();
@@ -136,8 +136,10 @@ impl Script {
     fn run(&mut self) -> Result<(), Fault> {
         self.cluster.form(self.mode)?;
         for _ in 0..EPISODES {
-            let laptop = self.has_laptops.then(|| self.rng.usize(..self.nodes));
-            laptop.into_iter().for_each(|it| self.cluster.set_delay(it, MS * self.rng.u32(2..10)));
+            let delayed_node = self.varies_delays.then(|| self.rng.usize(..self.nodes));
+            delayed_node
+                .into_iter()
+                .for_each(|it| self.cluster.set_delay(it, MS * self.rng.u32(2..10)));
             match self.rng.u8(..9) {
                 0 | 1 => self.toggle()?,
                 2 | 3 => self.failover()?,
@@ -170,7 +172,7 @@ impl Script {
         let copy = self.cluster.transfer_time(self.bytes) / (self.nodes as u32 - 1);
         self.cluster.pass(copy.mul_f64(self.rng.f64()))?;
         if self.mode == Mode::Eventual {
-            self.cluster.excuse_writes_routed_to(lost);
+            self.cluster.allow_unknown_writes_via(lost);
         }
         [Cluster::crash, Cluster::freeze, Cluster::cut_off][self.rng.usize(..3)](
             &mut self.cluster,
@@ -265,8 +267,10 @@ impl Script {
     }
 
     fn begin(&mut self, episode: &str) {
-        self.cluster
-            .note(format!("{episode}, with values of {} bytes in {} mode", self.bytes, self.mode));
+        self.cluster.trace_step(format!(
+            "{episode}, with values of {} bytes in {} mode",
+            self.bytes, self.mode
+        ));
         let pause = 100 * MS * self.nodes as u32 + self.cluster.transfer_time(self.bytes) / 8;
         for node in 0..self.nodes {
             self.cluster.start_writer(node, SMALL_BYTES, pause);

@@ -55,7 +55,7 @@ impl Trace {
         shown.map(|(at, line)| format!("\n  {at} {line}")).collect()
     }
 
-    pub(super) fn tell(&self, story: &mut Story) {
+    pub(super) fn write_to(&self, story: &mut Story) {
         self.lines.iter().for_each(|(at, line)| story.line(*at, line));
     }
 }

@@ -10,9 +10,9 @@ use crate::sim::requests::Command;
 use crate::sim::world::World;
 
 /// Set before the faults, and then only read.
-pub(super) const FIXED: &str = "fixed";
+pub(super) const READ_ONLY: &str = "fixed";
 /// Set before the faults, and then only deleted.
-pub(super) const DOOMED: &str = "doomed";
+pub(super) const DELETE_ONLY: &str = "doomed";
 /// Used by one client only.
 pub(super) const OWN: &str = "own";
 pub(super) const COUNTER: &str = "counter";
@@ -55,24 +55,28 @@ impl Clients {
     }
 
     /// A random pipeline. Every value is written once.
-    pub(super) fn draw(&self, client: usize, rng: &mut fastrand::Rng) -> Vec<Request> {
+    pub(super) fn random_pipeline(&self, client: usize, rng: &mut fastrand::Rng) -> Vec<Request> {
         let own = format!("{OWN}{client}.{}", rng.usize(..OWN_KEYS));
         let length = if rng.bool() { 1 } else { rng.usize(2..7) };
         let request = |at: usize| {
             let write = Action::Write(format!("v{}.{at}", self.records.all.len()));
-            let (few, many) = (rng.usize(..SHARED_KEYS), rng.usize(..PRELOADED_KEYS));
-            let (own, shared, fixed) =
-                (own.clone(), format!("shared{few}"), format!("{FIXED}{many}"));
+            let (shared_index, preloaded_index) =
+                (rng.usize(..SHARED_KEYS), rng.usize(..PRELOADED_KEYS));
+            let (own, shared, fixed) = (
+                own.clone(),
+                format!("shared{shared_index}"),
+                format!("{READ_ONLY}{preloaded_index}"),
+            );
             match rng.u8(..100) {
                 0..22 => (vec![own], write),
                 22..26 => (vec![own], Action::Delete),
                 26..50 => (vec![own], Action::Read),
                 50..58 => (vec![shared], write),
                 58..72 => (vec![shared], Action::Read),
-                72..86 => (vec![format!("{COUNTER}{few}")], Action::Increment(1)),
-                86..88 => (vec![format!("{DOOMED}{many}")], Action::Delete),
+                72..86 => (vec![format!("{COUNTER}{shared_index}")], Action::Increment(1)),
+                86..88 => (vec![format!("{DELETE_ONLY}{preloaded_index}")], Action::Delete),
                 88..95 => (vec![fixed], Action::Read),
-                _ => (vec![fixed, own, format!("{FIXED}{few}")], Action::Read),
+                _ => (vec![fixed, own, format!("{READ_ONLY}{shared_index}")], Action::Read),
             }
         };
         (0..length).map(request).collect()
@@ -83,11 +87,11 @@ impl Clients {
         let (pipeline, mut commands) = (self.records.all.len(), Vec::new());
         for (keys, action) in requests {
             let (token, key) = (Token(self.records.all.len() as u64), keys[0].as_str());
-            self.records.ask(world.now(), token, client, pipeline, keys, action);
+            self.records.on_request(world.now(), token, client, pipeline, keys, action);
             let command = match action {
                 Action::Write(value) => Command::new(["SET", key, value]),
                 Action::Delete
-                    if world.setup.has(Defect::SkipsDeletes) && key.starts_with(DOOMED) =>
+                    if world.setup.has(Defect::SkipsDeletes) && key.starts_with(DELETE_ONLY) =>
                 {
                     Command::new(["EXISTS", key])
                 }
@@ -102,7 +106,7 @@ impl Clients {
     }
 
     /// Counts a reply. Returns whether the client's pipeline is complete.
-    pub(super) fn replied(&mut self, client: usize) -> bool {
+    pub(super) fn on_reply(&mut self, client: usize) -> bool {
         self.clients[client].waiting -= 1;
         self.clients[client].waiting == 0
     }

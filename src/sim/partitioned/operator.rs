@@ -55,7 +55,9 @@ impl Operator {
         self.dismissed.insert(node);
         self.has_retired = true;
         if let Some(at) = world.any_node(Some(node)) {
-            world.with_host(at, |it| it.order(Request::Retire { node: id_of(node) }));
+            world.with_host(at, |it| {
+                it.request_without_reply(Request::Retire { node: id_of(node) })
+            });
         }
     }
 
@@ -64,7 +66,7 @@ impl Operator {
     }
 
     /// A restarted node rejoins, so its departure begins again.
-    pub(super) fn crashed(&mut self, node: usize) {
+    pub(super) fn on_crash(&mut self, node: usize) {
         self.leaving.entry(node).and_modify(|departure| *departure = Departure::Draining);
     }
 
@@ -116,7 +118,7 @@ impl Departure {
             Self::Draining if table.nodes.get(&id).is_some_and(|entry| entry.is_draining) => {
                 let is_empty = world.host(at).is_some_and(|it| it.data_shards().next().is_none());
                 if is_empty && departure::is_drained(table, id) && table.nodes.len() > 1 {
-                    world.with_host(at, |node| node.order(Request::Leave));
+                    world.with_host(at, |node| node.request_without_reply(Request::Leave));
                     *self = Self::Left { since: now, known: None };
                 }
             }
@@ -128,19 +130,19 @@ impl Departure {
             }
             Self::Left { since, known } => {
                 let control = |at: usize| world.host(at).and_then(|node| node.shard(CONTROL));
-                let has_heard = |shard: &Shard| {
+                let knows_departure = |shard: &Shard| {
                     shard.members().any(|(node, it)| node == id && it.state != State::Active)
                 };
                 let mut others =
                     (0..world.plan().nodes).filter(|it| *it != at && !world.is_gone(*it));
-                let is_free = !control(at).is_some_and(Shard::has_vote)
-                    && others.all(|other| control(other).is_some_and(has_heard));
-                if is_free && known.is_some_and(|known| now.since(known) > SYNC_INTERVAL) {
+                let may_stop = !control(at).is_some_and(Shard::has_vote)
+                    && others.all(|other| control(other).is_some_and(knows_departure));
+                if may_stop && known.is_some_and(|known| now.since(known) > SYNC_INTERVAL) {
                     return true;
                 }
-                *self = Self::Left { since, known: is_free.then_some(known.unwrap_or(now)) };
-                if !is_free && now.since(since) > LEAVE_TIME {
-                    world.with_host(at, |node| node.order(Request::Stay));
+                *self = Self::Left { since, known: may_stop.then_some(known.unwrap_or(now)) };
+                if !may_stop && now.since(since) > LEAVE_TIME {
+                    world.with_host(at, |node| node.request_without_reply(Request::Stay));
                     *self = Self::Draining;
                 }
             }

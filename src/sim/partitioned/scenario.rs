@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use twox_hash::XxHash3_64;
 
-use super::script::{Order, Script};
+use super::script::{OperatorOrder, Script};
 use super::trial;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::Durability;
@@ -29,7 +29,7 @@ pub struct Scenario {
     pub about: &'static str,
     /// The lowest replication factor that survives it.
     replicas_min: usize,
-    draw: fn(&mut Draft),
+    draw: fn(&mut ScriptBuilder),
 }
 
 /// All scenarios of partitioned clusters.
@@ -38,88 +38,90 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "shards-grow",
         about: "partitioned: nodes join and leave without faults; no request may fail",
         replicas_min: 1,
-        draw: |draft| _ = draft.any_mode().resize(),
+        draw: |builder| _ = builder.any_mode().resize(),
     },
     Scenario {
         name: "shards-crash",
         about: "partitioned: nodes crash at any step of a move, in eventual mode",
         replicas_min: 1,
-        draw: |draft| _ = draft.resize().crashes(),
+        draw: |builder| _ = builder.resize().crashes(),
     },
     Scenario {
         name: "shards-split",
         about: "partitioned: links are cut and nodes freeze during moves, in eventual mode",
         replicas_min: 1,
-        draw: |draft| _ = draft.resize().cuts(),
+        draw: |builder| _ = builder.resize().cuts(),
     },
     Scenario {
         name: "shards-strong",
         about: "partitioned: moves, crashes and cuts in strong mode",
         replicas_min: 1,
-        draw: |draft| _ = draft.strong().resize().crashes().cuts(),
+        draw: |builder| _ = builder.strong().resize().crashes().cuts(),
     },
     Scenario {
         name: "shards-away",
         about: "partitioned: nodes are cut off or frozen in strong mode until their writes are given up",
         replicas_min: 3,
-        draw: |draft| {
-            draft.strong();
-            draft.script.plan.add_long_absences(&mut draft.rng);
+        draw: |builder| {
+            builder.strong();
+            builder.script.plan.add_long_absences(&mut builder.rng);
         },
     },
     Scenario {
         name: "shards-switch",
         about: "partitioned: the mode is switched during moves, without faults",
         replicas_min: 1,
-        draw: |draft| _ = draft.any_mode().resize().switches(),
+        draw: |builder| _ = builder.any_mode().resize().switches(),
     },
     Scenario {
         name: "shards-forming",
         about: "partitioned: crashes and cuts while the cluster forms",
         replicas_min: 1,
-        draw: |draft| draft.any_mode().resize().crashes().cuts().script.starts_unformed = true,
+        draw: |builder| builder.any_mode().resize().crashes().cuts().script.starts_unformed = true,
     },
     Scenario {
         name: "shards-retire",
         about: "partitioned: an absent node is retired, and returns",
         replicas_min: 1,
-        draw: |draft| _ = draft.any_mode().resize().absence(),
+        draw: |builder| _ = builder.any_mode().resize().absence(),
     },
     Scenario {
         name: "shards-orphans",
         about: "partitioned: a retired node takes writes and misses a switch to strong mode",
         replicas_min: 2,
-        draw: Draft::missed_switch,
+        draw: ScriptBuilder::missed_switch,
     },
     Scenario {
         name: "shards-replace",
         about: "partitioned: a node is lost with its disk during moves, and is retired",
         replicas_min: 3,
-        draw: |draft| draft.any_mode().loss(),
+        draw: |builder| builder.any_mode().loss(),
     },
     Scenario {
         name: "shards-outvoted",
         about: "partitioned: after strong mode two nodes are lost, a third leaves, and strong mode returns",
         replicas_min: 3,
-        draw: Draft::lost_voters,
+        draw: ScriptBuilder::lost_voters,
     },
     Scenario {
         name: "shards-blocked",
         about: "partitioned: moves wait for a node or a link that stays down for 40 s",
         replicas_min: 2,
-        draw: |draft| draft.any_mode().blockage(),
+        draw: |builder| builder.any_mode().blockage(),
     },
     Scenario {
         name: "shards-mixed",
         about: "partitioned: moves, switches, crashes, cuts and a retirement together",
         replicas_min: 1,
-        draw: |draft| _ = draft.any_mode().resize().switches().crashes().cuts().absence(),
+        draw: |builder| _ = builder.any_mode().resize().switches().crashes().cuts().absence(),
     },
     Scenario {
         name: "shards-fold",
         about: "partitioned: origins are folded during restarts, moves, switches, cuts and a retirement",
         replicas_min: 1,
-        draw: |draft| _ = draft.any_mode().folds().resize().switches().crashes().cuts().absence(),
+        draw: |builder| {
+            _ = builder.any_mode().folds().resize().switches().crashes().cuts().absence()
+        },
     },
 ];
 
@@ -165,31 +167,31 @@ impl Scenario {
         settings.interval = MS * [200, 1_000][rng.usize(..2)];
         settings.delta_bytes_max = [settings.delta_bytes_max, 200][rng.usize(..2)];
         settings.eager = rng.f64() < 0.8;
-        let mut draft = Draft { rng, script };
-        (self.draw)(&mut draft);
-        let Script { plan, setup, orders, starts_unformed, .. } = &mut draft.script;
+        let mut builder = ScriptBuilder { rng, script };
+        (self.draw)(&mut builder);
+        let Script { plan, setup, orders, starts_unformed, .. } = &mut builder.script;
         (setup.varies_forms, setup.level) = (true, recent_level(seed));
-        setup.is_always_strong = setup.flag == Some(Mode::Strong)
-            && !orders.iter().any(|(_, order)| matches!(order, Order::Switch(_)));
+        setup.is_always_strong = setup.consistency_flag == Some(Mode::Strong)
+            && !orders.iter().any(|(_, order)| matches!(order, OperatorOrder::Switch(_)));
         setup.draw_wrong_clock(plan);
         setup.draw_delays(plan);
         if *starts_unformed {
             // Two seed nodes on different sides of a cut could each start a cluster.
             setup.seeds = 1;
         }
-        draft.script
+        builder.script
     }
 }
 
 /// Builds a script by adding random faults and operator commands.
-struct Draft {
+struct ScriptBuilder {
     rng: fastrand::Rng,
     script: Script,
 }
 
-impl Draft {
+impl ScriptBuilder {
     fn strong(&mut self) -> &mut Self {
-        self.script.setup.flag = Some(Mode::Strong);
+        self.script.setup.consistency_flag = Some(Mode::Strong);
         self
     }
 
@@ -199,10 +201,10 @@ impl Draft {
 
     /// Adds frequent restarts, and makes nodes try to fold origins far more often than a real server.
     fn folds(&mut self) -> &mut Self {
-        self.script.setup.folds = Some(MS * self.rng.u32(200..2_000));
+        self.script.setup.fold_interval = Some(MS * self.rng.u32(200..2_000));
         self.script.plan.faults_end *= 2;
         for _ in 0..self.rng.usize(3..12) {
-            let (at, node) = (self.instant(), self.node());
+            let (at, node) = (self.random_time(), self.node());
             self.script
                 .plan
                 .acts
@@ -213,7 +215,7 @@ impl Draft {
 
     fn joins(&mut self, count: RangeInclusive<usize>) {
         for _ in 0..self.rng.usize(count) {
-            let at = self.instant() / 2;
+            let at = self.random_time() / 2;
             self.script.plan.acts.push((at, Act::Restart(self.script.plan.nodes)));
             self.script.plan.nodes += 1;
         }
@@ -222,24 +224,24 @@ impl Draft {
     /// Adds nodes that join, and makes some of the initial members leave.
     fn resize(&mut self) -> &mut Self {
         self.joins(1..=3);
-        let founders = self.script.setup.founders;
+        let initial_members = self.script.setup.initial_members;
         let spare = self.script.plan.nodes - self.script.layout.replicas();
-        let first = self.rng.usize(..founders);
-        for node in 0..self.rng.usize(..=spare.min(founders).min(2)) {
-            let at = self.instant();
-            self.script.orders.push((at, Order::Leave((first + node) % founders)));
+        let first = self.rng.usize(..initial_members);
+        for node in 0..self.rng.usize(..=spare.min(initial_members).min(2)) {
+            let at = self.random_time();
+            self.script.orders.push((at, OperatorOrder::Leave((first + node) % initial_members)));
         }
         self
     }
 
     fn crashes(&mut self) -> &mut Self {
-        self.script.move_crashes = [0.05, 0.2, 0.5][self.rng.usize(..3)];
+        self.script.move_crash_probability = [0.05, 0.2, 0.5][self.rng.usize(..3)];
         for _ in 0..self.rng.usize(1..4) {
-            let (at, node) = (self.instant(), self.node());
+            let (at, node) = (self.random_time(), self.node());
             self.outage(at, Act::Crash(node), Act::Restart(node));
         }
         if self.rng.f64() < 0.2 {
-            let at = self.instant();
+            let at = self.random_time();
             for node in 0..self.script.plan.nodes {
                 self.outage(at, Act::Crash(node), Act::Restart(node));
             }
@@ -249,7 +251,7 @@ impl Draft {
 
     fn cuts(&mut self) -> &mut Self {
         for _ in 0..self.rng.usize(1..5) {
-            let (at, one, other) = (self.instant(), self.node(), self.node());
+            let (at, one, other) = (self.random_time(), self.node(), self.node());
             match self.rng.u8(..3) {
                 0 => self.outage(at, cut(one, other), Act::Heal),
                 1 => self.outage(at, self.isolation(vec![one, other]), Act::Heal),
@@ -266,71 +268,74 @@ impl Draft {
     }
 
     fn switches(&mut self) -> &mut Self {
-        let mut times: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.instant()).collect();
+        let mut times: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.random_time()).collect();
         times.sort_unstable();
         let modes = [Mode::Strong, Mode::Eventual].into_iter().cycle();
-        let modes = modes.skip(usize::from(self.script.setup.flag.is_some()));
-        self.script.orders.extend(times.into_iter().zip(modes.map(Order::Switch)));
+        let modes = modes.skip(usize::from(self.script.setup.consistency_flag.is_some()));
+        self.script.orders.extend(times.into_iter().zip(modes.map(OperatorOrder::Switch)));
         self
     }
 
     /// An initial member is down or isolated until the faults end, and is retired meanwhile.
     fn absence(&mut self) -> &mut Self {
-        let (at, node) = (self.instant() / 3, self.rng.usize(..self.script.setup.founders));
+        let (at, node) =
+            (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
         let act = if self.rng.bool() { Act::Crash(node) } else { self.isolation(vec![node]) };
-        let retired_at = at + self.instant() / 3;
+        let retired_at = at + self.random_time() / 3;
         self.script.plan.acts.push((at, act));
-        self.script.orders.push((retired_at, Order::Retire(node)));
+        self.script.orders.push((retired_at, OperatorOrder::Retire(node)));
         self
     }
 
     fn missed_switch(&mut self) {
         self.joins(2..=2);
-        let (at, node) = (self.instant() / 3, self.rng.usize(..self.script.setup.founders));
+        let (at, node) =
+            (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
         self.script.plan.faults_end += 5_000 * MS;
         let isolation = self.isolation(vec![node]);
         self.script.plan.acts.push((at, isolation));
         self.script.orders.extend([
-            (at + 1_000 * MS, Order::Retire(node)),
-            (at + 2_000 * MS, Order::Switch(Mode::Strong)),
+            (at + 1_000 * MS, OperatorOrder::Retire(node)),
+            (at + 2_000 * MS, OperatorOrder::Switch(Mode::Strong)),
         ]);
     }
 
     fn loss(&mut self) {
         self.joins(1..=3);
-        let (at, node) = (self.instant() / 2, self.rng.usize(..self.script.setup.founders));
+        let (at, node) =
+            (self.random_time() / 2, self.rng.usize(..self.script.setup.initial_members));
         // With fewer copies the loss needs `quorumor recover`.
         if self.script.layout.replicas() >= 3 {
-            self.script.orders.push((at, Order::Destroy(node)));
+            self.script.orders.push((at, OperatorOrder::Destroy(node)));
         }
     }
 
     /// Two nodes are lost at once in eventual mode. The control shard survives that with five voters.
     fn lost_voters(&mut self) {
-        let founders = self.script.setup.founders;
+        let initial_members = self.script.setup.initial_members;
         self.strong()
             .script
             .plan
             .acts
-            .extend((founders..6).map(|node| (Duration::ZERO, Act::Restart(node))));
-        self.script.plan.nodes = founders.max(6);
+            .extend((initial_members..6).map(|node| (Duration::ZERO, Act::Restart(node))));
+        self.script.plan.nodes = initial_members.max(6);
         // Initial members are the most likely to share a shard.
-        let mut nodes: Vec<_> = (0..founders.max(3)).collect();
+        let mut nodes: Vec<_> = (0..initial_members.max(3)).collect();
         self.rng.shuffle(&mut nodes);
-        let (lost_at, leaves, switches) = (12_000 * MS, self.instant(), self.instant());
+        let (lost_at, leaves, switches) = (12_000 * MS, self.random_time(), self.random_time());
         self.script.orders.extend([
-            (6_000 * MS, Order::Switch(Mode::Eventual)),
-            (lost_at, Order::Destroy(nodes[0])),
-            (lost_at, Order::Destroy(nodes[1])),
-            (lost_at + leaves, Order::Leave(nodes[2])),
-            (lost_at + switches, Order::Switch(Mode::Strong)),
+            (6_000 * MS, OperatorOrder::Switch(Mode::Eventual)),
+            (lost_at, OperatorOrder::Destroy(nodes[0])),
+            (lost_at, OperatorOrder::Destroy(nodes[1])),
+            (lost_at + leaves, OperatorOrder::Leave(nodes[2])),
+            (lost_at + switches, OperatorOrder::Switch(Mode::Strong)),
         ]);
         self.script.plan.faults_end += lost_at;
     }
 
     fn blockage(&mut self) {
         self.joins(1..=2);
-        let (at, one, other) = (self.instant() / 2, self.node(), self.node());
+        let (at, one, other) = (self.random_time() / 2, self.node(), self.node());
         let act = if self.rng.u8(..3) == 0 { Act::Crash(one) } else { cut(one, other) };
         self.script.plan.acts.push((at, act));
         self.script.plan.faults_end = at + 40_000 * MS;
@@ -352,7 +357,7 @@ impl Draft {
     }
 
     /// Returns a random time before the faults end.
-    fn instant(&mut self) -> Duration {
+    fn random_time(&mut self) -> Duration {
         self.script.plan.faults_end.mul_f64(self.rng.f64())
     }
 }
@@ -382,7 +387,7 @@ mod tests {
         let scenario = Scenario::named("shards-fold").unwrap();
         let fault = (1..=40).find_map(|seed| {
             let mut script = scenario.script(seed, None);
-            script.setup.careless = Careless::LosesMerges;
+            script.setup.injected_bug = Careless::LosesMerges;
             trial::run(&script, None).fault.map(|_| seed)
         });
         let seed = fault.expect("the defect goes unnoticed");
@@ -397,16 +402,16 @@ mod tests {
 
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn a_write_from_the_past_and_an_early_end_of_a_lock_are_caught() {
+    fn a_write_from_an_ended_term_and_an_early_lock_expiry_are_caught() {
         assert_caught("shards-away", Careless::IgnoresCutoffs, "past");
         assert_caught("shards-away", Careless::StartsTtlsEarly, "lease");
     }
 
-    fn assert_caught(scenario: &str, careless: Careless, checker: &str) {
+    fn assert_caught(scenario: &str, bug: Careless, checker: &str) {
         let scenario = Scenario::named(scenario).unwrap();
         let is_caught = |seed: &u64| {
             let mut script = scenario.script(*seed, None);
-            script.setup.careless = careless;
+            script.setup.injected_bug = bug;
             trial::run(&script, None).fault.is_some_and(|it| it.checker == checker)
         };
         let seed = (1..=60).find(is_caught).expect("a seed shows it");

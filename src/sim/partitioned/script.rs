@@ -17,16 +17,16 @@ pub(super) struct Script {
     pub(super) plan: Plan,
     pub(super) setup: Setup,
     pub(super) layout: Layout,
-    pub(super) orders: Vec<(Duration, Order)>,
+    pub(super) orders: Vec<(Duration, OperatorOrder)>,
     /// The probability that a step of a move is followed by a crash of one of the shard's nodes.
-    pub(super) move_crashes: f64,
+    pub(super) move_crash_probability: f64,
     /// Whether the load and the faults begin before the cluster has formed.
     pub(super) starts_unformed: bool,
 }
 
 /// A goal for the simulated operator. Unlike a plan's `Act`, it may take many commands.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Order {
+pub(super) enum OperatorOrder {
     /// Drains a node and then stops it.
     Leave(usize),
     /// Retires a node that may return.
@@ -45,14 +45,24 @@ impl Script {
         let backlog_size = seed.is_multiple_of(2).then_some(0);
         let setup =
             Setup { layout: Some(layout), has_startup: true, backlog_size, ..Setup::plain(&plan) };
-        Self { plan, setup, layout, orders: Vec::new(), move_crashes: 0.0, starts_unformed: false }
+        Self {
+            plan,
+            setup,
+            layout,
+            orders: Vec::new(),
+            move_crash_probability: 0.0,
+            starts_unformed: false,
+        }
     }
 
     /// Whether only joins, leaves and switches happen.
     pub(super) fn is_fault_free(&self) -> bool {
-        self.move_crashes == 0.0
+        self.move_crash_probability == 0.0
             && !self.starts_unformed
             && self.plan.acts.iter().all(|(_, act)| matches!(act, Act::Restart(_)))
-            && self.orders.iter().all(|(_, it)| matches!(it, Order::Leave(_) | Order::Switch(_)))
+            && self
+                .orders
+                .iter()
+                .all(|(_, it)| matches!(it, OperatorOrder::Leave(_) | OperatorOrder::Switch(_)))
     }
 }

@@ -11,7 +11,7 @@ use crate::protocol::cluster::table::{NodeEntry, StoredTable};
 use crate::protocol::profile::Link;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::plan::id_of;
-use crate::sim::requests::{Command, Told};
+use crate::sim::requests::{ClientReply, Command};
 use crate::sim::setup::Setup;
 use crate::sim::world::{World, number_of};
 
@@ -74,8 +74,8 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
     }
     let link = Link { latency: Duration::from_micros(500), ..Link::default() };
     let Script { plan, setup, .. } = Script::new("traffic", seed, nodes, layout, link);
-    let stored = Arc::new(place(nodes, layout));
-    let setup = Setup { fixed: Some(Arc::clone(&stored)), founders: 0, ..setup };
+    let stored = Arc::new(plan_table(nodes, layout));
+    let setup = Setup { fixed_table: Some(Arc::clone(&stored)), initial_members: 0, ..setup };
     let mut world = World::with_setup(plan, setup, false);
     (0..nodes).for_each(|at| world.start(at));
     let mut rng = fastrand::Rng::with_seed(seed);
@@ -100,7 +100,7 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
 }
 
 /// The table of a cluster that has formed with these nodes.
-fn place(nodes: usize, layout: Layout) -> StoredTable {
+fn plan_table(nodes: usize, layout: Layout) -> StoredTable {
     let up: BTreeSet<_> = (0..nodes).map(id_of).collect();
     let mut stored = StoredTable::default();
     stored.table.nodes.extend(up.iter().map(|node| (*node, NodeEntry::default())));
@@ -115,10 +115,10 @@ fn place(nodes: usize, layout: Layout) -> StoredTable {
 fn run_for(world: &mut World, time: Duration) -> u64 {
     let (end, mut acknowledged) = (world.now() + time, 0);
     loop {
-        let told = world.effects.told.drain(..);
+        let replies = world.effects.client_replies.drain(..);
         acknowledged +=
-            told.filter(|(_, it)| matches!(it, Told::Answer(_, Some(_)))).count() as u64;
-        let Some(incident) = world.next_incident(end) else { return acknowledged };
-        world.perform_incident(incident);
+            replies.filter(|(_, it)| matches!(it, ClientReply::Answer(_, Some(_)))).count() as u64;
+        let Some(event) = world.next_event(end) else { return acknowledged };
+        world.perform_event(event);
     }
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::check::outcome;
-use super::check::status::Watch;
+use super::check::status::StatusChecker;
 use super::check::{Violation, copies, replies, rest};
-use super::clients::{Clients, DOOMED, FIXED, PRELOADED_KEYS, Request};
+use super::clients::{Clients, DELETE_ONLY, PRELOADED_KEYS, READ_ONLY, Request};
 use super::operator::Operator;
-use super::script::{Order, Script};
+use super::script::{OperatorOrder, Script};
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::config::Durability;
@@ -27,24 +27,24 @@ use crate::protocol::wire::outcome::Token;
 use crate::sim::check::Fault;
 use crate::sim::defect::Defect;
 use crate::sim::disk::SYNC_INTERVAL;
-use crate::sim::happening::{Happening, Incident, Timer};
+use crate::sim::happening::{Happening, SimEvent, Timer};
 use crate::sim::host::Report;
 use crate::sim::linearizable::Action;
 use crate::sim::plan::Act;
-use crate::sim::promises::Promises;
+use crate::sim::promises::GuaranteeChecker;
 use crate::sim::records::Orphans;
-use crate::sim::requests::Told;
-use crate::sim::schedule::small;
+use crate::sim::requests::ClientReply;
+use crate::sim::schedule::to_u32;
 use crate::sim::story::Story;
 use crate::sim::streams;
-use crate::sim::trial::{Judge, Trial, Verdict, conduct};
+use crate::sim::trial::{Trial, TrialChecker, Verdict, run_with_checker};
 use crate::sim::world::{World, number_of};
 
 /// How often the operator acts, and how often the trial checks whether the cluster is at rest.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time limit for coming to rest. It allows for several campaigns for primary, and the pauses between resyncs.
-const PATIENCE: Duration = Duration::from_secs(150);
+const TIMEOUT: Duration = Duration::from_secs(150);
 
 /// The longest pause of a client between pipelines.
 const THINK_TIME_MAX: Duration = Duration::from_millis(80);
@@ -53,22 +53,22 @@ const THINK_TIME_MAX: Duration = Duration::from_millis(80);
 const MOVE_CRASH_DELAY_MAX: Duration = Duration::from_millis(150);
 const MOVE_CRASH_TIME_MAX: Duration = Duration::from_millis(1_500);
 
-struct Partitioned<'a> {
+struct PartitionedChecker<'a> {
     script: &'a Script,
     rng: fastrand::Rng,
     clients: Clients,
     /// The next pipeline, if it is not to be a random one.
     queued: Option<Vec<Request>>,
     /// The incarnation of each node that has a client.
-    served: BTreeMap<usize, u32>,
+    client_incarnations: BTreeMap<usize, u32>,
     operator: Operator,
     /// The newest table that any node has seen.
     latest: Arc<StoredTable>,
     /// Whether clients are busy and faults may happen.
-    is_loaded: bool,
-    watch: Watch,
+    is_under_load: bool,
+    status_checker: StatusChecker,
     /// Each replica's version vector when it left its roster, by node and shard.
-    owed: BTreeMap<(usize, ShardId), VersionVector>,
+    vectors_at_leave: BTreeMap<(usize, ShardId), VersionVector>,
     /// The version vectors of a node that crashes in this step, if it may lose acknowledged writes.
     at_risk: Vec<(ShardId, VersionVector)>,
     /// The last mode that all shards reached, and how often it has changed.
@@ -77,44 +77,48 @@ struct Partitioned<'a> {
 }
 
 pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
-    let judge = Partitioned {
+    let state = PartitionedChecker {
         script,
         rng: fastrand::Rng::with_seed(!script.plan.seed),
         clients: Clients::default(),
         queued: None,
-        served: BTreeMap::new(),
+        client_incarnations: BTreeMap::new(),
         operator: Operator::default(),
         latest: Arc::default(),
-        is_loaded: false,
-        watch: Watch::default(),
-        owed: BTreeMap::new(),
+        is_under_load: false,
+        status_checker: StatusChecker::default(),
+        vectors_at_leave: BTreeMap::new(),
         at_risk: Vec::new(),
         mode: None,
         switches: 0,
     };
-    conduct(judge, World::with_setup(script.plan.clone(), script.setup.clone(), false), story)
+    run_with_checker(
+        state,
+        World::with_setup(script.plan.clone(), script.setup.clone(), false),
+        story,
+    )
 }
 
-impl Judge for Partitioned<'_> {
+impl TrialChecker for PartitionedChecker<'_> {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         let result = trial.run_script();
-        if trial.is_told() {
-            let lines = trace::end(&trial.world, &trial.judge.clients.records.all);
-            lines.into_iter().for_each(|line| trial.tell(|_| line));
+        if trial.is_traced() {
+            let lines = trace::end(&trial.world, &trial.checks.clients.records.all);
+            lines.into_iter().for_each(|line| trial.trace(|_| line));
         }
         result
     }
 
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
         if let Happening::Act(Act::Crash(at)) = happening {
-            self.crashes(world, *at, world.plan().settings.durability != Durability::Always);
+            self.on_crash(world, *at, world.plan().settings.durability != Durability::Always);
         }
         Ok(())
     }
 
-    fn after(trial: &mut Trial<'_, Self>, told: Vec<(Token, Told)>) -> Result<(), Fault> {
-        trial.observe(told).map_err(|violation| trial.violated(violation))?;
-        trial.judge.clients.records.assign_periods(&trial.world);
+    fn after(trial: &mut Trial<'_, Self>, replies: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
+        trial.observe(replies).map_err(|violation| trial.violated(violation))?;
+        trial.checks.clients.records.assign_periods(&trial.world);
         Ok(())
     }
 
@@ -123,105 +127,106 @@ impl Judge for Partitioned<'_> {
             Timer::Operator => {
                 return trial.operate().map_err(|violation| trial.violated(violation));
             }
-            Timer::Order(number) => trial.order(trial.judge.script.orders[number as usize].1),
-            Timer::Client(client) => trial.judge.send_next(&mut trial.world, client as usize),
-            Timer::Stream | Timer::Pipeline(_) | Timer::Promise => {}
+            Timer::Order(number) => trial.order(trial.checks.script.orders[number as usize].1),
+            Timer::Client(client) => trial.checks.send_next(&mut trial.world, client as usize),
+            Timer::Stream | Timer::Pipeline(_) | Timer::Guarantee => {}
         }
         Ok(())
     }
 
     fn count(&self, verdict: &mut Verdict) {
         let records = &self.clients.records;
-        verdict.died = records.all.iter().filter(|record| record.has_died).count();
+        verdict.died = records.all.iter().filter(|record| record.is_lost_in_crash).count();
         (verdict.writes, verdict.switches) = (records.writes(), self.switches);
     }
 }
 
-impl Partitioned<'_> {
-    fn crashes(&mut self, world: &World, at: usize, may_lose: bool) {
+impl PartitionedChecker<'_> {
+    fn on_crash(&mut self, world: &World, at: usize, may_lose: bool) {
         let shards =
             world.host(at).filter(|_| may_lose).into_iter().flat_map(|it| it.data_shards());
         self.at_risk = shards.map(|(id, shard)| (id, shard.vector().clone())).collect();
-        self.operator.crashed(at);
+        self.operator.on_crash(at);
     }
 
     /// Schedules a client's next pipeline after a random think time.
-    fn think(&mut self, world: &mut World, client: usize) {
-        if self.is_loaded {
+    fn schedule_next(&mut self, world: &mut World, client: usize) {
+        if self.is_under_load {
             let at = world.now() + THINK_TIME_MAX.mul_f64(self.rng.f64());
-            world.set_timer(at, Timer::Client(small(client)));
+            world.set_timer(at, Timer::Client(to_u32(client)));
         }
     }
 
     fn send_next(&mut self, world: &mut World, client: usize) {
         match (self.clients.node_of(world, client), self.queued.take()) {
             (Some(_), Some(requests)) => self.clients.send(world, client, &requests),
-            (Some(at), None) if self.is_loaded && world.is_responsive(at) => {
-                let requests = self.clients.draw(client, &mut self.rng);
+            (Some(at), None) if self.is_under_load && world.is_responsive(at) => {
+                let requests = self.clients.random_pipeline(client, &mut self.rng);
                 self.clients.send(world, client, &requests);
             }
-            (Some(_), None) => self.think(world, client),
+            (Some(_), None) => self.schedule_next(world, client),
             (None, _) => {}
         }
     }
 }
 
-impl Trial<'_, Partitioned<'_>> {
+impl Trial<'_, PartitionedChecker<'_>> {
     fn run_script(&mut self) -> Result<(), Fault> {
-        let script = self.judge.script;
+        let script = self.checks.script;
         self.world.set_timer(Time::START, Timer::Operator);
         if !script.starts_unformed {
             self.preload()?;
         }
         let begin = self.world.now();
-        self.judge.is_loaded = true;
+        self.checks.is_under_load = true;
         self.world.begin_load(begin.since(Time::START));
         self.streams.start(&mut self.world);
-        Promises::start(&mut self.world);
+        GuaranteeChecker::start(&mut self.world);
         self.pipelines.start(&mut self.world);
         for (number, (after, _)) in script.orders.iter().enumerate() {
-            self.world.set_timer(begin + *after, Timer::Order(small(number)));
+            self.world.set_timer(begin + *after, Timer::Order(to_u32(number)));
         }
         self.run_until(self.world.faults_end())?;
-        self.judge.is_loaded = false;
-        let rested = self.await_that(Self::check_rest);
-        replies::check(script, &self.judge.clients.records).map_err(|it| self.violated(it))?;
+        self.checks.is_under_load = false;
+        let rested = self.wait_until(Self::check_rest);
+        replies::check(script, &self.checks.clients.records).map_err(|it| self.violated(it))?;
         rested?;
-        self.converged();
-        let records = &self.judge.clients.records.all;
+        self.record_convergence();
+        let records = &self.checks.clients.records.all;
         let keys: BTreeSet<_> = records.iter().map(|it| it.key().to_owned()).collect();
         let reads: Vec<_> = keys.into_iter().map(|key| (vec![key], Action::Read)).collect();
         let last = records.len();
         for at in self.world.hosts().map(|(at, _)| at).collect::<Vec<_>>() {
-            self.ask(at, reads.clone())?;
+            self.send_and_wait(at, reads.clone())?;
         }
         self.check_outcome(last).map_err(|violation| self.violated(violation))
     }
 
     /// Lets the cluster form, and stores keys durably at all their replicas.
     fn preload(&mut self) -> Result<(), Fault> {
-        self.await_that(Self::check_rest)?;
-        let keys =
-            (0..PRELOADED_KEYS).flat_map(|it| [FIXED, DOOMED].map(|kind| format!("{kind}{it}")));
-        self.ask(0, keys.map(|key| (vec![key.clone()], Action::Write(key))).collect())?;
-        if let Some(failed) = self.judge.clients.records.all.iter().find(|it| !it.is_acknowledged())
+        self.wait_until(Self::check_rest)?;
+        let keys = (0..PRELOADED_KEYS)
+            .flat_map(|it| [READ_ONLY, DELETE_ONLY].map(|kind| format!("{kind}{it}")));
+        self.send_and_wait(0, keys.map(|key| (vec![key.clone()], Action::Write(key))).collect())?;
+        if let Some(failed) =
+            self.checks.clients.records.all.iter().find(|it| !it.is_acknowledged())
         {
             return Err(self.violated(("served", failed.to_string())));
         }
-        self.await_that(Self::check_rest)?;
+        self.wait_until(Self::check_rest)?;
         self.run_until(self.world.now() + 2 * SYNC_INTERVAL)
     }
 
     /// Sends a pipeline from a new client, and waits for the replies.
-    fn ask(&mut self, node: usize, requests: Vec<Request>) -> Result<(), Fault> {
-        let client = self.judge.clients.connect(&self.world, node);
-        self.judge.queued = Some(requests);
-        self.step(Incident::Timer(Timer::Client(small(client))))?;
-        self.await_that(Self::check_answered)
+    fn send_and_wait(&mut self, node: usize, requests: Vec<Request>) -> Result<(), Fault> {
+        let client = self.checks.clients.connect(&self.world, node);
+        self.checks.queued = Some(requests);
+        self.step(SimEvent::Timer(Timer::Client(to_u32(client))))?;
+        self.wait_until(Self::check_answered)
     }
 
-    fn await_that(&mut self, check: fn(&Self) -> Result<(), String>) -> Result<(), Fault> {
-        self.wait_for(PATIENCE, LOOK_INTERVAL, |trial| check(trial).is_ok())?;
+    fn wait_until(&mut self, check: fn(&Self) -> Result<(), String>) -> Result<(), Fault> {
+        self.wait_for(TIMEOUT, POLL_INTERVAL, |trial| check(trial).is_ok())?;
         check(self).map_err(|why| self.violated(("rest", why)))
     }
 
@@ -233,12 +238,12 @@ impl Trial<'_, Partitioned<'_>> {
     }
 
     fn check_rest(&self) -> Result<(), String> {
-        let Partitioned { script, operator, latest, .. } = &self.judge;
+        let PartitionedChecker { script, operator, latest, .. } = &self.checks;
         rest::check(&self.world, script.layout, &latest.table)?;
         if operator.is_busy(&self.world) {
             return Err("a node has not left".to_owned());
         }
-        match operator.mode.or(script.setup.flag) {
+        match operator.mode.or(script.setup.consistency_flag) {
             Some(mode) if mode != latest.table.mode => Err(format!("the mode is not {mode}")),
             _ => self.check_answered(),
         }
@@ -246,7 +251,8 @@ impl Trial<'_, Partitioned<'_>> {
 
     /// Checks the final reads, which begin at record `last`, and the stream.
     fn check_outcome(&mut self, last: usize) -> Result<(), Violation> {
-        let (world, Partitioned { script, clients, latest, .. }) = (&self.world, &mut self.judge);
+        let (world, PartitionedChecker { script, clients, latest, .. }) =
+            (&self.world, &mut self.checks);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
         let orphans = Orphans::of(&world.setup, shards.map(|(_, shard)| shard));
         outcome::check(&clients.records.all, last, &orphans)?;
@@ -272,124 +278,137 @@ impl Trial<'_, Partitioned<'_>> {
                 self.world.review_links(at);
             }
         }
-        for at in self.judge.operator.act(&mut self.world, &self.judge.latest.table) {
-            self.tell(|_| format!("n{} has left and stops", at + 1));
+        for at in self.checks.operator.act(&mut self.world, &self.checks.latest.table) {
+            self.trace(|_| format!("n{} has left and stops", at + 1));
             self.world.remove(at);
         }
-        self.world.set_timer(self.world.now() + LOOK_INTERVAL, Timer::Operator);
-        let mut members = nodes.filter(|at| !self.judge.operator.dismissed.contains(at));
-        let asked = members.find(|at| self.world.is_responsive(*at));
-        asked.map_or(Ok(()), |at| self.judge.watch.check(&self.world, at))
+        self.world.set_timer(self.world.now() + POLL_INTERVAL, Timer::Operator);
+        let mut members = nodes.filter(|at| !self.checks.operator.dismissed.contains(at));
+        let polled = members.find(|at| self.world.is_responsive(*at));
+        polled.map_or(Ok(()), |at| self.checks.status_checker.check(&self.world, at))
     }
 
-    fn order(&mut self, order: Order) {
-        self.tell(|_| trace::order(order));
+    fn order(&mut self, order: OperatorOrder) {
+        self.trace(|_| trace::order(order));
         match order {
-            Order::Leave(at) => self.judge.operator.leave(at),
-            Order::Retire(at) => self.judge.operator.retire(&mut self.world, at),
-            Order::Switch(mode) => self.judge.operator.mode = Some(mode),
-            Order::Destroy(at) => {
-                self.judge.crashes(&self.world, at, true);
+            OperatorOrder::Leave(at) => self.checks.operator.leave(at),
+            OperatorOrder::Retire(at) => self.checks.operator.retire(&mut self.world, at),
+            OperatorOrder::Switch(mode) => self.checks.operator.mode = Some(mode),
+            OperatorOrder::Destroy(at) => {
+                self.checks.on_crash(&self.world, at, true);
                 self.world.remove(at);
-                self.judge.operator.lost(at);
+                self.checks.operator.lost(at);
             }
         }
     }
 
-    fn observe(&mut self, told: Vec<(Token, Told)>) -> Result<(), Violation> {
-        let (world, judge) = (&mut self.world, &mut self.judge);
-        let at_risk = std::mem::take(&mut judge.at_risk);
-        copies::mark_dead(world, judge.script.layout, at_risk, &mut judge.clients.records.all);
+    fn observe(&mut self, replies: Vec<(Token, ClientReply)>) -> Result<(), Violation> {
+        let (world, state) = (&mut self.world, &mut self.checks);
+        let at_risk = std::mem::take(&mut state.at_risk);
+        copies::mark_lost_writes(
+            world,
+            state.script.layout,
+            at_risk,
+            &mut state.clients.records.all,
+        );
         for at in 0..world.plan().nodes {
             let incarnation = world.incarnation(at);
-            if judge.is_loaded
+            if state.is_under_load
                 && world.is_responsive(at)
-                && judge.served.insert(at, incarnation) != Some(incarnation)
+                && state.client_incarnations.insert(at, incarnation) != Some(incarnation)
             {
-                let client = judge.clients.connect(world, at);
-                judge.think(world, client);
+                let client = state.clients.connect(world, at);
+                state.schedule_next(world, client);
             }
         }
         for (event, (at, shard)) in world.output().events.iter().zip(&world.effects.sources) {
             if let Event::Enrolled { state: State::Left, .. } = event
                 && let Some(replica) = world.host(*at).and_then(|host| host.shard(*shard))
             {
-                judge.owed.insert((*at, *shard), replica.vector().clone());
+                state.vectors_at_leave.insert((*at, *shard), replica.vector().clone());
             }
         }
-        if self.is_told() {
-            trace::events(&self.world).into_iter().for_each(|line| self.tell(|_| line));
+        if self.is_traced() {
+            trace::events(&self.world).into_iter().for_each(|line| self.trace(|_| line));
         }
-        told.into_iter().try_for_each(|(token, told)| self.take_reply(token, told))?;
+        replies.into_iter().try_for_each(|(token, replies)| self.on_reply(token, replies))?;
         for report in std::mem::take(&mut self.world.effects.reports) {
             match report {
-                Report::Table(stored) => self.follow(stored)?,
-                Report::Deleted(replica) => self.deleted(&replica)?,
+                Report::Table(stored) => self.on_table(stored)?,
+                Report::Deleted(replica) => self.on_replica_deleted(&replica)?,
             }
         }
         Ok(())
     }
 
-    fn take_reply(&mut self, token: Token, mut told: Told) -> Result<(), Violation> {
-        let (records, first) = (&mut self.judge.clients.records, token.0 as usize);
+    fn on_reply(&mut self, token: Token, mut reply: ClientReply) -> Result<(), Violation> {
+        let (records, first) = (&mut self.checks.clients.records, token.0 as usize);
         if self.world.setup.has(Defect::AnswersNilForErrors)
-            && !matches!(told, Told::Answer(..))
+            && !matches!(reply, ClientReply::Answer(..))
             && records.all[first].operation.action == Action::Read
         {
-            told = Told::Answer(Answer::Nil, None);
+            reply = ClientReply::Answer(Answer::Nil, None);
         }
         let settled =
-            records.settle(self.world.now(), token, &told).map_err(|why| ("reply", why))?;
+            records.on_reply(self.world.now(), token, &reply).map_err(|why| ("reply", why))?;
         settled.ok_or_else(|| ("reply", "a request was answered twice".to_owned()))?;
         let client = records.all[first].operation.client;
-        let node = self.judge.clients.node_of(&self.world, client).unwrap_or_default();
-        self.tell(|judge| format!("n{} {}", node + 1, judge.clients.records.all[first]));
-        if self.judge.clients.replied(client) {
-            self.judge.think(&mut self.world, client);
+        let node = self.checks.clients.node_of(&self.world, client).unwrap_or_default();
+        self.trace(|state| format!("n{} {}", node + 1, state.clients.records.all[first]));
+        if self.checks.clients.on_reply(client) {
+            self.checks.schedule_next(&mut self.world, client);
         }
         Ok(())
     }
 
-    fn deleted(&mut self, replica: &Shard) -> Result<(), Violation> {
+    fn on_replica_deleted(&mut self, replica: &Shard) -> Result<(), Violation> {
         let (at, shard) = (number_of(replica.config().node), replica.config().shard);
-        self.tell(|_| format!("n{} deletes its replica of shard {shard}", at + 1));
-        let Partitioned { script, clients, operator, latest, owed, .. } = &mut self.judge;
-        let owed = owed.remove(&(at, shard)).unwrap_or_else(|| replica.vector().clone());
-        copies::deleted(
+        self.trace(|_| format!("n{} deletes its replica of shard {shard}", at + 1));
+        let PartitionedChecker {
+            script,
+            clients,
+            operator,
+            latest,
+            vectors_at_leave: required,
+            ..
+        } = &mut self.checks;
+        let required = required.remove(&(at, shard)).unwrap_or_else(|| replica.vector().clone());
+        copies::check_deletion(
             &self.world,
             script.layout,
             &latest.table,
             operator,
             replica,
-            &owed,
+            &required,
             &clients.records.all,
         )
     }
 
     /// Records a placement table if it is new, and may schedule a crash at a node of a shard that the table moves.
-    fn follow(&mut self, stored: Arc<StoredTable>) -> Result<(), Violation> {
-        if stored.table.version <= self.judge.latest.table.version {
+    fn on_table(&mut self, stored: Arc<StoredTable>) -> Result<(), Violation> {
+        if stored.table.version <= self.checks.latest.table.version {
             return Ok(());
         }
-        let before = std::mem::replace(&mut self.judge.latest, Arc::clone(&stored));
-        self.tell(|_| trace::table(&before.table, &stored.table));
-        let (world, judge, table) = (&mut self.world, &mut self.judge, &stored.table);
+        let before = std::mem::replace(&mut self.checks.latest, Arc::clone(&stored));
+        self.trace(|_| trace::table(&before.table, &stored.table));
+        let (world, state, table) = (&mut self.world, &mut self.checks, &stored.table);
         if let Some(mode) =
             table.settled_mode().filter(|_| table.shards.iter().any(|it| it.is_open))
         {
-            judge.switches += usize::from(judge.mode.replace(mode).is_some_and(|old| old != mode));
+            state.switches += usize::from(state.mode.replace(mode).is_some_and(|old| old != mode));
         }
         let moved = table.shards.iter().find(|it| it.changed_in == table.version && it.is_moving());
-        if let Some(placement) = moved.filter(|_| judge.rng.f64() < judge.script.move_crashes)
-            && let Some((node, _)) = judge.rng.choice(&placement.members)
+        if let Some(placement) =
+            moved.filter(|_| state.rng.f64() < state.script.move_crash_probability)
+            && let Some((node, _)) = state.rng.choice(&placement.members)
         {
-            let crash_at = world.now() + MOVE_CRASH_DELAY_MAX.mul_f64(judge.rng.f64());
-            let start_at = crash_at + MOVE_CRASH_TIME_MAX.mul_f64(judge.rng.f64());
-            if judge.is_loaded && crash_at < world.faults_end() {
+            let crash_at = world.now() + MOVE_CRASH_DELAY_MAX.mul_f64(state.rng.f64());
+            let start_at = crash_at + MOVE_CRASH_TIME_MAX.mul_f64(state.rng.f64());
+            if state.is_under_load && crash_at < world.faults_end() {
                 world.add_act(crash_at, Act::Crash(number_of(*node)));
                 world.add_act(start_at, Act::Restart(number_of(*node)));
             }
         }
-        copies::dropped(&before.table, table, &judge.operator)
+        copies::check_dropped_nodes(&before.table, table, &state.operator)
     }
 }

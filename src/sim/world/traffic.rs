@@ -11,10 +11,10 @@ use crate::protocol::message::{Envelope, Message};
 use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::shard::cutting::cut;
 use crate::protocol::transfer::{Actions, Cutter, Outline, Packet, TICK};
-use crate::sim::happening::{Happening, Incident};
+use crate::sim::happening::{Happening, SimEvent};
 use crate::sim::network::Sending;
 use crate::sim::plan::{Delivery, id_of};
-use crate::sim::schedule::{Cargo, Due, Parcel, Payload, small};
+use crate::sim::schedule::{Due, MessageBody, MessageInFlight, Payload, to_u32};
 
 impl World {
     /// Gives the messages of a step to the network.
@@ -29,11 +29,11 @@ impl World {
             let (to, frame) = (number_of(outgoing.to), Bytes::from(outgoing.message.encode(shard)));
             let outline = self.outline(from, outgoing.message.cut(shard, &frame));
             let offer = outline.and_then(|it| self.offer(from, to, &it));
-            let cargo = offer.unwrap_or_else(|| Cargo::Routed(Arc::new(frame.into())));
+            let body = offer.unwrap_or_else(|| MessageBody::Routed(Arc::new(frame.into())));
             self.routed.messages += 1;
-            self.routed.bytes += cargo.bytes() as u64;
+            self.routed.bytes += body.bytes() as u64;
             // The server sends these on the stream of votes, too.
-            self.send(from, to, Lane::Vote, cargo);
+            self.send(from, to, Lane::Vote, body);
         }
     }
 
@@ -54,14 +54,14 @@ impl World {
         let lane = outline.as_ref().map_or(send.lane, |it| it.lane(send.lane));
         let payload = Arc::new(Payload::new(envelope, frame, self.plan.encode));
         for to in send.to.iter().map(|id| number_of(*id)) {
-            let whole = || Some(Cargo::Replication(Arc::clone(&payload)));
-            let Some(cargo) = outline.as_ref().map_or_else(whole, |it| self.offer(from, to, it))
+            let whole = || Some(MessageBody::Replication(Arc::clone(&payload)));
+            let Some(body) = outline.as_ref().map_or_else(whole, |it| self.offer(from, to, it))
             else {
                 continue;
             };
-            self.tally.add(kind, cargo.bytes());
-            let sending = self.send(from, to, lane, cargo);
-            if self.tells {
+            self.tally.add(kind, body.bytes());
+            let sending = self.send(from, to, lane, body);
+            if self.keeps_sent {
                 self.sent.push(Sent { to, sending, payload: Arc::clone(&payload) });
             }
         }
@@ -71,20 +71,21 @@ impl World {
         Some(self.host(node)?.transfers.outline(cutter.filter(|_| self.setup.level >= LEVEL_0_6)?))
     }
 
-    fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<Cargo> {
-        let transfers = &self.host(from).filter(|_| self.nodes[from].sees[to] != 0)?.transfers;
+    fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<MessageBody> {
+        let transfers =
+            &self.host(from).filter(|_| self.nodes[from].connections[to] != 0)?.transfers;
         // A large world starts with its links open and sends no link-up events, so register the link here.
         transfers.link_up(
             id_of(to),
             self.setup.link(&self.plan.wires, self.network.round_trip(from, to)),
         );
-        Some(Cargo::Transfer(transfers.offer(self.clock(from), id_of(to), outline)?.0))
+        Some(MessageBody::Transfer(transfers.offer(self.clock(from), id_of(to), outline)?.0))
     }
 
     fn send_packets(&mut self, from: usize, packets: Vec<Packet>) {
         for Packet { to, lane, bytes } in packets {
             self.tally.add("transfer", bytes.len());
-            self.send(from, number_of(to), lane, Cargo::Transfer(bytes));
+            self.send(from, number_of(to), lane, MessageBody::Transfer(bytes));
         }
         if !self.nodes[from].is_ticking
             && self
@@ -92,7 +93,7 @@ impl World {
                 .is_some_and(|it| self.network.has_readings(from) || !it.transfers.is_idle())
         {
             self.nodes[from].is_ticking = true;
-            self.schedule.push(self.now + TICK, Due::Transfers(small(from)));
+            self.schedule.push(self.now + TICK, Due::Transfers(to_u32(from)));
         }
     }
 
@@ -106,51 +107,53 @@ impl World {
         if let Some(host) = state.host.as_mut().filter(|_| !state.paused) {
             packets = host.transfers.read_links(now, &readings);
             packets.extend(host.transfers.tick(now));
-            if !readings.is_empty() && host.note_round_trips() {
+            if !readings.is_empty() && host.poll_round_trips() {
                 self.set_wake(node, Some(self.now));
             }
         }
         self.send_packets(node, packets);
     }
 
-    fn send(&mut self, from: usize, to: usize, lane: Lane, cargo: Cargo) -> Sending {
+    fn send(&mut self, from: usize, to: usize, lane: Lane, body: MessageBody) -> Sending {
         let (connection, incarnation) = (self.network.connection(from, to), self.incarnation(to));
-        if let Some(carried) = &mut self.carried
+        if let Some(carried) = &mut self.sent_frames
             && self.network.is_connected(from, to)
         {
-            carried.push((from, to, cargo.bytes()));
+            carried.push((from, to, body.bytes()));
         }
-        let parcel = Parcel { from: small(from), to: small(to), connection, incarnation, cargo };
-        self.network.send(self.now, parcel, lane, &mut self.schedule)
+        let in_flight =
+            MessageInFlight { from: to_u32(from), to: to_u32(to), connection, incarnation, body };
+        self.network.send(self.now, in_flight, lane, &mut self.schedule)
     }
 
-    pub(super) fn arrival(&mut self, parcel: Parcel) -> Option<Incident> {
-        let (from, to) = (parcel.from as usize, parcel.to as usize);
-        let same_connection = self.network.connection(from, to) == parcel.connection
+    pub(super) fn deliver(&mut self, in_flight: MessageInFlight) -> Option<SimEvent> {
+        let (from, to) = (in_flight.from as usize, in_flight.to as usize);
+        let same_connection = self.network.connection(from, to) == in_flight.connection
             && self.network.is_connected(from, to);
-        if !self.still_runs(to, parcel.incarnation)
+        if !self.still_runs(to, in_flight.incarnation)
             || (self.plan.delivery == Delivery::Reliable && !same_connection)
         {
             return None;
         }
-        let incident = match parcel.cargo {
-            Cargo::Transfer(_) if self.is_paused(to) => {
-                self.nodes[to].unread.push(parcel);
+        let event = match in_flight.body {
+            MessageBody::Transfer(_) if self.is_paused(to) => {
+                self.nodes[to].queued_frames.push(in_flight);
                 return None;
             }
-            Cargo::Transfer(frame) => self.receive_transfer(from, to, &frame)?,
-            Cargo::Routed(frame) => Incident::Routed { from, to, frame },
-            Cargo::Replication(payload) => self.message(
+            MessageBody::Transfer(frame) => self.receive_transfer(from, to, &frame)?,
+            MessageBody::Routed(frame) => SimEvent::Routed { from, to, frame },
+            MessageBody::Replication(payload) => self.message(
                 from,
                 to,
-                Arc::try_unwrap(payload).map_or_else(|shared| shared.read(), Payload::open),
+                Arc::try_unwrap(payload)
+                    .map_or_else(|shared| shared.read(), Payload::into_envelope),
             ),
         };
-        self.unless_paused(incident)
+        self.unless_paused(event)
     }
 
     /// Returns the first message that the frame completes, and schedules the others.
-    fn receive_transfer(&mut self, from: usize, to: usize, frame: &[u8]) -> Option<Incident> {
+    fn receive_transfer(&mut self, from: usize, to: usize, frame: &[u8]) -> Option<SimEvent> {
         let now = self.clock(to);
         let host = self.nodes[to].host.as_mut()?;
         let actions = host.transfers.receive(now, id_of(from), frame);
@@ -163,21 +166,21 @@ impl World {
         let mut first = None;
         for message in arrived {
             let (from, frame) = (number_of(message.from), message.restore());
-            let incident = match codec::decode(&frame) {
+            let event = match codec::decode(&frame) {
                 Ok(envelope) => self.message(from, to, envelope),
-                Err(_) => Incident::Routed { from, to, frame: Arc::new(frame) },
+                Err(_) => SimEvent::Routed { from, to, frame: Arc::new(frame) },
             };
             match first {
-                None => first = Some(incident),
-                Some(_) => self.schedule.push(self.now, Due::Late(Box::new(incident))),
+                None => first = Some(event),
+                Some(_) => self.schedule.push(self.now, Due::Postponed(Box::new(event))),
             }
         }
         first
     }
 
-    fn message(&mut self, from: usize, to: usize, envelope: Envelope) -> Incident {
+    fn message(&mut self, from: usize, to: usize, envelope: Envelope) -> SimEvent {
         if let Message::Strong(message) = &envelope.message {
-            self.take_turns(from, to, message);
+            self.fire_triggers(from, to, message);
         }
         Happening::Message { from, to, envelope }.into()
     }

@@ -11,23 +11,23 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Enough keys to hit every shard.
 const WRITES: usize = 24;
 
-fn verdict(cluster: &Cluster, node: usize) -> Verdict {
+fn diagnose(cluster: &Cluster, node: usize) -> Verdict {
     let (host, world) = (cluster.world.host(node).unwrap(), &cluster.world);
     let (home, stored) = (host.home().unwrap(), host.stored());
     let overview =
         world.setup.layout.map(|it| Overview::of(home, stored.clone(), it, Mode::Eventual));
-    let mut judge = Judge::new(home, overview.as_ref(), world.now());
+    let mut diagnoser = Judge::new(home, overview.as_ref(), world.now());
     for (id, replica) in host.data_shards() {
         if stored.table.placement(id).and_then(|it| it.role(id_of(node))) == Some(Role::Serving) {
-            judge.add_replica(replica);
+            diagnoser.add_replica(replica);
         }
     }
-    judge.conclude(None)
+    diagnoser.conclude(None)
 }
 
 fn serves(cluster: &mut Cluster, node: usize) -> bool {
     let since = cluster.now();
-    cluster.set_owed(node, Owed::AnswerOrRefusal);
+    cluster.set_owed(node, OwedReply::AnswerOrRefusal);
     (0..WRITES).for_each(|_| _ = cluster.set(node, SMALL_BYTES).unwrap());
     cluster.pass(SETTLE_TIME).unwrap();
     cluster.answered(since).len() == WRITES
@@ -35,7 +35,7 @@ fn serves(cluster: &mut Cluster, node: usize) -> bool {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_missing_are_down_and_starting_them_ends_the_wait() {
+fn starting_the_nodes_that_a_diagnosis_names_restores_service() {
     let mut blocked = 0;
     for seed in 0..48 {
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -46,7 +46,7 @@ fn the_missing_are_down_and_starting_them_ends_the_wait() {
         let mut cluster = Cluster::new(conditions);
         cluster.form(if seed % 3 == 2 { Mode::Eventual } else { Mode::Strong }).unwrap();
         assert_eq!(
-            verdict(&cluster, 0).situation.split(',').next().unwrap(),
+            diagnose(&cluster, 0).situation.split(',').next().unwrap(),
             format!("In sync with {} peers", nodes - 1)
         );
         let mut down = Vec::from_iter(0..nodes);
@@ -54,20 +54,20 @@ fn the_missing_are_down_and_starting_them_ends_the_wait() {
         let at = down.split_off(rng.usize(1..nodes))[0];
         down.iter().for_each(|node| cluster.crash(*node));
         cluster.pass(SETTLE_TIME).unwrap();
-        let said = verdict(&cluster, at);
-        assert_eq!(said.is_serving(), serves(&mut cluster, at), "seed {seed}: {said}");
-        let Some(Step::Start(count, mut named)) = said.step.clone() else {
-            assert_eq!(said.service, Service::Degraded, "seed {seed}: {said}");
+        let diagnosis = diagnose(&cluster, at);
+        assert_eq!(diagnosis.is_serving(), serves(&mut cluster, at), "seed {seed}: {diagnosis}");
+        let Some(Step::Start(count, mut named)) = diagnosis.step.clone() else {
+            assert_eq!(diagnosis.service, Service::Degraded, "seed {seed}: {diagnosis}");
             continue;
         };
-        assert!(named.iter().all(|it| down.contains(&number_of(*it))), "seed {seed}: {said}");
+        assert!(named.iter().all(|it| down.contains(&number_of(*it))), "seed {seed}: {diagnosis}");
         rng.shuffle(&mut named);
         named[..count].iter().for_each(|it| cluster.bring_back(number_of(*it)).unwrap());
         cluster.pass(SETTLE_TIME).unwrap();
-        let after = verdict(&cluster, at);
+        let after = diagnose(&cluster, at);
         assert!(
             after.is_serving() && serves(&mut cluster, at),
-            "seed {seed}: {said} Then: {after}"
+            "seed {seed}: {diagnosis} Then: {after}"
         );
         blocked += 1;
     }

@@ -12,15 +12,15 @@ use crate::sim::partitioned::operator::Operator;
 use crate::sim::records::Record;
 use crate::sim::world::{World, number_of};
 
-/// Checks the deletion of a replica against the latest table. `owed` is the replica's vector when it left the roster.
+/// Checks the deletion of a replica against the latest table. `required` is the replica's vector when it left the roster.
 /// Any later writes came from replicas that stay.
-pub(in crate::sim::partitioned) fn deleted(
+pub(in crate::sim::partitioned) fn check_deletion(
     world: &World,
     layout: Layout,
     table: &Table,
     operator: &Operator,
     replica: &Shard,
-    owed: &VersionVector,
+    required: &VersionVector,
     records: &[Record],
 ) -> Result<(), Violation> {
     let (id, me) = (replica.config().shard, replica.config().node);
@@ -41,7 +41,7 @@ pub(in crate::sim::partitioned) fn deleted(
             continue;
         }
         let is_missing = |write: &&Record| {
-            held(layout, id, replica.vector(), write).is_some_and(|dot| owed.contains(dot))
+            held_dot(layout, id, replica.vector(), write).is_some_and(|dot| required.contains(dot))
                 && !copy.as_ref().is_some_and(|copy| has_or_overwrites(copy, write, records))
         };
         if let Some(write) = records.iter().find(is_missing) {
@@ -52,18 +52,18 @@ pub(in crate::sim::partitioned) fn deleted(
 }
 
 /// Marks the writes of eventual mode whose last copy was among `lost`, the replicas of a node that has just crashed.
-pub(in crate::sim::partitioned) fn mark_dead(
+pub(in crate::sim::partitioned) fn mark_lost_writes(
     world: &World,
     layout: Layout,
     lost: Vec<(ShardId, VersionVector)>,
     records: &mut [Record],
 ) {
     for (id, vector) in lost {
-        let of = |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
+        let context_of = |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
         let others: Vec<_> = (0..world.plan().nodes)
             .filter_map(|at| match world.host(at) {
-                Some(other) => other.shard(id).map(of),
-                None => world.durable_copy(at, id).as_ref().map(of),
+                Some(other) => other.shard(id).map(context_of),
+                None => world.durable_copy(at, id).as_ref().map(context_of),
             })
             .collect();
         for record in records.iter_mut() {
@@ -73,20 +73,20 @@ pub(in crate::sim::partitioned) fn mark_dead(
                     vector.contains(dot) || fold.as_ref().is_some_and(|it| it.holds(dot))
                 })
             };
-            record.has_died |=
-                is_eventual && held(layout, id, &vector, record).is_some_and(is_last);
+            record.is_lost_in_crash |=
+                is_eventual && held_dot(layout, id, &vector, record).is_some_and(is_last);
         }
     }
 }
 
 /// Checks that the nodes which a new table drops were dismissed by the operator.
-pub(in crate::sim::partitioned) fn dropped(
+pub(in crate::sim::partitioned) fn check_dropped_nodes(
     before: &Table,
     after: &Table,
     operator: &Operator,
 ) -> Result<(), Violation> {
-    let dropped = before.nodes.keys().filter(|node| !after.nodes.contains_key(node));
-    match dropped.map(|node| number_of(*node)).find(|at| !operator.dismissed.contains(at)) {
+    let removed = before.nodes.keys().filter(|node| !after.nodes.contains_key(node));
+    match removed.map(|node| number_of(*node)).find(|at| !operator.dismissed.contains(at)) {
         Some(at) => Err(("suspicion", format!("n{} was removed from the table", at + 1))),
         None => Ok(()),
     }
@@ -97,7 +97,7 @@ pub(in crate::sim::partitioned) fn dropped(
 fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
     let Some((stamp, dot)) = write.written else { return false };
     let holds = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);
-    if write.stores().is_some() {
+    if write.stored_value().is_some() {
         let shown = copy.store().reader().stamp(write.key().as_bytes());
         return holds(dot) || shown.is_some_and(|(later, _)| later > stamp);
     }
@@ -109,7 +109,12 @@ fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
 }
 
 /// The dot of a write, if a replica of `shard` with this vector holds it.
-fn held(layout: Layout, shard: ShardId, vector: &VersionVector, record: &Record) -> Option<Dot> {
+fn held_dot(
+    layout: Layout,
+    shard: ShardId,
+    vector: &VersionVector,
+    record: &Record,
+) -> Option<Dot> {
     let (_, dot) = record.written?;
     (layout.shard_of(record.key().as_bytes()) == shard && vector.contains(dot)).then_some(dot)
 }

@@ -2,43 +2,43 @@
 
 use super::Violation;
 use crate::sim::linearizable::{Action, Answer};
-use crate::sim::partitioned::clients::{COUNTER, DOOMED};
+use crate::sim::partitioned::clients::{COUNTER, DELETE_ONLY};
 use crate::sim::records::{Orphans, Record, by_key};
 
 /// Whether the write must have taken effect.
-fn counts(record: &Record, orphans: &Orphans) -> bool {
-    record.is_acknowledged() && !record.has_died && !orphans.has(record)
+fn must_survive(record: &Record, orphans: &Orphans) -> bool {
+    record.is_acknowledged() && !record.is_lost_in_crash && !orphans.has(record)
 }
 
 /// Checks the reads from `records[last]` on, which were made with the cluster at rest.
 pub(in crate::sim::partitioned) fn check(
     records: &[Record],
-    last: usize,
+    first_final_read: usize,
     orphans: &Orphans,
 ) -> Result<(), Violation> {
-    let keys = by_key(&records[..last]);
+    let keys = by_key(&records[..first_final_read]);
     // Counters come last, because a register's failure is more useful: it names the lost write.
-    let mut reads: Vec<_> = records[last..].iter().collect();
+    let mut reads: Vec<_> = records[first_final_read..].iter().collect();
     reads.sort_by_key(|read| read.key().starts_with(COUNTER));
     for read in reads {
-        let Some(shown) = read.shown() else { return Err(("rest", read.to_string())) };
+        let Some(shown) = read.read_value() else { return Err(("rest", read.to_string())) };
         let history = keys.get(read.key()).map_or(&[][..], Vec::as_slice);
         match read.key().starts_with(COUNTER) {
-            true => counter(read, shown, history, orphans)?,
-            false => register(read, shown, history, orphans)?,
+            true => check_counter(read, shown, history, orphans)?,
+            false => check_register(read, shown, history, orphans)?,
         }
     }
     Ok(())
 }
 
-fn counter(
+fn check_counter(
     read: &Record,
     shown: Option<&str>,
     history: &[&Record],
     orphans: &Orphans,
 ) -> Result<(), Violation> {
     let increments = || history.iter().filter(|it| it.operation.action != Action::Read);
-    let least = increments().filter(|it| counts(it, orphans)).count();
+    let least = increments().filter(|it| must_survive(it, orphans)).count();
     let most = increments().filter(|it| it.is_acknowledged() || it.is_unknown()).count();
     match shown.map_or(Ok(0), str::parse) {
         Ok(sum) if (least..=most).contains(&sum) => Ok(()),
@@ -47,16 +47,16 @@ fn counter(
 }
 
 /// Checks a key that is only set and deleted: the write with the greatest stamp must win.
-fn register(
+fn check_register(
     read: &Record,
     shown: Option<&str>,
     history: &[&Record],
     orphans: &Orphans,
 ) -> Result<(), Violation> {
     let stamp = |record: &Record| record.written.map(|(stamp, _)| stamp);
-    let certain = || history.iter().filter(|it| counts(it, orphans));
+    let certain = || history.iter().filter(|it| must_survive(it, orphans));
     let has_deleted = |it: &&&Record| it.operation.answer() == Some(&Answer::Changed(true));
-    if read.key().starts_with(DOOMED)
+    if read.key().starts_with(DELETE_ONLY)
         && shown.is_some()
         && let Some(delete) = certain().find(has_deleted)
     {
@@ -69,12 +69,14 @@ fn register(
             || stamp(it).is_some_and(|own| Some(own) >= winner.and_then(|winner| stamp(winner)))
     };
     if shown.is_none() && winner.is_none()
-        || history.iter().any(|it| it.stores() == Some(shown) && may_win(it))
+        || history.iter().any(|it| it.stored_value() == Some(shown) && may_win(it))
     {
         return Ok(());
     }
     Err(match winner {
-        Some(it) if it.stores() == Some(None) => ("resurrection", format!("{read}, after {it}")),
+        Some(it) if it.stored_value() == Some(None) => {
+            ("resurrection", format!("{read}, after {it}"))
+        }
         Some(it) => ("kept", format!("{read}, after {it}")),
         None => ("kept", format!("{read}, which nobody stored")),
     })

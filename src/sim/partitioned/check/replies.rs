@@ -2,7 +2,7 @@
 
 use super::Violation;
 use crate::sim::linearizable::Budget;
-use crate::sim::partitioned::clients::{FIXED, OWN};
+use crate::sim::partitioned::clients::{OWN, READ_ONLY};
 use crate::sim::partitioned::script::Script;
 use crate::sim::periods;
 use crate::sim::records::{Record, Records, by_key};
@@ -20,10 +20,10 @@ pub(in crate::sim::partitioned) fn check(
         return Err(("served", failed.to_string()));
     }
     for (key, records) in by_key(&records.all) {
-        if key.starts_with(FIXED) && !script.starts_unformed {
-            never_nil(&records)?;
+        if key.starts_with(READ_ONLY) && !script.starts_unformed {
+            check_never_nil(&records)?;
         } else if key.starts_with(OWN) {
-            in_order(&records)?;
+            check_pipeline_order(&records)?;
             if script.is_fault_free() {
                 reads_own_writes(&records)?;
             }
@@ -38,9 +38,9 @@ pub(in crate::sim::partitioned) fn check(
     }
 }
 
-fn never_nil(records: &[&Record]) -> Result<(), Violation> {
-    let stored = records.iter().find_map(|record| record.stores()).flatten();
-    match records.iter().find(|record| record.shown().is_some_and(|shown| shown != stored)) {
+fn check_never_nil(records: &[&Record]) -> Result<(), Violation> {
+    let stored = records.iter().find_map(|record| record.stored_value()).flatten();
+    match records.iter().find(|record| record.read_value().is_some_and(|shown| shown != stored)) {
         Some(read) => Err(("nil", format!("{read}, but it holds {stored:?}"))),
         None => Ok(()),
     }
@@ -48,15 +48,16 @@ fn never_nil(records: &[&Record]) -> Result<(), Violation> {
 
 /// Checks that a read returns the preceding write of its pipeline, and no later write. A write with an unknown outcome
 /// may take effect at any later time.
-fn in_order(records: &[&Record]) -> Result<(), Violation> {
+fn check_pipeline_order(records: &[&Record]) -> Result<(), Violation> {
     for (at, read) in records.iter().enumerate() {
-        let Some(shown) = read.shown() else { continue };
+        let Some(shown) = read.read_value() else { continue };
         let (before, after) = records.split_at(at);
-        let is_near = |record: &&&Record| record.pipeline == read.pipeline;
-        let previous = before.iter().rev().take_while(is_near).find(|it| it.stores().is_some());
-        let is_late = before.iter().any(|it| it.is_unknown() && it.stores() == Some(shown));
-        let missed = previous.filter(|it| it.is_acknowledged() && it.stores() != Some(shown));
-        let early = after.iter().find(|it| shown.is_some() && it.stores() == Some(shown));
+        let is_same_pipeline = |record: &&&Record| record.pipeline == read.pipeline;
+        let previous =
+            before.iter().rev().take_while(is_same_pipeline).find(|it| it.stored_value().is_some());
+        let is_late = before.iter().any(|it| it.is_unknown() && it.stored_value() == Some(shown));
+        let missed = previous.filter(|it| it.is_acknowledged() && it.stored_value() != Some(shown));
+        let early = after.iter().find(|it| shown.is_some() && it.stored_value() == Some(shown));
         if let Some(write) = missed.filter(|_| !is_late).or(early) {
             return Err(("order", format!("{read}, in a pipeline with {write}")));
         }
@@ -68,9 +69,9 @@ fn reads_own_writes(records: &[&Record]) -> Result<(), Violation> {
     let mut last: Option<&Record> = None;
     // A client whose node leaves gets no reply to its last pipeline.
     for record in records.iter().copied().take_while(|record| record.is_acknowledged()) {
-        match (record.shown(), last) {
+        match (record.read_value(), last) {
             (None, _) => last = Some(record),
-            (Some(shown), Some(write)) if write.stores() != Some(shown) => {
+            (Some(shown), Some(write)) if write.stored_value() != Some(shown) => {
                 return Err(("own-writes", format!("{record}, after {write}")));
             }
             _ => {}

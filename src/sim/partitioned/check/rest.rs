@@ -46,17 +46,18 @@ pub(in crate::sim::partitioned) fn check(
     let is_balanced = loads.first().zip(loads.last()).is_none_or(|(least, most)| most - least <= 1);
     require(is_balanced, || format!("nodes hold {loads:?} replicas"))?;
     table.placements().try_for_each(|(id, placement)| {
-        replicas(world, layout, table.mode, id, placement)
+        check_replicas(world, layout, table.mode, id, placement)
             .map_err(|why| format!("shard {id}: {why}"))
     })?;
     let mut staying = world.hosts().filter(|(at, _)| !table.nodes[&id_of(*at)].is_draining);
-    let why = staying
-        .find_map(|(at, _)| Some(format!("n{} is not ready: {}", at + 1, unready(world, at)?)));
+    let why = staying.find_map(|(at, _)| {
+        Some(format!("n{} is not ready: {}", at + 1, unready_reason(world, at)?))
+    });
     why.map_or(Ok(()), Err)
 }
 
 /// Returns why a node would fail its first readiness check now, if it would.
-fn unready(world: &World, at: usize) -> Option<String> {
+fn unready_reason(world: &World, at: usize) -> Option<String> {
     let ((overview, reports), host, now) = (survey(world, at)?, world.host(at)?, world.clock(at));
     let reason = |it| if let Readiness::Unready(why) = it { Some(why) } else { None };
     let role = |id| overview.table().placement(id)?.role(overview.me);
@@ -71,7 +72,7 @@ fn unready(world: &World, at: usize) -> Option<String> {
         .or_else(|| readiness::voters_starting(&overview, &reports))
 }
 
-fn replicas(
+fn check_replicas(
     world: &World,
     layout: Layout,
     mode: Mode,
@@ -83,22 +84,22 @@ fn replicas(
     require(members.len() == copies, || format!("it has {} replicas", members.len()))?;
     let mut summaries = Vec::new();
     for at in members.iter().map(|node| number_of(*node)) {
-        let has = |holds: bool, what: &str| require(holds, || format!("n{} {what}", at + 1));
+        let ensure = |holds: bool, what: &str| require(holds, || format!("n{} {what}", at + 1));
         let Some(shard) = world.host(at).and_then(|node| node.shard(id)) else {
-            return has(false, "has no replica");
+            return ensure(false, "has no replica");
         };
         let status = shard.strong_status();
-        has(status.mode == mode && !status.switching, "is not in the table's mode")?;
-        has(!shard.is_filling(), "resyncs")?;
+        ensure(status.mode == mode && !status.switching, "is not in the table's mode")?;
+        ensure(!shard.is_filling(), "resyncs")?;
         let mut active = shard.members().filter(|(_, member)| member.state == State::Active);
-        has(active.all(|(node, _)| members.contains(&node)), "lists a former member")?;
-        has(shard.store().tombstones() == 0 || keeps_backlog(shard), "has tombstones")?;
-        has(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
+        ensure(active.all(|(node, _)| members.contains(&node)), "lists a former member")?;
+        ensure(shard.store().tombstones() == 0 || keeps_backlog(shard), "has tombstones")?;
+        ensure(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
         if mode == Mode::Strong {
             // A replica without a vote knows the primary only from its last handshake.
-            let is_led = !shard.has_vote() || is_best(world, placement, status.primary);
-            has(is_led, "follows another primary than the best one")?;
-            has(status.voters.len() == (copies - 1) | 1, "has another number of voters")?;
+            let has_best_primary = !shard.has_vote() || is_best(world, placement, status.primary);
+            ensure(has_best_primary, "follows another primary than the best one")?;
+            ensure(status.voters.len() == (copies - 1) | 1, "has another number of voters")?;
         }
         summaries.push(shard.summary());
     }

@@ -22,12 +22,12 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 
 /// Polls one node's status, as an operator would.
 #[derive(Debug, Default)]
-pub(in crate::sim::partitioned) struct Watch {
+pub(in crate::sim::partitioned) struct StatusChecker {
     /// For each shard that stalls without a reported cause: the table version that last changed it, and since when.
     unexplained: BTreeMap<ShardId, (u64, Time)>,
 }
 
-impl Watch {
+impl StatusChecker {
     pub(in crate::sim::partitioned) fn check(
         &mut self,
         world: &World,
@@ -36,7 +36,7 @@ impl Watch {
         let Some((overview, reports)) = survey(world, at) else { return Ok(()) };
         if is_at_rest(&overview, &reports) {
             for (id, placement) in overview.table().placements() {
-                tolerance(world, overview.layout.replicas(), id, placement)
+                check_tolerance(world, overview.layout.replicas(), id, placement)
                     .map_err(|why| ("tolerance", format!("at rest, but shard {id} {why}")))?;
             }
         }
@@ -74,7 +74,7 @@ impl Watch {
 /// Returns node `at`'s overview of the cluster, and the reports of the nodes that it reaches.
 pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(Overview, Reports)> {
     let (node, setup) = (world.host(at)?, &world.setup);
-    let (stored, flag) = (node.stored(), setup.flag.unwrap_or_default());
+    let (stored, flag) = (node.stored(), setup.consistency_flag.unwrap_or_default());
     let overview = Overview::of(node.shard(CONTROL)?, stored, setup.layout?, flag);
     let report = |id: &NodeId| {
         let node = world.host(number_of(*id)).filter(|_| world.is_responsive(number_of(*id)))?;
@@ -93,7 +93,7 @@ pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(O
 }
 
 /// Checks that a shard has its `wanted` copies, and enough voters to survive the loss of one in three.
-fn tolerance(
+fn check_tolerance(
     world: &World,
     wanted: usize,
     id: ShardId,

@@ -6,16 +6,16 @@ use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::cluster::table::{Placement, Role, Table};
 use crate::protocol::event::Event;
 use crate::protocol::id::{NodeId, ShardId};
-use crate::sim::partitioned::script::Order;
+use crate::sim::partitioned::script::OperatorOrder;
 use crate::sim::records::Record;
 use crate::sim::world::{World, number_of};
 
-pub(super) fn order(order: Order) -> String {
+pub(super) fn order(order: OperatorOrder) -> String {
     match order {
-        Order::Leave(at) => format!("the operator drains n{}", at + 1),
-        Order::Retire(at) => format!("the operator retires n{}", at + 1),
-        Order::Destroy(at) => format!("n{} is lost with its disk", at + 1),
-        Order::Switch(mode) => format!("the operator asks for {mode} mode"),
+        OperatorOrder::Leave(at) => format!("the operator drains n{}", at + 1),
+        OperatorOrder::Retire(at) => format!("the operator retires n{}", at + 1),
+        OperatorOrder::Destroy(at) => format!("n{} is lost with its disk", at + 1),
+        OperatorOrder::Switch(mode) => format!("the operator asks for {mode} mode"),
     }
 }
 
