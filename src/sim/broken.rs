@@ -1,7 +1,7 @@
 //! Mutation tests for the checkers of eventual mode: each test injects one bug and expects a checker to detect it.
 //!
 //! A bug is injected by tampering with a node's messages, by crashing a node without notifying the checkers, or by a
-//! `Careless` switch. The protocol under test is otherwise the production code. Each test finds the first seed of a
+//! `InjectedBug` switch. The protocol under test is otherwise the production code. Each test finds the first seed of a
 //! scenario at which the expected checker fails with the expected text, and then shows that the same run passes without
 //! the bug. To reach a later checker, a test mutes the checkers that would fail first.
 
@@ -20,7 +20,7 @@ use crate::protocol::delta::{Captured, EXCHANGES_MAX};
 use crate::protocol::digest::DigestHash;
 use crate::protocol::message::Message;
 use crate::protocol::profile::Profile;
-use crate::protocol::shard::{Careless, Shard};
+use crate::protocol::shard::{InjectedBug, Shard};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::version::VersionVector;
@@ -39,7 +39,7 @@ struct MutationTest {
     hidden_loss: HiddenLoss,
     /// The limit on concurrent exchanges that the checkers enforce.
     exchanges_max: usize,
-    injected_bug: Careless,
+    injected_bug: InjectedBug,
     /// The first seed to try. For a bug that rarely shows, it is a seed known to expose it.
     first_seed: u64,
 }
@@ -66,7 +66,7 @@ impl MutationTest {
             muted: &[],
             hidden_loss: HiddenLoss::None,
             exchanges_max: EXCHANGES_MAX,
-            injected_bug: Careless::No,
+            injected_bug: InjectedBug::No,
             first_seed: 1,
         }
     }
@@ -228,7 +228,7 @@ fn a_superseded_cell_that_is_skipped_is_noticed() {
 fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
     // Repair is turned off, because it would hide the divergence.
-    let injected_bug = Careless::LeavesDamage;
+    let injected_bug = InjectedBug::LeavesDamage;
     let mutation = MutationTest {
         plan: crash_repeatedly,
         injected_bug,
@@ -419,7 +419,7 @@ fn too_many_exchanges_are_noticed() {
 #[ignore = "needs the optimised build of tests/run"]
 fn gossip_with_a_peer_behind_the_horizon_is_noticed() {
     let mutation = MutationTest {
-        injected_bug: Careless::OpensTheGate,
+        injected_bug: InjectedBug::AdmitsAllPeers,
         ..MutationTest::new("absence", no_tampering)
     };
     mutation.muting(&["vector"]).assert_detected("order", "has come back after its deletion");
@@ -448,7 +448,7 @@ const ALL_BUT_RESURRECTION: &[&str] = &[
 ];
 
 /// Returns a bug in tombstone collection or in the purging of expired keys.
-fn collection_bug(scenario: &'static str, injected_bug: Careless) -> MutationTest {
+fn collection_bug(scenario: &'static str, injected_bug: InjectedBug) -> MutationTest {
     MutationTest { injected_bug, ..MutationTest::new(scenario, no_tampering) }
 }
 
@@ -459,7 +459,7 @@ fn collection_bug(scenario: &'static str, injected_bug: Careless) -> MutationTes
 fn a_tombstone_collected_too_early_is_noticed() {
     for scenario in ["deletes", "returns"] {
         let mutation =
-            collection_bug(scenario, Careless::CollectsEarly).muting(ALL_BUT_RESURRECTION);
+            collection_bug(scenario, InjectedBug::CollectsEarly).muting(ALL_BUT_RESURRECTION);
         mutation.assert_detected("resurrection", "which was deleted by");
     }
 }
@@ -509,7 +509,7 @@ fn late_at_a_relay(plan: &mut Plan) {
 /// A relay forwards a write that has lost to a delete. It reaches a node that has already collected that delete.
 #[test]
 fn relaying_a_superseded_write_is_noticed() {
-    let mutation = collection_bug("deletes", Careless::RelaysLosers);
+    let mutation = collection_bug("deletes", InjectedBug::RelaysLosers);
     let mutation = MutationTest { plan: late_at_a_relay, ..mutation };
     mutation.assert_detected("order", "has come back after its deletion");
 }
@@ -519,7 +519,7 @@ fn relaying_a_superseded_write_is_noticed() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn trusting_an_earlier_incarnations_report_is_noticed() {
-    let mutation = collection_bug("retire-in-partition", Careless::KeepsOldRows);
+    let mutation = collection_bug("retire-in-partition", InjectedBug::KeepsOldReports);
     MutationTest { plan: crash_repeatedly, ..mutation }.assert_detected("vector", "claims");
 }
 
@@ -528,7 +528,7 @@ fn trusting_an_earlier_incarnations_report_is_noticed() {
 #[ignore = "needs the optimised build of tests/run"]
 fn collecting_without_all_reported_writes_is_noticed() {
     let mutation =
-        MutationTest { first_seed: 975, ..collection_bug("deletes", Careless::IgnoresRows) };
+        MutationTest { first_seed: 975, ..collection_bug("deletes", InjectedBug::IgnoresReports) };
     // A version that the collected deletion had replaced shows again.
     mutation.assert_detected("order", " after ");
 }
@@ -536,7 +536,7 @@ fn collecting_without_all_reported_writes_is_noticed() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_unpurged_expired_key_is_noticed() {
-    let mutation = collection_bug("deadlines", Careless::KeepsExpired);
+    let mutation = collection_bug("deadlines", InjectedBug::KeepsExpired);
     mutation.assert_detected("expired", "keys with deadlines that have passed are left");
 }
 
@@ -545,6 +545,6 @@ fn an_unpurged_expired_key_is_noticed() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_key_purged_too_early_is_noticed() {
-    let mutation = collection_bug("deadlines", Careless::ForgetsEarly);
+    let mutation = collection_bug("deadlines", InjectedBug::PurgesEarly);
     mutation.assert_detected("alarm", "but other cells");
 }

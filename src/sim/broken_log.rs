@@ -11,7 +11,7 @@ use super::setup::Setup;
 use super::trial;
 use super::world::World;
 use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
-use crate::protocol::shard::Careless;
+use crate::protocol::shard::InjectedBug;
 
 /// The maximum number of seeds that a test tries.
 const SEEDS: u64 = 60;
@@ -40,7 +40,7 @@ fn assert_caught(
     panic!("{checkers:?} caught nothing in {SEEDS} seeds, which ended in {others:?}");
 }
 
-fn inject(bug: Careless) -> impl Fn(&mut Setup) {
+fn inject(bug: InjectedBug) -> impl Fn(&mut Setup) {
     move |setup| setup.injected_bug = bug
 }
 
@@ -48,7 +48,7 @@ fn inject(bug: Careless) -> impl Fn(&mut Setup) {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_read_without_a_majority_is_caught() {
-    assert_caught("log", inject(Careless::ReadsAlone), Some(3), &["linearizable"]);
+    assert_caught("log", inject(InjectedBug::ReadsAlone), Some(3), &["linearizable"]);
 }
 
 /// `WATCH` goes through the log because of a TTL, while the `GET` after it queries a majority.
@@ -56,14 +56,14 @@ fn a_read_without_a_majority_is_caught() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_read_that_overtakes_another_is_caught() {
     for checker in ["lost-update", "order"] {
-        assert_caught("log-brief", inject(Careless::SplitsReads), Some(3), &[checker]);
+        assert_caught("log-brief", inject(InjectedBug::SplitsReads), Some(3), &[checker]);
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_from_an_ended_term_is_caught() {
-    for bug in [Careless::IgnoresCutoffs, Careless::CutsNobodyOff] {
+    for bug in [InjectedBug::IgnoresCutoffs, InjectedBug::SkipsCutoffs] {
         assert_caught("log-away", inject(bug), None, &["past"]);
     }
 }
@@ -71,7 +71,7 @@ fn a_write_from_an_ended_term_is_caught() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_lock_that_expires_early_is_caught() {
-    for bug in [Careless::StartsTtlsEarly, Careless::TrustsOwnClocks] {
+    for bug in [InjectedBug::StartsTtlsEarly, InjectedBug::TrustsOwnClocks] {
         assert_caught("log-away", inject(bug), None, &["lease"]);
     }
 }
@@ -80,7 +80,7 @@ fn a_lock_that_expires_early_is_caught() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_answer_before_the_decision_is_caught() {
-    assert_caught("log", inject(Careless::AnswersEarly), Some(3), &["linearizable"]);
+    assert_caught("log", inject(InjectedBug::AnswersEarly), Some(3), &["linearizable"]);
 }
 
 /// A voter that acknowledges records before it syncs them can lose them in a crash.
@@ -89,7 +89,7 @@ fn an_answer_before_the_decision_is_caught() {
 fn an_answer_before_the_sync_is_caught() {
     assert_caught(
         "log-flip-flop",
-        inject(Careless::SyncsLate),
+        inject(InjectedBug::SyncsLate),
         None,
         &["linearizable", "replay", "goes-on"],
     );
@@ -101,7 +101,7 @@ fn an_answer_before_the_sync_is_caught() {
 fn continuing_without_a_majority_is_caught() {
     assert_caught(
         "log-flip-flop",
-        inject(Careless::GoesOnAlone),
+        inject(InjectedBug::ContinuesWithoutQuorum),
         Some(3),
         &["linearizable", "replay"],
     );

@@ -12,7 +12,7 @@ use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10, LEVEL_FIRST, LEVEL_MA
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
-use crate::protocol::shard::Careless;
+use crate::protocol::shard::InjectedBug;
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::transfer::LinkFacts;
 
@@ -78,7 +78,7 @@ pub(super) struct Setup {
     pub(super) defect: Option<Defect>,
     /// The bug that is injected into all shards.
     #[cfg(test)]
-    pub(super) injected_bug: Careless,
+    pub(super) injected_bug: InjectedBug,
     /// An injected bug: a restarted node keeps writing under its old origin.
     #[cfg(test)]
     pub(super) reuses_origins: bool,
@@ -118,7 +118,7 @@ impl Setup {
             sync_time_max: Duration::from_millis(3),
             defect: None,
             #[cfg(test)]
-            injected_bug: Careless::No,
+            injected_bug: InjectedBug::No,
             #[cfg(test)]
             reuses_origins: false,
             #[cfg(test)]

@@ -199,10 +199,10 @@ impl Gossip {
         // tombstone elsewhere.
         for (write, merge) in to_forward.into_iter().zip(merged) {
             match (self.overlay.rumor, merge) {
-                (None, Merge::Stands) if !others.is_empty() => {
+                (None, Merge::Applied) if !others.is_empty() => {
                     self.push_to(state, &others, &write, output)
                 }
-                (Some(_), Merge::Stands) => {
+                (Some(_), Merge::Applied) => {
                     (0..2).for_each(|_| self.send_rumor(state, &write, output))
                 }
                 (Some(k), Merge::Known)

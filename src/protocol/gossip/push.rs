@@ -21,7 +21,7 @@ use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 #[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::state::InjectedBug;
 use crate::protocol::state::{Merge, Replicated};
 use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::protocol::transfer::stripes::STRIPED_BYTES_MIN;
@@ -227,12 +227,12 @@ impl Gossip {
     ) {
         let only_winners = state.config().roster;
         #[cfg(test)]
-        let only_winners = only_winners && !state.is_careless(Careless::RelaysLosers);
+        let only_winners = only_winners && !state.has_injected_bug(InjectedBug::RelaysLosers);
         if only_winners {
             // Relay only writes that won here. A write that lost to a tombstone must not reach a node that has
             // collected that tombstone.
             let mut merged = merged.into_iter();
-            writes.retain(|_| merged.next() == Some(Merge::Stands));
+            writes.retain(|_| merged.next() == Some(Merge::Applied));
         }
         let (_, window) = self.route(state.config());
         let sender = state.sender();

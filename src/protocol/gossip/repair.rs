@@ -76,7 +76,7 @@ impl Gossip {
             return;
         }
         for write in writes {
-            if state.judge(write).is_err() {
+            if state.validate_write(write).is_err() {
                 return;
             }
             let dots = (write.seq..).map(|seq| Dot { seq, ..write.dot() });

@@ -219,7 +219,7 @@ impl Gossip {
         interest: Interest,
         output: &mut Output,
     ) {
-        if let Err(why) = state.judge_claim(&theirs) {
+        if let Err(why) = state.validate_peer_vector(&theirs) {
             return self.on_violation(state, peer, why, output);
         }
         // An empty digest may ask for a full comparison, so it says nothing about the peer's lag.
@@ -317,7 +317,7 @@ impl Gossip {
         why: ProtocolViolation,
         output: &mut Output,
     ) {
-        if !state.note_amnesia(&why) {
+        if !state.record_amnesia(&why) {
             self.quarantine(state, peer, why, output);
         }
     }
@@ -480,8 +480,8 @@ impl Gossip {
         output: &mut Output,
     ) -> bool {
         // The greatest stamp has arrived by now, so no sequence number can exceed its Lamport counter.
-        let vector_check = state.judge_claim(&captured.vector);
-        let result = vector_check.and_then(|()| state.judge_capture(captured));
+        let vector_check = state.validate_peer_vector(&captured.vector);
+        let result = vector_check.and_then(|()| state.validate_capture(captured));
         result.map_err(|why| self.on_violation(state, peer, why, output)).is_ok()
     }
 

@@ -70,7 +70,7 @@ use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
 #[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::state::InjectedBug;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::claim::CLAIMS_KEY;
 use crate::protocol::store::deadlines::bound_before;
@@ -180,7 +180,7 @@ impl Expiry {
     /// Emits an event for each key that has expired by this node's clock since the last call.
     fn emit_expiry_events(&mut self, state: &Replicated, output: &mut Output) {
         let (event_cursor, wall) = (self.event_cursor, state.wall());
-        if !state.tells_changes() || event_cursor.0 > wall.0 {
+        if !state.emits_changes() || event_cursor.0 > wall.0 {
             return;
         }
         let expired: Vec<_> =
@@ -201,7 +201,7 @@ impl Expiry {
 
     /// Returns the time until the next expiry event is due.
     fn until_next_event(&self, state: &Replicated) -> Option<Duration> {
-        if !state.tells_changes() {
+        if !state.emits_changes() {
             return None;
         }
         let (deadline, _) =
@@ -263,7 +263,7 @@ impl Expiry {
         // This runs after every input, so return early if nothing has changed.
         let is_urgent = self.is_urgent(state);
         let is_same = (self.scheduled, self.was_urgent) == (first, is_urgent);
-        if self.next.is_some() && is_same && !state.tells_changes() {
+        if self.next.is_some() && is_same && !state.emits_changes() {
             return;
         }
         (self.scheduled, self.was_urgent) = (first, is_urgent);
@@ -320,7 +320,7 @@ impl Expiry {
         claims: Option<&MemberClaims>,
     ) -> Option<Purgeable> {
         #[cfg(test)]
-        if state.is_careless(Careless::ForgetsEarly) {
+        if state.has_injected_bug(InjectedBug::PurgesEarly) {
             return Some(Purgeable {
                 until: self.grace_cutoff(state),
                 dots: state.vector().clone(),
@@ -527,7 +527,7 @@ impl Expiry {
         self.next.take_if(|at| *at <= now)?;
         self.emit_expiry_events(state, output);
         #[cfg(test)]
-        if state.is_careless(Careless::KeepsExpired) {
+        if state.has_injected_bug(InjectedBug::KeepsExpired) {
             return None;
         }
         let slice = self.slice.take();

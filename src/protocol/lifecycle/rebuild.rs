@@ -209,7 +209,7 @@ impl Resync {
             let need = self.need.as_mut().filter(|_| streamed == Streamed::All);
             if let Some(need) = need.filter(|need| !need.is_partial) {
                 need.is_partial = true;
-                state.record_again(output);
+                state.rewrite_journal(output);
             }
         }
         self.copy.as_mut().filter(|(of, _)| *of == round).map(|(_, copy)| copy)

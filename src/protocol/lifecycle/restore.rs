@@ -520,7 +520,7 @@ mod tests {
             RestoreRefused::OutOfMemory
         );
         let mut far = shard(3);
-        far.state_mut().reach(Lamport(1 << 50));
+        far.state_mut().raise_lamport(Lamport(1 << 50));
         step(&mut far, (0, 0, false));
         let mut cells: VecDeque<_> =
             backup(&far).iter().flat_map(|it| cells(it).unwrap()).collect();

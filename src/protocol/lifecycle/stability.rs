@@ -44,7 +44,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::{Intervals, VersionVector};
 #[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::state::InjectedBug;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::event::Event;
@@ -142,7 +142,7 @@ impl Collection {
         held: &VersionVector,
     ) -> bool {
         #[cfg(test)]
-        if state.is_careless(Careless::OpensTheGate) {
+        if state.has_injected_bug(InjectedBug::AdmitsAllPeers) {
             return true;
         }
         let row = self.rows.get(&peer).filter(|row| row.origin == origin);
@@ -181,7 +181,7 @@ impl Collection {
         let row = self.rows.get(&node)?;
         let is_current = row.origin == origin;
         #[cfg(test)]
-        let is_current = is_current || state.is_careless(Careless::KeepsOldRows);
+        let is_current = is_current || state.has_injected_bug(InjectedBug::KeepsOldReports);
         is_current.then_some(&row.vector)
     }
 
@@ -323,7 +323,7 @@ impl Collection {
             for dot in ready {
                 let Some(beaten) = state.store_mut().collect(dot) else { continue };
                 count += 1;
-                state.hold_beaten(&beaten, output);
+                state.hold_superseded(&beaten, output);
             }
             state.counters_mut().tombstones_collected += count as u64;
             output.events.push(Event::Collected { count });
@@ -355,7 +355,7 @@ impl Collection {
     pub(crate) fn stable(&self, state: &Replicated, roster: &Roster) -> Option<VersionVector> {
         let mut stable = state.reportable().clone();
         #[cfg(test)]
-        if state.is_careless(Careless::CollectsEarly) {
+        if state.has_injected_bug(InjectedBug::CollectsEarly) {
             return Some(stable);
         }
         for (node, origin) in roster.awaited() {
@@ -365,7 +365,7 @@ impl Collection {
             let row = self.row(state, node, origin)?;
             let covers = state.vector().covers(row);
             #[cfg(test)]
-            let covers = covers || state.is_careless(Careless::IgnoresRows);
+            let covers = covers || state.has_injected_bug(InjectedBug::IgnoresReports);
             if !covers {
                 return None;
             }

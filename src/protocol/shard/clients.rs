@@ -141,13 +141,13 @@ impl Shard {
     /// Wakes the blocked clients whose commands can succeed now.
     pub(super) fn settle_waiters(&mut self, now: Time) {
         let answered = self.strong.answered();
-        self.waiters.settle(self.state.store(), now, self.state.wall(), answered);
+        self.waiters.poll(self.state.store(), now, self.state.wall(), answered);
     }
 
     /// Updates this replica with the node's memory limit, eviction policy and usage. `own` is this replica's part of
     /// the usage.
     pub(crate) fn apply_budget(&mut self, budget: &Budget, own: Usage) {
-        self.state.follow_budget(budget.limit, budget.usage.bytes - own.bytes, budget.can_evict());
+        self.state.apply_budget(budget.limit, budget.usage.bytes - own.bytes, budget.can_evict());
         self.state.set_other_logs(budget.usage.other_logs(own));
         self.eviction.set_policy(budget.policy);
     }

@@ -132,7 +132,7 @@ impl Shard {
                 output,
             );
         }
-        self.state.reach(theirs);
+        self.state.raise_lamport(theirs);
         if is_new_incarnation {
             self.gossip.close(&mut self.state, peer, output);
         }
@@ -149,7 +149,7 @@ impl Shard {
             return;
         }
         let Digest(held) = &handshake.digest;
-        if self.state.judge_claim(held).is_err() {
+        if self.state.validate_peer_vector(held).is_err() {
             self.begin_resync(now, Distrust::Amnesia, None, output);
             return;
         }
@@ -420,7 +420,7 @@ impl Shard {
         let removed_stamps: Vec<_> = removed.iter().filter_map(highest).collect();
         removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
         for (stamp, dot, cell) in taken {
-            self.state.reach(stamp.lamport);
+            self.state.raise_lamport(stamp.lamport);
             self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
         }
         self.state.count_survivors(removed_stamps, &kept, output);
@@ -432,7 +432,7 @@ impl Shard {
         );
         drop(multi_key_guard);
         if !orphans.is_empty() && self.state.keeps_records() {
-            self.resync.await_sync(self.state.be_told(output));
+            self.resync.await_sync(self.state.request_sync_token(output));
             output.append.urgent = true;
         }
         self.feed(now, StrongInput::Joined(orphans), output);

@@ -51,7 +51,7 @@ use crate::protocol::wire::standing::Standing;
 use crate::protocol::write::WritePath;
 
 #[cfg(test)]
-pub(crate) use crate::protocol::state::Careless;
+pub(crate) use crate::protocol::state::InjectedBug;
 
 mod clients;
 mod compat;
@@ -282,7 +282,7 @@ impl Shard {
     /// Lets each component react to the inputs so far.
     pub(super) fn settle(&mut self, now: Time, output: &mut Output) {
         self.is_unsettled = false;
-        self.state.note_arrivals(now);
+        self.state.record_arrivals(now);
         if self.state.config().roster {
             if self.state.take_amnesia() {
                 self.begin_resync(now, Distrust::Amnesia, None, output);
@@ -330,8 +330,8 @@ impl Shard {
 
     /// Returns this shard with a deliberate bug enabled.
     #[cfg(test)]
-    pub(crate) fn with_injected_bug(mut self, bug: Careless) -> Self {
-        self.state.break_rule(bug);
+    pub(crate) fn with_injected_bug(mut self, bug: InjectedBug) -> Self {
+        self.state.inject_bug(bug);
         self
     }
 
@@ -523,7 +523,7 @@ impl Shard {
 
     /// Reports that the journal is synced up to `token`.
     pub(crate) fn on_durable(&mut self, now: Time, token: u64, output: &mut Output) {
-        self.state.note_durable(token);
+        self.state.on_durable(token);
         self.feed(now, StrongInput::Durable(token), output);
         if self.resync.on_durable(token) {
             self.handshake_all(now, output);
@@ -573,13 +573,13 @@ impl Shard {
     /// Records a clean shutdown. No Lamport counter beyond the recorded one was used, so the next incarnation continues
     /// from it.
     pub fn end(&self, output: &mut Output) {
-        self.state.end(output)
+        self.state.record_clean_shutdown(output)
     }
 
     /// Writes this node's incarnations and reserved Lamport counters to one of its own snapshots.
     pub fn export_life(&self, append: &mut Append) {
         self.roster.export_ended(append);
-        self.state.export_life(append)
+        self.state.export_incarnation(append)
     }
 
     /// Writes the Lamport counter, version vector and horizon to a snapshot: the state other than the cells.

@@ -31,7 +31,9 @@ use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, incarnation_after};
+use crate::protocol::state::{
+    LamportReservation, Recovered, Replicated, hold_superseded, incarnation_after,
+};
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::store::{NewCell, Store};
 use crate::protocol::strong::Strong;
@@ -364,7 +366,7 @@ impl Recovery {
             append.doubted();
         }
         // Reserve counters now, so that the next incarnation's stamps are above this one's, however early it crashes.
-        let mut reservation = Recording::default();
+        let mut reservation = LamportReservation::default();
         reservation.reserve(self.lamport, &mut append);
         // The horizon is recorded before collection starts, so it may cover tombstones that are still stored. Collect
         // them now, and add the versions that they superseded to the vector, as collection would have done.
@@ -376,7 +378,12 @@ impl Recovery {
             .collect_all(|dot| Context { vector: &self.horizon, fold: fold.as_ref() }.contains(dot))
         {
             let seen = seen.without(is_dropped).unwrap_or(seen);
-            superseded.merge(&hold_beaten(&seen, config.origin, self.lamport, &mut self.vector));
+            superseded.merge(&hold_superseded(
+                &seen,
+                config.origin,
+                self.lamport,
+                &mut self.vector,
+            ));
         }
         if !superseded.is_empty() {
             append.held(&superseded);
@@ -397,8 +404,7 @@ impl Recovery {
             // Data restored from another cluster may have stamps of later epochs.
             hard_state.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
         }
-        let recovered =
-            Recovered { vector, horizon, lamport, doubted: is_damaged, recording: reservation };
+        let recovered = Recovered { vector, horizon, lamport, is_damaged, reservation };
         let mut state = Replicated::recovered(config, store, recovered);
         // Release 0.3.0 dropped the `left_out` flag when a resync began, so derive it again.
         if had_data == Some(true) && holds_orphans(&state, &hard_state.ledger) {

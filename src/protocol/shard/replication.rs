@@ -11,7 +11,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::time::Time;
 #[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::state::InjectedBug;
 use crate::protocol::state::Merge;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::log::Log;
@@ -116,7 +116,9 @@ impl Shard {
         writes: Vec<Write>,
         output: &mut Output,
     ) {
-        if let Some(violation) = writes.iter().find_map(|write| self.state.judge(write).err()) {
+        if let Some(violation) =
+            writes.iter().find_map(|write| self.state.validate_write(write).err())
+        {
             return self.gossip.on_violation(&mut self.state, peer, violation, output);
         }
         let (load, count) = (load_of(&writes), writes.len());
@@ -176,7 +178,7 @@ impl Shard {
             return self.on_mismatch_with_voter(now, peer, output);
         }
         #[cfg(test)]
-        if self.state.is_careless(Careless::LeavesDamage) {
+        if self.state.has_injected_bug(InjectedBug::LeavesDamage) {
             return;
         }
         // A fenced member must not repair cells, because the state that it has reported must stay true.

@@ -41,7 +41,7 @@ impl Shard {
     /// Uses a request's timestamp to detect that the clock was set or the machine has slept, which the next wake-up
     /// would show too late. A small lag is ignored, because the request may have been queued.
     pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
-        let behind = self.state.wall_heard().0.saturating_sub(wall.0);
+        let behind = self.state.last_wall_reading().0.saturating_sub(wall.0);
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
         if wall > WallTime(0) && (behind > GRACE.as_millis() as u64 || is_ahead()) {
             self.on_wall_time(now, wall, output);

@@ -12,7 +12,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 
 /// The interval between samples.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many entries are kept: over an hour with one writer, a minute with seventy.
 const ARRIVALS_MAX: usize = 4_096;
@@ -20,7 +20,7 @@ const ARRIVALS_MAX: usize = 4_096;
 /// The latest arrivals.
 #[derive(Debug)]
 pub(crate) struct Arrivals {
-    next_look: Time,
+    next_sample: Time,
     /// Each origin's highest gap-free sequence number at the last sample.
     seen: BTreeMap<Origin, u64>,
     /// The oldest first.
@@ -40,15 +40,15 @@ impl Arrivals {
     /// Starts from `vector`, whose dots have no known arrival time.
     pub(crate) fn of(vector: &VersionVector) -> Self {
         let seen = vector.iter().map(|(origin, held)| (origin, held.dense())).collect();
-        Self { next_look: Time::START, seen, ring: VecDeque::new() }
+        Self { next_sample: Time::START, seen, ring: VecDeque::new() }
     }
 
     /// Samples the vector, if a sample is due.
-    pub(crate) fn look(&mut self, now: Time, vector: &VersionVector) {
-        if now < self.next_look {
+    pub(crate) fn sample(&mut self, now: Time, vector: &VersionVector) {
+        if now < self.next_sample {
             return;
         }
-        self.next_look = now + LOOK_INTERVAL;
+        self.next_sample = now + SAMPLE_INTERVAL;
         for (origin, held) in vector.iter() {
             let last = held.dense();
             let before = std::mem::replace(self.seen.entry(origin).or_default(), last);
@@ -70,9 +70,9 @@ impl Arrivals {
             // The dot arrived after the last sample.
             return Some(Duration::ZERO);
         }
-        let brought =
+        let contains_dot =
             |it: &&Arrival| it.origin == dot.origin && it.before < dot.seq && dot.seq <= it.last;
-        self.ring.iter().rev().find(brought).map(|it| now.since(it.at))
+        self.ring.iter().rev().find(contains_dot).map(|it| now.since(it.at))
     }
 }
 
@@ -91,13 +91,13 @@ mod tests {
         let mut vector = VersionVector::default();
         vector.insert_all(Origin(1), 1, 3);
         let mut arrivals = Arrivals::of(&vector);
-        arrivals.look(second(1), &vector);
+        arrivals.sample(second(1), &vector);
         vector.insert(dot(1, 4));
         assert_eq!(arrivals.ago(second(1), dot(1, 4)), Some(Duration::ZERO));
-        arrivals.look(second(2), &vector);
+        arrivals.sample(second(2), &vector);
         vector.insert_all(Origin(1), 5, 6);
         vector.insert(dot(2, 1));
-        arrivals.look(second(5), &vector);
+        arrivals.sample(second(5), &vector);
         let ago = |dot| arrivals.ago(second(7), dot).map(|ago| ago.as_secs());
         assert_eq!(
             [dot(1, 3), dot(1, 4), dot(1, 5), dot(1, 6)].map(ago),
@@ -113,13 +113,13 @@ mod tests {
         let mut arrivals = Arrivals::of(&vector);
         for seq in 1..=5_000 {
             vector.insert(dot(1, seq));
-            arrivals.look(Time::from_nanos(seq * 1_000_000_000), &vector);
+            arrivals.sample(Time::from_nanos(seq * 1_000_000_000), &vector);
         }
         let now = Time::from_nanos(5_001_000_000_000);
         assert_eq!(arrivals.ring.len(), ARRIVALS_MAX);
         assert_eq!(arrivals.ago(now, dot(1, 904)), None);
         assert_eq!(arrivals.ago(now, dot(1, 905)), Some(Duration::from_secs(4_096)));
-        arrivals.look(now, &VersionVector::default());
+        arrivals.sample(now, &VersionVector::default());
         assert!(arrivals.seen.is_empty());
     }
 }

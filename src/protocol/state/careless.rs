@@ -5,25 +5,25 @@ use crate::protocol::model::config::Config;
 
 /// A rule that a shard breaks on purpose, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Careless {
+pub(crate) enum InjectedBug {
     #[default]
     No,
     /// The shard admits every peer, whatever its handshake shows.
-    OpensTheGate,
+    AdmitsAllPeers,
     /// Damage is not repaired.
     LeavesDamage,
     /// The shard relays writes that lost to a version that it holds.
     RelaysLosers,
     /// A collection report from a member's earlier incarnation counts for its current one.
-    KeepsOldRows,
+    KeepsOldReports,
     /// The shard collects tombstones without holding all the dots that the members report.
-    IgnoresRows,
+    IgnoresReports,
     /// The shard collects tombstones without waiting for other members to hold them.
     CollectsEarly,
     /// The shard never purges expired keys.
     KeepsExpired,
     /// The shard purges expired keys regardless of other members' expiry watermarks.
-    ForgetsEarly,
+    PurgesEarly,
     /// A voter answers reads without asking a majority.
     ReadsAlone,
     /// A voter sends only some reads of a run through the log.
@@ -31,7 +31,7 @@ pub(crate) enum Careless {
     /// The log applies writes whose term has ended.
     IgnoresCutoffs,
     /// Voters do not cut off a node that goes down.
-    CutsNobodyOff,
+    SkipsCutoffs,
     /// A new TTL counts from the clock that decides expiry, so it starts too early.
     StartsTtlsEarly,
     /// A voter acknowledges a TTL without clock readings from after its command arrived.
@@ -41,7 +41,7 @@ pub(crate) enum Careless {
     /// A voter says that records are durable before they are.
     SyncsLate,
     /// A voter that has lost all its peers continues without a quorum.
-    GoesOnAlone,
+    ContinuesWithoutQuorum,
     /// The shard treats writes of dropped origins as new.
     ForgetsFolds,
     /// The shard does not journal the cells that a fold merges.
@@ -49,12 +49,12 @@ pub(crate) enum Careless {
 }
 
 impl Replicated {
-    pub(crate) fn break_rule(&mut self, how: Careless) {
-        self.careless = how;
+    pub(crate) fn inject_bug(&mut self, bug: InjectedBug) {
+        self.injected_bug = bug;
     }
 
-    pub(crate) fn is_careless(&self, how: Careless) -> bool {
-        self.careless == how
+    pub(crate) fn has_injected_bug(&self, bug: InjectedBug) -> bool {
+        self.injected_bug == bug
     }
 
     /// Lets a test change the settings of a running shard.

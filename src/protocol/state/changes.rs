@@ -9,13 +9,13 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 
 impl Replicated {
-    pub(crate) fn tells_changes(&self) -> bool {
-        self.tells_changes
+    pub(crate) fn emits_changes(&self) -> bool {
+        self.emits_changes
     }
 
     /// Turns change events on or off. Returns whether this turns them on.
-    pub(crate) fn watch_changes(&mut self, tells: bool) -> bool {
-        !std::mem::replace(&mut self.tells_changes, tells) && tells
+    pub(crate) fn watch_changes(&mut self, enabled: bool) -> bool {
+        !std::mem::replace(&mut self.emits_changes, enabled) && enabled
     }
 
     pub(crate) fn track_touched(&mut self, tracks: bool) {
@@ -37,34 +37,34 @@ impl Replicated {
 
     /// Emits the events for a change of `key` by the write with `stamp`, unless the key existed neither before nor
     /// after.
-    pub(crate) fn tell_change(
+    pub(crate) fn emit_change(
         &mut self,
         stamp: Stamp,
         key: &Key,
         change: Option<Change>,
-        was_there: bool,
+        existed: bool,
         output: &mut Output,
     ) {
-        let is_there = self.store.reader().remains(key);
+        let exists = self.store.reader().remains(key);
         // Writes that arrive during a resync are old to the rest of the cluster, so they have no events.
         if self.integrity.is_resyncing()
             || change == Some(Change::SILENT)
-            || !was_there && !is_there
+            || !existed && !exists
             || is_probe(key)
         {
             return;
         }
-        let mut tell = |change| {
+        let mut emit = |change| {
             // A write of many fields is one change, also if a repair brings its cells one by one.
-            let told = Some((stamp, key.clone(), change));
-            if self.told != told {
-                self.told = told;
+            let current = Some((stamp, key.clone(), change));
+            if self.last_change != current {
+                self.last_change = current;
                 output.events.push(Event::Changed { key: key.clone(), change });
             }
         };
-        change.into_iter().for_each(&mut tell);
-        if !is_there && !change.is_some_and(Change::is_removal) {
-            tell(Change::DELETED);
+        change.into_iter().for_each(&mut emit);
+        if !exists && !change.is_some_and(Change::is_removal) {
+            emit(Change::DELETED);
         }
     }
 }

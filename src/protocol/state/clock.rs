@@ -59,7 +59,7 @@ pub(crate) struct Hybrid {
     /// Whether the bound overrides this node's own clock.
     pub(crate) is_skewed: bool,
     /// Whether the counter was last seen far ahead of the physical time.
-    is_overtaken: bool,
+    is_counter_ahead: bool,
 }
 
 impl Hybrid {
@@ -86,13 +86,14 @@ impl Hybrid {
         let ahead = Duration::from_micros(counter.0.saturating_sub(self.counter(now).0));
         let was_skewed = std::mem::replace(&mut self.is_skewed, bounded != own.0);
         // Two clocks may be twice the drift apart, and a restart skips about a second of counters.
-        let was_overtaken = std::mem::replace(&mut self.is_overtaken, ahead > 10 * DRIFT_MAX);
+        let was_counter_ahead =
+            std::mem::replace(&mut self.is_counter_ahead, ahead > 10 * DRIFT_MAX);
         let text = if self.is_skewed && !was_skewed {
             let skew = Duration::from_millis(own.0.abs_diff(median));
             format!(
                 "this node's clock is {skew:.1?} off the cluster's, which its stamps follow instead"
             )
-        } else if self.is_overtaken && !was_overtaken {
+        } else if self.is_counter_ahead && !was_counter_ahead {
             format!(
                 "stamps are {ahead:.0?} ahead of the clock and act as Lamport stamps until it catches up"
             )
@@ -143,7 +144,7 @@ impl Replicated {
     /// Raises the counter to the physical time, before a client's request runs.
     pub(crate) fn tick(&mut self, now: Time) {
         if let Some(hybrid) = &self.hybrid {
-            self.reach(hybrid.counter(now));
+            self.raise_lamport(hybrid.counter(now));
         }
     }
 

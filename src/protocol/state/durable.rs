@@ -17,16 +17,16 @@ impl Replicated {
 
     /// Requests a notification when the current vector is durable, unless it already is or a request is pending.
     pub(crate) fn make_reportable(&mut self, output: &mut Output) {
-        let known = self.durable.vector == self.vector || self.durable.asked.is_some();
+        let known = self.durable.vector == self.vector || self.durable.pending.is_some();
         if self.keeps_records() && !known {
-            let token = self.be_told(output);
-            self.durable.asked = Some((token, self.vector.clone()));
+            let token = self.request_sync_token(output);
+            self.durable.pending = Some((token, self.vector.clone()));
         }
     }
 
     /// Returns the sync token that `Input::Durable` will carry once this output's records, and all earlier ones, are
     /// durable.
-    pub(crate) fn be_told(&mut self, output: &mut Output) -> u64 {
+    pub(crate) fn request_sync_token(&mut self, output: &mut Output) -> u64 {
         *output.append.tell.get_or_insert_with(|| {
             self.durable.token += 1;
             self.durable.token
@@ -34,21 +34,21 @@ impl Replicated {
     }
 
     /// Clears the durable vector, because it no longer describes the current state.
-    pub(super) fn nothing_is_durable(&mut self) {
+    pub(super) fn reset_durable(&mut self) {
         self.durable.vector = VersionVector::default();
-        self.durable.asked = None;
+        self.durable.pending = None;
     }
 
     /// Reports that all records up to the sync token `token` are durable.
-    pub(crate) fn note_durable(&mut self, token: u64) {
-        if let Some((_, vector)) = self.durable.asked.take_if(|(asked, _)| *asked <= token) {
+    pub(crate) fn on_durable(&mut self, token: u64) {
+        if let Some((_, vector)) = self.durable.pending.take_if(|(pending, _)| *pending <= token) {
             self.durable.vector = vector;
         }
     }
 
     /// Records a clean shutdown. No Lamport counter beyond the recorded one was used, so the next incarnation continues
     /// from it.
-    pub(crate) fn end(&self, output: &mut Output) {
+    pub(crate) fn record_clean_shutdown(&self, output: &mut Output) {
         if self.keeps_records() {
             output.append.counter(self.lamport);
             output.append.end();
@@ -56,16 +56,16 @@ impl Replicated {
     }
 
     /// Appends the hard state to the journal.
-    pub(crate) fn record_standing(&self, standing: &Standing, output: &mut Output) {
+    pub(crate) fn record_hard_state(&self, hard_state: &Standing, output: &mut Output) {
         if self.keeps_records() {
-            output.append.standing(standing);
+            output.append.standing(hard_state);
         }
     }
 
     /// Writes this node's incarnation and reserved Lamport counters, for its own snapshot or journal.
-    pub(crate) fn export_life(&self, append: &mut Append) {
+    pub(crate) fn export_incarnation(&self, append: &mut Append) {
         append.begin(Begin { incarnation: self.config.incarnation });
-        append.ceiling(self.recording.ceiling());
+        append.ceiling(self.reservation.ceiling());
     }
 
     /// Writes the Lamport counter, version vector and horizon to a snapshot: the state other than the cells.
@@ -99,19 +99,19 @@ impl Replicated {
 pub(crate) struct Durable {
     vector: VersionVector,
     /// A pending sync token, and the vector that is durable once that token is confirmed.
-    asked: Option<(u64, VersionVector)>,
+    pending: Option<(u64, VersionVector)>,
     token: u64,
 }
 
 impl Durable {
     /// Starts from a recovered vector, all of which is durable.
     pub(crate) fn of(vector: VersionVector) -> Self {
-        Self { vector, asked: None, token: 0 }
+        Self { vector, pending: None, token: 0 }
     }
 
     pub(super) fn strip(&mut self, fold: &Fold) {
         fold.strip(&mut self.vector);
-        self.asked = None;
+        self.pending = None;
     }
 }
 
@@ -120,12 +120,12 @@ const LAMPORT_RESERVED: u64 = 1 << 20;
 
 /// The Lamport counters that are reserved in the journal, so that a crash reuses none.
 #[derive(Debug, Default)]
-pub(crate) struct Recording {
+pub(crate) struct LamportReservation {
     /// The greatest counter that may be used.
     ceiling: Lamport,
 }
 
-impl Recording {
+impl LamportReservation {
     /// The greatest counter that may be used.
     pub(crate) fn ceiling(&self) -> Lamport {
         self.ceiling
@@ -144,6 +144,6 @@ impl Recording {
 impl Replicated {
     /// Makes sure that the durable ceiling stays above the Lamport counter.
     pub(crate) fn reserve_stamps(&mut self, output: &mut Output) {
-        self.recording.reserve(self.lamport, &mut output.append);
+        self.reservation.reserve(self.lamport, &mut output.append);
     }
 }

@@ -17,7 +17,7 @@ impl Replicated {
 
     pub(crate) fn has_dropped(&self, origin: Origin) -> bool {
         #[cfg(test)]
-        if self.is_careless(super::Careless::ForgetsFolds) {
+        if self.has_injected_bug(super::InjectedBug::ForgetsFolds) {
             return false;
         }
         self.fold().is_some_and(|it| self.vector.origin(origin).is_none() && it.drops(origin))
@@ -66,7 +66,8 @@ impl Replicated {
     pub(crate) fn apply_fold(&mut self, fold: Fold, output: &mut Output) {
         let keeps_records = self.keeps_records();
         #[cfg(test)]
-        let keeps_records = keeps_records && !self.is_careless(super::Careless::LosesMerges);
+        let keeps_records =
+            keeps_records && !self.has_injected_bug(super::InjectedBug::LosesMerges);
         let mut marker = VersionVector::default();
         marker.insert(fold.parameters.marker);
         output.append.hold();
@@ -82,7 +83,7 @@ impl Replicated {
         marker.merge(&fold.parameters.cut);
         self.advance_horizon(&marker, output);
         output.append.release();
-        self.nothing_is_durable();
+        self.reset_durable();
         self.adopt_fold(fold);
     }
 

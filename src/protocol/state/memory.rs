@@ -12,7 +12,7 @@ pub(crate) struct OtherLogs {
 
 impl Replicated {
     /// Sets the node's limit and the other replicas' usage in one call, so that the two are consistent.
-    pub(crate) fn follow_budget(
+    pub(crate) fn apply_budget(
         &mut self,
         limit: Option<usize>,
         other_bytes: usize,
@@ -64,7 +64,7 @@ impl Replicated {
     pub(crate) fn is_full(&self) -> bool {
         self.config
             .memory_bytes_max
-            .is_some_and(|most| self.node_bytes() >> u8::from(self.can_evict) >= most)
+            .is_some_and(|limit| self.node_bytes() >> u8::from(self.can_evict) >= limit)
     }
 
     fn node_bytes(&self) -> usize {

@@ -22,8 +22,8 @@ pub(crate) mod waiters;
 pub mod why;
 
 #[cfg(test)]
-pub(crate) use careless::Careless;
-pub(crate) use durable::Recording;
+pub(crate) use careless::InjectedBug;
+pub(crate) use durable::LamportReservation;
 pub(crate) use origin::incarnation_after;
 
 pub(crate) use self::memory::OtherLogs;
@@ -66,7 +66,7 @@ pub(crate) struct Replicated {
     fold: Option<Fold>,
     integrity: Integrity,
     /// Whether a peer has shown dots of this node's origin that this node has lost.
-    forgot: bool,
+    has_amnesia: bool,
     /// The memory of the orphans, which counts towards the limit.
     orphan_bytes: usize,
     /// The memory of the node's other replicas, which counts as well.
@@ -74,9 +74,9 @@ pub(crate) struct Replicated {
     other_logs: OtherLogs,
     /// Whether eviction can still free memory in any of the node's replicas.
     can_evict: bool,
-    tells_changes: bool,
+    emits_changes: bool,
     /// The last change event, with its write's stamp and its key, to suppress duplicates.
-    told: Option<(Stamp, Key, Change)>,
+    last_change: Option<(Stamp, Key, Change)>,
     /// The keys that cells were merged into, while a mirroring watch needs them.
     touched: Option<Vec<Key>>,
     counters: Counters,
@@ -85,15 +85,15 @@ pub(crate) struct Replicated {
     now: Time,
     /// The last wall-clock reading. The next field says when it was taken.
     wall: WallTime,
-    heard: Time,
+    wall_read_at: Time,
     hybrid: Option<Hybrid>,
-    recording: Recording,
+    reservation: LamportReservation,
     durable: Durable,
     conflicts: Conflicts,
     arrivals: Arrivals,
     notices: Vec<Notice>,
     #[cfg(test)]
-    careless: Careless,
+    injected_bug: InjectedBug,
 }
 
 /// The result of a journal replay, apart from the cells.
@@ -102,15 +102,15 @@ pub(crate) struct Recovered {
     pub(crate) vector: VersionVector,
     pub(crate) horizon: VersionVector,
     pub(crate) lamport: Lamport,
-    pub(crate) doubted: bool,
-    pub(crate) recording: Recording,
+    pub(crate) is_damaged: bool,
+    pub(crate) reservation: LamportReservation,
 }
 
 impl Replicated {
     /// Builds the state from a journal replay. New writes continue after the last dot of its origin.
     pub(crate) fn recovered(config: Config, mut store: Store, recovered: Recovered) -> Self {
         store.note_writer(config.origin);
-        let Recovered { vector, horizon, lamport, doubted, recording } = recovered;
+        let Recovered { vector, horizon, lamport, is_damaged, reservation } = recovered;
         let mut state = Self {
             fold: None,
             seq: vector.origin(config.origin).map_or(0, Intervals::last),
@@ -122,28 +122,28 @@ impl Replicated {
             vector,
             horizon,
             lamport,
-            integrity: if doubted { Integrity::Damaged } else { Integrity::Sound },
-            recording,
+            integrity: if is_damaged { Integrity::Damaged } else { Integrity::Sound },
+            reservation,
             level: ClusterLevel::new(Levels::BUILD),
             transfers: ShardTransfers::default(),
             epoch: Epoch::default(),
-            forgot: false,
+            has_amnesia: false,
             orphan_bytes: 0,
             other_bytes: 0,
             other_logs: OtherLogs::default(),
             can_evict: false,
-            tells_changes: false,
-            told: None,
+            emits_changes: false,
+            last_change: None,
             touched: None,
             counters: Counters::default(),
             now: Time::START,
             wall: WallTime(0),
-            heard: Time::START,
+            wall_read_at: Time::START,
             hybrid: None,
             conflicts: Conflicts::default(),
             notices: Vec::new(),
             #[cfg(test)]
-            careless: Careless::No,
+            injected_bug: InjectedBug::No,
         };
         state.resume_fold();
         state
@@ -199,11 +199,11 @@ impl Replicated {
 
     /// Records that the wall clock showed `wall` at `now`.
     pub(crate) fn set_wall(&mut self, now: Time, wall: WallTime) {
-        (self.wall, self.heard) = (wall, now);
+        (self.wall, self.wall_read_at) = (wall, now);
     }
 
     /// Returns the last wall-clock reading, without adding the time since.
-    pub(crate) fn wall_heard(&self) -> WallTime {
+    pub(crate) fn last_wall_reading(&self) -> WallTime {
         self.wall
     }
 
@@ -243,8 +243,8 @@ impl Replicated {
     }
 
     /// Records the approximate arrival time of new dots.
-    pub(crate) fn note_arrivals(&mut self, now: Time) {
-        self.arrivals.look(now, &self.vector);
+    pub(crate) fn record_arrivals(&mut self, now: Time) {
+        self.arrivals.sample(now, &self.vector);
     }
 }
 
@@ -252,9 +252,9 @@ impl Replicated {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Merge {
     /// All its cells were new, and are now the current versions.
-    Stands,
+    Applied,
     /// Some of its dots were new, but not all its cells became the current versions.
-    Missing,
+    PartlyApplied,
     /// All its dots were already held.
     Known,
 }
@@ -343,13 +343,13 @@ impl Replicated {
     }
 
     /// Lamport's rule for a received write: raises this node's counter to at least the write's.
-    pub(crate) fn reach(&mut self, lamport: Lamport) {
+    pub(crate) fn raise_lamport(&mut self, lamport: Lamport) {
         self.lamport = self.lamport.max(lamport);
     }
 
     /// The wall-clock time, or zero before the first reading.
     pub(crate) fn wall(&self) -> WallTime {
-        let since = self.now().since(self.heard);
+        let since = self.now().since(self.wall_read_at);
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         match self.wall {
             WallTime(0) => WallTime(0),
@@ -383,10 +383,10 @@ impl Replicated {
     /// otherwise consider it unseen, and keep it.
     ///
     /// This is safe because every active member has the tombstone, so none stores any of these versions or ever will.
-    pub(crate) fn hold_beaten(&mut self, beaten: &Seen, output: &mut Output) {
-        let live = beaten.without(|origin| self.has_dropped(origin));
-        let held = hold_beaten(
-            live.as_ref().unwrap_or(beaten),
+    pub(crate) fn hold_superseded(&mut self, superseded: &Seen, output: &mut Output) {
+        let live = superseded.without(|origin| self.has_dropped(origin));
+        let held = hold_superseded(
+            live.as_ref().unwrap_or(superseded),
             self.config.origin,
             self.lamport,
             &mut self.vector,
@@ -399,14 +399,14 @@ impl Replicated {
 
 /// Adds to `vector` the dots that a collected tombstone had superseded, except impossible ones and those of `origin`.
 /// Returns the new dots.
-pub(crate) fn hold_beaten(
-    beaten: &Seen,
+pub(crate) fn hold_superseded(
+    superseded: &Seen,
     origin: Origin,
     lamport: Lamport,
     vector: &mut VersionVector,
 ) -> VersionVector {
     let mut held = VersionVector::default();
-    for dot in beaten.iter() {
+    for dot in superseded.iter() {
         let possible = dot.seq <= lamport.0 && dot.origin != origin;
         let room = vector.leaves_room_for(dot.origin, (dot.seq, dot.seq));
         if possible && room && vector.insert(dot) {

@@ -11,7 +11,7 @@ use crate::protocol::wire::outcome::Written;
 impl Replicated {
     /// Returns the identifier of a write in this shard.
     #[inline]
-    pub(crate) fn name(&self, stamp: Stamp, dot: Dot) -> Written {
+    pub(crate) fn write_id(&self, stamp: Stamp, dot: Dot) -> Written {
         Written { shard: self.config.shard, stamp, dot }
     }
 
@@ -48,7 +48,7 @@ impl Replicated {
         self.config.origin = Origin::of(self.config.node, self.config.incarnation);
         self.store.note_writer(self.config.origin);
         if self.keeps_records() {
-            self.export_life(&mut output.append);
+            self.export_incarnation(&mut output.append);
         }
         self.seq = 0;
     }

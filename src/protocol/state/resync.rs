@@ -45,7 +45,7 @@ impl Replicated {
         seen: &VersionVector,
         output: &mut Output,
     ) -> bool {
-        let mut forgotten = VersionVector::default();
+        let mut collected = VersionVector::default();
         for Write { stamp, seq: first, cells, .. } in writes {
             for (seq, cell) in (*first..).zip(cells) {
                 if cell.content.value().is_none()
@@ -56,7 +56,7 @@ impl Replicated {
                 for dot in self.store.tombstones_over(*stamp, seq, cell) {
                     if seen.contains(dot) {
                         self.store.collect(dot);
-                        forgotten.insert(dot);
+                        collected.insert(dot);
                     } else if self.fold_holds(dot) {
                         // The horizon has the fold's marker already.
                         self.store.collect(dot);
@@ -64,10 +64,10 @@ impl Replicated {
                 }
             }
         }
-        if !forgotten.is_empty() {
-            self.advance_horizon(&forgotten, output);
+        if !collected.is_empty() {
+            self.advance_horizon(&collected, output);
         }
-        !forgotten.is_empty()
+        !collected.is_empty()
     }
 
     /// Removes cells from a key without leaving tombstones. The key's remaining cells are journaled again.
@@ -101,10 +101,10 @@ impl Replicated {
     ) {
         (self.vector, self.horizon, self.fold) = (vector, horizon, None);
         self.integrity = Integrity::Sound;
-        self.nothing_is_durable();
+        self.reset_durable();
         self.resume_fold();
         if shrinks {
-            self.record_again(output);
+            self.rewrite_journal(output);
         } else if self.keeps_records() {
             output.append.held(&self.vector);
             output.append.horizon(&self.horizon);
@@ -115,7 +115,7 @@ impl Replicated {
     }
 
     /// Rewrites the whole state to the journal. A restart before the next [`Self::end_join`] resumes the resync.
-    pub(crate) fn record_again(&self, output: &mut Output) {
+    pub(crate) fn rewrite_journal(&self, output: &mut Output) {
         if !self.keeps_records() {
             return;
         }

@@ -11,7 +11,7 @@ use crate::protocol::wire::event::ProtocolViolation;
 
 impl Replicated {
     /// Checks that a peer's write may be applied.
-    pub(crate) fn judge(&self, write: &Write) -> Result<(), ProtocolViolation> {
+    pub(crate) fn validate_write(&self, write: &Write) -> Result<(), ProtocolViolation> {
         let (theirs, ours) = (write.stamp.lamport, self.lamport);
         // Only messages of the current epoch are accepted, so no write in them can have a later one.
         if !write.is_well_formed() || write.stamp.epoch > self.epoch {
@@ -20,11 +20,11 @@ impl Replicated {
         if self.is_runaway(theirs) {
             return Err(ProtocolViolation::Runaway { theirs, ours });
         }
-        self.judge_origin(write.last_dot())
+        self.validate_own_dot(write.last_dot())
     }
 
     /// Checks that the vector has room for all origins of these writes.
-    pub(crate) fn judge_origins(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
+    pub(crate) fn validate_origin_count(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
         // A full sync brings the cells of dropped origins too, which leave the vector when it ends.
         let writes = writes
             .iter()
@@ -41,31 +41,35 @@ impl Replicated {
     }
 
     /// Rejects a peer's dot that has this node's origin, but that this node never issued.
-    fn judge_origin(&self, dot: Dot) -> Result<(), ProtocolViolation> {
+    fn validate_own_dot(&self, dot: Dot) -> Result<(), ProtocolViolation> {
         match dot.origin == self.config.origin && dot.seq > self.seq {
             true => Err(ProtocolViolation::Impostor { dot, made: self.seq }),
             false => Ok(()),
         }
     }
 
-    /// Returns whether `why` is this node's fault: a member has dots of this origin that were lost here.
+    /// Returns whether `violation` is this node's fault: a member has dots of this origin that were lost here.
     /// That is remembered until [`Self::take_amnesia`], and the peer is not to be quarantined.
-    pub(crate) fn note_amnesia(&mut self, why: &ProtocolViolation) -> bool {
-        let forgot = self.config.roster && matches!(why, ProtocolViolation::Impostor { .. });
-        self.forgot |= forgot;
-        forgot
+    pub(crate) fn record_amnesia(&mut self, violation: &ProtocolViolation) -> bool {
+        let is_amnesia =
+            self.config.roster && matches!(violation, ProtocolViolation::Impostor { .. });
+        self.has_amnesia |= is_amnesia;
+        is_amnesia
     }
 
     /// Whether this node has been shown, since the last call, to have lost its own writes.
     pub(crate) fn take_amnesia(&mut self) -> bool {
-        std::mem::take(&mut self.forgot)
+        std::mem::take(&mut self.has_amnesia)
     }
 
     /// Checks that a peer's vector has no dots of this node's origin that this node never issued.
-    pub(crate) fn judge_claim(&self, theirs: &VersionVector) -> Result<(), ProtocolViolation> {
+    pub(crate) fn validate_peer_vector(
+        &self,
+        theirs: &VersionVector,
+    ) -> Result<(), ProtocolViolation> {
         let origin = self.config.origin;
         let seq = theirs.origin(origin).map_or(0, Intervals::last);
-        self.judge_origin(Dot { origin, seq })
+        self.validate_own_dot(Dot { origin, seq })
     }
 
     /// Checks that the vector at the end of a delta may be merged. After the merge, this node never requests those
@@ -73,7 +77,10 @@ impl Replicated {
     ///
     /// No dot's sequence number exceeds the Lamport counter of its stamp. The sender includes its counter with the
     /// vector, because the cell with the greatest stamp may have been a tombstone that has been collected.
-    pub(crate) fn judge_capture(&mut self, captured: &Captured) -> Result<(), ProtocolViolation> {
+    pub(crate) fn validate_capture(
+        &mut self,
+        captured: &Captured,
+    ) -> Result<(), ProtocolViolation> {
         let (theirs, ours) = (captured.lamport, self.lamport);
         if self.is_runaway(theirs) {
             return Err(ProtocolViolation::Runaway { theirs, ours });
@@ -84,7 +91,7 @@ impl Replicated {
             return Err(ProtocolViolation::Crowd { origins });
         }
         let dots = theirs.iter().map(|(origin, held)| Dot { origin, seq: held.last() });
-        self.reach(captured.lamport);
+        self.raise_lamport(captured.lamport);
         match dots.into_iter().find(|dot| dot.seq > self.lamport.0) {
             Some(dot) => Err(ProtocolViolation::Overclaim { dot }),
             None => Ok(()),

@@ -29,7 +29,7 @@ const RECHECK_TIME: Duration = Duration::from_millis(50);
 const BYTES_MAX: usize = 64 << 20;
 
 /// A waiter's position in the wait queue: the time at which the client began to wait, then a serial number.
-type Turn = (u64, u64);
+type ArrivalOrder = (u64, u64);
 
 #[derive(Debug)]
 struct Waiter {
@@ -37,15 +37,15 @@ struct Waiter {
     database: Database,
     command: OwnedArguments,
     keys: Vec<Key>,
-    until: Time,
+    lease_end: Time,
 }
 
 /// The waiters of one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    all: BTreeMap<Turn, Waiter>,
-    by_key: BTreeMap<Key, BTreeSet<Turn>>,
-    by_lease: BTreeSet<(Time, Turn)>,
+    all: BTreeMap<ArrivalOrder, Waiter>,
+    by_key: BTreeMap<Key, BTreeSet<ArrivalOrder>>,
+    by_lease: BTreeSet<(Time, ArrivalOrder)>,
     /// Keys that have waiters and were written since the waiters were last polled.
     changed: BTreeSet<Key>,
     /// When to retry the remaining waiters, and of which keys.
@@ -55,7 +55,7 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
-    /// Parks a client, whose command is tried at the next [`Self::settle`]. A lease of zero cancels the client's
+    /// Parks a client, whose command is tried at the next [`Self::poll`]. A lease of zero cancels the client's
     /// earlier wait instead.
     pub(crate) fn add(
         &mut self,
@@ -67,11 +67,11 @@ impl Waiters {
     ) {
         if wait.lease.is_zero() {
             let is_same = |it: &Waiter| {
-                it.command.arguments().iter().eq(wait.command.0.iter().map(|word| word.0))
+                it.command.arguments().iter().eq(wait.command.0.iter().map(|argument| argument.0))
             };
             let mut earlier = self.all.range((wait.since, 0)..=(wait.since, u64::MAX));
-            if let Some((turn, _)) = earlier.find(|(_, waiter)| is_same(waiter)) {
-                self.answer(*turn, false, answered);
+            if let Some((arrival, _)) = earlier.find(|(_, waiter)| is_same(waiter)) {
+                self.answer(*arrival, false, answered);
             }
             return answered.push((token, Outcome::answered(Answer::flag(false))));
         }
@@ -81,37 +81,37 @@ impl Waiters {
         let keys: Vec<Key> =
             wait.command.keys().iter().map(|key| Key::from(&*database.stored(key))).collect();
         self.serial += 1;
-        let (turn, until) = ((wait.since, self.serial), now + wait.lease.min(LEASE_MAX));
+        let (arrival, lease_end) = ((wait.since, self.serial), now + wait.lease.min(LEASE_MAX));
         for key in &keys {
-            self.by_key.entry(key.clone()).or_default().insert(turn);
+            self.by_key.entry(key.clone()).or_default().insert(arrival);
             self.changed.insert(key.clone());
         }
         let command = wait.command.to_owned_arguments();
         self.bytes += command.bytes() + size_of::<Waiter>();
-        self.by_lease.insert((until, turn));
-        self.all.insert(turn, Waiter { token, database, command, keys, until });
+        self.by_lease.insert((lease_end, arrival));
+        self.all.insert(arrival, Waiter { token, database, command, keys, lease_end });
     }
 
     /// Records that a cell of `key` was merged.
     #[inline]
-    pub(crate) fn note(&mut self, key: &Key) {
+    pub(crate) fn record_write(&mut self, key: &Key) {
         if !self.by_key.is_empty() && self.by_key.contains_key(key) {
             self.changed.insert(key.clone());
         }
     }
 
-    /// Whether [`Self::settle`] has changed keys to check.
+    /// Whether [`Self::poll`] has changed keys to check.
     pub(crate) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let lease = self.by_lease.first().map(|(until, _)| *until);
+        let lease = self.by_lease.first().map(|(lease_end, _)| *lease_end);
         lease.into_iter().chain(self.recheck.as_ref().map(|(at, _)| *at)).min()
     }
 
     /// Answers 1 to the waiters whose commands would now succeed, and 0 to those whose lease has ended.
-    pub(crate) fn settle(
+    pub(crate) fn poll(
         &mut self,
         store: &Store,
         now: Time,
@@ -124,37 +124,37 @@ impl Waiters {
         if self.has_changes() {
             self.wake_ready(store, now, wall, answered);
         }
-        while let Some((_, turn)) =
-            self.by_lease.first().copied().filter(|(until, _)| *until <= now)
+        while let Some((_, arrival)) =
+            self.by_lease.first().copied().filter(|(lease_end, _)| *lease_end <= now)
         {
-            self.answer(turn, false, answered);
+            self.answer(arrival, false, answered);
         }
     }
 
     /// Wakes every waiter after the replica has halted. The clients get the error when they retry.
     pub(crate) fn release_all(&mut self, answered: &mut Answered) {
-        while let Some(turn) = self.all.keys().next().copied() {
-            self.answer(turn, true, answered);
+        while let Some(arrival) = self.all.keys().next().copied() {
+            self.answer(arrival, true, answered);
         }
     }
 
     /// Tries the waiters of the changed keys in a dry run, and wakes those whose commands succeed.
     fn wake_ready(&mut self, store: &Store, now: Time, wall: WallTime, answered: &mut Answered) {
-        let mut rehearsal = DryRun::new(store, wall);
+        let mut dry_run = DryRun::new(store, wall);
         for key in std::mem::take(&mut self.changed) {
             let mut ready = Vec::new();
-            for turn in self.by_key.get(&key).into_iter().flatten() {
-                let waiter = &self.all[turn];
-                match rehearsal.attempt(waiter.database, &waiter.command) {
-                    Readiness::Ready => ready.push(*turn),
+            for arrival in self.by_key.get(&key).into_iter().flatten() {
+                let waiter = &self.all[arrival];
+                match dry_run.attempt(waiter.database, &waiter.command) {
+                    Readiness::Ready => ready.push(*arrival),
                     Readiness::Blocked => {}
-                    Readiness::Empty if rehearsal.is_absent(&key) => break,
+                    Readiness::Empty if dry_run.is_absent(&key) => break,
                     Readiness::Empty => {}
                 }
             }
-            ready.into_iter().for_each(|turn| self.answer(turn, true, answered));
+            ready.into_iter().for_each(|arrival| self.answer(arrival, true, answered));
             // The dry run may have given this key's element to a waiter of another key.
-            if rehearsal.has_written() && self.by_key.contains_key(&key) {
+            if dry_run.has_written() && self.by_key.contains_key(&key) {
                 self.recheck
                     .get_or_insert_with(|| (now + RECHECK_TIME, BTreeSet::new()))
                     .1
@@ -163,12 +163,15 @@ impl Waiters {
         }
     }
 
-    fn answer(&mut self, turn: Turn, is_ready: bool, answered: &mut Answered) {
-        let Some(waiter) = self.all.remove(&turn) else { return };
-        self.by_lease.remove(&(waiter.until, turn));
+    fn answer(&mut self, arrival: ArrivalOrder, is_ready: bool, answered: &mut Answered) {
+        let Some(waiter) = self.all.remove(&arrival) else { return };
+        self.by_lease.remove(&(waiter.lease_end, arrival));
         self.bytes -= waiter.command.bytes() + size_of::<Waiter>();
         for key in &waiter.keys {
-            if self.by_key.get_mut(key).is_some_and(|turns| turns.remove(&turn) && turns.is_empty())
+            if self
+                .by_key
+                .get_mut(key)
+                .is_some_and(|arrivals| arrivals.remove(&arrival) && arrivals.is_empty())
             {
                 self.by_key.remove(key);
             }

@@ -29,11 +29,11 @@ const CONFLICTS_MAX: usize = 1_024;
 
 /// The latest conflicts, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Conflicts(VecDeque<Remembered>);
+pub(crate) struct Conflicts(VecDeque<ConflictEntry>);
 
 /// A conflict, with the time at which it was detected and the field of the write that caused it.
 #[derive(Debug)]
-struct Remembered {
+struct ConflictEntry {
     at: Time,
     field: Field,
     conflict: Conflict,
@@ -44,11 +44,11 @@ impl Conflicts {
         if self.0.len() == CONFLICTS_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(Remembered { at, field, conflict });
+        self.0.push_back(ConflictEntry { at, field, conflict });
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Conflict> {
-        self.0.iter().map(|remembered| &remembered.conflict)
+        self.0.iter().map(|entry| &entry.conflict)
     }
 }
 
@@ -103,7 +103,7 @@ pub struct Why {
 
 /// Whether `field` stores the hash field or member `name`. The whole-key cell matches every name. Without a name, all
 /// cells match except the deadline and the end markers.
-fn is_named(field: &Field, name: Option<&[u8]>) -> bool {
+fn matches_name(field: &Field, name: Option<&[u8]>) -> bool {
     let bytes = field.as_bytes();
     let Some(name) = name else {
         return !matches!(Role::of(bytes), Role::Deadline | Role::EndMarker);
@@ -136,15 +136,15 @@ impl Replicated {
     }
 
     /// Records a conflict for each key whose only live cells after a join are in `kept`, the dots that the peer had not
-    /// seen. Those writes were concurrent with a delete or an expiry that the peer has since purged. `gone` has the
+    /// seen. Those writes were concurrent with a delete or an expiry that the peer has since purged. `removed` has the
     /// highest stamp that the join removed from each key.
     pub(crate) fn count_survivors(
         &mut self,
-        gone: Vec<(Key, Stamp)>,
+        removed: Vec<(Key, Stamp)>,
         kept: &VersionVector,
         output: &mut Output,
     ) {
-        for (key, loser) in gone {
+        for (key, loser) in removed {
             let unseen = self.store.dots_at(&key).into_iter().filter(|dot| kept.contains(*dot));
             if self.store.live_dots(&key).into_iter().all(|dot| kept.contains(dot))
                 && let Some(winner) = unseen.filter_map(|dot| self.store.stamp(dot)).max()
@@ -168,17 +168,18 @@ impl Replicated {
         name: Option<&[u8]>,
         writer: impl Fn(Origin) -> Writer,
     ) -> Why {
-        let winner = self.store.greatest(key, |field| is_named(field, name));
+        let winner = self.store.greatest(key, |field| matches_name(field, name));
         let winner = winner.map(|(stamp, dot, bytes)| {
             let writer = writer(stamp.origin);
             Winner { stamp, dot, writer, bytes, ago: self.arrivals.ago(now, dot) }
         });
-        let of_it = |it: &&Remembered| *it.conflict.key == *key && is_named(&it.field, name);
-        let losers = self.conflicts.0.iter().rev().filter(of_it).map(|remembered| Loser {
-            stamp: remembered.conflict.loser,
-            writer: writer(remembered.conflict.loser.origin),
-            to: remembered.conflict.winner,
-            ago: now.since(remembered.at),
+        let is_relevant =
+            |it: &&ConflictEntry| *it.conflict.key == *key && matches_name(&it.field, name);
+        let losers = self.conflicts.0.iter().rev().filter(is_relevant).map(|entry| Loser {
+            stamp: entry.conflict.loser,
+            writer: writer(entry.conflict.loser.origin),
+            to: entry.conflict.winner,
+            ago: now.since(entry.at),
         });
         let kind = self.store.reader().kind(key, wall).map_or("none", |kind| kind.name());
         Why { kind, winner, losers: losers.collect() }
@@ -224,21 +225,21 @@ mod tests {
         set(&mut one, b"earlier");
         let (lost, _) = set(&mut one, b"lost");
         let earlier = [set(&mut two, b"x").1, set(&mut two, b"y").1];
-        let (stands, push) = set(&mut two, b"stands");
-        let heard = Time::from_nanos(5_000_000);
+        let (winning_stamp, push) = set(&mut two, b"stands");
+        let received_at = Time::from_nanos(5_000_000);
         let input = Input::Message(NodeId(2), push);
-        one.handle(heard, input, &mut Output::default());
+        one.handle(received_at, input, &mut Output::default());
         let now = Time::from_nanos(7_000_000);
         let why = one.why(now, WallTime(0), b"k", None);
         assert_eq!(why.kind, "string");
         let winner = why.winner.unwrap();
-        assert_eq!((winner.stamp, winner.bytes), (stands, Some(6)));
+        assert_eq!((winner.stamp, winner.bytes), (winning_stamp, Some(6)));
         assert_eq!(winner.ago, Some(Duration::ZERO));
         // Without a roster, a peer's origin cannot be mapped to a node.
         assert_eq!(winner.writer, Writer { origin: Origin(2), node: None });
         let writer = Writer { origin: Origin(1), node: Some((NodeId(1), "node 1".to_owned())) };
         let ago = Duration::from_millis(2);
-        assert_eq!(why.losers, [Loser { stamp: lost, writer, to: stands, ago }]);
+        assert_eq!(why.losers, [Loser { stamp: lost, writer, to: winning_stamp, ago }]);
         assert_eq!(one.why(now, WallTime(0), b"other", None).winner, None);
         // A shard holds a write only once it also has all earlier writes of that origin.
         assert!(!one.holds(winner.dot));

@@ -66,7 +66,7 @@ impl Applier<'_> {
             self.log.note_changed();
         }
         #[cfg(test)]
-        if self.writer.state.is_careless(crate::protocol::state::Careless::IgnoresCutoffs) {
+        if self.writer.state.has_injected_bug(crate::protocol::state::InjectedBug::IgnoresCutoffs) {
             return None;
         }
         let term = cutoffs.of(author.node);
@@ -276,7 +276,7 @@ impl Applier<'_> {
         let _several =
             (cells.size_hint().0 > 1).then(|| self.writer.state.store().reader().several());
         while let Some(write) = self.log.next_write(self.writer.state, self.standing, &mut cells) {
-            written = Some(self.writer.state.name(write.stamp, write.last_dot()));
+            written = Some(self.writer.state.write_id(write.stamp, write.last_dot()));
             self.push_log(&write);
             self.writer.merge(write, self.output);
         }

@@ -197,7 +197,7 @@ impl Context<'_> {
     }
 
     pub(crate) fn record_standing(&mut self) {
-        self.state.record_standing(self.standing, self.output);
+        self.state.record_hard_state(self.standing, self.output);
     }
 
     /// Sends a message to a peer at once.

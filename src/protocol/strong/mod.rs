@@ -135,7 +135,7 @@ impl Strong {
         output: &mut Output,
     ) {
         if self.standing.set_unsynced(is_unsynced) {
-            state.record_standing(&self.standing, output);
+            state.record_hard_state(&self.standing, output);
         }
     }
 

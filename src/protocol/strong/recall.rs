@@ -125,7 +125,7 @@ impl Recall {
                         if let Some((stamp, _)) = outcome.last_write()
                             && !cx.state.is_runaway(stamp.lamport)
                         {
-                            cx.state.reach(stamp.lamport);
+                            cx.state.raise_lamport(stamp.lamport);
                         }
                         // An outcome does not tell whether its write has set a TTL.
                         let lease = lease.filter(|_| outcome.may_have_written());

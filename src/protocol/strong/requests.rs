@@ -402,7 +402,7 @@ impl Requests {
             let (store, mode) = (state.store(), operation::Mode::Strong);
             let executed = task.execute(store, call.moment, mode, origin, false);
             let (epoch, lamport) = (state.epoch(), state.lamport());
-            let written = state.name(Stamp { epoch, lamport, origin }, Dot { origin, seq: 1 });
+            let written = state.write_id(Stamp { epoch, lamport, origin }, Dot { origin, seq: 1 });
             let written = (!executed.cells.is_empty()).then_some(written);
             self.answer(asker, Outcome::answered(executed.answer).with(written));
         }

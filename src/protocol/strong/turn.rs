@@ -152,7 +152,7 @@ impl Turn<'_> {
             In::Joined(orphans) => {
                 self.orphans.keep_all(self.state, orphans, self.output);
                 if self.standing.rejoin() {
-                    self.state.record_standing(self.standing, self.output);
+                    self.state.record_hard_state(self.standing, self.output);
                 }
                 self.control.late.track_joined(self.state, self.standing);
             }
@@ -162,7 +162,7 @@ impl Turn<'_> {
             In::DismissOrphans => self.orphans.dismiss_all(self.state, self.output),
             In::RosterRenewed => {
                 self.standing.renew_roster();
-                self.state.record_standing(self.standing, self.output);
+                self.state.record_hard_state(self.standing, self.output);
             }
             In::RequireVoters(count) => self.log.require_voters(self.standing, count),
             In::Prefer(replicas) => self.control.voters.primary.prefer(replicas),
@@ -219,7 +219,7 @@ impl Turn<'_> {
             Next::Say(to, message) | Next::SayDurably(to, message) => self.send(to, message),
             Next::Fetch(members) => self.step(|_, cx| cx.fetch_from(members)),
             Next::EnterEpoch => self.enter(),
-            Next::RecordStanding => self.state.record_standing(self.standing, self.output),
+            Next::RecordStanding => self.state.record_hard_state(self.standing, self.output),
             Next::AdvanceSwitch => self.poll_switch(),
             Next::FailSwitch(nodes) => {
                 self.step(|it, cx| it.switch.answer_requests(cx, Switched::Unreachable { nodes }))

@@ -78,13 +78,13 @@ impl WritePath<'_> {
             }
             let CellWrite { key, field, content, seen } = cell;
             let is_last = cells.peek().is_none_or(|(_, next)| next.key != key);
-            let change = self.state.tells_changes().then(|| {
+            let change = self.state.emits_changes().then(|| {
                 (
                     Change::hinted(hint, &field, &content, is_last),
                     self.state.store().reader().remains(&key),
                 )
             });
-            self.waiters.note(&key);
+            self.waiters.record_write(&key);
             self.state.touch(&key);
             let reserved = key.is_reserved().then(|| content.clone());
             // A join may bring a cell that this replica has had before.
@@ -136,7 +136,7 @@ impl WritePath<'_> {
                         }
                     }
                     if let Some((change, was_there)) = change {
-                        self.state.tell_change(stamp, &key, change, was_there, output);
+                        self.state.emit_change(stamp, &key, change, was_there, output);
                     }
                     if self.state.config().trace {
                         output.events.push(Event::Visible { key, stamp, dot });
@@ -157,8 +157,8 @@ impl WritePath<'_> {
         drop(several);
         self.gossip.on_displaced(self.state, dots);
         match (missing, stands) {
-            (true, true) => Merge::Stands,
-            (true, false) => Merge::Missing,
+            (true, true) => Merge::Applied,
+            (true, false) => Merge::PartlyApplied,
             (false, _) => Merge::Known,
         }
     }
@@ -171,8 +171,8 @@ impl WritePath<'_> {
         output: &mut Output,
     ) -> Option<Vec<Merge>> {
         // One invalid write causes the whole message to be refused.
-        let violation = writes.iter().find_map(|write| self.state.judge(write).err());
-        if let Some(why) = violation.or_else(|| self.state.judge_origins(&writes).err()) {
+        let violation = writes.iter().find_map(|write| self.state.validate_write(write).err());
+        if let Some(why) = violation.or_else(|| self.state.validate_origin_count(&writes).err()) {
             self.gossip.on_violation(self.state, peer, why, output);
             return None;
         }
@@ -184,11 +184,11 @@ impl WritePath<'_> {
                 self.state.store().prefetch(next.flat_map(|write| &write.cells));
             }
             let Some(write) = writes.next() else { break };
-            self.state.reach(write.stamp.lamport);
+            self.state.raise_lamport(write.stamp.lamport);
             let requests = write.request_count() as u64;
             let merge = self.merge(write, output);
             match merge {
-                Merge::Stands | Merge::Missing => {
+                Merge::Applied | Merge::PartlyApplied => {
                     self.state.counters_mut().writes_remote += requests
                 }
                 Merge::Known => self.state.counters_mut().writes_repeated += requests,
@@ -221,10 +221,10 @@ impl WritePath<'_> {
         entry: Write,
         output: &mut Output,
     ) {
-        if !is_entry_of(peer, origin, &entry) || self.state.judge(&entry).is_err() {
+        if !is_entry_of(peer, origin, &entry) || self.state.validate_write(&entry).is_err() {
             return;
         }
-        self.state.reach(entry.stamp.lamport);
+        self.state.raise_lamport(entry.stamp.lamport);
         self.merge(entry, output);
     }
 

@@ -102,7 +102,7 @@ impl WritePath<'_> {
             return Err(Failure::TooLarge { value_bytes_max });
         }
         let (stamp, dot) = self.commit(now, write, self.state.config().eager, output);
-        Ok(Some(self.state.name(stamp, dot)))
+        Ok(Some(self.state.write_id(stamp, dot)))
     }
 
     /// Stamps and commits an internal write, such as a roster entry. Clients' limits do not apply. Returns `None` if the
@@ -193,7 +193,7 @@ mod tests {
             (write.stamp.lamport, write.seq, write.stamp.origin)
         };
         assert_eq!(write(&mut state), (Lamport(2), 1, Origin(1)));
-        state.reach(Lamport(10));
+        state.raise_lamport(Lamport(10));
         assert_eq!(write(&mut state), (Lamport(12), 3, Origin(1)));
         state.begin_incarnation(0, &mut output);
         let (lamport, seq, origin) = write(&mut state);

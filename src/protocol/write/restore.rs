@@ -48,7 +48,7 @@ impl WritePath<'_> {
         if self.state.is_runaway(greatest.lamport) {
             return Err(RestoreRefused::Runaway { key, theirs, ours });
         }
-        self.state.reach(greatest.lamport);
+        self.state.raise_lamport(greatest.lamport);
         let count = cells.len() as u64;
         let anew = cells.into_iter().map(|KeptCell { cell, .. }| {
             let CellWrite { key, field, content, .. } = cell;

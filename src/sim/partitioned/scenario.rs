@@ -369,7 +369,7 @@ fn cut(one: usize, other: usize) -> Act {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::shard::Careless;
+    use crate::protocol::shard::InjectedBug;
 
     /// With these seeds, the retired node returns while another replaces it as a voter of the control shard.
     #[test]
@@ -387,7 +387,7 @@ mod tests {
         let scenario = Scenario::named("shards-fold").unwrap();
         let fault = (1..=40).find_map(|seed| {
             let mut script = scenario.script(seed, None);
-            script.setup.injected_bug = Careless::LosesMerges;
+            script.setup.injected_bug = InjectedBug::LosesMerges;
             trial::run(&script, None).fault.map(|_| seed)
         });
         let seed = fault.expect("the defect goes unnoticed");
@@ -397,17 +397,17 @@ mod tests {
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_lost_update_is_caught() {
-        assert_caught("shards-strong", Careless::SplitsReads, "lost-update");
+        assert_caught("shards-strong", InjectedBug::SplitsReads, "lost-update");
     }
 
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_write_from_an_ended_term_and_an_early_lock_expiry_are_caught() {
-        assert_caught("shards-away", Careless::IgnoresCutoffs, "past");
-        assert_caught("shards-away", Careless::StartsTtlsEarly, "lease");
+        assert_caught("shards-away", InjectedBug::IgnoresCutoffs, "past");
+        assert_caught("shards-away", InjectedBug::StartsTtlsEarly, "lease");
     }
 
-    fn assert_caught(scenario: &str, bug: Careless, checker: &str) {
+    fn assert_caught(scenario: &str, bug: InjectedBug, checker: &str) {
         let scenario = Scenario::named(scenario).unwrap();
         let is_caught = |seed: &u64| {
             let mut script = scenario.script(*seed, None);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::cluster_tests::{Cluster, PURGE_TIME, SECOND};
 use crate::protocol::command::operation::{Answer, Ends, Expiry, Mode, Operation};
-use crate::protocol::shard::Careless;
+use crate::protocol::shard::InjectedBug;
 
 const HOUR: u64 = 3_600_000;
 
@@ -35,7 +35,7 @@ fn ttls_keep_running_after_clocks_return() {
     for seed in 0..12 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (nodes, is_strong) = ([1, 3, 4][seed as usize % 3], seed % 2 == 0);
-        let mut cluster = Cluster::with(nodes, Careless::No, |config| config.voters = 3);
+        let mut cluster = Cluster::with(nodes, InjectedBug::No, |config| config.voters = 3);
         if is_strong {
             cluster.switch(Mode::Strong);
         }

@@ -8,7 +8,7 @@ use crate::protocol::command::operation::{
 };
 use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::Origin;
-use crate::protocol::shard::Careless;
+use crate::protocol::shard::InjectedBug;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::strong::{SwitchOrder, Switched};
@@ -45,7 +45,7 @@ pub(super) struct Cluster {
     replies: Vec<(Token, Reply)>,
     starts: u64,
     requests: u64,
-    injected_bug: Careless,
+    injected_bug: InjectedBug,
     configure: fn(&mut Config),
 }
 
@@ -55,7 +55,7 @@ pub(super) fn id(at: usize) -> NodeId {
 
 impl Cluster {
     pub(super) fn new(nodes: usize) -> Self {
-        Self::with(nodes, Careless::No, |_| ())
+        Self::with(nodes, InjectedBug::No, |_| ())
     }
 
     /// Sets the backlog size of the running nodes to zero, so that they keep nothing for retired members.
@@ -63,7 +63,11 @@ impl Cluster {
         self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
     }
 
-    pub(super) fn with(nodes: usize, injected_bug: Careless, configure: fn(&mut Config)) -> Self {
+    pub(super) fn with(
+        nodes: usize,
+        injected_bug: InjectedBug,
+        configure: fn(&mut Config),
+    ) -> Self {
         let mut cluster = Self {
             now: Time::START,
             shards: Vec::new(),

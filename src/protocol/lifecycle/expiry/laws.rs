@@ -9,7 +9,7 @@ use crate::protocol::command::operation::laws::reads;
 use crate::protocol::command::operation::{
     Answer, Argument, End, Ends, Expiry as Deadline, Hash, Keys, Lists, Only, Operation, Sets, Text,
 };
-use crate::protocol::shard::Careless;
+use crate::protocol::shard::InjectedBug;
 use crate::protocol::wire::boundary::{Input, Request};
 use crate::protocol::wire::outcome::Token;
 
@@ -218,7 +218,7 @@ proptest! {
         ahead in 0..30_000u64,
     ) {
         let mut replies = Vec::new();
-        for injected_bug in [Careless::No, Careless::KeepsExpired] {
+        for injected_bug in [InjectedBug::No, InjectedBug::KeepsExpired] {
             let mut cluster = Cluster::with(2, injected_bug, |_| ());
             cluster.ahead[1] = ahead;
             let mut answered = run(&mut cluster, &steps, false);
@@ -226,7 +226,7 @@ proptest! {
             prop_assert!(cluster.is_consistent(), "{:?}", injected_bug);
             answered.extend((0..2).map(|at| answers(&mut cluster, at)));
             let has_expired = has_expired_keys(cluster.shard(0));
-            prop_assert!(!has_expired || injected_bug == Careless::KeepsExpired);
+            prop_assert!(!has_expired || injected_bug == InjectedBug::KeepsExpired);
             replies.push(answered);
         }
         prop_assert_eq!(&replies[0], &replies[1]);

@@ -2,11 +2,11 @@
 
 use super::cluster_tests::{Cluster, PURGE_TIME, SECOND, id};
 use crate::protocol::command::operation::{Answer, Keys, Mode, Operation};
-use crate::protocol::shard::Careless;
+use crate::protocol::shard::InjectedBug;
 
 fn limited(mode: Mode) -> Cluster {
     let mut cluster =
-        Cluster::with(3, Careless::No, |config| config.memory_bytes_max = Some(20_000));
+        Cluster::with(3, InjectedBug::No, |config| config.memory_bytes_max = Some(20_000));
     if mode == Mode::Strong {
         cluster.switch(mode);
     }

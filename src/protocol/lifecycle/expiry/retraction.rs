@@ -22,7 +22,7 @@ use crate::protocol::wire::boundary::Output;
 impl Expiry {
     /// Whether this node's claim has a time that its clock has not reached.
     pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
-        let (own, last_reading) = (&self.own, state.wall_heard());
+        let (own, last_reading) = (&self.own, state.last_wall_reading());
         let claim_time = own.judged.max(own.purgeable.until);
         WallTime(0) < last_reading && last_reading < claim_time && state.wall() < claim_time
     }

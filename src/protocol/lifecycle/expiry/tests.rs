@@ -9,7 +9,7 @@ use crate::protocol::command::operation::{
 };
 use crate::protocol::lifecycle::stability::Reason;
 use crate::protocol::model::id::Origin;
-use crate::protocol::shard::Careless;
+use crate::protocol::shard::InjectedBug;
 use crate::protocol::store::claim::CLAIMS_KEY;
 use crate::protocol::wire::boundary::{Input, Request};
 use crate::protocol::wire::outcome::Token;
@@ -109,7 +109,8 @@ fn ttl_removed_during_a_partition_keeps_the_key() {
 /// until it is retired.
 #[test]
 fn lost_member_that_blocks_only_expiry_is_retired() {
-    let mut cluster = Cluster::with(3, Careless::No, |config| config.retire_after = 2 * PURGE_TIME);
+    let mut cluster =
+        Cluster::with(3, InjectedBug::No, |config| config.retire_after = 2 * PURGE_TIME);
     cluster.keep_no_backlog();
     cluster.set(0, "key", 10);
     cluster.deliver();
@@ -131,7 +132,7 @@ fn lost_member_that_blocks_only_expiry_is_retired() {
 /// afterwards.
 #[test]
 fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
-    for injected_bug in [Careless::No, Careless::ForgetsEarly] {
+    for injected_bug in [InjectedBug::No, InjectedBug::PurgesEarly] {
         let mut cluster = Cluster::with(2, injected_bug, |_| ());
         cluster.hset(0, "key", "old");
         cluster.expire(0, "key", 10);
@@ -139,7 +140,8 @@ fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
         let has_agreed = |cluster: &Cluster, at: usize| {
             cluster.shard(at).expiry().own.agreed.until >= WallTime(START_MILLIS + 10_000)
         };
-        while injected_bug == Careless::No && !(has_agreed(&cluster, 0) && has_agreed(&cluster, 1))
+        while injected_bug == InjectedBug::No
+            && !(has_agreed(&cluster, 0) && has_agreed(&cluster, 1))
         {
             cluster.advance(Duration::from_millis(100));
         }
@@ -154,7 +156,7 @@ fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
         cluster.deliver();
         let visible = [0, 1].map(|at| cluster.hkeys(at, "key"));
         match injected_bug {
-            Careless::No => {
+            InjectedBug::No => {
                 assert_eq!(visible, [names(&["new"]), names(&["new"])]);
                 assert!(cluster.is_consistent());
                 cluster.start(1);
@@ -349,7 +351,7 @@ fn batch_recreates_a_key_that_awaits_purging() {
 /// fingerprints whether or not a node has purged.
 #[test]
 fn voters_stay_equal_although_they_purge_at_different_times() {
-    let mut cluster = Cluster::with(3, Careless::No, |config| config.voters = 3);
+    let mut cluster = Cluster::with(3, InjectedBug::No, |config| config.voters = 3);
     for key in ["a", "b", "c"] {
         cluster.hset(0, key, "old");
         cluster.deliver();
@@ -364,8 +366,8 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
         cluster.advance(Duration::from_millis(500));
     }
     // Only node 0 purges before the switch.
-    cluster.shards[1].as_mut().unwrap().state_mut().break_rule(Careless::KeepsExpired);
-    cluster.shards[2].as_mut().unwrap().state_mut().break_rule(Careless::KeepsExpired);
+    cluster.shards[1].as_mut().unwrap().state_mut().inject_bug(InjectedBug::KeepsExpired);
+    cluster.shards[2].as_mut().unwrap().state_mut().inject_bug(InjectedBug::KeepsExpired);
     cluster.advance(10 * SECOND);
     let kept: Vec<_> = (0..3).map(|at| cluster.cells(at)).collect();
     assert_eq!(kept, [0, 6, 6]);
@@ -391,7 +393,9 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
     // A key that expires in strong mode is purged once the log's time has passed its expiry.
     cluster.expire(2, "a", 10);
     cluster.set(0, "d", 10);
-    (0..3).for_each(|at| cluster.shards[at].as_mut().unwrap().state_mut().break_rule(Careless::No));
+    (0..3).for_each(|at| {
+        cluster.shards[at].as_mut().unwrap().state_mut().inject_bug(InjectedBug::No)
+    });
     cluster.advance(PURGE_TIME);
     cluster.set(1, "e", 1_000);
     cluster.advance(PURGE_TIME);
@@ -517,7 +521,7 @@ fn concurrent_expire_and_set_are_ordered_by_stamp() {
 #[ignore = "needs the optimised build of tests/run"]
 fn purging_frees_memory_for_new_writes() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let mut cluster = Cluster::with(3, Careless::No, |config| {
+        let mut cluster = Cluster::with(3, InjectedBug::No, |config| {
             config.voters = 3;
             config.memory_bytes_max = Some(60_000);
         });

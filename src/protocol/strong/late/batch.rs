@@ -161,14 +161,14 @@ impl LateBatch {
         writer.state.forget_deletes(&self.writes, &self.seen, output);
         writer.state.store_mut().set_merging_late(true);
         for write in self.writes {
-            writer.state.reach(write.stamp.lamport);
+            writer.state.raise_lamport(write.stamp.lamport);
             writer.merge(write, output);
         }
         writer.state.store_mut().set_merging_late(false);
         if let Some(Captured { vector, lamport, .. }) = self.superseded {
-            writer.state.reach(lamport);
+            writer.state.raise_lamport(lamport);
             for write in self.reserved {
-                if writer.state.judge(&write).is_ok() {
+                if writer.state.validate_write(&write).is_ok() {
                     writer.merge(write, output);
                 }
             }

@@ -34,7 +34,7 @@ pub(crate) fn end_expired(
     keys.sort_unstable();
     let ends = keys.into_iter().filter_map(|key| end_of(state, ledger, &late, seen, key)).collect();
     for (stamp, dot, cell) in backdate(state, ends) {
-        writer.state.reach(stamp.lamport);
+        writer.state.raise_lamport(stamp.lamport);
         writer.merge(Write::new(stamp, dot.seq, [cell]), output);
         late.insert(dot);
     }

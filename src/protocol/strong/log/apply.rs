@@ -187,7 +187,7 @@ impl Log {
         let stamp = Stamp { epoch, lamport, origin: opened.origin };
         let write = Write::new(stamp, seq, some);
         debug_assert!(write.is_well_formed(), "a write of the log is not well formed");
-        state.reach(lamport);
+        state.raise_lamport(lamport);
         state.counters_mut().writes_log += 1;
         Some(write)
     }
@@ -229,7 +229,7 @@ impl Log {
             true if state.store().clients_fingerprint() != fingerprint => Base::Differs,
             true => Base::Held,
         };
-        state.reach(lamport);
+        state.raise_lamport(lamport);
         let ledger = &mut standing.ledger;
         (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
         ledger.opened = Some(opened);
@@ -314,7 +314,7 @@ impl Log {
             standing.ledger.slot = slot;
         }
         match std::mem::take(&mut self.applier.changed) {
-            true => state.record_standing(standing, output),
+            true => state.record_hard_state(standing, output),
             false => Self::record_applied(state, standing, output),
         }
         output.append.release();

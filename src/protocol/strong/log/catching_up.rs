@@ -78,7 +78,7 @@ impl Log {
             return;
         }
         self.applier.changed = true;
-        state.record_standing(standing, output);
+        state.record_hard_state(standing, output);
         output.tell_strong(StrongEvent::Lagging);
     }
 
@@ -207,7 +207,7 @@ impl Log {
     fn follow_again(&mut self, state: &Replicated, standing: &mut Standing, output: &mut Output) {
         standing.follow();
 
-        state.record_standing(standing, output);
+        state.record_hard_state(standing, output);
         let slot = standing.ledger.slot;
         output.tell_strong(StrongEvent::CaughtUp { slot });
     }

@@ -9,7 +9,7 @@ use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 #[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::state::InjectedBug;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::LOOK_INTERVAL;
 use crate::protocol::strong::group::{Done, Group, RecordBatch, Timing};
@@ -80,7 +80,7 @@ impl Log {
         if std::mem::take(&mut self.syncs.unhurried) {
             output.append.urgent = true;
             // The caller skips an output without records unless it asks for a durability notification.
-            state.be_told(output);
+            state.request_sync_token(output);
         }
     }
 
@@ -127,14 +127,14 @@ impl Log {
         }
         Self::record_group(number, replace, &records, output);
         #[cfg(test)]
-        if state.is_careless(Careless::SyncsLate) {
+        if state.has_injected_bug(InjectedBug::SyncsLate) {
             return self.persisted(now, number);
         }
         // A decision does not force a sync. The next poll requests one at the latest, because `recover` keeps only
         // synced decisions.
         output.append.urgent |= awaited;
         self.syncs.unhurried = !output.append.urgent;
-        let token = state.be_told(output);
+        let token = state.request_sync_token(output);
         self.syncs.persisting.push_back((token, number));
         Vec::new()
     }

@@ -90,7 +90,7 @@ impl Log {
         standing: &Standing,
     ) -> Option<WallTime> {
         #[cfg(test)]
-        if state.is_careless(crate::protocol::state::Careless::StartsTtlsEarly) {
+        if state.has_injected_bug(crate::protocol::state::InjectedBug::StartsTtlsEarly) {
             return None;
         }
         let bound = |_, it: &Reading| it.upper_bound(state, peers);

@@ -89,7 +89,7 @@ impl Log {
             return;
         }
         output.append.urgent = true;
-        let token = state.be_told(output);
+        let token = state.request_sync_token(output);
         self.syncs.gated.push_back((token, to, word));
     }
 

@@ -247,7 +247,7 @@ impl Log {
         if state.keeps_records() {
             output.append.group(number + 1, true, &[]);
         }
-        state.record_standing(standing, output);
+        state.record_hard_state(standing, output);
         output.tell_strong(why);
     }
 

@@ -223,7 +223,7 @@ impl Requests {
             && !cx.state.is_runaway(stamp.lamport)
         {
             // The client's next write may run locally, and needs a later stamp.
-            cx.state.reach(stamp.lamport);
+            cx.state.raise_lamport(stamp.lamport);
         }
         if let (Some(request), Relayed::Returned(call)) = (&settled, &outcome)
             && let Some(current) = call.author.filter(|it| Some(*it) != request.author())

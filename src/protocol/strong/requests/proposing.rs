@@ -12,7 +12,7 @@ use super::{Asker, Lease, RequestContext, Requests, Waiting};
 use crate::protocol::command::script::SharedCode;
 use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
 #[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::state::InjectedBug;
 use crate::protocol::strong::group::Refused;
 use crate::protocol::transfer::Outline;
 use crate::protocol::wire::cutoff::Author;
@@ -63,7 +63,7 @@ impl Requests {
             self.propose_writes(cx);
         }
         #[cfg(test)]
-        if cx.state.is_careless(Careless::ReadsAlone) {
+        if cx.state.has_injected_bug(InjectedBug::ReadsAlone) {
             let reads = std::mem::take(&mut self.reads);
             self.answer_reads(cx, reads);
         }
@@ -238,7 +238,7 @@ impl Requests {
     ) {
         let (askers, calls): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         #[cfg(test)]
-        let askers = match cx.state.is_careless(Careless::AnswersEarly) {
+        let askers = match cx.state.has_injected_bug(InjectedBug::AnswersEarly) {
             true => self.answer_early(cx.state, askers, &calls),
             false => askers,
         };
@@ -254,7 +254,7 @@ impl Requests {
             .filter(|it| it.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_0_10)
             .map(|it| Lease { start: it.ttl_start, proposed: cx.state.now(), is_repeat: false });
         #[cfg(test)]
-        let lease = lease.filter(|_| !cx.state.is_careless(Careless::TrustsOwnClocks));
+        let lease = lease.filter(|_| !cx.state.has_injected_bug(InjectedBug::TrustsOwnClocks));
         if lease.is_some() {
             cx.log.request_readings_beside(cx.state, cx.peers, cx.standing, cx.output);
         }

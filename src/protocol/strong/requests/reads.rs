@@ -28,7 +28,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::time::{Time, WallTime};
 #[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::state::InjectedBug;
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::strong::restoring::Batch;
@@ -70,7 +70,8 @@ impl Requests {
             }
         };
         #[cfg(test)]
-        let is_ordered = is_ordered || is_timed && cx.state.is_careless(Careless::SplitsReads);
+        let is_ordered =
+            is_ordered || is_timed && cx.state.has_injected_bug(InjectedBug::SplitsReads);
         if is_ordered {
             return self.writes.push((asker, call));
         }

@@ -131,7 +131,7 @@ impl Terms {
 
     pub(super) fn link_down(&mut self, cx: &RequestContext<'_>, peer: NodeId) {
         #[cfg(test)]
-        if cx.state.is_careless(crate::protocol::state::Careless::CutsNobodyOff) {
+        if cx.state.has_injected_bug(crate::protocol::state::InjectedBug::SkipsCutoffs) {
             return;
         }
         let (node, ledger) = (Ticket::sender_of(peer), &cx.standing.ledger);

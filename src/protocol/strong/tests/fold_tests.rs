@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::operator_tests::Fleet;
 use super::*;
 use crate::protocol::lifecycle::restore::{self, Restored};
-use crate::protocol::shard::Careless;
+use crate::protocol::shard::InjectedBug;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::record::Append;
 
@@ -163,7 +163,7 @@ fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
 
 /// After many folds, brings back an old backup, an old data directory and a member that the roster has dropped. Returns
 /// the counter, whether a deleted key exists again, and the fleet.
-fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
+fn after_the_past_returns(careless: InjectedBug) -> (i64, bool, Fleet) {
     let mut fleet = Fleet::forgetful(4);
     fleet.live(3);
     fleet.run(3, "set|doomed|1");
@@ -183,7 +183,7 @@ fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
     assert_eq!(fleet.shard(0).members().count(), 3 + 8);
     assert!(fleet.shard(0).roster().member(Cluster::id(fleet.nodes[3])).is_none());
 
-    fleet.cluster.step(fleet.nodes[0], |shard, _, _| shard.state_mut().break_rule(careless));
+    fleet.cluster.step(fleet.nodes[0], |shard, _, _| shard.state_mut().inject_bug(careless));
     fleet.restore(0, &backup);
     fleet.stop(1, false);
     fleet.cluster.disks[fleet.nodes[1]] = directory;
@@ -195,11 +195,11 @@ fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_past_neither_doubles_a_count_nor_revives_a_delete() {
-    let (count, is_revived, mut fleet) = after_the_past_returns(Careless::No);
+    let (count, is_revived, mut fleet) = after_the_past_returns(InjectedBug::No);
     assert_eq!((count, is_revived), (17, false));
     fleet.settle();
     assert_eq!((fleet.number(0, "offline"), fleet.shard(3).orphans().count()), (1, 0));
-    let (count, is_revived, _) = after_the_past_returns(Careless::ForgetsFolds);
+    let (count, is_revived, _) = after_the_past_returns(InjectedBug::ForgetsFolds);
     assert!(count > 17 || is_revived, "the defect goes unnoticed");
 }
 

@@ -27,10 +27,10 @@ fn a_straggler_comes_too_late() {
 #[test]
 fn a_huge_counter_does_not_beat_a_later_epoch() {
     let mut cluster = Cluster::new(3, plain);
-    cluster.shards[1].as_mut().unwrap().state_mut().reach(Lamport(1 << 43));
+    cluster.shards[1].as_mut().unwrap().state_mut().raise_lamport(Lamport(1 << 43));
     cluster.write(1, "k", "huge");
     cluster.converge();
-    cluster.shards[2].as_mut().unwrap().state_mut().reach(Lamport(1 << 20));
+    cluster.shards[2].as_mut().unwrap().state_mut().raise_lamport(Lamport(1 << 20));
     assert_eq!(cluster.switch(2, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
     cluster.assert_all_show("k", "strong");

@@ -108,7 +108,7 @@ impl Turn<'_> {
 
     /// Journals the hard state urgently, and sends a handshake to every peer.
     fn announce_standing(&mut self) {
-        self.state.record_standing(self.standing, self.output);
+        self.state.record_hard_state(self.standing, self.output);
         self.output.append.urgent = true;
         self.effects.push(Effect::HandshakeAll);
     }

@@ -178,17 +178,17 @@ impl Turn<'_> {
         let Some(captured) = install.chunk.captured.take() else { return };
         let (writes, ledger) = (std::mem::take(&mut install.chunk.writes), &install.ledger);
         if !self.log.accepts_install(self.state, self.standing, epoch, ledger, &captured.vector)
-            || self.state.judge_capture(&captured).is_err()
+            || self.state.validate_capture(&captured).is_err()
             || captured.vector.marker() != self.state.vector().marker()
         {
             return;
         }
         self.output.append.hold();
         for write in writes {
-            if self.state.judge(&write).is_err() {
+            if self.state.validate_write(&write).is_err() {
                 return self.output.append.release();
             }
-            self.state.reach(write.stamp.lamport);
+            self.state.raise_lamport(write.stamp.lamport);
             self.write(|writer, output| writer.merge(write, output));
         }
         self.state.hold(&captured.vector, self.output);

@@ -3,7 +3,7 @@
 
 use super::Turn;
 #[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::state::InjectedBug;
 use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::recall::Recall;
 use crate::protocol::strong::requests::Asker;
@@ -69,7 +69,7 @@ impl Turn<'_> {
     pub(super) fn poll(&mut self) {
         self.log.cancel_poll();
         #[cfg(test)]
-        if self.state.is_careless(Careless::GoesOnAlone) {
+        if self.state.has_injected_bug(InjectedBug::ContinuesWithoutQuorum) {
             self.log.go_on_alone(self.state, self.gossip.peers(), self.standing, self.now);
         }
         self.log.retime(self.state, self.gossip.peers(), self.standing, self.now);

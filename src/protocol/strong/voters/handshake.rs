@@ -183,7 +183,7 @@ fn adopt(cx: &mut Context<'_>, theirs: Ledger) {
     let enters = theirs.epoch > cx.state.epoch();
     lift_fence(cx, &theirs);
     if let Some(opened) = &theirs.opened {
-        cx.state.reach(opened.lamport);
+        cx.state.raise_lamport(opened.lamport);
     }
     cx.standing.ledger = theirs;
     if enters {

@@ -178,7 +178,7 @@ impl Voters {
             return;
         };
         let Some(log) = log_after(cx.standing.ledger.epoch) else { return };
-        cx.state.reach(lamport);
+        cx.state.raise_lamport(lamport);
         begin_log_alone(cx, log, epoch);
     }
 
