@@ -138,7 +138,7 @@ impl BackupWriter {
     }
 
     fn frame(&mut self, kind: Kind, payload: &[u8]) -> Vec<u8> {
-        let frame = frame::whole(kind, payload, self.salt, self.summary.bytes, 0);
+        let frame = frame::encode_frame(kind, payload, self.salt, self.summary.bytes, 0);
         self.summary.bytes += frame.len() as u64;
         frame
     }
@@ -197,12 +197,12 @@ impl BackupReader {
         let damaged = |what| BackupError::Damaged { offset: self.offset, what };
         let header = frame::header_at(&self.buffer, salt, self.offset)
             .ok_or_else(|| damaged("no valid chunk begins here"))?;
-        let most = match header.kind {
+        let length_max = match header.kind {
             Kind::About => ABOUT_BYTES_MAX,
             Kind::Footer => FOOTER_BYTES,
             _ => PAYLOAD_BYTES_MAX,
         };
-        if header.length > most {
+        if header.length > length_max {
             return Err(damaged("the chunk that begins here exceeds the size limit"));
         }
         let length = FRAME_HEADER_BYTES + header.length;
@@ -228,20 +228,20 @@ impl BackupReader {
         match self.ended {
             true => Ok(()),
             false if self.salt.is_none() && self.buffer.is_empty() => Err(BackupError::Foreign),
-            false if !self.begins_well() => Err(BackupError::Foreign),
+            false if !self.matches_magic() => Err(BackupError::Foreign),
             false => Err(BackupError::Truncated { bytes: self.offset + self.buffer.len() as u64 }),
         }
     }
 
     /// Whether the bytes so far match a backup's magic bytes.
-    fn begins_well(&self) -> bool {
+    fn matches_magic(&self) -> bool {
         let magic = FileKind::Backup.magic();
         let length = magic.len().min(self.buffer.len());
         self.salt.is_some() || self.buffer.get(..length) == magic.get(..length)
     }
 
     fn read_header(&mut self) -> Result<bool, BackupError> {
-        if !self.begins_well() {
+        if !self.matches_magic() {
             return Err(BackupError::Foreign);
         }
         if self.buffer.len() < FILE_HEADER_BYTES {
@@ -296,16 +296,16 @@ mod tests {
     /// Returns a small backup and the offsets of its frames.
     fn backup(id: u8) -> (Vec<u8>, Vec<usize>) {
         let (mut writer, mut bytes) = BackupWriter::begin([id; 16], b"{\"cluster\":\"c\"}");
-        let mut begins = vec![FILE_HEADER_BYTES];
+        let mut offsets = vec![FILE_HEADER_BYTES];
         for piece in [&b"one"[..], b"", &[7; 40]] {
-            begins.push(bytes.len());
+            offsets.push(bytes.len());
             bytes.extend(writer.piece(piece, 2));
         }
-        begins.push(bytes.len());
+        offsets.push(bytes.len());
         let (end, summary) = writer.end();
         bytes.extend(end);
         assert_eq!((summary.pieces, summary.cells, summary.bytes), (3, 6, bytes.len() as u64));
-        (bytes, begins)
+        (bytes, offsets)
     }
 
     /// Parses a backup in chunks of `portion` bytes.
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_read_in_any_portions() {
+    fn a_backup_round_trips_in_chunks_of_any_size() {
         let (bytes, _) = backup(1);
         let whole = read(&bytes, bytes.len()).unwrap();
         let end = BackupSummary { pieces: 3, cells: 6, bytes: bytes.len() as u64 };
@@ -342,7 +342,7 @@ mod tests {
 
     /// Every non-empty proper prefix is reported as truncated. Empty input and trailing bytes have their own errors.
     #[test]
-    fn every_cut_is_noticed() {
+    fn every_truncation_is_noticed() {
         let (bytes, _) = backup(1);
         assert_eq!(read(&[], 1), Err(BackupError::Foreign));
         for length in 1..bytes.len() {
@@ -356,9 +356,9 @@ mod tests {
     /// The error's offset is that of the frame with the flipped bit.
     #[test]
     fn every_flipped_bit_is_noticed() {
-        let (bytes, begins) = backup(1);
+        let (bytes, offsets) = backup(1);
         for bit in 0..bytes.len() * 8 {
-            let begin = begins.iter().rev().find(|begin| **begin <= bit / 8).copied();
+            let begin = offsets.iter().rev().find(|begin| **begin <= bit / 8).copied();
             match read(&flipped(&bytes, bit), 11).unwrap_err() {
                 BackupError::Foreign => assert!(bit / 8 < 8, "{bit}"),
                 BackupError::Damaged { offset, .. } => {
@@ -371,10 +371,10 @@ mod tests {
 
     /// Missing, duplicated and reordered frames are detected, as are frames of another backup.
     #[test]
-    fn frames_stay_where_they_are() {
-        let (bytes, begins) = backup(1);
+    fn misplaced_frames_are_detected() {
+        let (bytes, offsets) = backup(1);
         let (other, _) = backup(2);
-        let (first, second) = (begins[1]..begins[2], begins[2]..begins[3]);
+        let (first, second) = (offsets[1]..offsets[2], offsets[2]..offsets[3]);
         let without = [&bytes[..second.start], &bytes[second.end..]].concat();
         let doubled = [&bytes[..second.end], &bytes[second.clone()], &bytes[second.end..]].concat();
         let moved = [
@@ -392,7 +392,7 @@ mod tests {
 
     /// A newer format is not reported as damage.
     #[test]
-    fn a_newer_format_is_told() {
+    fn a_newer_format_is_reported() {
         let (mut bytes, _) = backup(1);
         set_version(&mut bytes[..FILE_HEADER_BYTES], 9);
         let newer = BackupError::NewerFormat { found: 9, known: FILE_VERSION };

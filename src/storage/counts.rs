@@ -44,13 +44,13 @@ impl Counters {
         Self { files: Mutex::new(Files { segments, snapshots }), ..Self::default() }
     }
 
-    pub(super) fn written(&self, records: u64, bytes: usize) {
+    pub(super) fn record_write(&self, records: u64, bytes: usize) {
         let mut counts = self.counts.lock();
         counts.records_written += records;
         counts.bytes_written += bytes as u64;
     }
 
-    pub(super) fn synced(&self, took: Duration) {
+    pub(super) fn record_sync(&self, took: Duration) {
         let mut counts = self.counts.lock();
         counts.syncs += 1;
         counts.sync_last = took;
@@ -63,22 +63,22 @@ impl Counters {
         (counts.syncs, *self.sync_time.lock())
     }
 
-    pub(super) fn discard(&self, records: u64) {
+    pub(super) fn record_discard(&self, records: u64) {
         self.counts.lock().records_discarded += records;
     }
 
     /// Records a segment's current length.
-    pub(super) fn segment(&self, number: u64, bytes: usize) {
+    pub(super) fn set_segment_length(&self, number: u64, bytes: usize) {
         self.files.lock().segments.insert(number, bytes as u64);
     }
 
     /// Records that a segment was removed.
-    pub(super) fn removed(&self, number: u64) {
+    pub(super) fn remove_segment(&self, number: u64) {
         self.files.lock().segments.remove(&number);
     }
 
     /// Records a snapshot that has replaced all earlier ones.
-    pub(super) fn snapshot(&self, number: u64, bytes: u64) {
+    pub(super) fn set_snapshot(&self, number: u64, bytes: u64) {
         self.files.lock().snapshots = BTreeMap::from([(number, bytes)]);
     }
 

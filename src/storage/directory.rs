@@ -73,13 +73,13 @@ impl Directory {
     /// When it is in use, foreign, newer, incomplete, damaged or not writable. It is unchanged then.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
         let path = path.as_ref();
-        make(path)?;
+        create_if_absent(path)?;
         // Check before locking too, so that no lock file is left in a foreign directory.
         check_contents(path)?;
         let lock = lock(path)?;
         let is_new = check_contents(path)?;
         remove_unfinished(path)?;
-        let id = if is_new { begin(path)? } else { read_format(path)? };
+        let id = if is_new { initialize(path)? } else { read_format(path)? };
         Ok(Self::locked(path, id, lock))
     }
 
@@ -102,7 +102,7 @@ impl Directory {
 
     /// Sets the estimated size of the next snapshot, for which the journal keeps disk space free.
     pub fn reserve(&self, bytes: u64) {
-        self.inner.reserve.set(bytes);
+        self.inner.reserve.set_estimate(bytes);
     }
 
     /// Returns the space reservation for the next snapshot.
@@ -153,7 +153,7 @@ impl Directory {
 
     /// Writes a plain text file, with the durability and permissions of a blob.
     pub(crate) fn write_text(&self, name: &str, text: &str) -> Result<(), StorageError> {
-        write_whole(&self.inner.path.join(name), text.as_bytes())
+        write_atomically(&self.inner.path.join(name), text.as_bytes())
     }
 
     /// Moves a blob into a new folder `damaged-<n>`. Does nothing if the blob does not exist.
@@ -214,7 +214,7 @@ fn blob_crc(name: &str, content: &[u8]) -> u32 {
 }
 
 /// Creates a directory with access only for this user, unless it exists.
-pub(super) fn make(path: &Path) -> Result<(), StorageError> {
+pub(super) fn create_if_absent(path: &Path) -> Result<(), StorageError> {
     if is_absent(path)? {
         system::create_private_directory(path)
             .map_err(|source| StorageError::io("create", path, source))?;
@@ -343,7 +343,7 @@ pub(super) fn lock(path: &Path) -> Result<File, StorageError> {
     let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     match written {
         // The lock works without the process id, so a full disk must not prevent the start.
-        Err(error) if !super::error::is_lack_of_room(error.kind()) => {
+        Err(error) if !super::error::is_out_of_space(error.kind()) => {
             Err(StorageError::io("write", &lock_path, error))
         }
         _ => Ok(file),
@@ -374,14 +374,14 @@ pub(super) fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
 }
 
 /// Writes the mark and the `format` file of a new directory, and returns its random id.
-fn begin(path: &Path) -> Result<[u8; 16], StorageError> {
+fn initialize(path: &Path) -> Result<[u8; 16], StorageError> {
     write_mark(path, 0)?;
-    let id = draw_id(path)?;
+    let id = random_id(path)?;
     write_format(path, id)?;
     Ok(id)
 }
 
-pub(super) fn draw_id(path: &Path) -> Result<[u8; 16], StorageError> {
+pub(super) fn random_id(path: &Path) -> Result<[u8; 16], StorageError> {
     let mut id = [0; 16];
     getrandom::fill(&mut id)
         .map_err(|error| StorageError::io("generate an id for", path, io::Error::other(error)))?;
@@ -391,7 +391,7 @@ pub(super) fn draw_id(path: &Path) -> Result<[u8; 16], StorageError> {
 pub(super) fn write_format(path: &Path, id: [u8; 16]) -> Result<(), StorageError> {
     let mut bytes = [FORMAT_MAGIC.as_slice(), &FORMAT_VERSION.to_le_bytes(), &id].concat();
     bytes.extend(crc32c(&bytes).to_le_bytes());
-    write_whole(&path.join(FORMAT_FILE), &bytes)
+    write_atomically(&path.join(FORMAT_FILE), &bytes)
 }
 
 pub(super) fn read_format(path: &Path) -> Result<[u8; 16], StorageError> {
@@ -422,8 +422,8 @@ pub(super) fn read_format(path: &Path) -> Result<[u8; 16], StorageError> {
 /// # Errors
 /// When the name is invalid.
 pub fn blob_path(directory: &Path, name: &str) -> Result<PathBuf, StorageError> {
-    let fine = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if name.is_empty() || name.len() > BLOB_NAME_MAX || !name.bytes().all(fine) {
+    let is_valid = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if name.is_empty() || name.len() > BLOB_NAME_MAX || !name.bytes().all(is_valid) {
         return Err(StorageError::BlobName { name: name.to_owned() });
     }
     Ok(directory.join(format!("{name}{BLOB_SUFFIX}")))
@@ -474,7 +474,7 @@ fn write_blob(
         return Err(StorageError::BlobTooLarge { name, bytes, most: bytes_max });
     }
     let crc = blob_crc(name, bytes).to_le_bytes();
-    write_whole(&path, &[BLOB_MAGIC.as_slice(), &crc, bytes].concat())
+    write_atomically(&path, &[BLOB_MAGIC.as_slice(), &crc, bytes].concat())
 }
 
 /// Moves files of a directory into a new folder `damaged-<n>` in it. Returns the folder.
@@ -494,7 +494,7 @@ pub(super) fn set_aside(directory: &Path, names: &[&str]) -> Result<PathBuf, Sto
 }
 
 /// Writes a file atomically: under a temporary name, followed by a sync and a rename.
-fn write_whole(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
+fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     let temporary = with_new_suffix(path);
     let result = create_private(&temporary).and_then(|mut file| {
         let written = file.write_all(bytes).and_then(|()| system::sync_all(&file));
@@ -546,7 +546,7 @@ mod tests {
 
     /// A directory is created with its parents and private permissions, and keeps its id when reopened.
     #[test]
-    fn made_once_and_opened_again() {
+    fn a_directory_is_created_once_and_keeps_its_id() {
         let folder = folder();
         let path = folder.path().join("a/b");
         let id = Directory::open(&path).unwrap().id();
@@ -557,7 +557,7 @@ mod tests {
 
     /// A second open names the lock's holder. Dropping the last handle releases the lock.
     #[test]
-    fn one_holder() {
+    fn the_lock_is_exclusive() {
         let folder = folder();
         let first = Directory::open(folder.path()).unwrap();
         let handle = first.clone();
@@ -608,7 +608,7 @@ mod tests {
     /// A dangling symbolic link and a path below a file get specific errors.
     #[cfg(unix)]
     #[test]
-    fn no_directory_can_be_made() {
+    fn a_dangling_link_and_a_path_below_a_file_are_refused() {
         let folder = folder();
         let link = folder.path().join("link");
         std::os::unix::fs::symlink(folder.path().join("gone"), &link).unwrap();
@@ -627,7 +627,7 @@ mod tests {
 
     /// Neither the leftovers of a crashed first start nor `lost+found` prevent a start.
     #[test]
-    fn interrupted_beginning() {
+    fn an_interrupted_initialization_resumes() {
         let folder = folder();
         fs::write(folder.path().join("format.new"), "QR").unwrap();
         fs::write(folder.path().join("journal.blob.new"), "QR").unwrap();
@@ -645,7 +645,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_manager_leaves_is_ignored_and_kept() {
+    fn file_manager_metadata_is_ignored_and_kept() {
         let (folder, names) =
             (folder(), [".DS_Store", "._journal.blob", "._segment-1", "Thumbs.db"]);
         names.iter().for_each(|name| fs::write(folder.path().join(name), "other").unwrap());
@@ -658,7 +658,7 @@ mod tests {
 
     /// A newer format is reported as such, and every flipped bit or truncation of the format file as damage.
     #[test]
-    fn format_of_others() {
+    fn a_newer_or_damaged_format_file_is_refused() {
         let folder = folder();
         drop(Directory::open(folder.path()).unwrap());
         let path = folder.path().join(FORMAT_FILE);

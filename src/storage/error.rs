@@ -150,7 +150,7 @@ pub enum StorageError {
     #[error("records were discarded while the snapshot was written; begin another one")]
     SnapshotOvertaken,
     /// The disk is full. Existing data is unchanged.
-    #[error("no space for {}{}: {source}; free some space", path.display(), in_words(*needs))]
+    #[error("no space for {}{}: {source}; free some space", path.display(), format_needed(*needs))]
     NoRoom {
         /// The file that could not be written.
         path: PathBuf,
@@ -179,7 +179,7 @@ impl StorageError {
     pub(super) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         match source.kind() {
-            kind if is_lack_of_room(kind) => Self::NoRoom { path, needs: None, source },
+            kind if is_out_of_space(kind) => Self::NoRoom { path, needs: None, source },
             io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {
                 Self::ReadOnly { path, source }
             }
@@ -188,7 +188,7 @@ impl StorageError {
     }
 
     /// Adds the number of bytes needed to a `NoRoom` error. Other errors are unchanged.
-    pub(super) fn with_need(self, bytes: u64) -> Self {
+    pub(super) fn with_needed_bytes(self, bytes: u64) -> Self {
         match self {
             Self::NoRoom { path, source, .. } => Self::NoRoom { path, needs: Some(bytes), source },
             error => error,
@@ -201,12 +201,12 @@ impl StorageError {
     }
 }
 
-fn in_words(needs: Option<u64>) -> String {
+fn format_needed(needs: Option<u64>) -> String {
     needs.map_or_else(String::new, |bytes| format!(", which needs {} KiB", bytes.div_ceil(1024)))
 }
 
 /// Whether the disk or a quota is full.
-pub(super) fn is_lack_of_room(kind: io::ErrorKind) -> bool {
+pub(super) fn is_out_of_space(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 use super::directory::{check_contents, file_names, is_absent, is_known, read_format};
 use super::error::StorageError;
 use super::recovery::check_mark;
-use super::segment::number_in;
+use super::segment::parse_file_number;
 
 /// The state in which a starting node would find a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,8 @@ pub fn examine(path: &Path) -> Result<Examined, StorageError> {
         return Ok(Examined::New);
     }
     read_format(path)?;
-    let numbers = |prefix| names.iter().filter_map(|name| number_in(name, prefix)).collect();
+    let numbers =
+        |prefix| names.iter().filter_map(|name| parse_file_number(name, prefix)).collect();
     let (segments, snapshots): (BTreeSet<u64>, BTreeSet<u64>) =
         (numbers("segment-"), numbers("snapshot-"));
     check_mark(path, &segments, &snapshots)?;
@@ -74,34 +75,34 @@ mod tests {
 
     /// `examine` agrees with `Directory::open`, works while the directory is locked, and changes nothing.
     #[test]
-    fn as_a_start_would_say() {
+    fn examine_predicts_the_result_of_a_start() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
-        let look = || {
+        let examine_unchanged = || {
             let before = state(&path);
             let examined = examine(&path);
             assert_eq!(state(&path), before);
             examined
         };
-        assert_eq!(look().unwrap(), Examined::Absent);
+        assert_eq!(examine_unchanged().unwrap(), Examined::Absent);
         fs::create_dir(&path).unwrap();
-        assert_eq!(look().unwrap(), Examined::New);
+        assert_eq!(examine_unchanged().unwrap(), Examined::New);
         fs::write(path.join("thesis.txt"), "x").unwrap();
-        assert!(matches!(look(), Err(StorageError::Foreign { .. })));
+        assert!(matches!(examine_unchanged(), Err(StorageError::Foreign { .. })));
         fs::remove_file(path.join("thesis.txt")).unwrap();
         let directory = Directory::open(&path).unwrap();
         let (journal, ..) = open_with(&directory, JournalOptions::new(Sync::Always)).unwrap();
-        assert_eq!(look().unwrap(), Examined::Begun);
+        assert_eq!(examine_unchanged().unwrap(), Examined::Begun);
         journal.close();
         drop(directory);
-        assert_eq!(look().unwrap(), Examined::Begun);
+        assert_eq!(examine_unchanged().unwrap(), Examined::Begun);
         for name in ["journal.blob", "segment-000000000001", "format"] {
             let good = fs::read(path.join(name)).unwrap();
             fs::remove_file(path.join(name)).unwrap();
-            assert!(matches!(look(), Err(StorageError::Incomplete { .. })), "{name}");
+            assert!(matches!(examine_unchanged(), Err(StorageError::Incomplete { .. })), "{name}");
             fs::write(path.join(name), good).unwrap();
         }
         fs::write(path.join("format"), "x").unwrap();
-        assert!(matches!(look(), Err(StorageError::Damaged { .. })));
+        assert!(matches!(examine_unchanged(), Err(StorageError::Damaged { .. })));
     }
 }

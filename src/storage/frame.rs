@@ -83,9 +83,9 @@ impl Salt {
         Self(crc32c_append(crc, &number.to_le_bytes()))
     }
 
-    fn header_crc(self, offset: u64, first: [u8; 12]) -> u32 {
+    fn header_crc(self, offset: u64, fields: [u8; 12]) -> u32 {
         let [a, b, c, d, e, f, g, h] = offset.to_le_bytes();
-        let [i, j, k, l, m, n, o, p, q, r, s, t] = first;
+        let [i, j, k, l, m, n, o, p, q, r, s, t] = fields;
         // Use a single CRC call, because this runs for every byte of a damaged file.
         let all = [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t];
         crc32c_append(self.0, &all)
@@ -93,23 +93,23 @@ impl Salt {
 }
 
 /// Encodes the fields of a frame header that precede its checksum.
-fn first_of(kind: Kind, length: u32, payload_crc: u32, synced: u32) -> [u8; 12] {
-    let mut first = [0; 12];
+fn encode_fields(kind: Kind, length: u32, payload_crc: u32, synced: u32) -> [u8; 12] {
+    let mut fields = [0; 12];
     let words = [(kind as u32) << LENGTH_BITS | length, payload_crc, synced];
-    for (place, word) in first.chunks_exact_mut(4).zip(words) {
-        place.copy_from_slice(&word.to_le_bytes());
+    for (target, word) in fields.chunks_exact_mut(4).zip(words) {
+        target.copy_from_slice(&word.to_le_bytes());
     }
-    first
+    fields
 }
 
-/// Appends a frame to a buffer. Its file offset is not known yet, so [`stamp`] completes the header later.
+/// Appends a frame to a buffer. Its file offset is not known yet, so [`finish_header`] completes the header later.
 ///
 /// # Panics
 /// If the payload is longer than [`PAYLOAD_BYTES_MAX`].
 pub(super) fn push(buffer: &mut Vec<u8>, kind: Kind, payload: &[u8], payload_crc: u32) {
     assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a record of {} bytes", payload.len());
     buffer.reserve(FRAME_HEADER_BYTES + payload.len());
-    buffer.extend(first_of(kind, payload.len() as u32, payload_crc, 0));
+    buffer.extend(encode_fields(kind, payload.len() as u32, payload_crc, 0));
     buffer.extend([0; 4]);
     buffer.extend_from_slice(payload);
 }
@@ -118,10 +118,10 @@ pub(super) fn push(buffer: &mut Vec<u8>, kind: Kind, payload: &[u8], payload_crc
 ///
 /// # Panics
 /// As [`push`].
-pub(super) fn enclose(mut payload: Vec<u8>, kind: Kind, payload_crc: u32) -> Vec<u8> {
+pub(super) fn frame_in_place(mut payload: Vec<u8>, kind: Kind, payload_crc: u32) -> Vec<u8> {
     assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a record of {} bytes", payload.len());
     let mut header = [0; FRAME_HEADER_BYTES];
-    header[..12].copy_from_slice(&first_of(kind, payload.len() as u32, payload_crc, 0));
+    header[..12].copy_from_slice(&encode_fields(kind, payload.len() as u32, payload_crc, 0));
     payload.splice(0..0, header);
     payload
 }
@@ -133,26 +133,32 @@ pub(super) fn pushed_bytes(buffer: &[u8]) -> usize {
 }
 
 /// Completes a frame's header for its offset in a file.
-pub(super) fn stamp(frame: &mut [u8], salt: Salt, offset: u64, synced: u32) {
+pub(super) fn finish_header(frame: &mut [u8], salt: Salt, offset: u64, synced: u32) {
     let (header, _) = frame.split_first_chunk_mut::<16>().expect("push has made a whole header");
-    let (first, crc) = header.split_first_chunk_mut::<12>().expect("12 of 16 bytes");
-    first[8..].copy_from_slice(&synced.to_le_bytes());
-    crc.copy_from_slice(&salt.header_crc(offset, *first).to_le_bytes());
+    let (fields, crc) = header.split_first_chunk_mut::<12>().expect("12 of 16 bytes");
+    fields[8..].copy_from_slice(&synced.to_le_bytes());
+    crc.copy_from_slice(&salt.header_crc(offset, *fields).to_le_bytes());
 }
 
 /// Encodes a complete frame for a known offset. It copies the payload, so it is meant for short ones.
-pub(super) fn whole(kind: Kind, payload: &[u8], salt: Salt, offset: u64, synced: u32) -> Vec<u8> {
+pub(super) fn encode_frame(
+    kind: Kind,
+    payload: &[u8],
+    salt: Salt,
+    offset: u64,
+    synced: u32,
+) -> Vec<u8> {
     let mut frame = Vec::new();
     push(&mut frame, kind, payload, crc32c(payload));
-    stamp(&mut frame, salt, offset, synced);
+    finish_header(&mut frame, salt, offset, synced);
     frame
 }
 
 /// Decodes the frame header at the start of `bytes`, if it is valid at this file `offset`.
 pub(super) fn header_at(bytes: &[u8], salt: Salt, offset: u64) -> Option<FrameHeader> {
     let (header, _) = bytes.split_first_chunk::<16>()?;
-    let (first, crc) = header.split_first_chunk::<12>()?;
-    let word = |at: usize| first.get(at..at + 4)?.first_chunk().map(|it| u32::from_le_bytes(*it));
+    let (fields, crc) = header.split_first_chunk::<12>()?;
+    let word = |at: usize| fields.get(at..at + 4)?.first_chunk().map(|it| u32::from_le_bytes(*it));
     let (start, payload_crc, synced) = (word(0)?, word(4)?, word(8)?);
     // These cheap checks reject most non-headers, so they come before the checksum.
     let kind = Kind::from_number(start >> LENGTH_BITS)?;
@@ -160,13 +166,13 @@ pub(super) fn header_at(bytes: &[u8], salt: Salt, offset: u64) -> Option<FrameHe
     if length > PAYLOAD_BYTES_MAX || u64::from(synced) > offset {
         return None;
     }
-    let whole = *crc == salt.header_crc(offset, *first).to_le_bytes();
-    whole.then_some(FrameHeader { kind, length, payload_crc, synced })
+    let is_valid = *crc == salt.header_crc(offset, *fields).to_le_bytes();
+    is_valid.then_some(FrameHeader { kind, length, payload_crc, synced })
 }
 
 /// The result of reading at one offset of a file in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found<'a> {
+pub(super) enum FrameAtOffset<'a> {
     /// A valid frame, with its payload.
     Frame(Kind, &'a [u8]),
     /// The end of the file, or of its used part.
@@ -176,21 +182,21 @@ pub(super) enum Found<'a> {
 }
 
 /// Reads the frame at `offset`. Never reads beyond the end of `file`.
-pub(super) fn read_at(file: &[u8], salt: Salt, offset: usize) -> Found<'_> {
+pub(super) fn read_at(file: &[u8], salt: Salt, offset: usize) -> FrameAtOffset<'_> {
     let rest = file.get(offset..).unwrap_or_default();
     if rest.iter().take(FRAME_HEADER_BYTES).all(|byte| *byte == 0) {
-        return Found::End;
+        return FrameAtOffset::End;
     }
     let Some(header) = header_at(rest, salt, offset as u64) else {
-        return Found::Bad("no valid record begins here");
+        return FrameAtOffset::Bad("no valid record begins here");
     };
     let payload = rest.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + header.length);
     match payload {
         Some(payload) if crc32c(payload) == header.payload_crc => {
-            Found::Frame(header.kind, payload)
+            FrameAtOffset::Frame(header.kind, payload)
         }
-        Some(_) => Found::Bad("the record that begins here has a wrong checksum"),
-        None => Found::Bad("the file ends inside the record that begins here"),
+        Some(_) => FrameAtOffset::Bad("the record that begins here has a wrong checksum"),
+        None => FrameAtOffset::Bad("the file ends inside the record that begins here"),
     }
 }
 

@@ -52,7 +52,7 @@ const SHARED_RECORD_BYTES_MAX: usize = 64 << 10;
 /// A shared buffer takes more records up to this length.
 const CHUNK_BYTES: usize = 1 << 20;
 /// With [`Sync::Interval`], the number of pending bytes that are written without further batching.
-pub(super) const HANDOVER_BYTES: usize = 1 << 20;
+pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;
 
 /// A record's sequence number, counted from 1. It restarts at every [`Journal::open`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -190,9 +190,9 @@ pub(super) enum Waiting {
     /// It is running, and checks the queue before it sleeps.
     No,
     /// It sleeps until any record arrives.
-    ForAnything,
-    /// It sleeps until `HANDOVER_BYTES` are pending, or a short timeout.
-    ForMuch,
+    ForRecord,
+    /// It sleeps until `WRITE_BATCH_BYTES` are pending, or a short timeout.
+    ForBatch,
 }
 
 struct Guard {
@@ -202,7 +202,7 @@ struct Guard {
 
 impl Guard {
     fn close(&self) {
-        self.shared.ask(|queue| queue.stop = true);
+        self.shared.request(|queue| queue.stop = true);
         let thread = self.thread.lock().take();
         // The callback may drop the last handle, and the syncing thread cannot join itself.
         if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
@@ -220,13 +220,13 @@ impl Drop for Guard {
 
 impl Shared {
     /// Notifies all waiters that the state may have changed.
-    pub(super) fn tell_state(&self) {
+    pub(super) fn notify_state(&self) {
         self.changed.notify(usize::MAX);
         self.state_changed.notify(usize::MAX);
     }
 
     /// Adds a request to the queue, and wakes the syncing thread.
-    fn ask<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+    fn request<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let answer = change(&mut queue);
         queue.waiting = Waiting::No;
@@ -300,7 +300,7 @@ impl Journal {
         assert!(bytes <= PAYLOAD_BYTES_MAX, "a record of {bytes} bytes");
         let crc = crc32c(&record);
         let (shared, own) = match record {
-            Cow::Owned(record) => (&[][..], Some(frame::enclose(record, Kind::Data, crc))),
+            Cow::Owned(record) => (&[][..], Some(frame::frame_in_place(record, Kind::Data, crc))),
             Cow::Borrowed(record) if bytes > SHARED_RECORD_BYTES_MAX => {
                 let mut chunk = Vec::new();
                 frame::push(&mut chunk, Kind::Data, record, crc);
@@ -312,7 +312,7 @@ impl Journal {
         queue.appended += 1;
         let position = Position(queue.appended);
         if queue.state.stopped().is_some() {
-            self.shared.counters.discard(1);
+            self.shared.counters.record_discard(1);
             return position;
         }
         queue.bytes += FRAME_HEADER_BYTES + bytes;
@@ -324,9 +324,9 @@ impl Journal {
         queue.sync_now |= sync_now;
         let wake = match queue.waiting {
             Waiting::No => false,
-            Waiting::ForAnything => true,
-            Waiting::ForMuch if sync_now => true,
-            Waiting::ForMuch => queue.bytes >= HANDOVER_BYTES,
+            Waiting::ForRecord => true,
+            Waiting::ForBatch if sync_now => true,
+            Waiting::ForBatch => queue.bytes >= WRITE_BATCH_BYTES,
         };
         if wake {
             queue.waiting = Waiting::No;
@@ -390,7 +390,7 @@ impl Journal {
 
     /// Requests an immediate sync of all appended records, whatever the interval. Does not wait.
     pub fn sync_now(&self) {
-        self.shared.ask(|queue| queue.sync_now = true);
+        self.shared.request(|queue| queue.sync_now = true);
     }
 
     /// Returns the journal's current state.
@@ -505,7 +505,7 @@ impl Journal {
 
     /// Rotates to a new segment, and returns its number and the gap count. Only the running snapshot may call this.
     pub(super) fn rotate(&self) -> Result<(u64, u64), Stopped> {
-        self.shared.ask(|queue| {
+        self.shared.request(|queue| {
             queue.rotated = None;
             queue.rotate = true;
         });
@@ -530,10 +530,10 @@ impl Journal {
     /// Reports a durable snapshot that started at this gap count, and waits until the syncing thread has processed
     /// that.
     pub(super) fn reopen(&self, gaps: u64) {
-        self.shared.ask(|queue| queue.covered = Some(gaps));
+        self.shared.request(|queue| queue.covered = Some(gaps));
         self.wait_for(|queue| {
-            let over = queue.covered.is_none() || queue.state.stopped().is_some();
-            over.then_some(())
+            let is_done = queue.covered.is_none() || queue.state.stopped().is_some();
+            is_done.then_some(())
         });
     }
 

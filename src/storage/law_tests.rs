@@ -126,7 +126,7 @@ fn last_record(sample: &Sample) -> (PathBuf, usize) {
 
 /// Checks the fixture: it has several segments, and recovers exactly.
 #[test]
-fn samples_are_whole() {
+fn samples_are_intact() {
     for (with_snapshot, closed) in [(false, true), (true, true), (false, false), (true, false)] {
         let sample = sample(with_snapshot, closed);
         assert!(sample.files.keys().filter(|path| is_segment(path)).count() > 3);
@@ -147,27 +147,27 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
         for bit in 0..good.len() * 8 {
             fs::write(path, flipped(good, bit)).unwrap();
             let (records, recovery) = read(&sample.directory, false);
-            let place = format!("{} byte {}", path.display(), bit / 8);
-            assert!(sample.records.starts_with(&records), "{place}");
+            let case = format!("{} byte {}", path.display(), bit / 8);
+            assert!(sample.records.starts_with(&records), "{case}");
             match recovery {
                 Ok(_) => {
                     // No frame vouches for the last record of a journal that was not closed.
-                    let unsure = *path == last_path && bit / 8 >= last_at && !closed;
-                    let least = sample.records.len() - usize::from(unsure);
-                    assert!(records.len() >= least, "{place}: {} records", records.len());
+                    let may_be_torn = *path == last_path && bit / 8 >= last_at && !closed;
+                    let least = sample.records.len() - usize::from(may_be_torn);
+                    assert!(records.len() >= least, "{case}: {} records", records.len());
                 }
                 Err(StorageError::Damaged { path: named, offset, .. }) => {
                     assert_eq!((&named, offset), (path, record_at(sample, path, bit / 8)));
                 }
-                Err(error) => panic!("{place}: {error}"),
+                Err(error) => panic!("{case}: {error}"),
             }
             if bit % 8 != bit / 8 % 8 {
                 continue;
             }
             // Salvage would double the run time, so it runs for one bit of each byte.
             let (salvaged, recovery) = read(&sample.directory, true);
-            recovery.unwrap_or_else(|error| panic!("{place}: {error}"));
-            assert!(is_all_but_one(&salvaged, &sample.records), "{place}: {salvaged:?}");
+            recovery.unwrap_or_else(|error| panic!("{case}: {error}"));
+            assert!(is_all_but_one(&salvaged, &sample.records), "{case}: {salvaged:?}");
         }
         fs::write(path, good).unwrap();
     }
@@ -190,27 +190,27 @@ fn is_all_but_one(some: &Records, all: &Records) -> bool {
 
 /// After any truncation, recovery returns all records or an error that names the file.
 #[test]
-fn every_file_cut_at_every_byte() {
+fn every_file_truncated_at_every_byte() {
     for (with_snapshot, closed) in [(true, true), (false, false)] {
         let sample = sample(with_snapshot, closed);
         for (path, good) in &sample.files {
             for length in 0..good.len() {
                 fs::write(path, &good[..length]).unwrap();
                 let (records, recovery) = read(&sample.directory, false);
-                let place = format!("{} cut to {length}", path.display());
-                assert!(sample.records.starts_with(&records), "{place}");
+                let case = format!("{} cut to {length}", path.display());
+                assert!(sample.records.starts_with(&records), "{case}");
                 match recovery {
-                    Ok(_) => assert_eq!(records, sample.records, "{place}"),
+                    Ok(_) => assert_eq!(records, sample.records, "{case}"),
                     Err(StorageError::Damaged { path: named, offset, .. }) => {
                         assert_eq!(&named, path);
-                        assert!(offset <= length as u64, "{place}: {offset}");
+                        assert!(offset <= length as u64, "{case}: {offset}");
                     }
-                    Err(error) => panic!("{place}: {error}"),
+                    Err(error) => panic!("{case}: {error}"),
                 }
                 let (salvaged, recovery) = read(&sample.directory, true);
-                let skipped = recovery.unwrap_or_else(|error| panic!("{place}: {error}")).skipped;
-                assert!(salvaged.iter().all(|it| sample.records.contains(it)), "{place}");
-                assert!(salvaged == sample.records || !skipped.is_empty(), "{place}");
+                let skipped = recovery.unwrap_or_else(|error| panic!("{case}: {error}")).skipped;
+                assert!(salvaged.iter().all(|it| sample.records.contains(it)), "{case}");
+                assert!(salvaged == sample.records || !skipped.is_empty(), "{case}");
             }
             fs::write(path, good).unwrap();
         }
@@ -219,7 +219,7 @@ fn every_file_cut_at_every_byte() {
 
 /// A missing file is detected, unless it had no records yet.
 #[test]
-fn every_file_taken_away() {
+fn a_missing_file_is_detected() {
     for (with_snapshot, closed) in [(true, true), (false, false)] {
         let sample = sample(with_snapshot, closed);
         let (last_path, _) = last_record(&sample);
@@ -253,7 +253,7 @@ fn every_file_taken_away() {
 
 /// Whenever removed files cost records, salvage reports something as skipped.
 #[test]
-fn salvage_says_what_is_missing() {
+fn salvage_reports_missing_records() {
     for with_snapshot in [true, false] {
         let sample = sample(with_snapshot, true);
         for (path, good) in &sample.files {
@@ -284,7 +284,7 @@ fn salvage_says_what_is_missing() {
 
 /// A segment of another directory, or with another number, is reported as `Mixed`.
 #[test]
-fn files_of_others() {
+fn a_foreign_segment_is_refused() {
     let (one, other) = (sample(false, true), sample(false, true));
     let names: Vec<&PathBuf> = one.files.keys().filter(|path| is_segment(path)).collect();
     let foreign = &other.files[&segment_path(other.directory.path(), 1)];
@@ -308,7 +308,7 @@ fn newer_segment() {
     assert!(matches!(recovery, Err(StorageError::NewerFormat { found: 9, known: 1, .. })));
 }
 
-fn pushed(records: &[Vec<u8>]) -> Vec<u8> {
+fn framed(records: &[Vec<u8>]) -> Vec<u8> {
     let mut buffer = Vec::new();
     for record in records {
         frame::push(&mut buffer, Kind::Data, record, crc32c::crc32c(record));
@@ -334,12 +334,12 @@ fn every_combination_of_sectors() {
     let mut segment = Segment::create(&directory, 1, 8192, false).unwrap();
     let records: Records = (0..40).map(|number| vec![number as u8; 60 + number * 3 % 80]).collect();
     let (synced, unsynced) = records.split_at(8);
-    segment.write(&mut pushed(synced)).unwrap();
+    segment.write(&mut framed(synced)).unwrap();
     segment.sync().unwrap();
     let before = fs::read(&segment.path).unwrap();
     // Two writes without a sync in between, as with `Sync::Interval`.
-    segment.write(&mut pushed(&unsynced[..20])).unwrap();
-    segment.write(&mut pushed(&unsynced[20..])).unwrap();
+    segment.write(&mut framed(&unsynced[..20])).unwrap();
+    segment.write(&mut framed(&unsynced[20..])).unwrap();
     let after = fs::read(&segment.path).unwrap();
     let changed: Vec<usize> = (0..8192 / SECTOR)
         .filter(|it| before[it * SECTOR..][..SECTOR] != after[it * SECTOR..][..SECTOR])
@@ -360,7 +360,7 @@ fn every_combination_of_sectors() {
     assert!(torn > 10, "{torn}");
     // Once synced and vouched for, a missing sector is damage.
     segment.sync().unwrap();
-    segment.write(&mut pushed(&[b"later".to_vec()])).unwrap();
+    segment.write(&mut framed(&[b"later".to_vec()])).unwrap();
     let vouched = fs::read(&segment.path).unwrap();
     // The last sector holds the vouching frame itself.
     let (_, changed) = changed.split_last().unwrap();
@@ -379,12 +379,12 @@ fn a_segment_inside_a_record() {
     let (_folder, directory) = fresh();
     let mut segment = Segment::create(&directory, 1, 8192, false).unwrap();
     for number in 0..4 {
-        segment.write(&mut pushed(&[record(number)])).unwrap();
+        segment.write(&mut framed(&[record(number)])).unwrap();
         segment.sync().unwrap();
     }
     let copy = fs::read(&segment.path).unwrap()[..segment.used()].to_vec();
     let at = segment.used();
-    segment.write(&mut pushed(&[copy])).unwrap();
+    segment.write(&mut framed(&[copy])).unwrap();
     let mut file = fs::read(&segment.path).unwrap();
     file[at + FRAME_HEADER_BYTES] ^= 1;
     let (found, scan) = scanned(&file, &segment);

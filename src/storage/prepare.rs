@@ -34,7 +34,7 @@ enum Slot {
     /// No segment was requested, or its creation failed.
     #[default]
     Empty,
-    Wanted(u64),
+    Requested(u64),
     Working,
     Ready(Segment),
     Stopped,
@@ -44,10 +44,10 @@ impl Preparer {
     /// Starts the thread. Segments will have this length while space is ample.
     pub(super) fn start(directory: Directory, bytes: usize) -> Result<Self, StorageError> {
         let shared = Arc::new(Shared::default());
-        let (inside, its_directory) = (Arc::clone(&shared), directory.clone());
+        let (thread_shared, thread_directory) = (Arc::clone(&shared), directory.clone());
         let thread = thread::Builder::new()
             .name("journal-prepare".to_owned())
-            .spawn(move || run(&inside, &its_directory, bytes))
+            .spawn(move || run(&thread_shared, &thread_directory, bytes))
             .map_err(|source| StorageError::Io {
                 action: "start a thread for",
                 path: directory.path().to_owned(),
@@ -57,10 +57,10 @@ impl Preparer {
     }
 
     /// Requests a segment, unless one is ready or in progress.
-    pub(super) fn want(&self, number: u64) {
+    pub(super) fn request(&self, number: u64) {
         let mut slot = self.shared.slot.lock();
         if matches!(*slot, Slot::Empty) {
-            *slot = Slot::Wanted(number);
+            *slot = Slot::Requested(number);
             drop(slot);
             self.shared.changed.notify_all();
         }
@@ -78,7 +78,7 @@ impl Preparer {
             Some(segment) => Ok(segment),
             // This replaces a preallocated file that is too short.
             None => {
-                let bytes = allot(&self.directory, number, purpose, bytes, self.bytes)?;
+                let bytes = segment_length(&self.directory, number, purpose, bytes, self.bytes)?;
                 Segment::create(&self.directory, number, bytes, false)
             }
         }
@@ -92,7 +92,7 @@ impl Preparer {
     /// Takes the preallocated segment. Blocks while a segment is being created.
     fn take_ready(&self) -> Option<Segment> {
         let mut slot = self.shared.slot.lock();
-        while matches!(*slot, Slot::Wanted(_) | Slot::Working) {
+        while matches!(*slot, Slot::Requested(_) | Slot::Working) {
             slot = self.shared.changed.wait(slot);
         }
         match std::mem::take(&mut *slot) {
@@ -119,15 +119,15 @@ impl Drop for Preparer {
 }
 
 /// The length of a new segment. Fails, as on a full disk, if it would take the space of the next snapshot.
-pub(super) fn allot(
+pub(super) fn segment_length(
     directory: &Directory,
     number: u64,
     purpose: Purpose,
-    least: usize,
+    bytes_min: usize,
     usual: usize,
 ) -> Result<usize, StorageError> {
     let space = Space::of(directory.path());
-    directory.reserved().segment_bytes(space, purpose, least, usual).map_err(|source| {
+    directory.reserved().segment_bytes(space, purpose, bytes_min, usual).map_err(|source| {
         StorageError::io("write", &segment_path(directory.path(), number), source)
     })
 }
@@ -137,12 +137,17 @@ fn run(shared: &Shared, directory: &Directory, bytes: usize) {
     loop {
         match *slot {
             Slot::Stopped => return,
-            Slot::Wanted(number) => {
+            Slot::Requested(number) => {
                 *slot = Slot::Working;
                 drop(slot);
-                let made =
-                    allot(directory, number, Purpose::Records, SEGMENT_OVERHEAD_BYTES, bytes)
-                        .and_then(|bytes| Segment::create(directory, number, bytes, false));
+                let made = segment_length(
+                    directory,
+                    number,
+                    Purpose::Records,
+                    SEGMENT_OVERHEAD_BYTES,
+                    bytes,
+                )
+                .and_then(|bytes| Segment::create(directory, number, bytes, false));
                 slot = shared.slot.lock();
                 // The error is dropped: `take` retries, and reports it then.
                 *slot = made.map_or(Slot::Empty, Slot::Ready);

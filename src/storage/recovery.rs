@@ -1,8 +1,8 @@
 //! Recovery: replays a data directory, and cleans up after a crash.
 //!
 //! [`read`] changes nothing. It visits the newest snapshot and the segments from its number on, in order, and returns a
-//! [`Plan`] of the repairs that must precede any append: where to truncate a torn tail, which files are leftovers, and
-//! which segment comes next. [`Plan::apply`] performs them. After a crash in between, the next start arrives at the
+//! [`RepairPlan`] of the repairs that must precede any append: where to truncate a torn tail, which files are leftovers, and
+//! which segment comes next. [`RepairPlan::apply`] performs them. After a crash in between, the next start arrives at the
 //! same plan.
 //!
 //! What must stay true: the visited records are an exact prefix of those appended since the snapshot, and include all
@@ -19,9 +19,11 @@ use std::path::{Path, PathBuf};
 use super::directory::{Directory, file_names, mark_path, read_mark, set_aside};
 use super::error::{Rejected, StorageError};
 use super::frame::{
-    self, FILE_HEADER_BYTES, FileHeader, FileKind, Found, Kind, PAYLOAD_BYTES_MAX, Salt,
+    self, FILE_HEADER_BYTES, FileHeader, FileKind, FrameAtOffset, Kind, PAYLOAD_BYTES_MAX, Salt,
 };
-use super::segment::{Ending, is_shortened, is_zero, number_in, scan, segment_path, snapshot_path};
+use super::segment::{
+    Ending, is_truncated, is_zero, parse_file_number, scan, segment_path, snapshot_path,
+};
 use super::snapshot::{header_error, read_snapshot};
 use crate::system;
 
@@ -30,7 +32,7 @@ use crate::system;
 pub const SEGMENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
 /// The maximum number of damaged locations that are listed. More would not help an operator.
 const SKIPPED_MAX: usize = 1000;
-const SHORTENED: &str = "the file is truncated, possibly by an interrupted copy";
+const TRUNCATED: &str = "the file is truncated, possibly by an interrupted copy";
 
 /// Where a record comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +107,7 @@ pub struct Recovery {
 
 /// The repairs that must precede any append.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct RepairPlan {
     pub(super) recovery: Recovery,
     /// The number of the segment to begin with.
     pub(super) next: u64,
@@ -127,14 +129,15 @@ pub(super) fn read(
     salvage: bool,
     visit: Visit<'_>,
     progress: &mut dyn FnMut(Progress),
-) -> Result<Plan, StorageError> {
+) -> Result<RepairPlan, StorageError> {
     let path = directory.path();
     let names = file_names(path)?;
-    let numbers = |prefix| names.iter().filter_map(|name| number_in(name, prefix)).collect();
+    let numbers =
+        |prefix| names.iter().filter_map(|name| parse_file_number(name, prefix)).collect();
     let segments: BTreeSet<u64> = numbers("segment-");
     let snapshots: BTreeSet<u64> = numbers("snapshot-");
     let mut reader =
-        Reader { directory, visit, progress, done: 0, total: 0, plan: Plan::default() };
+        Reader { directory, visit, progress, done: 0, total: 0, plan: RepairPlan::default() };
     reader.plan.segments = lengths(&segments, |number| segment_path(path, number))?;
     reader.plan.snapshots = lengths(&snapshots, |number| snapshot_path(path, number))?;
     if salvage {
@@ -181,7 +184,7 @@ pub(super) fn check_mark(
 }
 
 /// Records a location that a salvage skipped.
-pub(super) fn note(skipped: &mut Vec<Skipped>, path: &Path, offset: u64, what: String) {
+pub(super) fn record_skipped(skipped: &mut Vec<Skipped>, path: &Path, offset: u64, what: String) {
     if skipped.len() < SKIPPED_MAX {
         skipped.push(Skipped { path: path.to_owned(), offset, what });
     }
@@ -199,7 +202,7 @@ struct Reader<'a> {
     progress: &'a mut dyn FnMut(Progress),
     done: u64,
     total: u64,
-    plan: Plan,
+    plan: RepairPlan,
 }
 
 impl Reader<'_> {
@@ -209,7 +212,7 @@ impl Reader<'_> {
         snapshots: &BTreeSet<u64>,
     ) -> Result<(), StorageError> {
         let path = self.directory.path().to_owned();
-        let start = self.choose(segments, snapshots)?;
+        let start = self.choose_snapshot(segments, snapshots)?;
         let first = start.unwrap_or(1);
         if !segments.is_empty() || start.is_some() {
             match first_hole(segments, first) {
@@ -241,7 +244,7 @@ impl Reader<'_> {
 
     /// Chooses the snapshot to replay: the newest, unless it is damaged and the files that it replaced still exist.
     /// `None` means a replay from segment 1.
-    fn choose(
+    fn choose_snapshot(
         &mut self,
         segments: &BTreeSet<u64>,
         snapshots: &BTreeSet<u64>,
@@ -277,7 +280,7 @@ impl Reader<'_> {
         let path = snapshot_path(self.directory.path(), number);
         let (visit, progress) = (&mut self.visit, &mut self.progress);
         let (before, total) = (self.done, self.total);
-        let (mut done, mut told) = (before, before);
+        let (mut done, mut reported) = (before, before);
         let found = read_snapshot(
             &path,
             self.directory.id(),
@@ -286,15 +289,15 @@ impl Reader<'_> {
             &mut |bytes| visit(RecoveredFrame { kind: FrameKind::Snapshot, bytes }),
             &mut |bytes| {
                 done += bytes;
-                if done - told >= 1 << 20 {
-                    told = done;
+                if done - reported >= 1 << 20 {
+                    reported = done;
                     progress(Progress { bytes_read: done, bytes_total: total });
                 }
             },
         )?;
         self.plan.recovery.frames += found.frames;
         for skipped in found.skipped {
-            note(&mut self.plan.recovery.skipped, &path, skipped.offset, skipped.what);
+            record_skipped(&mut self.plan.recovery.skipped, &path, skipped.offset, skipped.what);
         }
         let length = self.plan.snapshots.get(&number).copied().unwrap_or(0);
         self.advance(length);
@@ -346,8 +349,8 @@ impl Reader<'_> {
             }
             let offset = scan.at as u64;
             let is_open = matches!(scan.ending, Ending::Open | Ending::Torn);
-            if is_open && is_shortened(&file, &header, scan.at) {
-                return Err(StorageError::Damaged { path: segment, offset, what: SHORTENED });
+            if is_open && is_truncated(&file, &header, scan.at) {
+                return Err(StorageError::Damaged { path: segment, offset, what: TRUNCATED });
             }
             match scan.ending {
                 Ending::Ended(Kind::Rotated) if number == last => {
@@ -409,24 +412,29 @@ impl Reader<'_> {
         let all = self.plan.segments.values().chain(self.plan.snapshots.values());
         self.total = all.sum();
         let mark = self.salvage_mark(segments);
-        let begins = snapshots.last().copied().unwrap_or(1);
-        if let Some(first) = segments.first().filter(|first| **first > begins) {
+        let first_expected = snapshots.last().copied().unwrap_or(1);
+        if let Some(first) = segments.first().filter(|first| **first > first_expected) {
             let what = format!("the data before segment {first} is missing");
-            note(&mut self.plan.recovery.skipped, &snapshot_path(&path, *first), 0, what);
+            record_skipped(&mut self.plan.recovery.skipped, &snapshot_path(&path, *first), 0, what);
         }
         for number in snapshots {
             self.read_snapshot(*number, true)?;
             self.plan.recovery.snapshot = Some(*number);
         }
         let mut file = Vec::new();
-        let (mut expected, mut said) = (None, mark);
-        let note_missing = |skipped: &mut Vec<Skipped>, number| {
-            note(skipped, &segment_path(&path, number), 0, "the segment is missing".to_owned());
+        let (mut expected, mut required) = (None, mark);
+        let record_missing = |skipped: &mut Vec<Skipped>, number| {
+            record_skipped(
+                skipped,
+                &segment_path(&path, number),
+                0,
+                "the segment is missing".to_owned(),
+            );
         };
         for number in segments.iter().copied() {
             let segment = segment_path(&path, number);
             for missing in expected.into_iter().flat_map(|it| it..number) {
-                note_missing(&mut self.plan.recovery.skipped, missing);
+                record_missing(&mut self.plan.recovery.skipped, missing);
                 if self.plan.recovery.skipped.len() >= SKIPPED_MAX {
                     break;
                 }
@@ -434,21 +442,21 @@ impl Reader<'_> {
             expected = Some(number + 1);
             self.plan.recovery.segments += 1;
             if let Err(error) = load(&segment, &mut file) {
-                note(&mut self.plan.recovery.skipped, &segment, 0, error.to_string());
+                record_skipped(&mut self.plan.recovery.skipped, &segment, 0, error.to_string());
                 continue;
             }
             let end = self.salvage_segment(&segment, &file, number);
             self.advance(file.len() as u64);
             if end == Some(Kind::Rotated) && segments.last() == Some(&number) {
-                said = said.max(number + 1);
-                if said > mark {
-                    note_missing(&mut self.plan.recovery.skipped, said);
+                required = required.max(number + 1);
+                if required > mark {
+                    record_missing(&mut self.plan.recovery.skipped, required);
                 }
             }
         }
         let last = segments.last().max(snapshots.last()).copied().unwrap_or(0);
         // Also skip the number of a missing segment, so that the new one is not mistaken for it.
-        self.plan.next = last.max(said) + 1;
+        self.plan.next = last.max(required) + 1;
         Ok(())
     }
 
@@ -460,17 +468,17 @@ impl Reader<'_> {
             Ok(Some(mark)) => {
                 if segments.last().copied().unwrap_or(0) < mark {
                     let what = "the segment is missing, and so are all later ones".to_owned();
-                    note(skipped, &segment_path(path, mark), 0, what);
+                    record_skipped(skipped, &segment_path(path, mark), 0, what);
                 }
                 mark
             }
             Ok(None) => {
                 let what = "the file is missing: there may have been later segments".to_owned();
-                note(skipped, &mark_path(path), 0, what);
+                record_skipped(skipped, &mark_path(path), 0, what);
                 0
             }
             Err(error) => {
-                note(skipped, &mark_path(path), 0, error.to_string());
+                record_skipped(skipped, &mark_path(path), 0, error.to_string());
                 0
             }
         }
@@ -483,39 +491,44 @@ impl Reader<'_> {
         let recovery = &mut self.plan.recovery;
         let header = FileHeader::decode(file, kind, id, number);
         if let Err(bad) = header {
-            note(&mut recovery.skipped, path, 0, header_error(path, bad).to_string());
+            record_skipped(&mut recovery.skipped, path, 0, header_error(path, bad).to_string());
         }
         let mut at = FILE_HEADER_BYTES;
         let mut end = at;
         while at < file.len() {
             match frame::read_at(file, salt, at) {
-                Found::Frame(Kind::Data, bytes) => {
+                FrameAtOffset::Frame(Kind::Data, bytes) => {
                     match (self.visit)(RecoveredFrame { kind: FrameKind::Journal, bytes }) {
                         Ok(()) => recovery.frames += 1,
                         Err(reason) => {
-                            note(&mut recovery.skipped, path, at as u64, reason.to_string());
+                            record_skipped(
+                                &mut recovery.skipped,
+                                path,
+                                at as u64,
+                                reason.to_string(),
+                            );
                         }
                     }
                     at += frame::FRAME_HEADER_BYTES + bytes.len();
                     end = at;
                 }
-                Found::Frame(kind, _) => return Some(kind),
+                FrameAtOffset::Frame(kind, _) => return Some(kind),
                 bad => {
                     let next = frame::find_header(file, salt, at + 1, |_| true);
                     let what = match bad {
-                        Found::Bad(what) => what,
+                        FrameAtOffset::Bad(what) => what,
                         _ => "an expected record is missing",
                     };
                     let rest = file.get(at..next.unwrap_or(file.len())).unwrap_or_default();
                     if next.is_some() || !is_zero(rest) {
-                        note(&mut recovery.skipped, path, at as u64, what.to_owned());
+                        record_skipped(&mut recovery.skipped, path, at as u64, what.to_owned());
                     }
                     at = next.unwrap_or(file.len());
                 }
             }
         }
-        if header.is_ok_and(|header| is_shortened(file, &header, end)) {
-            note(&mut recovery.skipped, path, end as u64, SHORTENED.to_owned());
+        if header.is_ok_and(|header| is_truncated(file, &header, end)) {
+            record_skipped(&mut recovery.skipped, path, end as u64, TRUNCATED.to_owned());
         }
         None
     }
@@ -538,7 +551,7 @@ fn load(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
     Ok(())
 }
 
-impl Plan {
+impl RepairPlan {
     /// Performs the repairs that [`read`] planned: writes the last segment's end marker, and removes leftovers.
     pub(super) fn apply(&mut self, directory: &Directory) -> Result<(), StorageError> {
         let path = directory.path();
@@ -555,10 +568,10 @@ impl Plan {
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }
         for name in self.leftovers.iter().chain(&self.damaged) {
-            if let Some(number) = number_in(name, "segment-") {
+            if let Some(number) = parse_file_number(name, "segment-") {
                 self.segments.remove(&number);
             }
-            if let Some(number) = number_in(name, "snapshot-") {
+            if let Some(number) = parse_file_number(name, "snapshot-") {
                 self.snapshots.remove(&number);
             }
         }
@@ -571,7 +584,7 @@ impl Plan {
 fn end_segment(directory: &Directory, number: u64, at: usize) -> Result<u64, StorageError> {
     let path = segment_path(directory.path(), number);
     let salt = Salt::new(FileKind::Segment, directory.id(), number);
-    let end = frame::whole(Kind::Closed, &[], salt, at as u64, at as u32);
+    let end = frame::encode_frame(Kind::Closed, &[], salt, at as u64, at as u32);
     let write = || {
         let mut file = OpenOptions::new().write(true).open(&path)?;
         system::sync_all(&file)?;

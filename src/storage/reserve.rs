@@ -20,11 +20,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use super::segment::SEGMENT_BYTES;
 
 /// A margin is the disk's size divided by this, up to `MARGIN_BYTES_MAX`.
-const MARGIN_PART: u64 = 16;
+const MARGIN_DIVISOR: u64 = 16;
 const MARGIN_BYTES_MAX: u64 = 4 * SEGMENT_BYTES as u64;
 
 /// A short segment is shorter than a usual one by this factor.
-pub(super) const SHORT_SEGMENT: usize = 16;
+pub(super) const SHORT_SEGMENT_DIVISOR: usize = 16;
 
 /// One measurement of a disk.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +53,7 @@ pub(super) struct Reserve {
     written: AtomicU64,
     /// The size of the files that the running snapshot will replace.
     replaced: AtomicU64,
-    is_begun: AtomicBool,
+    is_running: AtomicBool,
     /// The bytes of all appended records.
     appended: AtomicU64,
     /// The limit on the sum of `appended` and the snapshot's size, by the last measurement.
@@ -74,36 +74,36 @@ impl Space {
     /// write reveals a full disk.
     pub(super) fn of(path: &Path) -> Option<Self> {
         let disk = fs4::statvfs(path).ok().filter(|it| it.total_space() > 0)?;
-        let margin = (disk.total_space() / MARGIN_PART).min(MARGIN_BYTES_MAX);
+        let margin = (disk.total_space() / MARGIN_DIVISOR).min(MARGIN_BYTES_MAX);
         Some(Self { free: disk.available_space(), margin })
     }
 }
 
 impl Reserve {
     /// Sets the estimated size of a snapshot.
-    pub(super) fn set(&self, bytes: u64) {
+    pub(super) fn set_estimate(&self, bytes: u64) {
         self.estimate.store(bytes, Relaxed);
     }
 
     /// Records the start of a snapshot. Until the size of the replaced files is known, it is assumed to be ample.
     pub(super) fn begin(&self) {
         self.replaced.store(u64::MAX / 2, Relaxed);
-        self.is_begun.store(true, Relaxed);
+        self.is_running.store(true, Relaxed);
     }
 
     /// Records how many bytes the running snapshot will free when it is complete.
-    pub(super) fn replace(&self, bytes: u64) {
+    pub(super) fn set_replaced(&self, bytes: u64) {
         self.replaced.store(bytes, Relaxed);
     }
 
     /// Records that the running snapshot has written `bytes` more.
-    pub(super) fn take(&self, bytes: u64) {
+    pub(super) fn add_written(&self, bytes: u64) {
         self.written.fetch_add(bytes, Relaxed);
     }
 
     /// Records that the snapshot is complete or abandoned, so the next one needs the full reserve again.
     pub(super) fn end(&self) {
-        self.is_begun.store(false, Relaxed);
+        self.is_running.store(false, Relaxed);
         self.written.store(0, Relaxed);
     }
 
@@ -128,22 +128,22 @@ impl Reserve {
     /// because it counts the bytes appended since the last measurement.
     #[inline]
     pub(super) fn shortfall(&self) -> u64 {
-        let needed = signed(self.kept().saturating_add(self.appended()));
+        let needed = signed(self.reserved_bytes().saturating_add(self.appended()));
         u64::try_from(needed.saturating_sub(self.budget.0.load(Relaxed))).unwrap_or(0)
     }
 
-    /// The length of the next segment: at least `least`, and `usual` while space is ample.
+    /// The length of the next segment: at least `bytes_min`, and `usual` while space is ample.
     pub(super) fn segment_bytes(
         &self,
         space: Option<Space>,
         purpose: Purpose,
-        least: usize,
+        bytes_min: usize,
         usual: usize,
     ) -> io::Result<usize> {
-        let (long, short) = (least.max(usual), least.max(usual / SHORT_SEGMENT));
+        let (long, short) = (bytes_min.max(usual), bytes_min.max(usual / SHORT_SEGMENT_DIVISOR));
         let Some(space) = space else { return Ok(long) };
         // The snapshot after a gap may be much larger than the files that it replaces.
-        let growth = if purpose == Purpose::CatchingUp { self.kept() } else { 0 };
+        let growth = if purpose == Purpose::CatchingUp { self.reserved_bytes() } else { 0 };
         if self.admits(
             space,
             purpose,
@@ -160,26 +160,27 @@ impl Reserve {
 
     /// Whether the journal may grow by `bytes`.
     pub(super) fn admits(&self, space: Space, purpose: Purpose, bytes: u64) -> bool {
-        let (estimate, kept) = (self.estimate.load(Relaxed), self.kept());
+        let (estimate, reserved_bytes) = (self.estimate.load(Relaxed), self.reserved_bytes());
         let (free, with_margin) = (self.free_for_snapshot(space), space.margin + bytes);
         if estimate == 0 {
             true
         } else if purpose == Purpose::CatchingUp {
             free >= estimate.saturating_add(bytes)
-        } else if free < kept {
+        } else if free < reserved_bytes {
             free >= with_margin
-        } else if self.is_begun.load(Relaxed) {
+        } else if self.is_running.load(Relaxed) {
             // Segments created now outlive the running snapshot, and the next snapshot has to fit as well.
-            let free_then = (free - kept).saturating_add(self.replaced.load(Relaxed));
-            free - kept >= bytes && (free_then < kept || free_then - kept >= with_margin)
+            let free_then = (free - reserved_bytes).saturating_add(self.replaced.load(Relaxed));
+            free - reserved_bytes >= bytes
+                && (free_then < reserved_bytes || free_then - reserved_bytes >= with_margin)
         } else {
-            free - kept >= with_margin
+            free - reserved_bytes >= with_margin
         }
     }
 
     /// The space for a snapshot: an eighth more than its estimate.
     #[inline]
-    fn kept(&self) -> u64 {
+    fn reserved_bytes(&self) -> u64 {
         let estimate = self.estimate.load(Relaxed);
         estimate.saturating_add(estimate / 8)
     }
@@ -204,7 +205,7 @@ mod tests {
     /// A reserve that keeps 360 bytes.
     fn reserve() -> Reserve {
         let reserve = Reserve::default();
-        reserve.set(320);
+        reserve.set_estimate(320);
         reserve
     }
 
@@ -232,10 +233,10 @@ mod tests {
         let reserve = reserve();
         reserve.begin();
         assert_eq!(left_by_journal(&reserve, Purpose::Records, 800), 360);
-        reserve.replace(200);
+        reserve.set_replaced(200);
         // This one takes 360 and frees 200, which leaves 410.
         assert_eq!(left_by_journal(&reserve, Purpose::Records, 800), 570);
-        reserve.take(300);
+        reserve.add_written(300);
         assert_eq!(left_by_journal(&reserve, Purpose::Records, 500), 270);
     }
 
@@ -260,14 +261,14 @@ mod tests {
             steps in prop::collection::vec((1..100_u64, any::<bool>(), prop::bool::weighted(0.05)), 1..50),
         ) {
             let (reserve, mut space, mut data) = (Reserve::default(), Space { free: 16_000, margin: 1_000 }, 1);
-            reserve.set(data);
+            reserve.set_estimate(data);
             reserve.measure(space, 0);
             for &(bytes, is_new, measures) in steps.iter().cycle() {
                 if reserve.shortfall() > 0 {
                     break;
                 }
                 data += if is_new { bytes } else { 0 };
-                reserve.set(data);
+                reserve.set_estimate(data);
                 reserve.append(bytes);
                 space.free -= bytes;
                 if measures {

@@ -13,13 +13,13 @@ use std::io::Read;
 use std::path::Path;
 
 use super::directory::{
-    Directory, FORMAT_FILE, check_contents, draw_id, file_names, is_known, lock, make, read_format,
-    remove_unfinished, set_aside, write_format,
+    Directory, FORMAT_FILE, check_contents, create_if_absent, file_names, is_known, lock,
+    random_id, read_format, remove_unfinished, set_aside, write_format,
 };
 use super::error::StorageError;
 use super::frame::{BadHeader, FILE_HEADER_BYTES, FileHeader, FileKind};
-use super::recovery::{Skipped, note};
-use super::segment::number_in;
+use super::recovery::{Skipped, record_skipped};
+use super::segment::parse_file_number;
 use super::snapshot::header_error;
 
 impl Directory {
@@ -29,22 +29,22 @@ impl Directory {
     /// When the directory is in use, foreign, newer or not writable.
     pub fn salvage(path: impl AsRef<Path>) -> Result<(Self, Vec<Skipped>), StorageError> {
         let path = path.as_ref();
-        make(path)?;
-        let Some(_) = fault(path)? else { return Ok((Self::open(path)?, Vec::new())) };
+        create_if_absent(path)?;
+        let Some(_) = format_error(path)? else { return Ok((Self::open(path)?, Vec::new())) };
         // Check before locking, so that no lock file is left in a foreign directory.
         let mut names = file_names(path)?.into_iter();
         if let Some(file) = names.find(|name| !is_known(name)) {
             return Err(StorageError::Foreign { path: path.to_owned(), file });
         }
         let lock = lock(path)?;
-        let Some(fault) = fault(path)? else {
+        let Some(format_error) = format_error(path)? else {
             drop(lock);
             return Ok((Self::open(path)?, Vec::new()));
         };
         let found = directory_id(path)?;
         remove_unfinished(path)?;
-        let id = found.map_or_else(|| draw_id(path), Ok)?;
-        if matches!(fault, StorageError::Damaged { .. }) {
+        let id = found.map_or_else(|| random_id(path), Ok)?;
+        if matches!(format_error, StorageError::Damaged { .. }) {
             set_aside(path, &[FORMAT_FILE])?;
         }
         write_format(path, id)?;
@@ -53,28 +53,33 @@ impl Directory {
             None => "rebuilt without its old contents, which no other file records",
         };
         let mut skipped = Vec::new();
-        note(&mut skipped, &path.join(FORMAT_FILE), 0, format!("{}; {from}", short(&fault)));
+        record_skipped(
+            &mut skipped,
+            &path.join(FORMAT_FILE),
+            0,
+            format!("{}; {from}", describe(&format_error)),
+        );
         Ok((Self::locked(path, id, lock), skipped))
     }
 }
 
-fn short(fault: &StorageError) -> &'static str {
-    match fault {
+fn describe(format_error: &StorageError) -> &'static str {
+    match format_error {
         StorageError::Damaged { what, .. } => what,
         _ => "the file is missing",
     }
 }
 
 /// Returns the error that salvage has to repair, or `None` if the directory opens normally.
-fn fault(path: &Path) -> Result<Option<StorageError>, StorageError> {
+fn format_error(path: &Path) -> Result<Option<StorageError>, StorageError> {
     let opened = check_contents(path).and_then(|is_new| match is_new {
         true => Ok(()),
         false => read_format(path).map(drop),
     });
     match opened {
         Ok(()) => Ok(None),
-        Err(fault @ (StorageError::Incomplete { .. } | StorageError::Damaged { .. })) => {
-            Ok(Some(fault))
+        Err(format_error @ (StorageError::Incomplete { .. } | StorageError::Damaged { .. })) => {
+            Ok(Some(format_error))
         }
         Err(error) => Err(error),
     }
@@ -85,7 +90,7 @@ fn directory_id(path: &Path) -> Result<Option<[u8; 16]>, StorageError> {
     let mut counts: BTreeMap<[u8; 16], usize> = BTreeMap::new();
     for name in file_names(path)? {
         let kinds = [(FileKind::Segment, "segment-"), (FileKind::Snapshot, "snapshot-")];
-        let kind = kinds.into_iter().find(|(_, prefix)| number_in(&name, prefix).is_some());
+        let kind = kinds.into_iter().find(|(_, prefix)| parse_file_number(&name, prefix).is_some());
         let Some((kind, _)) = kind else { continue };
         let path = path.join(name);
         let mut header = Vec::new();
@@ -151,15 +156,15 @@ mod tests {
     /// A directory whose format file is missing or has any bit flipped is refused. Salvage restores its id and all
     /// records, and keeps the damaged file.
     #[test]
-    fn a_format_is_made_anew() {
+    fn the_format_file_is_rebuilt() {
         let (folder, records) = filled();
         let id = Directory::open(folder.path()).unwrap().id();
         let path = folder.path().join(FORMAT_FILE);
         let good = fs::read(&path).unwrap();
-        let mut spoiled: Vec<_> =
+        let mut corrupted: Vec<_> =
             (0..good.len() * 8).map(|bit| Some(flipped(&good, bit))).collect();
-        spoiled.extend([None, Some(Vec::new())]);
-        for bad in spoiled {
+        corrupted.extend([None, Some(Vec::new())]);
+        for bad in corrupted {
             match &bad {
                 Some(bad) => fs::write(&path, bad).unwrap(),
                 None => fs::remove_file(&path).unwrap(),
@@ -182,7 +187,7 @@ mod tests {
 
     /// A foreign or newer directory is refused and left unchanged.
     #[test]
-    fn what_is_not_salvaged() {
+    fn a_foreign_or_newer_directory_is_not_salvaged() {
         let (folder, _) = filled();
         fs::remove_file(folder.path().join(FORMAT_FILE)).unwrap();
         let thesis = folder.path().join("thesis.txt");
@@ -203,10 +208,10 @@ mod tests {
 
     /// The loss of the last segments is reported at every start, until a snapshot has been written.
     #[test]
-    fn an_end_that_is_missing_stays_missing() {
+    fn missing_last_segments_are_reported_again_after_salvage() {
         let (folder, records) = filled();
         let mut names = file_names(folder.path()).unwrap();
-        names.retain(|name| number_in(name, "segment-").is_some());
+        names.retain(|name| parse_file_number(name, "segment-").is_some());
         names.sort();
         // Remove two, because the last one may be only preallocated.
         for name in names.iter().rev().take(2) {
@@ -223,7 +228,7 @@ mod tests {
 
     /// If all journal files are missing, salvage yields an empty journal.
     #[test]
-    fn nothing_is_left() {
+    fn a_directory_without_journal_files_is_salvaged_empty() {
         let (folder, _) = filled();
         for name in file_names(folder.path()).unwrap() {
             if name.starts_with("segment-") || name == "journal.blob" {

@@ -12,7 +12,7 @@
 //! - With *damage*: an unreadable record, although a later one says that it was synced.
 //!
 //! [`scan`] distinguishes these; `frame` explains how. A segment without an end marker that is shorter than its
-//! preallocated length is damaged too: see [`is_shortened`].
+//! preallocated length is damaged too: see [`is_truncated`].
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,21 +22,21 @@ use std::time::{Duration, Instant};
 use super::directory::{Directory, create_private, sync_directory, with_new_suffix};
 use super::error::StorageError;
 use super::frame::{
-    self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, FileKind, Found, Kind, Salt,
+    self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, FileKind, FrameAtOffset, Kind, Salt,
 };
 use crate::system;
 
 /// The size of each write of zeros.
-const ZEROS: usize = 256 << 10;
+const ZERO_BLOCK_BYTES: usize = 256 << 10;
 /// Preallocation syncs a segment in about this many steps, so a concurrent fsync of another file on that disk waits for
 /// at most one.
-const FILL_SYNCS: usize = 32;
+const PREALLOCATION_SYNCS: usize = 32;
 /// If a step's sync takes this long, the step size doubles: on such a disk every sync is expensive, however little it
 /// writes.
 const SLOW_SYNC: Duration = Duration::from_millis(10);
 /// A finished segment is truncated only if the unused space exceeds its length divided by this. Truncation makes the
 /// file system commit its own journal, which delays the next sync.
-const SPARE_PART: usize = 128;
+const TRUNCATION_DIVISOR: usize = 128;
 /// The space that every segment reserves for its end marker.
 const END_BYTES: usize = FRAME_HEADER_BYTES;
 /// The bytes of a segment that cannot hold records.
@@ -51,7 +51,7 @@ pub(super) fn snapshot_path(directory: &Path, number: u64) -> PathBuf {
 }
 
 /// Parses the number from a file name of [`segment_path`] or [`snapshot_path`].
-pub(super) fn number_in(name: &str, prefix: &str) -> Option<u64> {
+pub(super) fn parse_file_number(name: &str, prefix: &str) -> Option<u64> {
     let number = name.strip_prefix(prefix)?.parse().ok()?;
     (name == format!("{prefix}{number:012}")).then_some(number)
 }
@@ -61,7 +61,7 @@ pub(super) fn number_in(name: &str, prefix: &str) -> Option<u64> {
 pub(super) struct Segment {
     file: File,
     /// Its absolute path, because a program may change its working directory, and its file id.
-    place: (PathBuf, u64),
+    identity: (PathBuf, u64),
     pub(super) path: PathBuf,
     pub(super) number: u64,
     salt: Salt,
@@ -87,8 +87,10 @@ impl Segment {
         let header = FileHeader { kind, directory: id, number, after_gap, length };
         let temporary = with_new_suffix(&path);
         let file = create_private(&temporary)?;
-        let result = fill(&file, &header, bytes)
-            .map_err(|source| StorageError::io("write", &path, source).with_need(bytes as u64))
+        let result = preallocate(&file, &header, bytes)
+            .map_err(|source| {
+                StorageError::io("write", &path, source).with_needed_bytes(bytes as u64)
+            })
             .and_then(|()| {
                 crate::system::rename(&temporary, &path)
                     .map_err(|source| StorageError::io("rename", &path, source))
@@ -101,9 +103,9 @@ impl Segment {
         }
         let used = FILE_HEADER_BYTES;
         let found = file.metadata().map_err(|source| StorageError::io("open", &path, source))?;
-        let place =
+        let identity =
             (std::path::absolute(&path).unwrap_or_else(|_| path.clone()), system::file_id(&found));
-        Ok(Self { file, place, path, number, salt: header.salt(), bytes, used, synced: used })
+        Ok(Self { file, identity, path, number, salt: header.salt(), bytes, used, synced: used })
     }
 
     #[cfg(test)]
@@ -128,7 +130,7 @@ impl Segment {
             if length > self.bytes.saturating_sub(self.used + bytes + END_BYTES) {
                 break;
             }
-            frame::stamp(rest, self.salt, (self.used + bytes) as u64, self.synced as u32);
+            frame::finish_header(rest, self.salt, (self.used + bytes) as u64, self.synced as u32);
             frames += 1;
             bytes += length;
         }
@@ -162,9 +164,9 @@ impl Segment {
     /// nothing.
     fn is_gone(&self) -> bool {
         let mut is_missing = false;
-        for path in [&self.path, &self.place.0] {
+        for path in [&self.path, &self.identity.0] {
             match fs::metadata(path) {
-                Ok(found) if system::file_id(&found) == self.place.1 => return false,
+                Ok(found) if system::file_id(&found) == self.identity.1 => return false,
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
                 _ => is_missing = true,
             }
@@ -174,11 +176,11 @@ impl Segment {
 
     /// Writes the end marker, truncates any large unused space, and syncs. Returns the new length. All records must
     /// already be synced, because the marker declares them so.
-    pub(super) fn end(&mut self, kind: Kind) -> io::Result<usize> {
+    pub(super) fn finalize(&mut self, kind: Kind) -> io::Result<usize> {
         assert_eq!(self.synced, self.used, "an end vouches for all before it");
-        let end = frame::whole(kind, &[], self.salt, self.used as u64, self.synced as u32);
+        let end = frame::encode_frame(kind, &[], self.salt, self.used as u64, self.synced as u32);
         self.append(&end)?;
-        if self.bytes - self.used > self.bytes / SPARE_PART {
+        if self.bytes - self.used > self.bytes / TRUNCATION_DIVISOR {
             self.file.set_len(self.used as u64)?;
             self.bytes = self.used;
         }
@@ -187,12 +189,12 @@ impl Segment {
     }
 }
 
-fn fill(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result<()> {
+fn preallocate(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result<()> {
     let header = header.encode();
     file.write_all(&header)?;
-    let zeros = vec![0; ZEROS.min(bytes)];
+    let zeros = vec![0; ZERO_BLOCK_BYTES.min(bytes)];
     let mut left = bytes.saturating_sub(header.len());
-    let (mut unsynced, mut step) = (0, ZEROS.max(bytes / FILL_SYNCS));
+    let (mut unsynced, mut step) = (0, ZERO_BLOCK_BYTES.max(bytes / PREALLOCATION_SYNCS));
     while left > 0 {
         let piece = zeros.get(..left).unwrap_or(&zeros);
         file.write_all(piece)?;
@@ -243,20 +245,22 @@ pub(super) fn scan<E>(
     let (mut at, mut frames) = (FILE_HEADER_BYTES, 0);
     let ending = loop {
         match frame::read_at(file, salt, at) {
-            Found::Frame(Kind::Data, payload) => {
+            FrameAtOffset::Frame(Kind::Data, payload) => {
                 visit(at, payload)?;
                 at += FRAME_HEADER_BYTES + payload.len();
                 frames += 1;
             }
-            Found::Frame(kind @ (Kind::Rotated | Kind::Closed), _) => {
+            FrameAtOffset::Frame(kind @ (Kind::Rotated | Kind::Closed), _) => {
                 at += FRAME_HEADER_BYTES;
                 break Ending::Ended(kind);
             }
-            Found::Frame(Kind::Footer | Kind::About, _) => {
+            FrameAtOffset::Frame(Kind::Footer | Kind::About, _) => {
                 break Ending::Damaged("invalid record type for a segment");
             }
-            Found::End => break tail(file, salt, at, "an expected record is missing"),
-            Found::Bad(what) => break tail(file, salt, at, what),
+            FrameAtOffset::End => {
+                break classify_tail(file, salt, at, "an expected record is missing");
+            }
+            FrameAtOffset::Bad(what) => break classify_tail(file, salt, at, what),
         }
     };
     Ok(Scan { frames, at, ending })
@@ -267,20 +271,20 @@ pub(super) fn scan<E>(
 ///
 /// The writer also truncates a segment when it finishes it. A power failure at that moment loses only the end marker,
 /// which does not count.
-pub(super) fn is_shortened(file: &[u8], header: &FileHeader, at: usize) -> bool {
-    let only_end = file.len() == at + END_BYTES
+pub(super) fn is_truncated(file: &[u8], header: &FileHeader, at: usize) -> bool {
+    let lacks_only_marker = file.len() == at + END_BYTES
         && frame::find_header(file, header.salt(), at, |_| true).is_none();
-    (file.len() as u64) < header.length && !only_end
+    (file.len() as u64) < header.length && !lacks_only_marker
 }
 
 /// Classifies the end of a segment that has no valid frame at `at`.
-fn tail(file: &[u8], salt: Salt, at: usize, what: &'static str) -> Ending {
+fn classify_tail(file: &[u8], salt: Salt, at: usize, what: &'static str) -> Ending {
     let rest = file.get(at..).unwrap_or_default();
     if is_zero(rest) {
         return Ending::Open;
     }
-    let vouched = frame::find_header(file, salt, at + 1, |header| header.synced as usize > at);
-    if vouched.is_some() { Ending::Damaged(what) } else { Ending::Torn }
+    let later_frame = frame::find_header(file, salt, at + 1, |header| header.synced as usize > at);
+    if later_frame.is_some() { Ending::Damaged(what) } else { Ending::Torn }
 }
 
 /// Whether there is nothing but zeros.

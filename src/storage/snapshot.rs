@@ -25,8 +25,8 @@ use super::frame::{
     Kind, Salt,
 };
 use super::journal::{Journal, Position};
-use super::recovery::{Skipped, note};
-use super::segment::{number_in, snapshot_path};
+use super::recovery::{Skipped, record_skipped};
+use super::segment::{parse_file_number, snapshot_path};
 use super::window::Window;
 use crate::system;
 
@@ -124,7 +124,7 @@ impl SnapshotWriter {
             .map_err(|source| StorageError::io("rename", &self.path, source))?;
         self.finished = true;
         sync_directory(self.journal.directory().path())?;
-        self.journal.covered(self.number, self.offset, self.gaps)?;
+        self.journal.install_snapshot(self.number, self.offset, self.gaps)?;
         Ok(Snapshot { number: self.number, frames: self.frames, bytes: self.offset })
     }
 
@@ -133,14 +133,14 @@ impl SnapshotWriter {
         frame::push(&mut self.buffer, kind, payload, crc32c(payload));
         let offset = self.offset + begin as u64;
         let frame = self.buffer.get_mut(begin..).unwrap_or_default();
-        frame::stamp(frame, self.salt, offset, 0);
+        frame::finish_header(frame, self.salt, offset, 0);
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
         let io_error = |source: io::Error| StorageError::io("write", &self.temporary, source);
         self.file.write_all(&self.buffer).map_err(io_error)?;
         self.offset += self.buffer.len() as u64;
-        self.journal.directory().reserved().take(self.buffer.len() as u64);
+        self.journal.directory().reserved().add_written(self.buffer.len() as u64);
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES);
         if self.offset - self.synced >= SYNC_EVERY_BYTES {
@@ -174,7 +174,9 @@ impl Journal {
         let begun = self.rotate().map_err(StorageError::from).and_then(|(number, gaps)| {
             let path = self.directory().path();
             let bytes = |name: &String| path.join(name).metadata().map_or(0, |file| file.len());
-            self.directory().reserved().replace(replaced(path, number)?.keys().map(bytes).sum());
+            self.directory()
+                .reserved()
+                .set_replaced(replaced_files(path, number)?.keys().map(bytes).sum());
             // From here on, the writer's `Drop` marks the snapshot as ended.
             SnapshotWriter::create(self.unguarded(), number, gaps)
         });
@@ -195,10 +197,10 @@ impl Journal {
     }
 
     /// Removes the files that a durable snapshot replaces, and reopens a journal that was catching up.
-    fn covered(&self, number: u64, bytes: u64, gaps: u64) -> Result<(), StorageError> {
+    fn install_snapshot(&self, number: u64, bytes: u64, gaps: u64) -> Result<(), StorageError> {
         let path = self.directory().path();
-        self.shared.counters.snapshot(number, bytes);
-        let names = replaced(path, number)?;
+        self.shared.counters.set_snapshot(number, bytes);
+        let names = replaced_files(path, number)?;
         if self.shared.queue.lock().salvaged {
             write_mark(path, number)?;
             let names: Vec<&str> = names.keys().map(String::as_str).collect();
@@ -210,7 +212,7 @@ impl Journal {
             let gone =
                 removed.map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |()| true);
             if let Some(segment) = segment.filter(|_| gone) {
-                self.shared.counters.removed(segment);
+                self.shared.counters.remove_segment(segment);
             }
         }
         self.shared.queue.lock().salvaged = false;
@@ -220,11 +222,11 @@ impl Journal {
 }
 
 /// Returns the names of the files that snapshot `number` replaces, each with its number if it is a segment.
-fn replaced(path: &Path, number: u64) -> Result<BTreeMap<String, Option<u64>>, StorageError> {
+fn replaced_files(path: &Path, number: u64) -> Result<BTreeMap<String, Option<u64>>, StorageError> {
     let mut names = BTreeMap::new();
     for name in file_names(path)? {
-        let of_segment = number_in(&name, "segment-").filter(|it| *it < number);
-        let of_snapshot = number_in(&name, "snapshot-").filter(|it| *it != number);
+        let of_segment = parse_file_number(&name, "segment-").filter(|it| *it < number);
+        let of_snapshot = parse_file_number(&name, "snapshot-").filter(|it| *it != number);
         if of_segment.is_some() || of_snapshot.is_some() {
             names.insert(name, of_segment);
         }
@@ -272,7 +274,7 @@ pub(super) fn read_snapshot(
         if !salvage {
             return Err(error);
         }
-        note(&mut found.skipped, path, 0, error.to_string());
+        record_skipped(&mut found.skipped, path, 0, error.to_string());
     }
     window.skip(FILE_HEADER_BYTES);
     loop {
@@ -285,7 +287,7 @@ pub(super) fn read_snapshot(
                 match visited {
                     Ok(()) => found.frames += 1,
                     Err(reason) if salvage => {
-                        note(&mut found.skipped, path, at, reason.to_string());
+                        record_skipped(&mut found.skipped, path, at, reason.to_string());
                     }
                     Err(reason) => {
                         let path = path.to_owned();
@@ -305,7 +307,7 @@ pub(super) fn read_snapshot(
                 return Err(StorageError::Damaged { path: path.to_owned(), offset: at, what });
             }
             Piece::Bad(what) => {
-                note(&mut found.skipped, path, at, what.to_owned());
+                record_skipped(&mut found.skipped, path, at, what.to_owned());
                 if !find_piece(&mut window, salt).map_err(io_error)? {
                     return Ok(found);
                 }

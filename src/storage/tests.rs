@@ -28,12 +28,12 @@ pub(super) fn open_with(
     Ok((journal, recovery, records))
 }
 
-fn small(sync: Sync) -> JournalOptions {
+fn small_segments(sync: Sync) -> JournalOptions {
     JournalOptions { segment_bytes: 4096, ..JournalOptions::new(sync) }
 }
 
 fn open(directory: &Directory) -> (Journal, Recovery, Vec<Vec<u8>>) {
-    open_with(directory, small(Sync::Always)).unwrap()
+    open_with(directory, small_segments(Sync::Always)).unwrap()
 }
 
 /// Creates a data directory inside a temporary folder, which can also hold copies of it.
@@ -63,7 +63,7 @@ pub(super) fn set_version(header: &mut [u8], version: u8) {
     *crc = crc32c::crc32c(body).to_le_bytes();
 }
 
-fn words(records: &[Vec<u8>]) -> Vec<String> {
+fn texts(records: &[Vec<u8>]) -> Vec<String> {
     records.iter().map(|record| String::from_utf8_lossy(record).into_owned()).collect()
 }
 
@@ -129,9 +129,9 @@ fn appended_closed_and_read_back() {
 
 /// A directory's journal can be opened again only after it was closed.
 #[test]
-fn opened_once() {
+fn a_journal_cannot_be_opened_twice() {
     let (_folder, directory, journal) = started();
-    let error = open_with(&directory, small(Sync::Always)).unwrap_err();
+    let error = open_with(&directory, small_segments(Sync::Always)).unwrap_err();
     assert!(matches!(error, StorageError::JournalOpen { .. }));
     drop(journal);
     open(&directory);
@@ -158,9 +158,9 @@ fn the_longest_record() {
 #[test]
 fn many_writers_share_syncs() {
     let (_folder, directory) = fresh();
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let inside = Arc::clone(&told);
-    let on_durable: OnDurable = Box::new(move |position| inside.lock().push(position));
+    let reported = Arc::new(Mutex::new(Vec::new()));
+    let callback_log = Arc::clone(&reported);
+    let on_durable: OnDurable = Box::new(move |position| callback_log.lock().push(position));
     let options = JournalOptions { on_durable, ..JournalOptions::new(Sync::Always) };
     let (journal, ..) = open_with(&directory, options).unwrap();
     std::thread::scope(|scope| {
@@ -178,9 +178,9 @@ fn many_writers_share_syncs() {
     assert!(counts.syncs < 400, "{counts:?}");
     assert!(counts.sync_longest >= counts.sync_last && counts.sync_last > Duration::ZERO);
     drop(journal);
-    let told = told.lock();
-    assert!(told.is_sorted());
-    assert_eq!(told.last(), Some(&Position(400)));
+    let reported = reported.lock();
+    assert!(reported.is_sorted());
+    assert_eq!(reported.last(), Some(&Position(400)));
     let (_, _, records) = open(&directory);
     for writer in 0..8_u8 {
         let own: Vec<u8> = records.iter().filter(|it| it[0] == writer).map(|it| it[1]).collect();
@@ -193,7 +193,7 @@ fn many_writers_share_syncs() {
 fn synced_at_intervals() {
     let (folder, directory) = fresh();
     let long = Duration::from_secs(3600);
-    let (journal, ..) = open_with(&directory, small(Sync::Interval(long))).unwrap();
+    let (journal, ..) = open_with(&directory, small_segments(Sync::Interval(long))).unwrap();
     let first = journal.append(b"one");
     wait_until("written", || journal.counts().records_written == 1);
     assert_eq!((journal.counts().syncs, journal.durable()), (0, Position(0)));
@@ -205,13 +205,13 @@ fn synced_at_intervals() {
     let killed = folder.path().join("killed");
     copy(directory.path(), &killed);
     let (_, _, records) = open(&Directory::open(&killed).unwrap());
-    assert_eq!(words(&records), ["one", "two"]);
+    assert_eq!(texts(&records), ["one", "two"]);
     assert_eq!(journal.durable(), first);
     journal.close();
     assert_eq!(journal.durable(), second);
 
     let brief = Duration::from_millis(30);
-    let (journal, ..) = open_with(&directory, small(Sync::Interval(brief))).unwrap();
+    let (journal, ..) = open_with(&directory, small_segments(Sync::Interval(brief))).unwrap();
     let began = Instant::now();
     within_deadline(journal.synced(journal.append(b"three"))).unwrap();
     assert!(began.elapsed() >= brief);
@@ -219,10 +219,10 @@ fn synced_at_intervals() {
 
 /// A torn tail is truncated permanently, and new records follow the intact ones.
 #[test]
-fn a_torn_tail_is_cut() {
+fn a_torn_tail_is_truncated() {
     let (folder, live, journal) = started();
-    for word in ["one", "two"] {
-        within_deadline(journal.synced(journal.append(word.as_bytes()))).unwrap();
+    for text in ["one", "two"] {
+        within_deadline(journal.synced(journal.append(text.as_bytes()))).unwrap();
     }
     let killed = folder.path().join("killed");
     copy(live.path(), &killed);
@@ -233,13 +233,13 @@ fn a_torn_tail_is_cut() {
     fs::write(&path, bytes).unwrap();
     let directory = Directory::open(&killed).unwrap();
     let (journal, recovery, records) = open(&directory);
-    assert_eq!(words(&records), ["one"]);
+    assert_eq!(texts(&records), ["one"]);
     let cut = recovery.cut.unwrap();
     assert_eq!((cut.path, cut.offset, cut.bytes), (path, 83, 19));
     within_deadline(journal.synced(journal.append(b"three"))).unwrap();
     drop(journal);
     let (_, recovery, records) = open(&directory);
-    assert_eq!((words(&records), recovery.cut), (vec!["one".to_owned(), "three".to_owned()], None));
+    assert_eq!((texts(&records), recovery.cut), (vec!["one".to_owned(), "three".to_owned()], None));
 }
 
 /// A snapshot replaces the earlier records. Records appended while it was written are replayed after it.
@@ -267,7 +267,7 @@ fn a_snapshot_replaces_segments() {
     journal.append(b"after");
     drop(journal);
     let (_, recovery, records) = open(&directory);
-    assert_eq!(words(&records), ["state", "round 2", "meanwhile", "after"]);
+    assert_eq!(texts(&records), ["state", "round 2", "meanwhile", "after"]);
     assert_eq!((recovery.frames, recovery.segments), (4, 1));
     let snapshots = file_names(directory.path()).unwrap();
     assert_eq!(snapshots.iter().filter(|name| name.starts_with("snapshot-")).count(), 1);
@@ -275,7 +275,7 @@ fn a_snapshot_replaces_segments() {
 
 /// A snapshot that is dropped, or interrupted by a crash, has no effect.
 #[test]
-fn an_unfinished_snapshot_is_nothing() {
+fn an_unfinished_snapshot_has_no_effect() {
     let (folder, live, journal) = started();
     journal.append(b"one");
     let mut snapshot = journal.begin_snapshot().unwrap();
@@ -294,13 +294,13 @@ fn an_unfinished_snapshot_is_nothing() {
     }
     journal.begin_snapshot().unwrap().finish().unwrap();
     let (_, _, records) = open(&Directory::open(&killed).unwrap());
-    assert_eq!(words(&records), ["one", "two"]);
+    assert_eq!(texts(&records), ["one", "two"]);
 }
 
 /// A crash leaves both a new snapshot and the files that it replaces. Recovery uses the new one and removes the rest,
 /// or falls back to the old files if the new one is damaged.
 #[test]
-fn a_snapshot_beside_what_it_replaces() {
+fn a_crash_before_old_files_are_removed_is_recovered() {
     let (folder, live, journal) = started();
     journal.append(b"one");
     let mut snapshot = journal.begin_snapshot().unwrap();
@@ -319,7 +319,7 @@ fn a_snapshot_beside_what_it_replaces() {
 
     let both = Directory::open(&both).unwrap();
     let (journal, recovery, records) = open(&both);
-    assert_eq!((words(&records), recovery.set_aside), (vec!["state 2".to_owned()], None));
+    assert_eq!((texts(&records), recovery.set_aside), (vec!["state 2".to_owned()], None));
     assert_eq!(journal.counts().segments, 1);
     let snapshots = file_names(both.path()).unwrap();
     assert_eq!(snapshots.iter().filter(|name| name.starts_with("snapshot-")).count(), 1);
@@ -329,7 +329,7 @@ fn a_snapshot_beside_what_it_replaces() {
     fs::write(damaged.join(&name), bytes).unwrap();
     let damaged = Directory::open(&damaged).unwrap();
     let (_, recovery, records) = open(&damaged);
-    assert_eq!(words(&records), ["state 1", "two"]);
+    assert_eq!(texts(&records), ["state 1", "two"]);
     assert!(recovery.set_aside.unwrap().join(&name).exists());
 }
 
@@ -338,8 +338,8 @@ fn a_snapshot_beside_what_it_replaces() {
 #[test]
 fn damage_is_salvaged() {
     let (_folder, directory, journal) = started();
-    for word in ["one", "two", "three"] {
-        journal.append(word.as_bytes());
+    for text in ["one", "two", "three"] {
+        journal.append(text.as_bytes());
     }
     drop(journal);
     let path = segment::segment_path(directory.path(), 1);
@@ -353,29 +353,29 @@ fn damage_is_salvaged() {
         }
         _ => false,
     };
-    assert!(damage(open_with(&directory, small(Sync::Always)).unwrap_err()));
+    assert!(damage(open_with(&directory, small_segments(Sync::Always)).unwrap_err()));
 
-    let salvage = || JournalOptions { salvage: true, ..small(Sync::Always) };
+    let salvage = || JournalOptions { salvage: true, ..small_segments(Sync::Always) };
     let (journal, recovery, records) = open_with(&directory, salvage()).unwrap();
-    assert_eq!(words(&records), ["one", "three"]);
+    assert_eq!(texts(&records), ["one", "three"]);
     assert_eq!(recovery.skipped.len(), 1);
     assert_eq!(recovery.skipped[0].offset, at as u64 - 16);
     assert_eq!(journal.state(), State::CatchingUp);
-    let waits = journal.append(b"four");
+    let pending_position = journal.append(b"four");
     wait_until("written", || journal.counts().syncs > 0);
     assert_eq!(journal.durable(), Position(0));
     drop(journal);
     // Without a snapshot nothing has changed.
-    assert!(damage(open_with(&directory, small(Sync::Always)).unwrap_err()));
+    assert!(damage(open_with(&directory, small_segments(Sync::Always)).unwrap_err()));
 
     let (journal, _, records) = open_with(&directory, salvage()).unwrap();
-    assert_eq!(words(&records), ["one", "three", "four"]);
+    assert_eq!(texts(&records), ["one", "three", "four"]);
     let mut snapshot = journal.begin_snapshot().unwrap();
     for record in &records {
         snapshot.write(record).unwrap();
     }
     let position = journal.append(b"five");
-    assert!(position >= waits);
+    assert!(position >= pending_position);
     snapshot.finish().unwrap();
     assert_eq!(journal.state(), State::Open);
     within_deadline(journal.synced(position)).unwrap();
@@ -383,7 +383,7 @@ fn damage_is_salvaged() {
     let aside = file_names(&directory.path().join("damaged-1")).unwrap();
     assert!(aside.contains(&"segment-000000000001".to_owned()), "{aside:?}");
     let (_, _, records) = open(&directory);
-    assert_eq!(words(&records), ["one", "three", "four", "five"]);
+    assert_eq!(texts(&records), ["one", "three", "four", "five"]);
 }
 
 /// A record that the caller rejects is reported with its offset, and stays in the journal.
@@ -393,16 +393,16 @@ fn a_record_that_is_rejected() {
     journal.append(b"from the future");
     drop(journal);
     let mut visit = |_: RecoveredFrame<'_>| Err(Rejected("kind 77".to_owned()));
-    let opened = Journal::open(&directory, small(Sync::Always), &mut visit, &mut |_| {});
+    let opened = Journal::open(&directory, small_segments(Sync::Always), &mut visit, &mut |_| {});
     let error = opened.unwrap_err();
     assert!(matches!(&error, StorageError::Rejected { offset: 64, .. }), "{error}");
     assert!(error.to_string().contains("kind 77"));
-    assert_eq!(words(&open(&directory).2), ["from the future"]);
+    assert_eq!(texts(&open(&directory).2), ["from the future"]);
 }
 
 /// Recovery progress increases until it reaches the total.
 #[test]
-fn progress_is_told() {
+fn recovery_reports_progress() {
     let (_folder, directory, journal) = started();
     let mut snapshot = journal.begin_snapshot().unwrap();
     for _ in 0..5 {
@@ -413,20 +413,20 @@ fn progress_is_told() {
         journal.append(&[1; 1000]);
     }
     drop(journal);
-    let mut told = Vec::new();
-    let mut progress = |it: Progress| told.push((it.bytes_read, it.bytes_total));
-    let options = small(Sync::Always);
+    let mut reported = Vec::new();
+    let mut progress = |it: Progress| reported.push((it.bytes_read, it.bytes_total));
+    let options = small_segments(Sync::Always);
     let opened = Journal::open(&directory, options, &mut |_| Ok(()), &mut progress).unwrap();
-    assert!(told.len() > 5 && told.is_sorted(), "{told:?}");
-    let total = told[0].1;
-    assert_eq!(told.last(), Some(&(total, total)));
+    assert!(reported.len() > 5 && reported.is_sorted(), "{reported:?}");
+    let total = reported[0].1;
+    assert_eq!(reported.last(), Some(&(total, total)));
     assert_eq!(opened.1.bytes, total);
 }
 
 /// After a disk failure, here a deleted directory, the journal stops permanently and reports that to all callers.
 #[test]
 #[cfg_attr(windows, ignore = "deletes a directory with open files")]
-fn a_failure_is_for_good() {
+fn a_disk_failure_is_permanent() {
     let (_folder, directory, journal) = started();
     within_deadline(journal.synced(journal.append(b"kept"))).unwrap();
     fs::remove_dir_all(directory.path()).unwrap();

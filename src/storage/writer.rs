@@ -19,34 +19,34 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::directory::{JournalClaim, write_mark};
-use super::error::{Stopped, StorageError, is_lack_of_room};
+use super::error::{Stopped, StorageError, is_out_of_space};
 use super::frame::{self, Kind};
 use super::journal::{
-    HANDOVER_BYTES, JournalOptions, OnDurable, Position, Queue, Shared, State, Sync, Waiting,
+    JournalOptions, OnDurable, Position, Queue, Shared, State, Sync, WRITE_BATCH_BYTES, Waiting,
 };
-use super::prepare::{Preparer, allot};
+use super::prepare::{Preparer, segment_length};
 use super::recovery::SEGMENT_BYTES_MAX;
-use super::reserve::{Purpose, SHORT_SEGMENT};
+use super::reserve::{Purpose, SHORT_SEGMENT_DIVISOR};
 use super::segment::{SEGMENT_OVERHEAD_BYTES, Segment};
 
 /// The length of the first segment after a start. It is short, so that preallocation does not delay the start.
 const FIRST_SEGMENT_BYTES: usize = 1 << 20;
 /// With [`Sync::Interval`], how long records are batched before they are written to the operating system.
-const HANDOVER: Duration = Duration::from_millis(10);
+const WRITE_BATCH_WINDOW: Duration = Duration::from_millis(10);
 /// How often a full disk is checked for free space.
-const RETRY: Duration = Duration::from_secs(1);
+const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The next segment is preallocated once this fraction of the current one is used, early enough to be ready in time.
 const PREPARE_AT_USED: f64 = 0.25;
 /// A buffer up to this size is kept to be used again.
 const SPARE_BYTES_MAX: usize = 2 << 20;
 
 /// Why records could not be written.
-enum Trouble {
+enum JournalWriteFailure {
     NoRoom(String),
     Failed(String),
 }
 
-impl From<StorageError> for Trouble {
+impl From<StorageError> for JournalWriteFailure {
     fn from(error: StorageError) -> Self {
         let text = error.to_string();
         if error.is_no_room() { Self::NoRoom(text) } else { Self::Failed(text) }
@@ -76,9 +76,9 @@ struct Writer {
     /// The number of the segment to create while `segment` is `None`.
     next: u64,
     /// Whether `journal.blob`, which names a segment that must exist, has yet to be updated for this run.
-    opened_to_write: bool,
+    is_mark_pending: bool,
     /// Whether records have been discarded that no snapshot covers.
-    gap: bool,
+    has_gap: bool,
     /// The position of the last record written to a segment.
     written: u64,
     /// The position of the last record that was synced.
@@ -86,7 +86,7 @@ struct Writer {
     /// The time of the oldest write that is not synced.
     dirty_since: Option<Instant>,
     /// The end of the current batching window.
-    gather_until: Option<Instant>,
+    batch_until: Option<Instant>,
     /// When to check for free space again.
     retry_at: Option<Instant>,
 }
@@ -111,20 +111,20 @@ pub(super) fn start(
         next,
         // A salvage leaves `journal.blob` unchanged, because until the snapshot the old files are required and this
         // segment is not.
-        opened_to_write: !options.salvage,
-        gap: options.salvage,
+        is_mark_pending: !options.salvage,
+        has_gap: options.salvage,
         written: 0,
         synced: 0,
         dirty_since: None,
-        gather_until: None,
+        batch_until: None,
         retry_at: None,
     };
-    match writer.begin(FIRST_SEGMENT_BYTES.min(segment_bytes), options.salvage) {
+    match writer.open_segment(FIRST_SEGMENT_BYTES.min(segment_bytes), options.salvage) {
         Ok(()) if options.salvage => writer.shared.queue.lock().state = State::CatchingUp,
         Ok(()) => {}
         Err(error) if error.is_no_room() => {
             writer.shared.queue.lock().state = State::Full { reason: error.to_string() };
-            writer.retry_at = Some(Instant::now() + RETRY);
+            writer.retry_at = Some(Instant::now() + SPACE_RETRY_INTERVAL);
         }
         Err(error) => return Err(error),
     }
@@ -138,25 +138,25 @@ pub(super) fn start(
 }
 
 /// Marks the journal as failed if the thread panics, so that no caller waits for ever.
-struct Alarm(Arc<Shared>);
+struct FailOnPanic(Arc<Shared>);
 
-impl Drop for Alarm {
+impl Drop for FailOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
             let reason = "the syncing thread ended by a fault of this program".to_owned();
             self.0.queue.lock().state = State::Failed { reason };
-            self.0.tell_state();
+            self.0.notify_state();
         }
     }
 }
 
 impl Writer {
     fn run(mut self) {
-        let _alarm = Alarm(Arc::clone(&self.shared));
+        let _guard = FailOnPanic(Arc::clone(&self.shared));
         loop {
             let work = self.wait();
             let stop = work.stop;
-            self.carry_out(work);
+            self.perform(work);
             if stop {
                 return;
             }
@@ -170,15 +170,15 @@ impl Writer {
         let mut queue = shared.queue.lock();
         loop {
             let now = Instant::now();
-            if let Some(work) = self.due(&mut queue, now) {
+            if let Some(work) = self.take_due_work(&mut queue, now) {
                 return work;
             }
-            queue.waiting = match queue.chunks.is_empty() && self.gather_until.is_none() {
-                true => Waiting::ForAnything,
-                false => Waiting::ForMuch,
+            queue.waiting = match queue.chunks.is_empty() && self.batch_until.is_none() {
+                true => Waiting::ForRecord,
+                false => Waiting::ForBatch,
             };
             let sync_at = self.sync_at();
-            match [self.gather_until, sync_at, self.retry_at].into_iter().flatten().min() {
+            match [self.batch_until, sync_at, self.retry_at].into_iter().flatten().min() {
                 Some(until) => queue = shared.work.wait_until(queue, until),
                 None => queue = shared.work.wait(queue),
             }
@@ -194,26 +194,26 @@ impl Writer {
     }
 
     /// Takes the work that is due now, if any.
-    fn due(&mut self, queue: &mut Queue, now: Instant) -> Option<Work> {
+    fn take_due_work(&mut self, queue: &mut Queue, now: Instant) -> Option<Work> {
         let sync = self.sync_at().is_some_and(|at| now >= at);
         if queue.chunks.is_empty() {
-            self.gather_until = self.gather_until.filter(|until| now < *until);
+            self.batch_until = self.batch_until.filter(|until| now < *until);
         }
         let write = match self.sync {
             _ if queue.chunks.is_empty() => false,
             Sync::Always => true,
             Sync::Interval(_) => {
-                let until = *self.gather_until.get_or_insert(now + HANDOVER);
-                now >= until || queue.bytes >= HANDOVER_BYTES
+                let until = *self.batch_until.get_or_insert(now + WRITE_BATCH_WINDOW);
+                now >= until || queue.bytes >= WRITE_BATCH_BYTES
             }
         };
-        let asked = queue.stop || queue.rotate || queue.sync_now || queue.covered.is_some();
+        let is_requested = queue.stop || queue.rotate || queue.sync_now || queue.covered.is_some();
         let retry = self.retry_at.is_some_and(|at| now >= at);
-        if !(sync || write || asked || retry) {
+        if !(sync || write || is_requested || retry) {
             return None;
         }
         // Open the next batching window now, so that under steady load no append has to wake this thread.
-        self.gather_until = matches!(self.sync, Sync::Interval(_)).then(|| now + HANDOVER);
+        self.batch_until = matches!(self.sync, Sync::Interval(_)).then(|| now + WRITE_BATCH_WINDOW);
         let sync_now = std::mem::take(&mut queue.sync_now);
         Some(Work {
             chunks: std::mem::take(&mut queue.chunks),
@@ -227,9 +227,9 @@ impl Writer {
 
     // --- working --------------------------------------------------------------------------------
 
-    fn carry_out(&mut self, mut work: Work) {
+    fn perform(&mut self, mut work: Work) {
         if self.retry_at.is_some_and(|at| Instant::now() >= at) {
-            self.look_for_room();
+            self.retry_after_full();
         }
         if self.segment.is_some() {
             let written = self.write(&mut work.chunks);
@@ -237,12 +237,12 @@ impl Writer {
                 Ok(()) if work.sync || work.stop => self.sync(),
                 other => other,
             };
-            if let Err(trouble) = done {
-                self.stop_taking(trouble);
+            if let Err(failure) = done {
+                self.stop_accepting(failure);
             }
         }
         if let Some(gaps) = work.covered {
-            self.covered(gaps);
+            self.on_snapshot_finished(gaps);
         }
         if work.rotate {
             self.rotate_for_snapshot();
@@ -258,7 +258,7 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, chunks: &mut [Vec<u8>]) -> Result<(), Trouble> {
+    fn write(&mut self, chunks: &mut [Vec<u8>]) -> Result<(), JournalWriteFailure> {
         for chunk in chunks {
             let mut rest = chunk.as_mut_slice();
             while !rest.is_empty() {
@@ -270,14 +270,14 @@ impl Writer {
                 if frames > 0 {
                     self.written += frames;
                     self.dirty_since.get_or_insert_with(Instant::now);
-                    self.shared.counters.written(frames, bytes);
+                    self.shared.counters.record_write(frames, bytes);
                     if segment.used() as f64 >= PREPARE_AT_USED * segment.bytes as f64 {
-                        self.preparer.want(segment.number + 1);
+                        self.preparer.request(segment.number + 1);
                     }
                 }
                 rest = rest.get_mut(bytes..).unwrap_or_default();
                 if !rest.is_empty() {
-                    let purpose = if self.gap { Purpose::CatchingUp } else { Purpose::Records };
+                    let purpose = if self.has_gap { Purpose::CatchingUp } else { Purpose::Records };
                     self.rotate(frame::pushed_bytes(rest), purpose)?;
                 }
             }
@@ -287,36 +287,39 @@ impl Writer {
 
     /// Handles a failed write to a segment. A preallocated file can run out of space only on a copy-on-write file
     /// system.
-    fn write_failed(&mut self, error: &io::Error) -> Trouble {
+    fn write_failed(&mut self, error: &io::Error) -> JournalWriteFailure {
         let Some(mut segment) = self.segment.take() else {
-            return Trouble::Failed(error.to_string());
+            return JournalWriteFailure::Failed(error.to_string());
         };
         let text = format!("cannot write {}: {error}", segment.path.display());
-        if !is_lack_of_room(error.kind()) {
-            return Trouble::Failed(text);
+        if !is_out_of_space(error.kind()) {
+            return JournalWriteFailure::Failed(text);
         }
         // Part of the batch may be in the file beyond the records that count as written. So the segment gets no end
         // marker, and the next one starts after a gap.
         self.next = segment.number + 1;
         if self.dirty_since.take().is_some() {
             if let Err(error) = segment.sync() {
-                return Trouble::Failed(format!("cannot sync {}: {error}", segment.path.display()));
+                return JournalWriteFailure::Failed(format!(
+                    "cannot sync {}: {error}",
+                    segment.path.display()
+                ));
             }
             self.publish();
         }
-        Trouble::NoRoom(text)
+        JournalWriteFailure::NoRoom(text)
     }
 
-    fn sync(&mut self) -> Result<(), Trouble> {
+    fn sync(&mut self) -> Result<(), JournalWriteFailure> {
         let Some(segment) = &mut self.segment else { return Ok(()) };
         if self.dirty_since.take().is_none() {
             return Ok(());
         }
         let began = Instant::now();
         segment.sync().map_err(|error| {
-            Trouble::Failed(format!("cannot sync {}: {error}", segment.path.display()))
+            JournalWriteFailure::Failed(format!("cannot sync {}: {error}", segment.path.display()))
         })?;
-        self.shared.counters.synced(began.elapsed());
+        self.shared.counters.record_sync(began.elapsed());
         self.publish();
         Ok(())
     }
@@ -325,26 +328,29 @@ impl Writer {
     fn publish(&mut self) {
         self.synced = self.written;
         self.shared.written.store(self.synced, Ordering::Release);
-        if !self.gap {
+        if !self.has_gap {
             self.shared.durable.store(self.synced, Ordering::Release);
         }
         self.shared.changed.notify(usize::MAX);
-        if !self.gap {
+        if !self.has_gap {
             (self.on_durable)(Position(self.synced));
         }
     }
 
     /// Rotates to the next segment, which must have room for a frame of `frame_bytes`.
-    fn rotate(&mut self, frame_bytes: usize, purpose: Purpose) -> Result<(), Trouble> {
+    fn rotate(&mut self, frame_bytes: usize, purpose: Purpose) -> Result<(), JournalWriteFailure> {
         self.sync()?;
         let Some(segment) = &mut self.segment else { return Ok(()) };
         let bytes = frame_bytes + SEGMENT_OVERHEAD_BYTES;
         let next = self.preparer.take(segment.number + 1, bytes, purpose)?;
-        let ended = segment.end(Kind::Rotated).map_err(|error| {
-            Trouble::Failed(format!("cannot finalize {}: {error}", segment.path.display()))
+        let ended = segment.finalize(Kind::Rotated).map_err(|error| {
+            JournalWriteFailure::Failed(format!(
+                "cannot finalize {}: {error}",
+                segment.path.display()
+            ))
         })?;
-        self.shared.counters.segment(segment.number, ended);
-        self.shared.counters.segment(next.number, next.bytes);
+        self.shared.counters.set_segment_length(segment.number, ended);
+        self.shared.counters.set_segment_length(next.number, next.bytes);
         self.segment = Some(next);
         self.shared.segment_begun.notify(usize::MAX);
         Ok(())
@@ -358,9 +364,9 @@ impl Writer {
         let refused = match rotated {
             Ok(()) => None,
             // Only the snapshot fails, because the current segment still has room.
-            Err(Trouble::NoRoom(reason)) => Some(Stopped::Full { reason }),
-            Err(Trouble::Failed(reason)) => {
-                self.stop_taking(Trouble::Failed(reason.clone()));
+            Err(JournalWriteFailure::NoRoom(reason)) => Some(Stopped::Full { reason }),
+            Err(JournalWriteFailure::Failed(reason)) => {
+                self.stop_accepting(JournalWriteFailure::Failed(reason.clone()));
                 Some(Stopped::Failed { reason })
             }
         };
@@ -375,48 +381,51 @@ impl Writer {
         };
         queue.rotated = Some(answer);
         drop(queue);
-        self.shared.tell_state();
+        self.shared.notify_state();
     }
 
     // --- states ---------------------------------------------------------------------------------
 
     /// Creates a segment when none is open.
-    fn begin(&mut self, bytes: usize, after_gap: bool) -> Result<(), StorageError> {
+    fn open_segment(&mut self, bytes: usize, after_gap: bool) -> Result<(), StorageError> {
         let directory = &self.shared.directory;
         let segment = Segment::create(directory, self.next, bytes, after_gap)?;
-        self.shared.counters.segment(segment.number, segment.bytes);
-        if self.opened_to_write {
+        self.shared.counters.set_segment_length(segment.number, segment.bytes);
+        if self.is_mark_pending {
             write_mark(directory.path(), self.next)?;
-            self.opened_to_write = false;
+            self.is_mark_pending = false;
         }
         self.segment = Some(segment);
         Ok(())
     }
 
     /// Enters `Full` or `Failed`, and discards the pending records and all later ones.
-    fn stop_taking(&mut self, mut trouble: Trouble) {
+    fn stop_accepting(&mut self, mut failure: JournalWriteFailure) {
         if let Some(mut segment) = self.segment.take() {
             self.next = segment.number + 1;
             // `rotate` has synced this segment before it requested the next one.
-            if matches!(trouble, Trouble::NoRoom(_)) {
-                match segment.end(Kind::Closed) {
-                    Ok(bytes) => self.shared.counters.segment(segment.number, bytes),
-                    Err(error) if is_lack_of_room(error.kind()) => {}
+            if matches!(failure, JournalWriteFailure::NoRoom(_)) {
+                match segment.finalize(Kind::Closed) {
+                    Ok(bytes) => self.shared.counters.set_segment_length(segment.number, bytes),
+                    Err(error) if is_out_of_space(error.kind()) => {}
                     Err(error) => {
                         let path = segment.path.display();
-                        trouble = Trouble::Failed(format!("cannot finalize {path}: {error}"));
+                        failure =
+                            JournalWriteFailure::Failed(format!("cannot finalize {path}: {error}"));
                     }
                 }
             }
         }
         self.dirty_since = None;
-        self.gather_until = None;
+        self.batch_until = None;
         self.preparer.discard();
-        let (state, retry_at) = match trouble {
-            Trouble::NoRoom(reason) => (State::Full { reason }, Some(Instant::now() + RETRY)),
-            Trouble::Failed(reason) => (State::Failed { reason }, None),
+        let (state, retry_at) = match failure {
+            JournalWriteFailure::NoRoom(reason) => {
+                (State::Full { reason }, Some(Instant::now() + SPACE_RETRY_INTERVAL))
+            }
+            JournalWriteFailure::Failed(reason) => (State::Failed { reason }, None),
         };
-        self.gap = true;
+        self.has_gap = true;
         self.retry_at = retry_at;
         let mut queue = self.shared.queue.lock();
         queue.chunks.clear();
@@ -424,33 +433,36 @@ impl Writer {
         queue.gaps += 1;
         queue.state = state;
         // All records after the last written one are lost. The lock keeps appends out while they are counted.
-        self.shared.counters.discard(queue.appended - self.written);
+        self.shared.counters.record_discard(queue.appended - self.written);
         self.written = queue.appended;
         drop(queue);
-        self.shared.tell_state();
+        self.shared.notify_state();
     }
 
     /// Tries to create a segment on a disk that was full, once a snapshot fits too. It falls back to a short segment,
     /// because the journal itself may fill the disk, and any segment allows a snapshot to replace it.
-    fn look_for_room(&mut self) {
+    fn retry_after_full(&mut self) {
         let shared = Arc::clone(&self.shared);
         let lost = |written: u64| shared.queue.lock().appended != written;
-        let after_gap = self.gap || lost(self.written);
+        let after_gap = self.has_gap || lost(self.written);
         let (least, usual) = (SEGMENT_OVERHEAD_BYTES, self.segment_bytes);
-        let allotted = allot(&shared.directory, self.next, Purpose::CatchingUp, least, usual);
-        let begun = allotted.and_then(|bytes| match self.begin(bytes, after_gap) {
+        let length =
+            segment_length(&shared.directory, self.next, Purpose::CatchingUp, least, usual);
+        let begun = length.and_then(|bytes| match self.open_segment(bytes, after_gap) {
             // A quota can be lower than the free space.
-            Err(error) if error.is_no_room() => self.begin(usual / SHORT_SEGMENT, after_gap),
+            Err(error) if error.is_no_room() => {
+                self.open_segment(usual / SHORT_SEGMENT_DIVISOR, after_gap)
+            }
             begun => begun,
         });
         match begun {
             Ok(()) => {}
             Err(error) if error.is_no_room() => {
-                self.retry_at = Some(Instant::now() + RETRY);
+                self.retry_at = Some(Instant::now() + SPACE_RETRY_INTERVAL);
                 return;
             }
             Err(error) => {
-                self.stop_taking(error.into());
+                self.stop_accepting(error.into());
                 return;
             }
         }
@@ -459,32 +471,32 @@ impl Writer {
             // A record was discarded while the segment was created, so create it again with `after_gap` set.
             drop(queue);
             self.segment = None;
-            self.gap = true;
+            self.has_gap = true;
             self.retry_at = Some(Instant::now());
             return;
         }
         self.retry_at = None;
-        self.gap = after_gap;
+        self.has_gap = after_gap;
         self.written = queue.appended;
         self.synced = self.written;
         self.shared.written.store(self.synced, Ordering::Release);
         queue.state = if after_gap { State::CatchingUp } else { State::Open };
         drop(queue);
-        self.shared.tell_state();
+        self.shared.notify_state();
     }
 
     /// Handles a completed snapshot that began at this gap count. Reopens the journal if no gap has occurred since.
-    fn covered(&mut self, gaps: u64) {
+    fn on_snapshot_finished(&mut self, gaps: u64) {
         let mut queue = self.shared.queue.lock();
         queue.covered = None;
         let caught_up = queue.state == State::CatchingUp && queue.gaps == gaps;
         if caught_up {
             queue.state = State::Open;
-            self.gap = false;
+            self.has_gap = false;
             self.shared.durable.store(self.synced, Ordering::Release);
         }
         drop(queue);
-        self.shared.tell_state();
+        self.shared.notify_state();
         if caught_up {
             (self.on_durable)(Position(self.synced));
         }
@@ -492,9 +504,9 @@ impl Writer {
 
     fn close(&mut self) {
         let ended = self.segment.take().map(|mut segment| {
-            let ended = segment.end(Kind::Closed);
+            let ended = segment.finalize(Kind::Closed);
             if let Ok(bytes) = ended {
-                self.shared.counters.segment(segment.number, bytes);
+                self.shared.counters.set_segment_length(segment.number, bytes);
             }
             ended.map_err(|error| format!("cannot finalize {}: {error}", segment.path.display()))
         });
@@ -506,11 +518,11 @@ impl Writer {
         }
         // Also fail the records and the rotation request that arrived after the last batch was taken.
         let late: usize = queue.chunks.drain(..).map(|chunk| frames_in(&chunk)).sum();
-        self.shared.counters.discard(late as u64);
+        self.shared.counters.record_discard(late as u64);
         queue.bytes = 0;
         queue.rotated = Some(Err(Stopped::Closed));
         drop(queue);
-        self.shared.tell_state();
+        self.shared.notify_state();
         self.shared.segment_begun.notify(usize::MAX);
     }
 }
