@@ -34,7 +34,7 @@ use crate::protocol::recovery::Recovery;
 use crate::protocol::roster::Site;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
-use crate::protocol::store::Lost;
+use crate::protocol::store::LossReport;
 use crate::protocol::strong::SwitchOrder;
 use crate::protocol::time::Time;
 use crate::protocol::wire::level::Levels;
@@ -91,7 +91,7 @@ pub(super) struct Effects {
     pub(super) client_replies: Vec<(Token, ClientReply)>,
     pub(super) reports: Vec<Report>,
     /// The records of conflicts.
-    pub(super) conflict_records: Vec<Lost>,
+    pub(super) conflict_records: Vec<LossReport>,
 }
 
 struct Replica {

@@ -34,7 +34,7 @@ use crate::protocol::cell::VALUE_BYTES_MAX;
 pub(super) use crate::protocol::command::parse::OwnedArguments;
 use crate::protocol::command::parse::Span;
 pub use crate::protocol::command::parse::{Arguments, integer};
-use crate::protocol::store::prefetch::Glimpse;
+use crate::protocol::store::prefetch::PrefetchHint;
 
 /// Longest inline request, and longest line that states a length: 64 KiB, as in Redis.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
@@ -257,13 +257,13 @@ impl Requests {
     /// Previews the complete requests that [`Requests::next`] has not returned yet, for prefetching their keys. Stops
     /// at an inline request.
     #[inline]
-    pub(super) fn upcoming(&self) -> impl Iterator<Item = Glimpse<'_>> {
+    pub(super) fn upcoming(&self) -> impl Iterator<Item = PrefetchHint<'_>> {
         let input = &self.buffer[..self.end];
         let mut offset = if self.complete { self.offset } else { self.start };
         std::iter::from_fn(move || {
             let (count, mut next) = short_number_line(input, offset + 1)
                 .filter(|(count, _)| input[offset] == b'*' && *count <= LOOKAHEAD_ARGUMENTS_MAX)?;
-            let mut preview = Glimpse::default();
+            let mut preview = PrefetchHint::default();
             for index in 0..count {
                 let (length, body) = short_number_line(input, next + 1)?;
                 preview.last = input.get(body..body + length as usize)?;

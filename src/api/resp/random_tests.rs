@@ -63,7 +63,7 @@ impl SequentialStore {
         assert_eq!(names.len(), executed.cells.len(), "each cell once: {task:?}");
         for (seq, cell) in (first..).zip(executed.cells) {
             self.store.merge(stamp, seq, cell);
-            self.store.forget_displaced();
+            self.store.clear_displaced();
         }
         // Tombstones may be collected at any time, and no visible result may depend on them.
         if self.lamport.is_multiple_of(3) {

@@ -19,7 +19,7 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::number::integer;
 use crate::protocol::model::role::{self, Role, floor};
 use crate::protocol::model::stamp::{Dot, Stamp};
-use crate::protocol::store::{Kind, Shown};
+use crate::protocol::store::{Kind, VisibleKey};
 
 /// All unapplied orphans of one key. Part of the log's format from wire level 22.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -147,18 +147,18 @@ impl<'a> MergedOrphans<'a> {
 
     /// Returns the stamp of a visible cell, unless the orphans' writers had seen that cell or the orphan that it was
     /// made from.
-    fn unseen(&self, view: Shown<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
+    fn unseen(&self, view: VisibleKey<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
         let is_seen = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
                 || self.latest.get(&dot.origin).is_some_and(|last| *last >= dot.seq)
         };
         let is_known =
-            view.dot(field).is_some_and(is_seen) || view.source(field).is_some_and(is_seen);
+            view.dot(field).is_some_and(is_seen) || view.source_orphan(field).is_some_and(is_seen);
         (!is_known).then_some(stamp)
     }
 
     /// Whether the key already contains this orphan, or a later version of its count.
-    fn is_applied(&self, view: Shown<'_>, field: &Field, content: &Content) -> bool {
+    fn is_applied(&self, view: VisibleKey<'_>, field: &Field, content: &Content) -> bool {
         let is_own =
             |dot: &&Dot| *field == role::count_field(dot.origin) && content.value().is_some();
         match self.dots.get(field).filter(is_own) {
@@ -169,7 +169,7 @@ impl<'a> MergedOrphans<'a> {
 
     /// Whether applying a count could add increments that were already merged or deleted, or would hide a non-numeric
     /// string.
-    fn may_double_count(view: Shown<'_>, field: &Field, content: &Content) -> bool {
+    fn may_double_count(view: VisibleKey<'_>, field: &Field, content: &Content) -> bool {
         let is_text = |(text, _)| integer(text).is_none();
         match view.cell(field) {
             _ if role::is_merged_count(content) => true,
@@ -181,7 +181,7 @@ impl<'a> MergedOrphans<'a> {
         }
     }
 
-    fn plan(&self, view: Shown<'_>) -> Plan {
+    fn plan(&self, view: VisibleKey<'_>) -> Plan {
         let changes = self
             .cells
             .iter()
@@ -203,7 +203,7 @@ impl<'a> MergedOrphans<'a> {
         };
         let whole = Field::whole_key();
         let is_whole_key_applied =
-            view.source(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
+            view.source_orphan(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
         if let Some((stamp, _)) = self.cells.get(&whole).filter(|_| !is_whole_key_applied) {
             return match changes.is_empty() && others().next().is_none() {
                 true => Plan::default(),
@@ -330,7 +330,7 @@ fn canonical(field: &Field) -> Field {
 }
 
 /// Returns the value in a field and its stamp. For a set member, returns the newest add.
-fn visible<'a>(view: Shown<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
+fn visible<'a>(view: VisibleKey<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
     if role_of(field) != Role::Set {
         return view.cell(field);
     }

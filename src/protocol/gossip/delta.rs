@@ -12,7 +12,7 @@
 //!    `Outgoing::on_displaced` is called for every cell that is overwritten during the exchange, and queues the
 //!    replacements to be sent last.
 //!
-//! A cell that lost its value because its key expired (`store::ends`) is sent together with the cell that records the
+//! A cell that lost its value because its key expired (`store::end_markers`) is sent together with the cell that records the
 //! expiry.
 //!
 //! The invariant is that for every marked dot, a node has that cell or a greater version, and that it has marked the
@@ -459,7 +459,7 @@ impl Outgoing {
             // Include the cell that records the key's expiry. The rest of that cell's write may come later, because an
             // expired key is invisible anyway.
             if cell.content == Content::Tombstone
-                && let Some(end) = store.end_over(dot)
+                && let Some(end) = store.covering_end_marker(dot)
                 && let Some((expiry_stamp, cell)) =
                     store.cell(end).filter(|_| expiry_dots.insert(end))
             {
@@ -635,12 +635,12 @@ mod tests {
         assert_eq!(exchange.next_chunk(&store, 1).unwrap().writes.len(), 1);
         assert_eq!(exchange.next_chunk(&store, 1), None, "the receiver may decline the rest");
         exchange.add_credit(Time::START);
-        store.forget_displaced();
+        store.clear_displaced();
         for (first, keys) in [(1, ["b", "c"]), (4, ["d", "e"])] {
             let dots: Vec<_> =
                 (first..).zip(keys).map(|(seq, key)| put(&mut store, (2, seq), 9, key)).collect();
             exchange.on_displaced(store.displaced(), &(dots[0]..=dots[1]));
-            store.forget_displaced();
+            store.clear_displaced();
         }
         let chunk = exchange.next_chunk(&store, 1).unwrap();
         let sent: Vec<_> =

@@ -112,7 +112,7 @@ impl Gossip {
     /// Notifies the outgoing deltas of the cells that the write with `dots` has overwritten.
     pub(crate) fn on_displaced(&mut self, state: &mut Replicated, dots: RangeInclusive<Dot>) {
         self.exchanges.on_displaced(state.store().displaced(), dots);
-        state.store_mut().forget_displaced();
+        state.store_mut().clear_displaced();
     }
 
     /// Whether a chunk belongs to a delta that this node has requested.

@@ -93,7 +93,7 @@ impl Gossip {
                     }
                 }
                 self.exchanges.on_displaced(state.store().displaced(), dot..=dot);
-                state.store_mut().forget_displaced();
+                state.store_mut().clear_displaced();
             }
         }
     }

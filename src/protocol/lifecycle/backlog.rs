@@ -132,8 +132,8 @@ impl Backlog {
     fn measure(&mut self, state: &Replicated, writers: usize) {
         let (store, after) = (state.store(), |slot: Slot| Slot(slot.0.saturating_add(1)));
         self.expired.step(|from| {
-            let (deadline, slot) = store.ended_from(from, state.wall()).next()?;
-            let (cells, bytes) = store.weigh(slot);
+            let (deadline, slot) = store.expiring_from(from, state.wall()).next()?;
+            let (cells, bytes) = store.key_size(slot);
             Some(((deadline, after(slot)), cells, bytes))
         });
         self.foldable.step(|from| {

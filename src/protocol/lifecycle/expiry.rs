@@ -3,7 +3,7 @@
 //! A key past its expiry time is invisible, by the clock of the node that serves the request. Its cells remain, because
 //! a write in flight may remove or extend the TTL. The first write to an expired key begins with an *end marker*,
 //! also called an end marker. The marker supersedes the expired cells at other nodes, but not concurrent writes that
-//! also recreate the key (`store::ends`).
+//! also recreate the key (`store::end_markers`).
 //!
 //! So the cells may be purged only when no write can arrive whose writer still saw the key as live. And a node may omit
 //! the marker only when every member can distinguish its write from a write to the expired key.
@@ -12,7 +12,7 @@
 //! Each member publishes an expiry *claim*, a set of watermarks, in one cell under a reserved key. It renews the claim
 //! periodically while expired keys exist, never once per key. A claim has three parts:
 //!
-//! 1. `judged` and `held`: the member evaluates client requests at this time or later, and admits no node that lacks
+//! 1. `clock_floor` and `held`: the member evaluates client requests at this time or later, and admits no node that lacks
 //!    these dots. They are the dots that all members hold (`stability`), and become part of its horizon.
 //! 2. `purgeable`: keys that expire by this time, and whose cells have these dots, will only be written by nodes that
 //!    know of the expiry.
@@ -73,13 +73,13 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::InjectedBug;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::claim::CLAIMS_KEY;
-use crate::protocol::store::deadlines::bound_before;
+use crate::protocol::store::deadlines::bucket_floor;
 use crate::protocol::store::index::Slot;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 
 pub use crate::protocol::store::claim::GRACE;
-pub(crate) use crate::protocol::store::claim::{Claim, Purgeable};
+pub(crate) use crate::protocol::store::claim::{ExpiryClaim, Purgeable};
 
 mod retraction;
 
@@ -122,11 +122,11 @@ pub(crate) struct Expiry {
     /// The expiry time up to which a member that is short of memory wants keys purged.
     urgent_until: WallTime,
     /// This node's claim, its stamp, and when it was published.
-    own: Claim,
+    own: ExpiryClaim,
     stamp: Option<Stamp>,
     published_at: Option<Time>,
     /// Each member's latest claim that all members hold.
-    known: BTreeMap<NodeId, (Stamp, Claim)>,
+    known: BTreeMap<NodeId, (Stamp, ExpiryClaim)>,
     slice: Option<PurgeCursor>,
     /// The first (expiry time, slot) in the TTL index for which no expiry event has been emitted.
     event_cursor: (u64, Slot),
@@ -168,7 +168,7 @@ impl Expiry {
     /// Passes the agreed part of this node's claim to the store again, unless the node is resyncing.
     pub(crate) fn restore_agreed(&self, state: &mut Replicated) {
         if state.may(Duty::Upkeep) {
-            state.store_mut().agree(self.own.agreed.clone());
+            state.store_mut().set_agreed_purgeable(self.own.agreed.clone());
         }
     }
 
@@ -184,10 +184,10 @@ impl Expiry {
             return;
         }
         let expired: Vec<_> =
-            state.store().ended_from(event_cursor, wall).take(SLICE_KEYS_MAX).collect();
+            state.store().expiring_from(event_cursor, wall).take(SLICE_KEYS_MAX).collect();
         for (_, slot) in &expired {
             if let Some(key) = state.store().key_at(*slot)
-                && state.store().reader().remains(&key)
+                && state.store().reader().has_stored_value(&key)
             {
                 output.events.push(Event::Changed { key, change: Change::EXPIRED });
             }
@@ -205,7 +205,7 @@ impl Expiry {
             return None;
         }
         let (deadline, _) =
-            state.store().ended_from(self.event_cursor, WallTime(u64::MAX)).next()?;
+            state.store().expiring_from(self.event_cursor, WallTime(u64::MAX)).next()?;
         let left = Duration::from_millis(deadline.saturating_sub(state.wall().0));
         Some(left.clamp(EVENT_DELAY, CHECK_INTERVAL_MAX))
     }
@@ -213,13 +213,13 @@ impl Expiry {
     /// Returns the time at which to evaluate a client request made at `wall`. It is never before this node's claim,
     /// unless the clock has been set back since.
     pub(crate) fn evaluation_time(&self, state: &Replicated, wall: WallTime) -> WallTime {
-        let promised = self.own.judged.max(state.store().bound());
+        let promised = self.own.clock_floor.max(state.store().expiry_watermark());
         wall.max(promised.min(state.wall()))
     }
 
     /// Returns the earliest key that has been expired for the whole grace period.
     fn first_expired(&self, state: &Replicated) -> Option<(WallTime, Key)> {
-        state.store().first_ending().filter(|(deadline, _)| *deadline <= self.grace_cutoff(state))
+        state.store().first_expiring().filter(|(deadline, _)| *deadline <= self.grace_cutoff(state))
     }
 
     /// Returns the wall time minus the grace period. Only keys that expire by then may be purged.
@@ -236,9 +236,11 @@ impl Expiry {
 
     /// Handles a member's new claim, which may ask for urgent purging.
     pub(crate) fn on_claim(&mut self, state: &Replicated, content: &Content) {
-        if let Some(claim) = content.value().and_then(Claim::decode).filter(|claim| claim.urgent) {
+        if let Some(claim) =
+            content.value().and_then(ExpiryClaim::decode).filter(|claim| claim.urgent)
+        {
             let plausible = WallTime(state.wall().0.saturating_add(GRACE.as_millis() as u64));
-            self.urgent_until = self.urgent_until.max(claim.judged.min(plausible));
+            self.urgent_until = self.urgent_until.max(claim.clock_floor.min(plausible));
         }
     }
 
@@ -293,7 +295,7 @@ impl Expiry {
         state: &Replicated,
         roster: &Roster,
         stable: &VersionVector,
-    ) -> Option<Vec<(NodeId, Stamp, Claim)>> {
+    ) -> Option<Vec<(NodeId, Stamp, ExpiryClaim)>> {
         let known = &mut self.known;
         for (node, stamp, dot, claim) in state.store().claims() {
             if stable.contains(dot) {
@@ -326,7 +328,8 @@ impl Expiry {
                 dots: state.vector().clone(),
             });
         }
-        let mut agreed = Purgeable::common(claims?.iter().map(|(.., claim)| claim.agreed.clone()))?;
+        let mut agreed =
+            Purgeable::intersection(claims?.iter().map(|(.., claim)| claim.agreed.clone()))?;
         // Another member's fast clock must not make this node purge early.
         agreed.until = agreed.until.min(self.grace_cutoff(state));
         Some(agreed)
@@ -345,8 +348,8 @@ impl Expiry {
         }
         let held = claims
             .iter()
-            .map(|(.., claim)| Purgeable { until: claim.judged, dots: claim.held.clone() });
-        let mut purgeable = Purgeable::common(held)?;
+            .map(|(.., claim)| Purgeable { until: claim.clock_floor, dots: claim.held.clone() });
+        let mut purgeable = Purgeable::intersection(held)?;
         if let Some(voters) = &log.other_voters {
             purgeable.until = purgeable.until.min(log_time_bound(claims, log.wall, voters));
         }
@@ -362,7 +365,7 @@ impl Expiry {
         stable: VersionVector,
         claims: Option<&MemberClaims>,
         output: &mut Output,
-    ) -> Option<Claim> {
+    ) -> Option<ExpiryClaim> {
         let pause = self.published_at.is_some_and(|at| state.now().since(at) < CLAIM_PAUSE)
             && !self.is_urgent(state)
             && !self.claim_is_ahead(state);
@@ -383,25 +386,25 @@ impl Expiry {
         }
         let own = &self.own;
         let mut claim = own.clone();
-        claim.judged = claim.judged.max(bound_before(self.grace_cutoff(state)));
+        claim.clock_floor = claim.clock_floor.max(bucket_floor(self.grace_cutoff(state)));
         claim.urgent = state.uses_memory(URGENT_PERCENT);
         claim.held.join(&stable);
         if let Some(purgeable) = self.newly_purgeable(state, claims, log) {
             claim.purgeable.merge(&purgeable);
         }
         let purgeable = claims.into_iter().flatten().map(|(.., claim)| claim.purgeable.clone());
-        claim.agreed.merge(&Purgeable::common(purgeable).unwrap_or_default());
+        claim.agreed.merge(&Purgeable::intersection(purgeable).unwrap_or_default());
         let is_current = self.stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
         });
         let useful = self.first_expired(state).is_some_and(|(deadline, key)| {
             let within = |dots: &VersionVector| state.store().is_within(&key, dots);
-            let stages_reached = |claim: &Claim, is_current: bool| {
+            let stages_reached = |claim: &ExpiryClaim, is_current: bool| {
                 let covers_key =
                     |until: WallTime, dots| is_current && until >= deadline && within(dots);
                 let purgeable = covers_key(claim.purgeable.until, &claim.purgeable.dots);
                 let agreed = covers_key(claim.agreed.until, &claim.agreed.dots);
-                (covers_key(claim.judged, &claim.held), purgeable, agreed)
+                (covers_key(claim.clock_floor, &claim.held), purgeable, agreed)
             };
             stages_reached(&claim, true) != stages_reached(own, is_current)
         });
@@ -415,7 +418,7 @@ impl Expiry {
         state: &Replicated,
         donor: Option<NodeId>,
         is_relied_on: bool,
-    ) -> Option<Claim> {
+    ) -> Option<ExpiryClaim> {
         let claims = state.store().claims().into_iter();
         // A claim from an earlier incarnation of the donor may list dots that were lost with that incarnation.
         let mut of_donor = claims.filter(|(node, .., claim)| {
@@ -426,12 +429,12 @@ impl Expiry {
         if is_relied_on && taken.purgeable.until <= self.own.purgeable.until {
             return None;
         }
-        let judged = taken.judged.max(self.own.judged);
-        let claim = Claim { judged, ..taken };
+        let judged = taken.clock_floor.max(self.own.clock_floor);
+        let claim = ExpiryClaim { clock_floor: judged, ..taken };
         self.slice = None;
         self.known.clear();
         self.own = claim.clone();
-        (self.stamp.is_some() || claim != Claim::default()).then_some(claim)
+        (self.stamp.is_some() || claim != ExpiryClaim::default()).then_some(claim)
     }
 
     /// Purges one slice of the keys that all members have agreed on.
@@ -443,7 +446,7 @@ impl Expiry {
         output: &mut Output,
     ) {
         let candidates: Vec<_> =
-            state.store().ended_from(from, agreed.until).take(SLICE_KEYS_MAX).collect();
+            state.store().expiring_from(from, agreed.until).take(SLICE_KEYS_MAX).collect();
         let mut last = None;
         let (mut purged, mut cells, mut bytes) = (Vec::new(), 0, 0);
         for (deadline, slot) in candidates {
@@ -468,7 +471,7 @@ impl Expiry {
         if !purged.is_empty() {
             output.events.push(Event::Expired { count: purged.len() });
             self.purge(state, purged, output);
-            state.store_mut().forget_displaced();
+            state.store_mut().clear_displaced();
         }
     }
 
@@ -511,7 +514,7 @@ impl Expiry {
             output.append.forgotten(&keys);
         }
         for (key, stamp) in keys {
-            state.store_mut().forget(&key, stamp);
+            state.store_mut().purge(&key, stamp);
         }
     }
 
@@ -554,7 +557,7 @@ impl Expiry {
         stable: VersionVector,
         has_expired: bool,
         output: &mut Output,
-    ) -> Option<Claim> {
+    ) -> Option<ExpiryClaim> {
         let claims = self.claims(state, roster, &stable);
         if has_expired && let Some(agreed) = self.agreed_by_all(state, claims.as_deref()) {
             self.purge_slice(state, gossip, PurgeCursor { agreed, from: (0, Slot(0)) }, output);
@@ -567,16 +570,16 @@ impl Expiry {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        claim: Claim,
+        claim: ExpiryClaim,
         stamp: Stamp,
     ) {
-        state.store_mut().agree(claim.agreed.clone());
+        state.store_mut().set_agreed_purgeable(claim.agreed.clone());
         (self.own, self.stamp, self.published_at) = (claim, Some(stamp), Some(now));
     }
 }
 
 /// Each member's claim, with its stamp.
-type MemberClaims = [(NodeId, Stamp, Claim)];
+type MemberClaims = [(NodeId, Stamp, ExpiryClaim)];
 
 /// The state of the links, the members and the log that expiry reads.
 #[derive(Clone, Copy)]
@@ -605,18 +608,18 @@ fn log_time_bound(claims: &MemberClaims, wall: Option<WallTime>, voters: &[NodeI
     let voters = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
         || voters.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default(),
-        bound_before,
+        bucket_floor,
     )
 }
 
 /// Raises the horizon for a claim. Returns the claim as it is written and its cell, or `None` if it is too large.
 pub(crate) fn claim_cell(
     state: &mut Replicated,
-    claim: Claim,
+    claim: ExpiryClaim,
     output: &mut Output,
-) -> Option<(Claim, CellWrite)> {
+) -> Option<(ExpiryClaim, CellWrite)> {
     // Some dots of a claim from an earlier incarnation may have been lost.
-    let claim = Claim { held: claim.held.intersection(state.vector()), ..claim };
+    let claim = ExpiryClaim { held: claim.held.intersection(state.vector()), ..claim };
     let value = claim.encode();
     if value.len() > CLAIM_BYTES_MAX {
         return None;

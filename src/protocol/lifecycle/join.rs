@@ -24,7 +24,7 @@ use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::claim::{CLAIMS_KEY, Claim, Purgeable};
+use crate::protocol::store::claim::{CLAIMS_KEY, ExpiryClaim, Purgeable};
 use crate::protocol::wire::ledger::Ledger;
 use verdict::{CellDisposition, Sides, is_live_count};
 
@@ -179,11 +179,13 @@ impl FullCopy {
     }
 
     /// Returns a member's expiry claim, as the copy has it.
-    fn claim(&self, state: &Replicated, node: NodeId) -> Option<Claim> {
+    fn claim(&self, state: &Replicated, node: NodeId) -> Option<ExpiryClaim> {
         let own = state.store().cells_of(CLAIMS_KEY);
         let shared = own.iter().filter(|(_, dot, _)| self.shared.contains(*dot));
         let mut all = self.cells.get(CLAIMS_KEY).into_iter().flatten().chain(shared);
-        Claim::decode(all.find(|(.., cell)| *cell.field == node.to_bytes())?.2.content.value()?)
+        ExpiryClaim::decode(
+            all.find(|(.., cell)| *cell.field == node.to_bytes())?.2.content.value()?,
+        )
     }
 
     fn fold(&self, state: &Replicated, marker: Dot) -> Option<Fold> {

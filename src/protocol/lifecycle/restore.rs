@@ -193,7 +193,7 @@ pub(crate) fn missing(
     // An unknown part of a counter's cell may already be counted here.
     let overlaps = |cell: &CellWrite| {
         state.may_have_counted(cell)
-            || role::is_merged(cell) && state.store().reader().remains(&cell.key)
+            || role::is_merged(cell) && state.store().reader().has_stored_value(&cell.key)
     };
     let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
     let is_other_key = !live.iter().all(|kept| is_known(kept))
@@ -242,7 +242,7 @@ fn reset_cells(
     key: &Key,
     backup_has_ttl: bool,
 ) -> Vec<CellWrite> {
-    let Some(at) = state.store().ended(key, wall) else { return Vec::new() };
+    let Some(at) = state.store().expired_at(key, wall) else { return Vec::new() };
     let mut cells = vec![state.cell_write(key, Content::Tombstone, wall)];
     if !backup_has_ttl {
         let field = role::deadline_field();

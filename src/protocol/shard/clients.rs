@@ -18,7 +18,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::order::{self, Access, Path, Place};
 use crate::protocol::state::why::Why;
 use crate::protocol::store::Cursor;
-use crate::protocol::store::flushed::is_mark;
+use crate::protocol::store::flushed::is_marks_key;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::requests::Asker;
@@ -232,8 +232,8 @@ impl Shard {
     /// This is like `Shard::export_cells`, for a caller that encodes the cells itself. A key is never split across
     /// calls, because restoring it depends on all its cells.
     pub fn back_up(&self, cursor: &Cursor, bytes_max: usize) -> (Vec<BackedUp>, Option<Cursor>) {
-        let (cells, next) = self.state.store().kept(cursor, bytes_max, false);
-        let is_flushed = |key: &[u8]| is_mark(key) || self.state.store().is_flushed(key);
+        let (cells, next) = self.state.store().export_cells(cursor, bytes_max, false);
+        let is_flushed = |key: &[u8]| is_marks_key(key) || self.state.store().is_flushed(key);
         let cells = cells.into_iter().filter(|kept| !is_flushed(&kept.cell.key));
         (cells.map(BackedUp).collect(), next)
     }

@@ -411,7 +411,7 @@ impl Shard {
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();
         output.append.hold();
-        let multi_key_guard = self.state.store().reader().several();
+        let multi_key_guard = self.state.store().reader().begin_multi_cell_write();
         let highest = |(key, dots): &(Key, VersionVector)| {
             let store = self.state.store();
             let live = store.live_dots(key).into_iter().filter(|dot| dots.contains(*dot));

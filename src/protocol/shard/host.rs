@@ -12,7 +12,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::Lost;
+use crate::protocol::store::LossReport;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::transfer::{Packet, ShardTransfers, Transfers};
 use crate::protocol::wire::boundary::Output;
@@ -155,11 +155,11 @@ impl Shard {
 
     /// Enables conflict records. The caller then calls [`Self::take_losses`] with each output.
     pub(crate) fn record_losses(&mut self) {
-        self.state.store_mut().record_losses();
+        self.state.store_mut().enable_loss_records();
     }
 
     #[inline]
-    pub(crate) fn take_losses(&mut self) -> Option<Lost> {
+    pub(crate) fn take_losses(&mut self) -> Option<LossReport> {
         let now = self.state.wall();
         self.state.store_mut().take_losses(now)
     }

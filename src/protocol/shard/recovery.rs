@@ -215,7 +215,7 @@ impl Recovery {
             }
             Record::Lost(cell) => {
                 self.mark_dots(&cell);
-                self.store.lose(cell.stamp, cell.seq, cell.cell);
+                self.store.merge_loser(cell.stamp, cell.seq, cell.cell);
             }
             Record::Mended(cell) => {
                 self.mark_dots(&cell);
@@ -249,13 +249,13 @@ impl Recovery {
             Record::Standing(hard_state) => self.hard_state = *hard_state,
             Record::Applied(applied) => self.hard_state.apply(applied),
             Record::Forgotten(keys) => {
-                keys.iter().for_each(|(key, last)| self.store.forget(key, *last));
+                keys.iter().for_each(|(key, last)| self.store.purge(key, *last));
             }
             Record::Orphan(orphan) | Record::Pending(orphan) => self.orphans.keep(*orphan),
             Record::Reapplied(dots) => dots.into_iter().for_each(|dot| self.orphans.remove(dot)),
             Record::Dismissed => self.orphans = Orphans::default(),
         }
-        self.store.forget_displaced();
+        self.store.clear_displaced();
     }
 
     /// Before a cell is replayed, removes the tombstones above it that had already been collected when it was first
@@ -263,7 +263,7 @@ impl Recovery {
     fn collect_tombstones_over(&mut self, Recorded { stamp, seq, cell, .. }: &Recorded) {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
         if self.last_delete > Some(floor) {
-            for dot in self.store.tombstones_over(*stamp, *seq, cell) {
+            for dot in self.store.covering_tombstones(*stamp, *seq, cell) {
                 let is_folded =
                     || self.store.fold_record(self.vector.marker()).is_some_and(|it| it.holds(dot));
                 if self.horizon.contains(dot) || is_folded() {
@@ -298,7 +298,7 @@ impl Recovery {
             if !(Context { vector: &vector, fold: fold.as_ref() }).contains(dot) {
                 vector.insert(dot);
                 store.merge(stamp, dot.seq, cell);
-                store.forget_displaced();
+                store.clear_displaced();
             }
         }
         // A fold marker means that a resync of 0.3.0 had received the whole copy. The next join brings the marker
@@ -340,7 +340,7 @@ impl Recovery {
         let recorded = self.incarnations.iter().map(|it| Origin::of(config.node, *it));
         for origin in enrolled.chain(recorded).filter(|_| !self.is_damaged) {
             if let Some(held) = self.vector.origin(origin) {
-                self.store.note_own(Dot { origin, seq: held.dense() });
+                self.store.record_own_writes(Dot { origin, seq: held.dense() });
             }
         }
     }
@@ -388,7 +388,7 @@ impl Recovery {
         if !superseded.is_empty() {
             append.held(&superseded);
         }
-        self.store.forget_displaced();
+        self.store.clear_displaced();
         self.record_own_writes(&config);
         let Self { store, vector, lamport, horizon, is_damaged, mut hard_state, .. } = self;
         if self.has_holes && hard_state.votes() {
@@ -439,7 +439,7 @@ mod tests {
     use crate::protocol::model::stamp::Epoch;
     use crate::protocol::model::time::WallTime;
     use crate::protocol::store::Cursor;
-    use crate::protocol::store::prevails;
+    use crate::protocol::store::wins_tie_break;
     use crate::protocol::wire::boundary::{Input, Output, Request};
     use crate::protocol::wire::outcome::Token;
 
@@ -664,7 +664,8 @@ mod tests {
     #[test]
     fn a_repair_survives_a_restart() {
         let (one, other) = (&b"one"[..], &b"other"[..]);
-        let (lesser, greater) = if prevails(one, other) { (other, one) } else { (one, other) };
+        let (lesser, greater) =
+            if wins_tie_break(one, other) { (other, one) } else { (one, other) };
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(5), origin: Origin(8) };
         let cell = |value: &[u8]| CellWrite::whole_key("key", Content::from(value));
         let recover = |before: Option<&[u8]>, repaired: Option<&[u8]>| {

@@ -296,7 +296,7 @@ fn corruption_is_detected_and_repaired() {
         }
         cluster.advance(Duration::from_secs(5));
         assert!(cluster.is_converged());
-        cluster.shards[0].state.store_mut().spoil(b"k3", corrupted.map(str::as_bytes));
+        cluster.shards[0].state.store_mut().corrupt(b"k3", corrupted.map(str::as_bytes));
         assert!(!cluster.is_converged(), "the fingerprint shows it");
         cluster.advance(Duration::from_secs(30));
         assert!(cluster.is_converged(), "mended: {corrupted:?}");

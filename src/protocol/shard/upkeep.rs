@@ -17,7 +17,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::store::claim::GRACE;
-use crate::protocol::store::deadlines::bound_before;
+use crate::protocol::store::deadlines::bucket_floor;
 use crate::protocol::strong::STEP_MILLISECONDS_MIN;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::requests::Asker;
@@ -178,7 +178,7 @@ impl Shard {
         // key.
         let first = self.state.store().first_deadline();
         let log = self.strong.log().wall(self.strong.standing());
-        if log.zip(first).is_some_and(|(log, deadline)| bound_before(log) < deadline)
+        if log.zip(first).is_some_and(|(log, deadline)| bucket_floor(log) < deadline)
             && self.service() == ServiceState::Propose
         {
             self.feed(now, StrongInput::Call(Asker::Nobody, Call::tick(self.state.wall())), output);

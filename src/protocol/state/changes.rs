@@ -45,7 +45,7 @@ impl Replicated {
         existed: bool,
         output: &mut Output,
     ) {
-        let exists = self.store.reader().remains(key);
+        let exists = self.store.reader().has_stored_value(key);
         // Writes that arrive during a resync are old to the rest of the cluster, so they have no events.
         if self.integrity.is_resyncing()
             || change == Some(Change::SILENT)

@@ -88,7 +88,7 @@ impl Replicated {
         bytes_max: usize,
         append: &mut Append,
     ) -> Option<Cursor> {
-        let (cells, next) = self.store.kept(cursor, bytes_max, true);
+        let (cells, next) = self.store.export_cells(cursor, bytes_max, true);
         append.cells(cells);
         next
     }

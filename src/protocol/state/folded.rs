@@ -98,7 +98,7 @@ impl Replicated {
         fold.strip(&mut self.vector);
         fold.strip(&mut self.horizon);
         self.durable.strip(&fold);
-        self.store.drop_past(&fold);
+        self.store.drop_obsolete_metadata(&fold);
         self.fold = Some(fold);
     }
 }

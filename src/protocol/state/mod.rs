@@ -109,7 +109,7 @@ pub(crate) struct Recovered {
 impl Replicated {
     /// Builds the state from a journal replay. New writes continue after the last dot of its origin.
     pub(crate) fn recovered(config: Config, mut store: Store, recovered: Recovered) -> Self {
-        store.note_writer(config.origin);
+        store.set_own_origin(config.origin);
         let Recovered { vector, horizon, lamport, is_damaged, reservation } = recovered;
         let mut state = Self {
             fold: None,

@@ -46,7 +46,7 @@ impl Replicated {
         let random = self.rng.u32(..) ^ before as u32;
         self.config.incarnation = incarnation_after(before.max(after), random);
         self.config.origin = Origin::of(self.config.node, self.config.incarnation);
-        self.store.note_writer(self.config.origin);
+        self.store.set_own_origin(self.config.origin);
         if self.keeps_records() {
             self.export_incarnation(&mut output.append);
         }

@@ -53,7 +53,7 @@ impl Replicated {
                 {
                     continue;
                 }
-                for dot in self.store.tombstones_over(*stamp, seq, cell) {
+                for dot in self.store.covering_tombstones(*stamp, seq, cell) {
                     if seen.contains(dot) {
                         self.store.collect(dot);
                         collected.insert(dot);
@@ -79,7 +79,7 @@ impl Replicated {
             output.append.go_on();
             output.append.forgotten(&[(key.clone(), last)]);
         }
-        self.store.forget(key, last);
+        self.store.purge(key, last);
         for (stamp, dot, cell) in cells.into_iter().filter(|(_, dot, _)| !dots.contains(*dot)) {
             if keeps_records {
                 output.append.go_on();
@@ -87,7 +87,7 @@ impl Replicated {
             }
             self.store.merge(stamp, dot.seq, cell);
         }
-        self.store.forget_displaced();
+        self.store.clear_displaced();
     }
 
     /// Ends a join with the new vector and horizon. Journal records can only add to those, so if either `shrinks`, the

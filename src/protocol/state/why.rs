@@ -168,7 +168,7 @@ impl Replicated {
         name: Option<&[u8]>,
         writer: impl Fn(Origin) -> Writer,
     ) -> Why {
-        let winner = self.store.greatest(key, |field| matches_name(field, name));
+        let winner = self.store.newest_cell(key, |field| matches_name(field, name));
         let winner = winner.map(|(stamp, dot, bytes)| {
             let writer = writer(stamp.origin);
             Winner { stamp, dot, writer, bytes, ago: self.arrivals.ago(now, dot) }

@@ -16,9 +16,9 @@ use smallvec::SmallVec;
 
 use super::named::NamedPlaces;
 use super::names;
-use super::names::Names;
+use super::names::SortedNames;
 use super::orders::{Order, Orders};
-use super::tables::Tables;
+use super::tables::NameIndex;
 use super::version::Cell;
 use crate::protocol::model::cell::Field;
 use crate::protocol::model::role::{self, Role};
@@ -38,12 +38,12 @@ static LAYOUTS: AtomicU64 = AtomicU64::new(0);
 #[derive(Clone)]
 pub(super) struct Cells(Form);
 
-type Named = (Field, Cell);
+type FieldAndCell = (Field, Cell);
 
 #[derive(Clone)]
 enum Form {
     /// Sorted by name.
-    Few(Vec<Named>),
+    Few(Vec<FieldAndCell>),
     Many(Box<Many>),
 }
 
@@ -55,17 +55,17 @@ struct Many {
     /// The layout ID, which changes when cells move to other places.
     layout: u64,
     /// The places of the list elements.
-    list: Names,
+    list: SortedNames,
     /// The places of all other cells. All adds of one set member have the same hash.
-    by_name: Tables,
+    by_name: NameIndex,
     orders: Orders,
 }
 
 /// The position of a cell. It is valid until a cell is added or removed.
 #[derive(Clone, Copy)]
-pub(super) struct At(usize);
+pub(super) struct CellPosition(usize);
 
-impl At {
+impl CellPosition {
     /// Returns the place to record in the dot index.
     #[inline]
     pub(super) fn place(self) -> u32 {
@@ -88,7 +88,7 @@ impl Default for Cells {
 
 impl Cells {
     /// Creates the sorted-vector form from cells that are already sorted by name.
-    pub(super) fn sorted(all: Vec<Named>) -> Self {
+    pub(super) fn sorted(all: Vec<FieldAndCell>) -> Self {
         Self(Form::Few(all))
     }
 
@@ -104,15 +104,15 @@ impl Cells {
     }
 
     /// Whether the cells are in the form for large keys, in which inserts and removals do not move other cells.
-    pub(super) fn are_many(&self) -> bool {
+    pub(super) fn is_large(&self) -> bool {
         matches!(self.0, Form::Many(_))
     }
 
     /// Returns the position of the cell with this name.
-    pub(super) fn place(&self, name: &[u8]) -> Option<At> {
+    pub(super) fn place(&self, name: &[u8]) -> Option<CellPosition> {
         match &self.0 {
-            Form::Few(few) => search(few, name).ok().map(At),
-            Form::Many(many) => many.place(name).map(|place| At(place as usize)),
+            Form::Few(few) => search(few, name).ok().map(CellPosition),
+            Form::Many(many) => many.place(name).map(|place| CellPosition(place as usize)),
         }
     }
 
@@ -131,7 +131,7 @@ impl Cells {
     }
 
     #[inline]
-    pub(super) fn at_mut(&mut self, At(place): At) -> Option<&mut Cell> {
+    pub(super) fn at_mut(&mut self, CellPosition(place): CellPosition) -> Option<&mut Cell> {
         match &mut self.0 {
             Form::Few(few) => few.get_mut(place).map(|(_, cell)| cell),
             Form::Many(many) => many.places.get_mut(place as u32).map(|(_, cell)| cell),
@@ -140,7 +140,7 @@ impl Cells {
 
     #[inline]
     pub(super) fn get(&self, name: &[u8]) -> Option<&Cell> {
-        self.placed_at(self.place(name)?.place()).map(|(_, cell)| cell)
+        self.at_place(self.place(name)?.place()).map(|(_, cell)| cell)
     }
 
     /// Returns the cell with this name. The caller must not change its dot.
@@ -151,10 +151,10 @@ impl Cells {
 
     /// Returns the name and cell with this dot. `place` comes from the dot index, and matters only for a large key.
     pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&[u8], &Cell)> {
-        let is_it = |named: &(&[u8], &Cell)| named.1.dot() == dot;
+        let is_match = |named: &(&[u8], &Cell)| named.1.dot() == dot;
         match &self.0 {
-            Form::Few(few) => few.iter().map(borrowed).find(is_it),
-            Form::Many(many) => many.places.get(place).filter(is_it),
+            Form::Few(few) => few.iter().map(borrowed).find(is_match),
+            Form::Many(many) => many.places.get(place).filter(is_match),
         }
     }
 
@@ -168,11 +168,13 @@ impl Cells {
 
     /// Iterates over the places and cells of a large key. It yields nothing for a small key.
     pub(super) fn places(&self) -> impl Iterator<Item = (u32, &Cell)> {
-        self.placed().take_while(|_| self.are_many()).map(|(place, _, cell)| (place, cell))
+        self.iter_with_places()
+            .take_while(|_| self.is_large())
+            .map(|(place, _, cell)| (place, cell))
     }
 
     /// Iterates over all cells, with their places and names.
-    pub(super) fn placed(&self) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
+    pub(super) fn iter_with_places(&self) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
         let (few, many) = match &self.0 {
             Form::Few(few) => (&few[..], None),
             Form::Many(many) => (&[][..], Some(&many.places)),
@@ -183,7 +185,7 @@ impl Cells {
 
     /// All cells, in an order that may differ between replicas.
     pub(super) fn unordered(&self) -> impl Iterator<Item = (&[u8], &Cell)> {
-        self.placed().map(|(_, field, cell)| (field, cell))
+        self.iter_with_places().map(|(_, field, cell)| (field, cell))
     }
 
     /// The sum of [`Cell::version`].
@@ -224,19 +226,19 @@ impl Cells {
 
     /// The adds and removals of the member of a set that has this prefix, in the order of their names.
     pub(super) fn of_member(&self, prefix: &[u8]) -> SmallVec<[(&[u8], &Cell); 2]> {
-        let is_own = |field: &[u8]| role::has_set_prefix(field, prefix);
+        let is_of_member = |field: &[u8]| role::has_set_prefix(field, prefix);
         match &self.0 {
             Form::Few(few) => {
                 let from = few[search(few, prefix).unwrap_or_else(|at| at)..].iter();
                 // A peer may have written a malformed field that sorts between the member's fields.
                 let near = from.take_while(|(field, _)| field.starts_with(prefix));
-                near.map(borrowed).filter(|(field, _)| is_own(field)).collect()
+                near.map(borrowed).filter(|(field, _)| is_of_member(field)).collect()
             }
             Form::Many(many) => {
                 let mut found = SmallVec::<[_; 2]>::new();
                 // A search that accepts nothing visits every entry with this hash.
                 many.by_name.find(many.by_name.hash_of_prefix(prefix), |place| {
-                    found.extend(many.places.get(place).filter(|(field, _)| is_own(field)));
+                    found.extend(many.places.get(place).filter(|(field, _)| is_of_member(field)));
                     false
                 });
                 found.sort_unstable_by_key(|(field, _)| *field);
@@ -247,14 +249,14 @@ impl Cells {
     }
 
     /// Frees a few dozen cells, as one step of an incremental drop. Returns false if nothing was left.
-    pub(super) fn shed(&mut self) -> bool {
+    pub(super) fn free_step(&mut self) -> bool {
         let Form::Many(many) = &mut self.0 else { return false };
-        many.orders.shed() || many.list.shed() || many.places.shed()
+        many.orders.free_step() || many.list.free_step() || many.places.free_step()
     }
 
     /// Returns the name and cell at `place`.
     #[inline]
-    pub(super) fn placed_at(&self, place: u32) -> Option<(&[u8], &Cell)> {
+    pub(super) fn at_place(&self, place: u32) -> Option<(&[u8], &Cell)> {
         match &self.0 {
             Form::Few(few) => few.get(place as usize).map(borrowed),
             Form::Many(many) => many.places.get(place),
@@ -262,10 +264,10 @@ impl Cells {
     }
 
     /// Returns a sort order of a large key's live cells, building it if needed. Returns `None` for a small key.
-    pub(super) fn order(&self, by: Order) -> Option<&Names> {
+    pub(super) fn order(&self, by: Order) -> Option<&SortedNames> {
         match &self.0 {
             Form::Few(_) => None,
-            Form::Many(many) => Some(many.orders.get(by, self.placed())),
+            Form::Many(many) => Some(many.orders.get(by, self.iter_with_places())),
         }
     }
 
@@ -281,7 +283,9 @@ impl Cells {
         let (order, places) = match &self.0 {
             Form::Few(few) => return (few.len() == live).then(|| Range::Few(few.iter())),
             Form::Many(many) if many.list.len() == live => (&many.list, &many.places),
-            Form::Many(many) => (many.orders.get(Order::Place, self.placed()), &many.places),
+            Form::Many(many) => {
+                (many.orders.get(Order::Place, self.iter_with_places()), &many.places)
+            }
         };
         Some(Range::Many(order.range(Bound::Unbounded, Bound::Unbounded), places))
     }
@@ -303,12 +307,12 @@ impl Cells {
                     few.reserve_exact(1 + few.len() / 4);
                 }
                 few.insert(at, (field, cell));
-                let are_many = few.len() > FEW_MAX && !may_pack;
-                if are_many {
+                let is_large = few.len() > FEW_MAX && !may_pack;
+                if is_large {
                     let few = std::mem::take(few);
                     self.0 = Form::Many(Box::new(Many::of(few, hasher.clone())));
                 }
-                are_many
+                is_large
             }
             Form::Many(many) => {
                 many.insert(&field, cell);
@@ -318,15 +322,19 @@ impl Cells {
     }
 
     /// Replaces a cell by another version with the same name, and returns the old version.
-    pub(super) fn replace(&mut self, At(place): At, cell: Cell) -> Option<Cell> {
+    pub(super) fn replace(
+        &mut self,
+        CellPosition(place): CellPosition,
+        cell: Cell,
+    ) -> Option<Cell> {
         match &mut self.0 {
             Form::Few(few) => Some(std::mem::replace(&mut few.get_mut(place)?.1, cell)),
             Form::Many(many) => {
-                let (field, own) = many.places.get_mut(place as u32)?;
-                many.orders.replace(field, own, &cell, place as u32);
+                let (field, stored) = many.places.get_mut(place as u32)?;
+                many.orders.replace(field, stored, &cell, place as u32);
                 many.version =
-                    many.version.wrapping_sub(own.version()).wrapping_add(cell.version());
-                Some(std::mem::replace(own, cell))
+                    many.version.wrapping_sub(stored.version()).wrapping_add(cell.version());
+                Some(std::mem::replace(stored, cell))
             }
         }
     }
@@ -338,17 +346,17 @@ impl Cells {
         }
     }
 
-    /// Keeps only the cells for which `stays` returns true. It is called once for each cell.
-    pub(super) fn retain(&mut self, mut stays: impl FnMut(&[u8], &Cell) -> bool) {
+    /// Keeps only the cells for which `keep` returns true. It is called once for each cell.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&[u8], &Cell) -> bool) {
         match &mut self.0 {
-            Form::Few(few) => few.retain(|(field, cell)| stays(field, cell)),
+            Form::Few(few) => few.retain(|(field, cell)| keep(field, cell)),
             Form::Many(_) => {
-                let goes = self.unordered().filter(|(field, cell)| !stays(field, cell));
-                let goes: Vec<Field> = goes.map(|(field, _)| Field::new(field)).collect();
-                if goes.len() == self.len() {
+                let removed = self.unordered().filter(|(field, cell)| !keep(field, cell));
+                let removed: Vec<Field> = removed.map(|(field, _)| Field::new(field)).collect();
+                if removed.len() == self.len() {
                     *self = Self::default();
                 }
-                for field in goes {
+                for field in removed {
                     self.remove(&field);
                 }
             }
@@ -375,7 +383,7 @@ impl Cells {
                 Range::Few(few.get(from..to).unwrap_or_default().iter())
             }
             Form::Many(many) => Range::Many(
-                many.orders.get(Order::Name, self.placed()).range(from, to),
+                many.orders.get(Order::Name, self.iter_with_places()).range(from, to),
                 &many.places,
             ),
         }
@@ -383,7 +391,7 @@ impl Cells {
 
     /// Frees memory after removals. Returns whether the cells have moved, so that the dot index needs their new places.
     /// If `may_pack` is set, the cells return to the sorted-vector form.
-    pub(super) fn tighten(&mut self, may_pack: bool) -> bool {
+    pub(super) fn compact(&mut self, may_pack: bool) -> bool {
         let cells = self.len();
         let Form::Many(many) = &mut self.0 else { return false };
         if cells <= FEW_MAX / 2 || may_pack {
@@ -392,31 +400,31 @@ impl Cells {
             self.0 = Form::Few(few);
             return false;
         }
-        let is_loose = cells * PLACES_PER_CELL_MAX < many.places.len();
-        if is_loose {
+        let is_sparse = cells * PLACES_PER_CELL_MAX < many.places.len();
+        if is_sparse {
             let hasher = many.by_name.hasher.clone();
             **many = Many::of(many.take(), hasher);
         }
-        is_loose
+        is_sparse
     }
 }
 
 /// Where the name is in a sorted vector, or where it would go.
 #[inline]
-fn search(few: &[Named], name: &[u8]) -> Result<usize, usize> {
+fn search(few: &[FieldAndCell], name: &[u8]) -> Result<usize, usize> {
     few.binary_search_by(|(field, _)| field.as_bytes().cmp(name))
 }
 
 #[inline]
-fn borrowed((field, cell): &Named) -> (&[u8], &Cell) {
+fn borrowed((field, cell): &FieldAndCell) -> (&[u8], &Cell) {
     (field, cell)
 }
 
 impl Many {
-    fn of(cells: Vec<Named>, hasher: FixedState) -> Self {
+    fn of(cells: Vec<FieldAndCell>, hasher: FixedState) -> Self {
         let layout = LAYOUTS.fetch_add(1, Ordering::Relaxed);
-        let (places, list) = (NamedPlaces::default(), Names::default());
-        let (by_name, orders) = (Tables::new(hasher), Orders::default());
+        let (places, list) = (NamedPlaces::default(), SortedNames::default());
+        let (by_name, orders) = (NameIndex::new(hasher), Orders::default());
         let mut many = Self { places, version: 0, layout, list, by_name, orders };
         cells.into_iter().for_each(|(field, cell)| many.insert(&field, cell));
         many
@@ -426,8 +434,8 @@ impl Many {
         if !is_hashed(name) {
             return self.list.get(name);
         }
-        let is_it = |place| self.places.get(place).is_some_and(|(field, _)| field == name);
-        self.by_name.find(self.by_name.hash(name), is_it)
+        let is_match = |place| self.places.get(place).is_some_and(|(field, _)| field == name);
+        self.by_name.find(self.by_name.hash(name), is_match)
     }
 
     fn insert(&mut self, field: &Field, cell: Cell) {
@@ -456,7 +464,7 @@ impl Many {
     }
 
     /// Removes and returns all cells. List elements come in order, which makes them cheap to insert again.
-    fn take(&mut self) -> Vec<Named> {
+    fn take(&mut self) -> Vec<FieldAndCell> {
         let (list, count) = (std::mem::take(&mut self.list), self.places.len() as u32);
         let places = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
         places
@@ -474,7 +482,7 @@ fn is_hashed(name: &[u8]) -> bool {
 
 /// An iterator over cells in the order of their names.
 pub(super) enum Range<'a> {
-    Few(std::slice::Iter<'a, Named>),
+    Few(std::slice::Iter<'a, FieldAndCell>),
     /// The places in the order of the names, and the cells that they refer to.
     Many(names::Range<'a>, &'a NamedPlaces),
 }
@@ -538,12 +546,12 @@ mod tests {
 
     /// A key's cells, with a model of the dot index.
     #[derive(Default)]
-    struct Listed {
+    struct IndexedCells {
         cells: Cells,
         places: BTreeMap<Dot, u32>,
     }
 
-    impl Listed {
+    impl IndexedCells {
         fn put(&mut self, field: &Field, new: Cell) {
             let dot = new.dot();
             match self.cells.place(field.as_bytes()) {
@@ -554,19 +562,19 @@ mod tests {
                 None => {
                     self.places.insert(dot, self.cells.next_place());
                     if self.cells.insert(field.clone(), new, &FixedState::with_seed(7), false) {
-                        self.list();
+                        self.reindex();
                     }
                 }
             }
         }
 
-        fn list(&mut self) {
+        fn reindex(&mut self) {
             self.places.extend(self.cells.places().map(|(place, cell)| (cell.dot(), place)));
         }
 
-        fn tighten(&mut self) {
-            if self.cells.tighten(false) {
-                self.list();
+        fn compact(&mut self) {
+            if self.cells.compact(false) {
+                self.reindex();
             }
         }
 
@@ -588,38 +596,38 @@ mod tests {
         fn cells_are_found_by_name_by_dot_and_in_order(
             steps in proptest::collection::vec((0..12u8, 0..10u8), 0..60),
             role in prop_oneof![Just(b'h'), Just(b'l')],
-            ends in (0..12u8, 0..12u8),
+            range_ends in (0..12u8, 0..12u8),
         ) {
-            let (mut listed, mut model) = (Listed::default(), BTreeMap::<Field, u64>::new());
-            for (seq, (name, what)) in (1..).zip(steps) {
+            let (mut indexed, mut model) = (IndexedCells::default(), BTreeMap::<Field, u64>::new());
+            for (seq, (name, action)) in (1..).zip(steps) {
                 let field = named(role, name);
-                match what {
+                match action {
                     0..6 => {
-                        listed.put(&field, cell(seq));
+                        indexed.put(&field, cell(seq));
                         model.insert(field, seq);
                     }
                     6..9 => {
-                        let gone = listed.cells.remove(field.as_bytes()).map(|cell| cell.dot().seq);
-                        prop_assert_eq!(gone, model.remove(&field));
+                        let removed = indexed.cells.remove(field.as_bytes()).map(|cell| cell.dot().seq);
+                        prop_assert_eq!(removed, model.remove(&field));
                     }
                     _ => {
-                        let stays = |field: &[u8]| field[20] % 3 != name % 3;
-                        listed.cells.retain(|field, _| stays(field));
-                        model.retain(|field, _| stays(field));
+                        let keep = |field: &[u8]| field[20] % 3 != name % 3;
+                        indexed.cells.retain(|field, _| keep(field));
+                        model.retain(|field, _| keep(field));
                     }
                 }
-                listed.tighten();
-                let cells = &listed.cells;
+                indexed.compact();
+                let cells = &indexed.cells;
                 prop_assert_eq!(cells.len(), model.len());
                 prop_assert_eq!(cells.version(), model.values().fold(0u64, |sum, it| sum.wrapping_add(cell(*it).version())));
                 for (field, seq) in &model {
                     prop_assert_eq!(cells.get(field.as_bytes()).unwrap().dot(), cell(*seq).dot());
-                    prop_assert_eq!(listed.find(cell(*seq).dot()), Some(field.as_bytes()));
+                    prop_assert_eq!(indexed.find(cell(*seq).dot()), Some(field.as_bytes()));
                 }
                 for seq in (1..=seq).filter(|seq| !model.values().any(|kept| kept == seq)) {
-                    prop_assert!(listed.find(cell(seq).dot()).is_none());
+                    prop_assert!(indexed.find(cell(seq).dot()).is_none());
                 }
-                let (from, to) = (ends.0.min(ends.1), ends.0.max(ends.1));
+                let (from, to) = (range_ends.0.min(range_ends.1), range_ends.0.max(range_ends.1));
                 let (from, to) = (named(role, from), named(role, to));
                 let bounds = [
                     (Bound::Unbounded, Bound::Unbounded),
@@ -643,15 +651,15 @@ mod tests {
 
     /// A large key frees its places once most of its cells are removed.
     #[test]
-    fn places_are_given_back() {
-        let mut listed = Listed::default();
+    fn removals_free_unused_places() {
+        let mut indexed = IndexedCells::default();
         let field = |number: u64| Field::new(&number.to_be_bytes());
-        (1..=1_000).for_each(|seq| listed.put(&field(seq), cell(seq)));
+        (1..=1_000).for_each(|seq| indexed.put(&field(seq), cell(seq)));
         for seq in 1..=990 {
-            listed.cells.remove(field(seq).as_bytes()).unwrap();
-            listed.tighten();
+            indexed.cells.remove(field(seq).as_bytes()).unwrap();
+            indexed.compact();
         }
-        let cells = &listed.cells;
+        let cells = &indexed.cells;
         let Form::Many(many) = &cells.0 else { panic!("ten are many here") };
         assert!(many.places.len() <= 10 * PLACES_PER_CELL_MAX, "{}", many.places.len());
         let left: Vec<u64> = cells

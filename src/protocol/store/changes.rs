@@ -14,13 +14,13 @@ pub(super) struct Changes {
     /// Twice the number of complete writes, and odd during a write of several cells.
     count: AtomicU64,
     /// The mark of the last write of several cells.
-    last_of_several: AtomicU64,
+    last_multi_cell_write: AtomicU64,
     /// The mark of the last write that may have affected every key, such as a flush.
-    last_of_all: AtomicU64,
+    last_global_change: AtomicU64,
 }
 
 /// A guard that makes all changes count as one write until it is dropped.
-pub(in crate::protocol) struct Several(Option<Arc<Changes>>);
+pub(in crate::protocol) struct MultiCellWrite(Option<Arc<Changes>>);
 
 impl Changes {
     /// Counts a change, and returns its mark. The caller holds the partition's lock.
@@ -29,7 +29,7 @@ impl Changes {
         let count = self.count.load(Relaxed);
         let mark = (count | 1) + 1;
         if affects_all {
-            self.last_of_all.store(mark, Release);
+            self.last_global_change.store(mark, Release);
         }
         if count.is_multiple_of(2) {
             self.count.store(mark, Release);
@@ -38,10 +38,10 @@ impl Changes {
     }
 
     /// Begins a write of several cells. If one is already in progress, the returned guard does nothing.
-    pub(super) fn several(self: &Arc<Self>) -> Several {
+    pub(super) fn begin_multi_cell_write(self: &Arc<Self>) -> MultiCellWrite {
         let count = self.count.load(Relaxed);
-        Several(count.is_multiple_of(2).then(|| {
-            self.last_of_several.store(count + 2, Release);
+        MultiCellWrite(count.is_multiple_of(2).then(|| {
+            self.last_multi_cell_write.store(count + 2, Release);
             self.count.store(count + 1, Release);
             Arc::clone(self)
         }))
@@ -53,16 +53,16 @@ impl Changes {
         self.count.load(Acquire)
     }
 
-    pub(super) fn has_several_after(&self, count: u64) -> bool {
-        self.last_of_several.load(Acquire) > count
+    pub(super) fn has_multi_cell_write_after(&self, count: u64) -> bool {
+        self.last_multi_cell_write.load(Acquire) > count
     }
 
-    pub(super) fn has_changed_all_after(&self, count: u64) -> bool {
-        self.last_of_all.load(Acquire) > count
+    pub(super) fn has_global_change_after(&self, count: u64) -> bool {
+        self.last_global_change.load(Acquire) > count
     }
 }
 
-impl Drop for Several {
+impl Drop for MultiCellWrite {
     fn drop(&mut self) {
         if let Some(changes) = &self.0 {
             changes.count.store(changes.count.load(Relaxed) + 1, Release);

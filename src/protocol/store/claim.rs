@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::deadlines::bound_before;
+use super::deadlines::bucket_floor;
 use crate::msgpack;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
@@ -23,16 +23,16 @@ pub(crate) struct Purgeable {
 
 /// The expiry watermarks that one member has published.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Claim {
+pub(crate) struct ExpiryClaim {
     /// The member evaluates all further requests at this time or later.
-    pub(crate) judged: WallTime,
+    pub(crate) clock_floor: WallTime,
     /// The dots that all members hold. The member admits no peer that lacks them.
     pub(crate) held: VersionVector,
     /// The keys that this member considers purgeable.
     pub(crate) purgeable: Purgeable,
     /// The keys that all members have declared purgeable, as far as this member knows.
     pub(crate) agreed: Purgeable,
-    /// Whether the member is short of memory, and asks the others to claim `judged` too.
+    /// Whether the member is short of memory, and asks the others to claim `clock_floor` too.
     pub(crate) urgent: bool,
 }
 
@@ -40,10 +40,10 @@ pub(crate) struct Claim {
 #[derive(Serialize, Deserialize)]
 struct Tail(VersionVector, VersionVector, VersionVector, #[serde(default)] bool);
 
-impl Claim {
+impl ExpiryClaim {
     /// Encodes the claim as three timestamps of 8 bytes each, followed by a [`Tail`] in MessagePack.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let times = [self.judged, self.purgeable.until, self.agreed.until];
+        let times = [self.clock_floor, self.purgeable.until, self.agreed.until];
         let mut bytes = times.map(|time| time.0.to_be_bytes()).concat();
         let tail = Tail(
             self.held.to_send(),
@@ -57,34 +57,34 @@ impl Claim {
 
     /// Decodes a claim. Returns `None` if the bytes are malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (judged, rest) = bytes.split_first_chunk::<8>()?;
+        let (clock_floor, rest) = bytes.split_first_chunk::<8>()?;
         let (purgeable, rest) = rest.split_first_chunk::<8>()?;
         let (agreed, tail) = rest.split_first_chunk::<8>()?;
         let Tail(held, purgeable_dots, agreed_dots, urgent) = msgpack::decode(tail).ok()?;
         let time = |bytes: &[u8; 8]| WallTime(u64::from_be_bytes(*bytes));
         let purgeable = Purgeable { until: time(purgeable), dots: purgeable_dots };
         let agreed = Purgeable { until: time(agreed), dots: agreed_dots };
-        Some(Self { judged: time(judged), held, purgeable, agreed, urgent })
+        Some(Self { clock_floor: time(clock_floor), held, purgeable, agreed, urgent })
     }
 
     /// Whether every watermark of this claim is at least as far as in `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        self.judged >= other.judged
+        self.clock_floor >= other.clock_floor
             && self.held.covers_across_folds(&other.held)
             && self.purgeable.covers(&other.purgeable)
             && self.agreed.covers(&other.agreed)
     }
 
     /// Reads `purgeable.until` from an encoded claim, rounded down to a bucket boundary of the TTL index.
-    pub(crate) fn bound(bytes: &[u8]) -> Option<WallTime> {
+    pub(crate) fn decode_watermark(bytes: &[u8]) -> Option<WallTime> {
         let until = bytes.get(8..16)?.try_into().ok()?;
-        Some(bound_before(WallTime(u64::from_be_bytes(until))))
+        Some(bucket_floor(WallTime(u64::from_be_bytes(until))))
     }
 }
 
 impl Purgeable {
     /// Returns the intersection of the sets, or `None` if there are none.
-    pub(crate) fn common(all: impl Iterator<Item = Self>) -> Option<Self> {
+    pub(crate) fn intersection(all: impl Iterator<Item = Self>) -> Option<Self> {
         all.reduce(|one, other| Self {
             until: one.until.min(other.until),
             dots: one.dots.meet(&other.dots),
@@ -115,6 +115,6 @@ pub(crate) const CLAIMS_KEY: &[u8] = b"\0quorumor/passed";
 pub const GRACE: Duration = Duration::from_secs(60);
 
 /// Whether `key` is the key that stores the claims.
-pub(crate) fn is_claim(key: &[u8]) -> bool {
+pub(crate) fn is_claims_key(key: &[u8]) -> bool {
     key == CLAIMS_KEY
 }

@@ -1,8 +1,8 @@
 //! The TTL index: the keys that have a deadline, in order of expiry, and their share of the fingerprint.
 //!
 //! Each such key is listed once, at about 40 bytes, so expired keys are found without a scan. Deadlines are grouped
-//! into *buckets* of [`STEP`], and each bucket keeps the sum of the hashes of its keys' cells. A bucket that has
-//! expired at all members (see [`Deadlines::pass`]) is excluded from the fingerprint, because one node may still store
+//! into *buckets* of [`BUCKET_WIDTH`], and each bucket keeps the sum of the hashes of its keys' cells. A bucket that has
+//! expired at all members (see [`Deadlines::set_watermark`]) is excluded from the fingerprint, because one node may still store
 //! its keys while another has purged them.
 //!
 //! Invariant: the index depends only on the stored cells. So does the excluded part of the fingerprint, because the
@@ -19,13 +19,13 @@ use crate::protocol::model::time::WallTime;
 
 /// The width of a bucket. It is small compared with the grace period of `expiry`, and large enough to keep the number
 /// of buckets low.
-pub(in crate::protocol) const STEP: Duration = Duration::from_secs(8);
+pub(in crate::protocol) const BUCKET_WIDTH: Duration = Duration::from_secs(8);
 
-const STEP_MILLISECONDS: u64 = STEP.as_millis() as u64;
+const BUCKET_MILLISECONDS: u64 = BUCKET_WIDTH.as_millis() as u64;
 
 /// The index's data about one key with a deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Ending {
+pub(super) struct TtlEntry {
     /// Milliseconds since 1970.
     pub(super) deadline: u64,
     /// Whether the key has a value, regardless of its deadline.
@@ -37,7 +37,7 @@ pub(super) struct Ending {
 
 /// The totals of the keys in one bucket.
 #[derive(Clone, Copy, Default, Debug)]
-struct Step {
+struct TtlBucket {
     keys: usize,
     /// The number of keys with a value, by database.
     live: [u32; DATABASE_INDEXES],
@@ -49,95 +49,95 @@ struct Step {
 pub(super) struct Deadlines {
     /// Maps each key's (deadline, slot) to its database, or to `None` if the key has no value.
     keys: BTreeMap<(u64, Slot), Option<Database>>,
-    steps: BTreeMap<u64, Step>,
+    buckets: BTreeMap<u64, TtlBucket>,
     /// The number of listed keys with a value, expired or not, by database.
     live: [usize; DATABASE_INDEXES],
     /// The number of the last bucket that has expired at all members.
-    passed: u64,
-    /// The hash sum of the buckets up to and including `passed`.
-    hidden: Fingerprint,
+    watermark_bucket: u64,
+    /// The hash sum of the buckets up to and including `watermark_bucket`.
+    excluded_sum: Fingerprint,
 }
 
 /// Rounds `wall` down to a bucket boundary.
-pub(in crate::protocol) fn bound_before(wall: WallTime) -> WallTime {
-    WallTime(wall.0 - wall.0 % STEP_MILLISECONDS)
+pub(in crate::protocol) fn bucket_floor(wall: WallTime) -> WallTime {
+    WallTime(wall.0 - wall.0 % BUCKET_MILLISECONDS)
 }
 
 /// Returns the number of a deadline's bucket. Bucket n ends at the n-th boundary, inclusive.
-fn step_of(deadline: u64) -> u64 {
-    deadline.div_ceil(STEP_MILLISECONDS)
+fn bucket_of(deadline: u64) -> u64 {
+    deadline.div_ceil(BUCKET_MILLISECONDS)
 }
 
 impl Deadlines {
     /// Updates the entry of the key in `slot`. `None` means that the key has no deadline.
-    pub(super) fn change(&mut self, slot: Slot, before: Option<Ending>, now: Option<Ending>) {
-        if before == now {
+    pub(super) fn update(&mut self, slot: Slot, before: Option<TtlEntry>, after: Option<TtlEntry>) {
+        if before == after {
             return;
         }
         // Most writes to a key change only its sum.
-        let listing = |it: Ending| (it.deadline, it.is_live, it.database);
-        let moves = before.map(listing) != now.map(listing);
-        if let Some(Ending { deadline, is_live, sum, database }) = before {
+        let listing = |it: TtlEntry| (it.deadline, it.is_live, it.database);
+        let moves = before.map(listing) != after.map(listing);
+        if let Some(TtlEntry { deadline, is_live, sum, database }) = before {
             if moves {
                 self.keys.remove(&(deadline, slot));
             }
             self.live[database.index()] -= usize::from(is_live);
-            let number = step_of(deadline);
-            if let Some(step) = self.steps.get_mut(&number) {
-                step.keys -= 1;
-                step.live[database.index()] -= u32::from(is_live);
-                step.sum.remove(sum.0);
-                if step.keys == 0 {
-                    self.steps.remove(&number);
+            let number = bucket_of(deadline);
+            if let Some(bucket) = self.buckets.get_mut(&number) {
+                bucket.keys -= 1;
+                bucket.live[database.index()] -= u32::from(is_live);
+                bucket.sum.remove(sum.0);
+                if bucket.keys == 0 {
+                    self.buckets.remove(&number);
                 }
             }
-            if number <= self.passed {
-                self.hidden.remove(sum.0);
+            if number <= self.watermark_bucket {
+                self.excluded_sum.remove(sum.0);
             }
         }
-        if let Some(Ending { deadline, is_live, sum, database }) = now {
+        if let Some(TtlEntry { deadline, is_live, sum, database }) = after {
             if moves {
                 self.keys.insert((deadline, slot), is_live.then_some(database));
             }
             self.live[database.index()] += usize::from(is_live);
-            let step = self.steps.entry(step_of(deadline)).or_default();
-            step.keys += 1;
-            step.live[database.index()] += u32::from(is_live);
-            step.sum.add(sum.0);
-            if step_of(deadline) <= self.passed {
-                self.hidden.add(sum.0);
+            let bucket = self.buckets.entry(bucket_of(deadline)).or_default();
+            bucket.keys += 1;
+            bucket.live[database.index()] += u32::from(is_live);
+            bucket.sum.add(sum.0);
+            if bucket_of(deadline) <= self.watermark_bucket {
+                self.excluded_sum.add(sum.0);
             }
         }
     }
 
     /// Sets the watermark up to which keys have expired at all members.
-    pub(super) fn pass(&mut self, bound: WallTime) {
-        let passed = bound.0 / STEP_MILLISECONDS;
-        if passed > self.passed {
-            let more = self.sum_of(self.passed + 1..=passed);
-            self.hidden.add(more.0);
-        } else if passed < self.passed {
-            let less = self.sum_of(passed + 1..=self.passed);
-            self.hidden.remove(less.0);
+    pub(super) fn set_watermark(&mut self, bound: WallTime) {
+        let watermark_bucket = bound.0 / BUCKET_MILLISECONDS;
+        if watermark_bucket > self.watermark_bucket {
+            let more = self.sum_of(self.watermark_bucket + 1..=watermark_bucket);
+            self.excluded_sum.add(more.0);
+        } else if watermark_bucket < self.watermark_bucket {
+            let less = self.sum_of(watermark_bucket + 1..=self.watermark_bucket);
+            self.excluded_sum.remove(less.0);
         }
-        self.passed = passed;
+        self.watermark_bucket = watermark_bucket;
     }
 
     /// Returns the hash sum of the keys that expire by the bucket boundary `bound`.
     pub(super) fn sum_until(&self, bound: WallTime) -> Fingerprint {
-        self.sum_of(0..=bound.0 / STEP_MILLISECONDS)
+        self.sum_of(0..=bound.0 / BUCKET_MILLISECONDS)
     }
 
     fn sum_of(&self, numbers: RangeInclusive<u64>) -> Fingerprint {
-        self.steps.range(numbers).fold(Fingerprint::default(), |mut sum, (_, step)| {
-            sum.add(step.sum.0);
+        self.buckets.range(numbers).fold(Fingerprint::default(), |mut sum, (_, bucket)| {
+            sum.add(bucket.sum.0);
             sum
         })
     }
 
     /// Returns the hash sum that is excluded from the fingerprint.
-    pub(super) fn hidden(&self) -> Fingerprint {
-        self.hidden
+    pub(super) fn excluded_sum(&self) -> Fingerprint {
+        self.excluded_sum
     }
 
     /// Counts the keys that have a value but have expired at `now`.
@@ -154,11 +154,13 @@ impl Deadlines {
     }
 
     fn expired_in(&self, only: Option<Database>, now: WallTime) -> usize {
-        let number = step_of(now.0);
-        let live =
-            |step: &Step| only.map_or_else(|| step.live.iter().sum(), |it| step.live[it.index()]);
-        let whole = self.steps.range(..number).map(|(_, step)| live(step) as usize).sum::<usize>();
-        let first = number.saturating_sub(1).saturating_mul(STEP_MILLISECONDS).saturating_add(1);
+        let number = bucket_of(now.0);
+        let live = |bucket: &TtlBucket| {
+            only.map_or_else(|| bucket.live.iter().sum(), |it| bucket.live[it.index()])
+        };
+        let whole =
+            self.buckets.range(..number).map(|(_, bucket)| live(bucket) as usize).sum::<usize>();
+        let first = number.saturating_sub(1).saturating_mul(BUCKET_MILLISECONDS).saturating_add(1);
         let first = if number == 0 { 0 } else { first };
         let rest = self.keys.range((first, Slot(0))..=(now.0, Slot(u32::MAX)));
         whole
@@ -171,7 +173,7 @@ impl Deadlines {
     }
 
     /// Iterates in order over the (deadline, slot) pairs that start at `from` and expire by `until`.
-    pub(super) fn from(
+    pub(super) fn iter_from(
         &self,
         from: (u64, Slot),
         until: WallTime,
@@ -200,31 +202,31 @@ mod tests {
     /// A key, its new (deadline, liveness, hash sum) if it has a deadline, and the current time.
     type Change = (u8, Option<(u64, bool, u64)>, u64);
 
-    fn endings() -> impl Strategy<Value = Vec<Change>> {
+    fn ttl_changes() -> impl Strategy<Value = Vec<Change>> {
         let deadline = prop_oneof![0..50_000u64, Just(u64::MAX), Just(8_000), Just(16_000)];
-        let ending = proptest::option::of((deadline, any::<bool>(), 1..u64::MAX));
-        proptest::collection::vec((0..6u8, ending, 0..60_000u64), 0..60)
+        let ttl = proptest::option::of((deadline, any::<bool>(), 1..u64::MAX));
+        proptest::collection::vec((0..6u8, ttl, 0..60_000u64), 0..60)
     }
 
     proptest! {
         /// After any inserts, updates, removals and moves of the watermark, the totals match a recount.
         #[test]
-        fn the_books_agree_with_counting(endings in endings()) {
+        fn totals_match_a_recount(ttl_changes in ttl_changes()) {
             let mut deadlines = Deadlines::default();
-            let mut model = BTreeMap::<u8, Ending>::new();
-            for (key, ending, time) in endings {
-                let now = ending.map(|(deadline, is_live, sum)| {
-                    Ending { deadline, is_live, sum: Fingerprint(sum.into()), database: Database::try_from(i64::from(key % 2)).unwrap() }
+            let mut model = BTreeMap::<u8, TtlEntry>::new();
+            for (key, ttl, time) in ttl_changes {
+                let now = ttl.map(|(deadline, is_live, sum)| {
+                    TtlEntry { deadline, is_live, sum: Fingerprint(sum.into()), database: Database::try_from(i64::from(key % 2)).unwrap() }
                 });
                 let before = model.remove(&key);
                 model.extend(now.map(|now| (key, now)));
-                deadlines.change(Slot(key.into()), before, now);
-                let bound = bound_before(WallTime(time));
+                deadlines.update(Slot(key.into()), before, now);
+                let bound = bucket_floor(WallTime(time));
                 if time % 3 == 0 {
-                    deadlines.pass(bound);
+                    deadlines.set_watermark(bound);
                     let passed = model.values().filter(|it| it.deadline <= bound.0);
                     let sum = passed.map(|it| it.sum.0).fold(0, u128::wrapping_add);
-                    prop_assert_eq!(deadlines.hidden(), Fingerprint(sum));
+                    prop_assert_eq!(deadlines.excluded_sum(), Fingerprint(sum));
                 }
                 let live = model.values().filter(|it| it.is_live && it.deadline <= time);
                 prop_assert_eq!(deadlines.expired(WallTime(time)), live.count());
@@ -232,7 +234,7 @@ mod tests {
                 let counted = (own().count(), own().filter(|it| it.deadline <= time).count());
                 prop_assert_eq!(deadlines.count_in(Database::DEFAULT, WallTime(time)), counted);
                 let listed: Vec<_> =
-                    deadlines.from((0, Slot(0)), WallTime(time)).map(|(_, slot)| slot).collect();
+                    deadlines.iter_from((0, Slot(0)), WallTime(time)).map(|(_, slot)| slot).collect();
                 let due = model.iter().filter(|(_, it)| it.deadline <= time);
                 let mut due: Vec<_> =
                     due.map(|(key, it)| (it.deadline, Slot((*key).into()))).collect();

@@ -3,10 +3,10 @@
 use super::entry::Entry;
 use super::index::Slot;
 use super::partition::Stored;
-use super::record::{Editor, Name, Raw};
-use super::version::Brief;
+use super::record::{Editor, RawRecord, SplitField};
+use super::version::CellRef;
 use super::view::View;
-use super::{Reader, Shown};
+use super::{Reader, VisibleKey};
 use crate::protocol::model::cell::{Content, Field, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::packed::Packer;
@@ -42,8 +42,8 @@ impl Draft {
     /// Overwrites a cell.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
         if let Form::Table(bytes, scratch) = &mut self.0 {
-            let (mut table, name) = (Editor::open(bytes, scratch), Name::of(&field));
-            let (at, cell) = (table.record().search(&name), Brief::staged(&content, origin));
+            let (mut table, name) = (Editor::open(bytes, scratch), SplitField::of(&field));
+            let (at, cell) = (table.record().search(&name), CellRef::staged(&content, origin));
             if !field.is_whole_key() && table.admits(at, &name, cell) {
                 return table.put(at, &name, cell, [&Seen::default(); 2]);
             }
@@ -55,15 +55,15 @@ impl Draft {
     }
 
     /// Calls `read` with the key's visible value at `now`.
-    pub(in crate::protocol) fn look<T>(
+    pub(in crate::protocol) fn read_key<T>(
         &self,
         now: WallTime,
-        read: impl FnOnce(Shown<'_>) -> T,
+        read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
         let view = match &self.0 {
-            Form::Table(bytes, _) => View::Packed(Raw(bytes).open()),
+            Form::Table(bytes, _) => View::Packed(RawRecord(bytes).open()),
             Form::Unpacked(entry) => View::Unpacked(entry),
         };
-        read(Shown::of(Some(&view), now))
+        read(VisibleKey::of(Some(&view), now))
     }
 }

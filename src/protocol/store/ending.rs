@@ -1,17 +1,17 @@
 //! Maintains the TTL index and the other per-key totals, and purges expired keys.
 //!
-//! Code that changes a key's cells must capture the key's state first, and call `settle` afterwards to update the
+//! Code that changes a key's cells must capture the key's state first, and call `reindex_key` afterwards to update the
 //! indexes. `expiry` decides when a key may be purged, from the watermarks that the members publish as *claims*.
 
-use super::claim::{CLAIMS_KEY, Claim, Purgeable, is_claim};
-use super::deadlines::Ending;
+use super::claim::{CLAIMS_KEY, ExpiryClaim, Purgeable, is_claims_key};
+use super::deadlines::TtlEntry;
 use super::entry::Entry;
-use super::flushed::{Newer, is_mark};
+use super::flushed::{PostFlushKey, is_marks_key};
 use super::index::Slot;
 use super::record::Editor;
 use super::version::Cell;
 use super::view::View;
-use super::{Books, Fingerprint, Store, footprint, hash_cell};
+use super::{Fingerprint, Indexes, Store, footprint, hash_cell};
 use crate::protocol::model::cell::{Field, Key, is_reserved};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::NodeId;
@@ -21,43 +21,43 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 
 /// The state of a key before its cells change, as far as the indexes depend on it.
-pub(super) struct Before {
+pub(super) struct KeyStateBefore {
     is_live: bool,
-    ending: Option<Ending>,
+    ttl_entry: Option<TtlEntry>,
     /// The sum of the hashes of its live cells, or `None` if the key stores no sum, as when it has only the whole-key
     /// cell.
     sum: Option<Fingerprint>,
     fingerprint: Fingerprint,
-    newer: Option<Newer>,
+    post_flush: Option<PostFlushKey>,
 }
 
-impl Before {
+impl KeyStateBefore {
     #[inline]
-    pub(super) fn of(view: &View<'_>, slot: Slot, books: &Books) -> Self {
+    pub(super) fn of(view: &View<'_>, slot: Slot, indexes: &Indexes) -> Self {
         Self {
             is_live: view.is_live(),
-            ending: view.ending(),
+            ttl_entry: view.ttl_entry(),
             sum: view.sum().or_else(|| view.whole().is_none().then(Fingerprint::default)),
-            fingerprint: books.fingerprint,
-            newer: books.marks.newer(view, slot),
+            fingerprint: indexes.fingerprint,
+            post_flush: indexes.flush_marks.post_flush(view, slot),
         }
     }
 
-    /// Returns the key's new hash sum, derived from the store's new fingerprint `now`.
+    /// Returns the key's new hash sum, derived from the store's new fingerprint `fingerprint`.
     #[inline]
-    fn sum_after(&self, now: Fingerprint) -> Option<Fingerprint> {
-        Some(self.sum?.plus(Fingerprint(now.0.wrapping_sub(self.fingerprint.0))))
+    fn sum_after(&self, fingerprint: Fingerprint) -> Option<Fingerprint> {
+        Some(self.sum?.plus(Fingerprint(fingerprint.0.wrapping_sub(self.fingerprint.0))))
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
-        self.ending.as_ref().map(|it| it.deadline)
+        self.ttl_entry.as_ref().map(|it| it.deadline)
     }
 }
 
 impl View<'_> {
     #[inline]
-    fn ending(&self) -> Option<Ending> {
-        Some(Ending {
+    fn ttl_entry(&self) -> Option<TtlEntry> {
+        Some(TtlEntry {
             deadline: self.deadline().filter(|_| !is_reserved(self.key()))?,
             is_live: self.is_live(),
             sum: self.sum()?,
@@ -72,7 +72,7 @@ impl View<'_> {
     }
 
     fn is_within(&self, dots: &VersionVector) -> bool {
-        self.cells().map(|cell| cell.brief()).all(|it| dots.includes(it.stamp, it.dot()))
+        self.cells().map(|cell| cell.as_cell_ref()).all(|it| dots.includes(it.stamp, it.dot()))
     }
 }
 
@@ -80,77 +80,86 @@ impl Entry {
     /// Computes the sum of the hashes of the live cells from scratch.
     pub(super) fn recompute_sum(&self) -> Fingerprint {
         let mut sum = Fingerprint::default();
-        self.cells().for_each(|(field, cell)| sum.add(hash_cell(&self.key, field, cell.brief())));
+        self.cells()
+            .for_each(|(field, cell)| sum.add(hash_cell(&self.key, field, cell.as_cell_ref())));
         sum
     }
 }
 
-impl Books {
+impl Indexes {
     /// Updates the key's hash sum, the key counts and the TTL index after the key's cells have changed.
-    pub(super) fn settle(&mut self, entry: &mut Entry, before: Before) {
+    pub(super) fn reindex_key(&mut self, entry: &mut Entry, before: KeyStateBefore) {
         if entry.key.is_reserved() {
             return;
         }
         if let Some(fields) = &entry.fields {
             let sum = before.sum_after(self.fingerprint).unwrap_or_else(|| entry.recompute_sum());
-            let is_listed = fields.is_listed || self.list_if_shared(&entry.view(), entry.slot);
+            let is_fold_candidate =
+                fields.is_fold_candidate || self.register_if_foldable(&entry.view(), entry.slot);
             let fields = entry.fields.get_or_insert_default();
-            (fields.sum, fields.is_listed) = (sum, is_listed);
+            (fields.sum, fields.is_fold_candidate) = (sum, is_fold_candidate);
         }
         self.recount(&entry.view(), entry.slot, before);
     }
 
-    /// Like `settle`, for a packed key.
+    /// Like `reindex_key`, for a packed key.
     #[inline]
-    pub(super) fn settle_table(&mut self, table: &mut Editor<'_>, slot: Slot, before: Before) {
+    pub(super) fn reindex_packed_key(
+        &mut self,
+        table: &mut Editor<'_>,
+        slot: Slot,
+        before: KeyStateBefore,
+    ) {
         table.set_sum(before.sum_after(self.fingerprint).unwrap_or_default());
         let record = table.record();
         self.recount(&View::Packed(record), slot, before);
-        if !record.header.is_listed && self.list_if_shared(&View::Packed(record), slot) {
-            table.set_listed();
+        if !record.header.is_fold_candidate
+            && self.register_if_foldable(&View::Packed(record), slot)
+        {
+            table.set_fold_candidate();
         }
     }
 
     /// Adds the key to the fold candidates if a fold could shrink it, and returns whether it did.
     #[inline]
-    fn list_if_shared(&mut self, view: &View<'_>, slot: Slot) -> bool {
-        view.is_shared().then(|| self.shared.insert(slot)).is_some()
+    fn register_if_foldable(&mut self, view: &View<'_>, slot: Slot) -> bool {
+        view.is_foldable().then(|| self.foldable_keys.insert(slot)).is_some()
     }
 
     #[inline]
-    fn recount(&mut self, view: &View<'_>, slot: Slot, before: Before) {
+    fn recount(&mut self, view: &View<'_>, slot: Slot, before: KeyStateBefore) {
         if view.is_live() != before.is_live {
             let keys_live = &mut self.keys_live[Database::of(view.key()).index()];
             *keys_live = if before.is_live { *keys_live - 1 } else { *keys_live + 1 };
         }
-        self.deadlines.change(slot, before.ending, view.ending());
-        self.marks.recount(before.newer, view, slot);
+        self.deadlines.update(slot, before.ttl_entry, view.ttl_entry());
+        self.flush_marks.recount(before.post_flush, view, slot);
     }
 
     /// Updates the TTL index after a key's hash sum was recomputed.
-    pub(super) fn relist(&mut self, entry: &Entry, before: Before) {
-        self.deadlines.change(entry.slot, before.ending, entry.view().ending());
+    pub(super) fn update_ttl_index(&mut self, entry: &Entry, before: KeyStateBefore) {
+        self.deadlines.update(entry.slot, before.ttl_entry, entry.view().ttl_entry());
     }
 
     /// Records the expiry watermark from a member's encoded claim. `None` removes the member's watermark.
-    pub(super) fn take_bound(&mut self, member: Field, claim: Option<&[u8]>) {
-        match claim.and_then(Claim::bound) {
-            Some(bound) => drop(self.bounds.insert(member, bound)),
-            None => drop(self.bounds.remove(&member)),
+    pub(super) fn set_member_watermark(&mut self, member: Field, claim: Option<&[u8]>) {
+        match claim.and_then(ExpiryClaim::decode_watermark) {
+            Some(expiry_watermark) => drop(self.expiry_watermarks.insert(member, expiry_watermark)),
+            None => drop(self.expiry_watermarks.remove(&member)),
         }
-        let bound = self.bound();
-        self.deadlines.pass(bound);
+        let expiry_watermark = self.expiry_watermark();
+        self.deadlines.set_watermark(expiry_watermark);
     }
 
     #[inline]
-    pub(super) fn bound(&self) -> WallTime {
-        self.bounds.values().max().copied().unwrap_or_default()
+    pub(super) fn expiry_watermark(&self) -> WallTime {
+        self.expiry_watermarks.values().max().copied().unwrap_or_default()
     }
 }
 
 impl Store {
     /// The deadline of a key, if it has passed at `now`.
-    pub(crate) fn ended(&self, key: &[u8], now: WallTime) -> Option<u64> {
+    pub(crate) fn expired_at(&self, key: &[u8], now: WallTime) -> Option<u64> {
         self.map.get(key)?.view().deadline().filter(|deadline| *deadline <= now.0)
     }
 
@@ -163,18 +172,18 @@ impl Store {
     pub fn keys_shown(&self, now: WallTime) -> usize {
         match self.is_flushing() {
             true => Database::all().map(|database| self.keys_in(database, now).0).sum(),
-            false => self.keys_live().saturating_sub(self.books.deadlines.expired(now)),
+            false => self.keys_live().saturating_sub(self.indexes.deadlines.expired(now)),
         }
     }
 
     /// Returns the number of stored keys that have a deadline, expired or not.
     pub fn keys_with_deadline(&self) -> usize {
-        self.books.deadlines.len()
+        self.indexes.deadlines.len()
     }
 
     /// Returns the number of keys that are visible at `now` and have a deadline.
     pub fn keys_ending(&self, now: WallTime) -> usize {
-        let deadlines = &self.books.deadlines;
+        let deadlines = &self.indexes.deadlines;
         match self.is_flushing() {
             true => Database::all().map(|database| self.keys_in(database, now).1).sum(),
             false => deadlines.live().saturating_sub(deadlines.expired(now)),
@@ -183,28 +192,28 @@ impl Store {
 
     /// Returns the expiry watermark: keys that expire before it are no longer visible at any member.
     #[inline]
-    pub(crate) fn bound(&self) -> WallTime {
-        self.books.bound()
+    pub(crate) fn expiry_watermark(&self) -> WallTime {
+        self.indexes.expiry_watermark()
     }
 
     /// Returns the earliest deadline of any stored key.
     pub(in crate::protocol) fn first_deadline(&self) -> Option<WallTime> {
-        self.books.deadlines.first().map(|(deadline, _)| WallTime(deadline))
+        self.indexes.deadlines.first().map(|(deadline, _)| WallTime(deadline))
     }
 
     /// Returns the earliest deadline and its key.
-    pub(in crate::protocol) fn first_ending(&self) -> Option<(WallTime, Key)> {
-        let (deadline, slot) = self.books.deadlines.first()?;
+    pub(in crate::protocol) fn first_expiring(&self) -> Option<(WallTime, Key)> {
+        let (deadline, slot) = self.indexes.deadlines.first()?;
         Some((WallTime(deadline), self.key_at(slot)?))
     }
 
     /// Iterates in order over the (deadline, slot) pairs that start at `from` and expire by `until`.
-    pub(in crate::protocol) fn ended_from(
+    pub(in crate::protocol) fn expiring_from(
         &self,
         from: (u64, Slot),
         until: WallTime,
     ) -> impl Iterator<Item = (u64, Slot)> {
-        self.books.deadlines.from(from, until)
+        self.indexes.deadlines.iter_from(from, until)
     }
 
     pub(in crate::protocol) fn key_at(&self, slot: Slot) -> Option<Key> {
@@ -229,12 +238,12 @@ impl Store {
     }
 
     /// Sets the keys that all members have declared purgeable.
-    pub(in crate::protocol) fn agree(&mut self, agreed: Purgeable) {
+    pub(in crate::protocol) fn set_agreed_purgeable(&mut self, agreed: Purgeable) {
         self.agreed = agreed;
     }
 
     /// Whether all members have declared the key purgeable, so that each drops its old cells when the key is written.
-    pub(in crate::protocol) fn is_agreed(&self, key: &[u8]) -> bool {
+    pub(in crate::protocol) fn is_agreed_purgeable(&self, key: &[u8]) -> bool {
         self.agreed.until > WallTime(0) && self.purgeable(key, &self.agreed).is_some()
     }
 
@@ -255,36 +264,36 @@ impl Store {
     }
 
     /// Purges the key's cells with stamps up to `last`, and records their dots as displaced.
-    pub(in crate::protocol) fn forget(&mut self, key: &Key, last: Stamp) {
+    pub(in crate::protocol) fn purge(&mut self, key: &Key, last: Stamp) {
         let mut entry = self.map.open(&mut self.slots, key);
-        let before = Before::of(&entry.view(), entry.slot, &self.books);
+        let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
         let Entry { whole, fields, .. } = &mut *entry;
         if let Some(all) =
-            fields.take_if(|it| it.can_go_at_once(key, &self.books, |old| old <= last))
+            fields.take_if(|it| it.can_drop_in_bulk(key, &self.indexes, |old| old <= last))
         {
-            self.books.displace_all(key, *all, whole.as_ref(), |_, _, _| ());
+            self.indexes.displace_all(key, *all, whole.as_ref(), |_, _, _| ());
         }
         let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last);
         let old: Vec<Field> = old.map(|(field, _)| Field::new(field)).collect();
         for field in old {
-            if let Some(cell) = entry.take(&field, &mut self.books.index) {
-                self.books.displace(key, &field, cell.brief());
+            if let Some(cell) = entry.take(&field, &mut self.indexes.index) {
+                self.indexes.displace(key, &field, cell.as_cell_ref());
             }
         }
-        self.books.settle(&mut entry, before);
+        self.indexes.reindex_key(&mut entry, before);
         drop(entry);
-        if is_claim(key) {
-            self.books.bounds.clear();
+        if is_claims_key(key) {
+            self.indexes.expiry_watermarks.clear();
             for (.., cell) in self.cells_of(key) {
-                self.books.take_bound(cell.field, cell.content.value());
+                self.indexes.set_member_watermark(cell.field, cell.content.value());
             }
-        } else if is_mark(key) {
-            self.read_marks();
+        } else if is_marks_key(key) {
+            self.reload_marks();
         }
     }
 
     /// How many cells the key in a slot has, and about how much memory they take.
-    pub(in crate::protocol) fn weigh(&self, slot: Slot) -> (usize, usize) {
+    pub(in crate::protocol) fn key_size(&self, slot: Slot) -> (usize, usize) {
         let Some(entry) = self.entry_in(slot.0 as usize) else { return (0, 0) };
         (entry.view().cells().count(), footprint::key(&entry.view()))
     }
@@ -292,15 +301,15 @@ impl Store {
     /// Returns a lower bound for the memory of the keys that have expired by `now`. Each has at least a value and a
     /// deadline.
     pub(in crate::protocol) fn expired_bytes_min(&self, now: WallTime) -> usize {
-        footprint::EXPIRING_KEY_MIN * self.books.deadlines.expired(now)
+        footprint::EXPIRING_KEY_MIN * self.indexes.deadlines.expired(now)
     }
 
     /// Returns each member's expiry claim, with the stamp and dot of the cell that stores it, sorted by member.
-    pub(in crate::protocol) fn claims(&self) -> Vec<(NodeId, Stamp, Dot, Claim)> {
+    pub(in crate::protocol) fn claims(&self) -> Vec<(NodeId, Stamp, Dot, ExpiryClaim)> {
         let Some(entry) = self.map.get(CLAIMS_KEY) else { return Vec::new() };
         let claim = |(field, cell): (&[u8], &Cell)| {
             let node = <[u8; 16]>::try_from(field).ok().map(NodeId::from_bytes)?;
-            Some((node, cell.stamp(), cell.dot(), Claim::decode(cell.content.value()?)?))
+            Some((node, cell.stamp(), cell.dot(), ExpiryClaim::decode(cell.content.value()?)?))
         };
         let mut claims: Vec<_> = entry.unpacked().cells().filter_map(claim).collect();
         claims.sort_unstable_by_key(|(node, ..)| *node);

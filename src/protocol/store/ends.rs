@@ -27,10 +27,10 @@
 
 use std::ops::Bound;
 
-use super::entry::{Entry, Fields, Winner};
+use super::entry::{Entry, Fields, IncomingCell};
 use super::index::Slot;
 use super::version::Cell;
-use super::{Books, Merged};
+use super::{Indexes, Merged};
 use crate::protocol::model::cell::{Content, Field, Key};
 use crate::protocol::model::role;
 use crate::protocol::model::role::{Role, role_of};
@@ -39,38 +39,38 @@ use crate::protocol::model::time::WallTime;
 
 /// Whether an end marker with the deadline `end` and this stamp covers the cell `old`.
 fn covers((end, stamp): (WallTime, Stamp), of_role: Role, field: &[u8], old: &Cell) -> bool {
-    old.knows_ends(of_role, field) < end && old.floor(of_role) < stamp
+    old.last_known_expiry(of_role, field) < end && old.floor(of_role) < stamp
 }
 
 /// Whether a covered cell of this role must remain as a tombstone, because it may have beaten other writers' versions.
-pub(super) fn stays_as_deletion(of_role: Role) -> bool {
+pub(super) fn remains_as_tombstone(of_role: Role) -> bool {
     !matches!(of_role, Role::EndMarker | Role::Count | Role::Set | Role::List)
 }
 
 impl Fields {
     /// Iterates over the key's end markers, as (deadline, field, cell).
-    pub(super) fn ends(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
+    pub(super) fn end_markers(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
         let (from, to) = Role::EndMarker.range();
         let range = || self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
         let cells = (self.live(Role::EndMarker) > 0).then(range).unwrap_or_default();
-        let ends = cells.filter(|(field, _)| Role::of(field) == Role::EndMarker);
-        ends.map(|(field, cell)| (role::end_marker_deadline(field), field, cell))
+        let markers = cells.filter(|(field, _)| Role::of(field) == Role::EndMarker);
+        markers.map(|(field, cell)| (role::end_marker_deadline(field), field, cell))
     }
 
     /// Turns a cell into a tombstone with the same stamp and dot.
-    fn delete(&mut self, key: &Key, slot: Slot, field: &[u8], books: &mut Books) {
+    fn delete(&mut self, key: &Key, slot: Slot, field: &[u8], indexes: &mut Indexes) {
         let Some(at) = self.cells.place(field) else { return };
         let Some(mut cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
-        books.strike(key, field, cell.brief());
+        indexes.remove_cell(key, field, cell.as_cell_ref());
         cell.content = Content::Tombstone;
-        books.keep(key, field, cell.brief(), slot.home(at.place()));
+        indexes.add_cell(key, field, cell.as_cell_ref(), slot.location(at.place()));
         self.replace(field, at, cell);
     }
 }
 
 impl Cell {
     /// Returns the time up to which this version's writer knew of the key's expiries.
-    pub(super) fn knows_ends(&self, of_role: Role, field: &[u8]) -> WallTime {
+    pub(super) fn last_known_expiry(&self, of_role: Role, field: &[u8]) -> WallTime {
         match of_role {
             Role::EndMarker => role::end_marker_deadline(field),
             _ => self.seen().expired_until(),
@@ -81,100 +81,117 @@ impl Cell {
 impl Entry {
     /// Whether the key has an end marker, which is rare.
     #[inline]
-    pub(super) fn has_ends(&self) -> bool {
+    pub(super) fn has_end_markers(&self) -> bool {
         self.fields.as_ref().is_some_and(|fields| fields.live(Role::EndMarker) > 0)
     }
 
     /// Iterates over the key's end markers.
-    pub(super) fn end_cells(&self) -> impl Iterator<Item = &Cell> {
-        self.fields.iter().flat_map(|fields| fields.ends()).map(|(.., cell)| cell)
+    pub(super) fn end_marker_cells(&self) -> impl Iterator<Item = &Cell> {
+        self.fields.iter().flat_map(|fields| fields.end_markers()).map(|(.., cell)| cell)
     }
 
     /// Finds an end marker that covers a cell with this `floor` stamp, whose writer knew of expiries up to `known`.
-    pub(super) fn end_over(&mut self, known: WallTime, floor: Stamp) -> Option<&mut Cell> {
+    pub(super) fn covering_end_marker_mut(
+        &mut self,
+        known: WallTime,
+        floor: Stamp,
+    ) -> Option<&mut Cell> {
         let fields = self.fields.as_mut()?;
-        let mut ends = fields.ends();
-        let over = ends.find(|(end, _, cell)| *end > known && cell.stamp() > floor);
-        let field = over.map(|(_, field, _)| Field::new(field))?;
-        drop(ends);
+        let mut markers = fields.end_markers();
+        let covering = markers.find(|(end, _, cell)| *end > known && cell.stamp() > floor);
+        let field = covering.map(|(_, field, _)| Field::new(field))?;
+        drop(markers);
         fields.cells.get_mut(&field)
     }
 
     /// Returns the dot of an end marker that covers `cell`.
-    pub(super) fn end_of(&self, field: &[u8], cell: &Cell) -> Option<Dot> {
-        let (of_role, mut ends) =
-            (Role::of(field), self.fields.iter().flat_map(|fields| fields.ends()));
-        let end = ends.find(|(at, _, end)| covers((*at, end.stamp()), of_role, field, cell));
+    pub(super) fn covering_end_marker(&self, field: &[u8], cell: &Cell) -> Option<Dot> {
+        let (of_role, mut markers) =
+            (Role::of(field), self.fields.iter().flat_map(|fields| fields.end_markers()));
+        let end = markers.find(|(at, _, end)| covers((*at, end.stamp()), of_role, field, cell));
         end.map(|(.., end)| end.dot())
     }
 
-    /// Whether `end_over` would find a marker among those whose dots `counts` accepts.
-    pub(super) fn has_end_over(
+    /// Whether `covering_end_marker_mut` would find a marker among those whose dots `is_eligible` accepts.
+    pub(super) fn has_covering_end_marker(
         &self,
         known: WallTime,
         floor: Stamp,
-        counts: impl Fn(Dot) -> bool,
+        is_eligible: impl Fn(Dot) -> bool,
     ) -> bool {
-        let mut ends = self.fields.iter().flat_map(|fields| fields.ends());
-        ends.any(|(end, _, cell)| end > known && cell.stamp() > floor && counts(cell.dot()))
+        let mut markers = self.fields.iter().flat_map(|fields| fields.end_markers());
+        markers.any(|(end, _, cell)| end > known && cell.stamp() > floor && is_eligible(cell.dot()))
     }
 
     /// Merges an end marker that no other cell covers. It competes with the stored version of its field, and if it
     /// wins, drops or tombstones the cells that it covers.
-    pub(super) fn merge_end(&mut self, field: &Field, mut winner: Winner<'_>) -> Merged {
-        let end = (role::end_marker_deadline(field), winner.new.stamp());
+    pub(super) fn merge_end_marker(
+        &mut self,
+        field: &Field,
+        mut incoming: IncomingCell<'_>,
+    ) -> Merged {
+        let end = (role::end_marker_deadline(field), incoming.new.stamp());
         // No correct peer sends a value.
-        winner.new.content = Content::Tombstone;
+        incoming.new.content = Content::Tombstone;
         let fields = self.fields.get_or_insert_default();
-        if let Some(own) = fields.cells.get_mut(field)
-            && let Some(stays) =
-                own.stays(&winner.new, Role::EndMarker, field, &winner.books.witness)
+        if let Some(stored) = fields.cells.get_mut(field)
+            && let Some(result) = stored.try_reject(
+                &incoming.new,
+                Role::EndMarker,
+                field,
+                &incoming.indexes.causality,
+            )
         {
-            return stays;
+            return result;
         }
-        let mut emptied = Vec::new();
+        let mut to_tombstone = Vec::new();
         fields.remove_where(|other, old| {
-            let of_role = role_of(winner.key, other);
+            let of_role = role_of(incoming.key, other);
             let covered = covers(end, of_role, other, old);
-            if covered && stays_as_deletion(of_role) {
-                if old.shows() {
-                    winner.beats(other, old);
-                    emptied.push(Field::new(other));
+            if covered && remains_as_tombstone(of_role) {
+                if old.is_live() {
+                    incoming.record_if_concurrent(other, old);
+                    to_tombstone.push(Field::new(other));
                 }
                 return false;
             }
-            let goes = covered || other == &**field;
-            if goes {
-                winner.replaces(other, old);
+            let is_dropped = covered || other == &**field;
+            if is_dropped {
+                incoming.replaces(other, old);
                 // Two markers for the same expiry are equivalent, so they do not conflict.
-                winner.lost.pop_if(|it| other == &**field && it.dot == old.dot());
+                incoming.lost.pop_if(|it| other == &**field && it.dot == old.dot());
             }
-            goes
+            is_dropped
         });
-        fields.tighten(&mut winner.books.index);
-        for other in emptied {
-            fields.delete(winner.key, winner.slot, &other, winner.books);
+        fields.compact(&mut incoming.indexes.index);
+        for other in to_tombstone {
+            fields.delete(incoming.key, incoming.slot, &other, incoming.indexes);
         }
         let whole_key = Field::whole_key();
         if let Some(whole) = &mut self.whole
-            && whole.shows()
+            && whole.is_live()
             && covers(end, Role::Other, &whole_key, whole)
         {
-            winner.beats(&whole_key, whole);
-            winner.books.strike(winner.key, &whole_key, whole.brief());
+            incoming.record_if_concurrent(&whole_key, whole);
+            incoming.indexes.remove_cell(incoming.key, &whole_key, whole.as_cell_ref());
             whole.content = Content::Tombstone;
-            winner.books.keep(winner.key, &whole_key, whole.brief(), winner.slot.home(0));
+            incoming.indexes.add_cell(
+                incoming.key,
+                &whole_key,
+                whole.as_cell_ref(),
+                incoming.slot.location(0),
+            );
         }
-        winner.books.keep(
-            winner.key,
+        incoming.indexes.add_cell(
+            incoming.key,
             field,
-            winner.new.brief(),
-            winner.slot.home(fields.cells.next_place()),
+            incoming.new.as_cell_ref(),
+            incoming.slot.location(fields.cells.next_place()),
         );
-        if fields.insert(field.clone(), winner.new, &winner.books.hasher) {
-            fields.list(&mut winner.books.index);
+        if fields.insert(field.clone(), incoming.new, &incoming.indexes.hasher) {
+            fields.reindex(&mut incoming.indexes.index);
         }
-        Merged::Won { lost: winner.lost }
+        Merged::Won { lost: incoming.lost }
     }
 }
 
@@ -190,7 +207,7 @@ mod tests {
     use crate::protocol::model::role::ListPosition;
     use crate::protocol::model::stamp::{Epoch, Lamport};
     use crate::protocol::store::Store;
-    use crate::protocol::store::tests::{filled, from_scratch};
+    use crate::protocol::store::tests::{recomputed_fingerprint, store_from};
 
     /// One generated cell: its origin, its kind, one of two names, whether it has a value, the jump of its Lamport
     /// counter, and the time up to which its writer knows of expiries.
@@ -200,18 +217,19 @@ mod tests {
     /// another origin's add, which the remover has seen.
     fn history(steps: &[Step]) -> Vec<(Stamp, u64, CellWrite)> {
         let mut last = BTreeMap::<Origin, (u64, u64, u64)>::new();
-        let steps = steps.iter().map(|(origin, kind, name, shows, jump, known)| {
+        let steps = steps.iter().map(|(origin, kind, name, is_live, jump, known)| {
             let origin = Origin(u64::from(*origin));
             let owner = Origin((origin.0 + 1) % 3);
             let added = last.get(&owner).copied().unwrap_or_default();
-            let (seq, lamport, knows) = last.entry(origin).or_default();
-            (*seq, *lamport, *knows) = (*seq + 1, *lamport + 1 + jump, (*knows).max(*known));
+            let (seq, lamport, known_expiry) = last.entry(origin).or_default();
+            (*seq, *lamport, *known_expiry) =
+                (*seq + 1, *lamport + 1 + jump, (*known_expiry).max(*known));
             let field = match kind {
-                0 | 1 => role::end_marker_field(WallTime((*knows).max(1))),
+                0 | 1 => role::end_marker_field(WallTime((*known_expiry).max(1))),
                 2 => Field::whole_key(),
                 3 => role::deadline_field(),
                 4 => role::count_field(origin),
-                5 => role::set_field(&[*name], if *shows { origin } else { owner }),
+                5 => role::set_field(&[*name], if *is_live { origin } else { owner }),
                 6 => {
                     let place = ListPosition { number: *seq as i64, origin, index: 0 };
                     role::list_field(place)
@@ -219,17 +237,18 @@ mod tests {
                 _ => role::hash_field(&[*name]),
             };
             let mut seen = Seen::default();
-            if *kind == 5 && !shows && added.0 > 0 {
+            if *kind == 5 && !is_live && added.0 > 0 {
                 seen.insert(Dot { origin: owner, seq: added.0 });
-                (*lamport, *knows) = ((*lamport).max(added.1 + 1), (*knows).max(added.2));
+                (*lamport, *known_expiry) =
+                    ((*lamport).max(added.1 + 1), (*known_expiry).max(added.2));
             }
-            seen.insert_expired_until(WallTime(*knows));
+            seen.insert_expired_until(WallTime(*known_expiry));
             let content = match kind {
                 0 | 1 => Content::Tombstone,
                 4 => role::count_value(1, None),
-                5 if !shows => Content::Tombstone,
+                5 if !is_live => Content::Tombstone,
                 5 | 6 => Content::from(&b""[..]),
-                _ if *shows => Content::from(&[9; 8][..]),
+                _ if *is_live => Content::from(&[9; 8][..]),
                 _ => Content::Tombstone,
             };
             let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(*lamport), origin };
@@ -239,13 +258,13 @@ mod tests {
     }
 
     /// Returns the stored cells except set removals, each with its stamp, its dot and whether it is live.
-    fn stays(store: &Store) -> BTreeMap<Field, (Stamp, Dot, bool)> {
+    fn surviving_cells(store: &Store) -> BTreeMap<Field, (Stamp, Dot, bool)> {
         let cells = store.dump().into_iter().map(|((_, field), (stamp, dot, content))| {
             (field, (stamp, dot, content.value().is_some()))
         });
         let is_removal =
-            |field: &Field, shows: bool| Role::of(field.as_bytes()) == Role::Set && !shows;
-        cells.filter(|(field, (.., shows))| !is_removal(field, *shows)).collect()
+            |field: &Field, is_live: bool| Role::of(field.as_bytes()) == Role::Set && !is_live;
+        cells.filter(|(field, (.., is_live))| !is_removal(field, *is_live)).collect()
     }
 
     proptest! {
@@ -254,7 +273,7 @@ mod tests {
         /// Every merge order leaves the same cells, and the indexes and totals match them.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
-        fn what_an_end_covers_does_not_depend_on_the_order(
+        fn end_markers_merge_the_same_in_any_order(
             steps in proptest::collection::vec(
                 (0..3u8, 0..9u8, 0..2u8, any::<bool>(), 0..6u64, 0..4u64), 1..14),
             order in any::<u64>(),
@@ -262,14 +281,14 @@ mod tests {
             let history = history(&steps);
             let mut other = history.clone();
             fastrand::Rng::with_seed(order).shuffle(&mut other);
-            let stores = [history, other].each_ref().map(filled);
+            let stores = [history, other].each_ref().map(store_from);
             let [one, other] = &stores;
-            prop_assert_eq!(stays(one), stays(other));
+            prop_assert_eq!(surviving_cells(one), surviving_cells(other));
             for mut store in stores {
-                let live: Vec<_> = stays(&store).into_iter().filter(|(_, (.., shows))| *shows).collect();
+                let live: Vec<_> = surviving_cells(&store).into_iter().filter(|(_, (.., is_live))| *is_live).collect();
                 let keys = live.iter().any(|(field, _)| *field != role::deadline_field());
                 prop_assert_eq!(store.keys_live(), usize::from(keys));
-                prop_assert_eq!(store.fingerprint(), from_scratch(&store));
+                prop_assert_eq!(store.fingerprint(), recomputed_fingerprint(&store));
                 prop_assert_eq!(store.cells(), store.dump().len());
                 prop_assert_eq!(store.tombstones() + live.len(), store.cells());
                 store.collect_everything();

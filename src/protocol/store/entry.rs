@@ -8,11 +8,11 @@
 
 use foldhash::fast::FixedState;
 
-use super::cells::{At, Cells};
+use super::cells::{CellPosition, Cells};
 use super::index::{Index, Slot};
-use super::version::{Brief, Cell};
+use super::version::{Cell, CellRef};
 use super::view::View;
-use super::{Books, Fingerprint, Loser, Merged, ends, record};
+use super::{Fingerprint, Indexes, Loser, Merged, ends, record};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
@@ -35,15 +35,15 @@ pub(super) struct Fields {
     pub(super) cells: Cells,
     live: [u32; ROLES],
     /// The number of live set adds beyond the first of each member. A member has one add per origin that added it.
-    adds_again: u32,
+    duplicate_adds: u32,
     /// The bytes of all names and values.
     pub(super) bytes: usize,
     /// No cell's name and value together have exceeded 2 to the power of this many bytes.
     longest_bits: u8,
 
     /// Whether the store lists the key among those that a fold could shrink.
-    pub(super) is_listed: bool,
-    /// The sum of the hashes of all live cells of the key, including the whole-key cell. `Books::settle` keeps it up to
+    pub(super) is_fold_candidate: bool,
+    /// The sum of the hashes of all live cells of the key, including the whole-key cell. `Indexes::reindex_key` keeps it up to
     /// date.
     pub(super) sum: Fingerprint,
 }
@@ -58,11 +58,11 @@ impl Fields {
         let (mut fields, mut last_add) = (Self::default(), None);
         for (field, cell) in &all {
             let of_role = Role::of(field);
-            fields.live[of_role.index()] += u32::from(Self::counts(field, cell));
+            fields.live[of_role.index()] += u32::from(Self::is_counted(field, cell));
             fields.add_bytes(bytes_of(field, cell));
-            if of_role == Role::Set && cell.shows() {
+            if of_role == Role::Set && cell.is_live() {
                 let member = role::set_prefix_of(field);
-                fields.adds_again += u32::from(last_add.replace(member) == Some(member));
+                fields.duplicate_adds += u32::from(last_add.replace(member) == Some(member));
             }
         }
         Self { cells: Cells::sorted(all), ..fields }
@@ -80,14 +80,14 @@ impl Fields {
         self.bytes.min(1 << self.longest_bits)
     }
 
-    fn count_adds_again(&mut self) {
-        let is_again = |(field, cell): &(&[u8], &Cell)| {
+    fn recount_duplicate_adds(&mut self) {
+        let is_duplicate = |(field, cell): &(&[u8], &Cell)| {
             let first = || self.adds(role::set_prefix_of(field)).next();
-            cell.shows()
+            cell.is_live()
                 && Role::of(field) == Role::Set
                 && first().is_some_and(|(first, _)| first != *field)
         };
-        self.adds_again = self.cells.unordered().filter(is_again).count() as u32;
+        self.duplicate_adds = self.cells.unordered().filter(is_duplicate).count() as u32;
     }
 
     /// Returns the number of live cells of a role. End markers have no value, but all of them count.
@@ -97,13 +97,13 @@ impl Fields {
 
     /// Returns the number of cells that have a value.
     #[inline]
-    pub(super) fn shown(&self) -> usize {
+    pub(super) fn live_total(&self) -> usize {
         self.live.iter().sum::<u32>() as usize - self.live(Role::EndMarker)
     }
 
     /// How many members a set has.
     pub(super) fn members(&self) -> usize {
-        self.live(Role::Set) - self.adds_again as usize
+        self.live(Role::Set) - self.duplicate_adds as usize
     }
 
     /// Iterates over the live adds of the set member with this prefix.
@@ -111,101 +111,102 @@ impl Fields {
         &'a self,
         prefix: &'p [u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a Cell)> + use<'a, 'p> {
-        self.cells.of_member(prefix).into_iter().filter(|(_, cell)| cell.shows())
+        self.cells.of_member(prefix).into_iter().filter(|(_, cell)| cell.is_live())
     }
 
     /// Whether a cell is included in the per-role counts.
-    fn counts(field: &[u8], cell: &Cell) -> bool {
-        cell.shows() || Role::of(field) == Role::EndMarker
+    fn is_counted(field: &[u8], cell: &Cell) -> bool {
+        cell.is_live() || Role::of(field) == Role::EndMarker
     }
 
     /// Updates the per-role counts when the cell at `field` starts or stops being counted.
-    fn turn(&mut self, field: &[u8], shown: bool, shows: bool) {
+    fn update_counts(&mut self, field: &[u8], was_counted: bool, is_counted: bool) {
         let of_role = Role::of(field);
-        if shown == shows {
+        if was_counted == is_counted {
             return;
         }
         let live = &mut self.live[of_role.index()];
-        *live = *live + u32::from(shows) - u32::from(shown);
+        *live = *live + u32::from(is_counted) - u32::from(was_counted);
         // A removal can skip the search if no member has several adds.
-        if of_role == Role::Set && (shows || self.adds_again > 0) {
+        if of_role == Role::Set && (is_counted || self.duplicate_adds > 0) {
             let mut adds = self.adds(role::set_prefix_of(field));
             let has_another = adds.any(|(other, _)| other != field);
             drop(adds);
             if has_another {
-                self.adds_again = self.adds_again + u32::from(shows) - u32::from(shown);
+                self.duplicate_adds =
+                    self.duplicate_adds + u32::from(is_counted) - u32::from(was_counted);
             }
         }
     }
 
     /// Inserts a cell under a new name, and returns whether all cells have moved to new places.
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
-        self.turn(&field, false, Self::counts(&field, &cell));
+        self.update_counts(&field, false, Self::is_counted(&field, &cell));
 
         self.add_bytes(bytes_of(&field, &cell));
         self.cells.insert(field, cell, hasher, record::is_small(self.cells.len() + 1, self.bytes))
     }
 
     /// Writes the current place of every cell to the dot index.
-    pub(super) fn list(&self, index: &mut Index) {
-        self.cells.places().for_each(|(place, cell)| index.place(cell.dot(), place));
+    pub(super) fn reindex(&self, index: &mut Index) {
+        self.cells.places().for_each(|(place, cell)| index.set_place(cell.dot(), place));
     }
 
     /// Frees memory after removals, and updates the dot index if cells have moved.
-    pub(super) fn tighten(&mut self, index: &mut Index) {
+    pub(super) fn compact(&mut self, index: &mut Index) {
         // The margin keeps a key near the limit from changing its form back and forth.
         let (cells, bytes) = (self.cells.len() * 4 / 3, self.bytes * 2);
-        if self.cells.tighten(record::is_small(cells, bytes)) {
-            self.list(index);
+        if self.cells.compact(record::is_small(cells, bytes)) {
+            self.reindex(index);
         }
     }
 
     /// Replaces a cell by another version with the same name.
-    pub(super) fn replace(&mut self, field: &[u8], at: At, cell: Cell) {
-        let (counts, bytes) = (Self::counts(field, &cell), bytes_of(field, &cell));
+    pub(super) fn replace(&mut self, field: &[u8], at: CellPosition, cell: Cell) {
+        let (is_counted, bytes) = (Self::is_counted(field, &cell), bytes_of(field, &cell));
         if let Some(old) = self.cells.replace(at, cell) {
             self.add_bytes(bytes);
             self.bytes -= bytes_of(field, &old);
-            self.turn(field, Self::counts(field, &old), counts);
+            self.update_counts(field, Self::is_counted(field, &old), is_counted);
         }
     }
 
     pub(super) fn remove(&mut self, field: &[u8]) -> Option<Cell> {
         let old = self.cells.remove(field)?;
         self.bytes -= bytes_of(field, &old);
-        self.turn(field, Self::counts(field, &old), false);
+        self.update_counts(field, Self::is_counted(field, &old), false);
         Some(old)
     }
 
-    /// Whether the cells can be dropped in bulk: there are several, and `old` accepts all their stamps.
-    pub(super) fn can_go_at_once(
+    /// Whether the cells can be dropped in bulk: there are several, and `is_old` accepts all their stamps.
+    pub(super) fn can_drop_in_bulk(
         &self,
         key: &Key,
-        books: &Books,
-        old: impl Fn(Stamp) -> bool,
+        indexes: &Indexes,
+        is_old: impl Fn(Stamp) -> bool,
     ) -> bool {
         // Checking stamps suffices for counts too, because a count's floor is never above its stamp. The bulk path
         // needs the hash sum, which reserved keys do not keep.
         self.cells.len() > 2
             && !key.is_reserved()
-            && (books.newest.is_none_or(&old)
-                || self.cells.unordered().all(|(_, cell)| old(cell.stamp())))
+            && (indexes.newest.is_none_or(&is_old)
+                || self.cells.unordered().all(|(_, cell)| is_old(cell.stamp())))
     }
 
     /// Removes the cells for which `covered` returns true.
     pub(super) fn remove_where(&mut self, mut covered: impl FnMut(&[u8], &Cell) -> bool) {
         let Self { cells, live, bytes, .. } = self;
         cells.retain(|field, cell| {
-            let goes = covered(field, cell);
-            if goes {
+            let is_removed = covered(field, cell);
+            if is_removed {
                 *bytes -= bytes_of(field, cell);
-                live[Role::of(field).index()] -= u32::from(Self::counts(field, cell));
+                live[Role::of(field).index()] -= u32::from(Self::is_counted(field, cell));
             }
-            !goes
+            !is_removed
         });
         // The removed cells may have included duplicate adds.
-        if self.adds_again > 0 {
-            self.count_adds_again();
+        if self.duplicate_adds > 0 {
+            self.recount_duplicate_adds();
         }
     }
 }
@@ -232,110 +233,129 @@ impl Entry {
         key: &Key,
         field: &Field,
         new: Cell,
-        books: &mut Books,
+        indexes: &mut Indexes,
     ) -> Merged {
         let of_role = role_of(key, field);
-        let won = Winner { key, field, slot: self.slot, of_role, new, books, lost: Vec::new() };
+        let incoming =
+            IncomingCell { key, field, slot: self.slot, of_role, new, indexes, lost: Vec::new() };
         match field.is_empty() {
-            true => self.merge_whole(field, won),
-            false => self.merge_field(field, won),
+            true => self.merge_whole(field, incoming),
+            false => self.merge_field(field, incoming),
         }
     }
 
     /// Merges a field. It competes with its stored version, with the whole key's cell, and with expiries that its writer had
     /// not seen.
-    fn merge_field(&mut self, field: &Field, mut winner: Winner<'_>) -> Merged {
-        let Winner { of_role, ref new, .. } = winner;
+    fn merge_field(&mut self, field: &Field, mut incoming: IncomingCell<'_>) -> Merged {
+        let IncomingCell { of_role, ref new, .. } = incoming;
         if let Some(whole) = &mut self.whole
             && whole.stamp() > new.floor(of_role)
         {
-            let concurrent_with = whole.absorb_loser(new, &winner.books.witness);
-            return winner.loses(Merged::Lost { concurrent_with }, (&[], whole));
+            let concurrent_with = whole.absorb_loser(new, &incoming.indexes.causality);
+            return incoming.loses(Merged::Lost { concurrent_with }, (&[], whole));
         }
-        if self.has_ends()
-            && let Some(end) = self.end_over(new.knows_ends(of_role, field), new.floor(of_role))
+        if self.has_end_markers()
+            && let Some(end) = self
+                .covering_end_marker_mut(new.last_known_expiry(of_role, field), new.floor(of_role))
         {
-            let concurrent_with = end.absorb_loser(new, &winner.books.witness);
-            if !ends::stays_as_deletion(of_role) {
+            let concurrent_with = end.absorb_loser(new, &incoming.indexes.causality);
+            if !ends::remains_as_tombstone(of_role) {
                 return Merged::Lost { concurrent_with };
             }
-            if new.shows() {
-                winner.new.content = Content::Tombstone;
-                return match self.merge_field(field, winner) {
+            if new.is_live() {
+                incoming.new.content = Content::Tombstone;
+                return match self.merge_field(field, incoming) {
                     Merged::Won { .. } => Merged::Ended { concurrent_with },
                     other => other,
                 };
             }
         }
         if of_role == Role::EndMarker {
-            return self.merge_end(field, winner);
+            return self.merge_end_marker(field, incoming);
         }
-        let new = &winner.new;
+        let new = &incoming.new;
         let fields = self.fields.get_or_insert_default();
         let at = fields.cells.place(field);
-        let Some((at, own)) = at.and_then(|at| Some((at, fields.cells.at_mut(at)?))) else {
-            winner.books.keep(
-                winner.key,
+        let Some((at, stored)) = at.and_then(|at| Some((at, fields.cells.at_mut(at)?))) else {
+            incoming.indexes.add_cell(
+                incoming.key,
                 field,
-                new.brief(),
-                winner.slot.home(fields.cells.next_place()),
+                new.as_cell_ref(),
+                incoming.slot.location(fields.cells.next_place()),
             );
-            if fields.insert(field.clone(), winner.new, &winner.books.hasher) {
-                fields.list(&mut winner.books.index);
+            if fields.insert(field.clone(), incoming.new, &incoming.indexes.hasher) {
+                fields.reindex(&mut incoming.indexes.index);
             }
-            return Merged::Won { lost: winner.lost };
+            return Merged::Won { lost: incoming.lost };
         };
-        if let Some(stays) = own.stays(new, of_role, field, &winner.books.witness) {
-            return winner.loses(stays, (field, own));
+        if let Some(result) = stored.try_reject(new, of_role, field, &incoming.indexes.causality) {
+            return incoming.loses(result, (field, stored));
         }
-        winner.replaces(field, own);
-        winner.books.keep(winner.key, field, winner.new.brief(), winner.slot.home(at.place()));
-        let Winner { new, lost, .. } = winner;
+        incoming.replaces(field, stored);
+        incoming.indexes.add_cell(
+            incoming.key,
+            field,
+            incoming.new.as_cell_ref(),
+            incoming.slot.location(at.place()),
+        );
+        let IncomingCell { new, lost, .. } = incoming;
         fields.replace(field, at, new);
         Merged::Won { lost }
     }
 
     /// Merges a string or the delete of a key. It competes with the stored version, and if it wins, replaces older fields.
-    fn merge_whole(&mut self, field: &[u8], mut winner: Winner<'_>) -> Merged {
-        if let Some(own) = &mut self.whole
-            && let Some(stays) =
-                own.stays(&winner.new, winner.of_role, field, &winner.books.witness)
+    fn merge_whole(&mut self, field: &[u8], mut incoming: IncomingCell<'_>) -> Merged {
+        if let Some(stored) = &mut self.whole
+            && let Some(result) = stored.try_reject(
+                &incoming.new,
+                incoming.of_role,
+                field,
+                &incoming.indexes.causality,
+            )
         {
-            return winner.loses(stays, (field, own));
+            return incoming.loses(result, (field, stored));
         }
-        let stamp = winner.new.stamp();
-        if let Some(fields) =
-            self.fields.take_if(|it| it.can_go_at_once(winner.key, winner.books, |old| old < stamp))
+        let stamp = incoming.new.stamp();
+        if let Some(fields) = self
+            .fields
+            .take_if(|it| it.can_drop_in_bulk(incoming.key, incoming.indexes, |old| old < stamp))
         {
-            winner.replaces_all(*fields, self.whole.as_ref());
+            incoming.replaces_all(*fields, self.whole.as_ref());
         }
         if let Some(fields) = &mut self.fields {
             fields.remove_where(|field, old| {
-                let covered = old.floor(role_of(winner.key, field)) < stamp;
+                let covered = old.floor(role_of(incoming.key, field)) < stamp;
                 if covered {
-                    winner.replaces(field, old);
+                    incoming.replaces(field, old);
                 }
                 covered
             });
             match fields.cells.is_empty() {
                 true => self.fields = None,
-                false => fields.tighten(&mut winner.books.index),
+                false => fields.compact(&mut incoming.indexes.index),
             }
         }
         if let Some(old) = &self.whole {
-            winner.replaces(field, old);
+            incoming.replaces(field, old);
         }
-        let shows = winner.new.shows();
-        let end = self.end_over(winner.new.seen().expired_until(), stamp).filter(|_| shows);
-        let ended = end.map(|end| end.absorb_loser(&winner.new, &winner.books.witness));
+        let is_live = incoming.new.is_live();
+        let end = self
+            .covering_end_marker_mut(incoming.new.seen().expired_until(), stamp)
+            .filter(|_| is_live);
+        let ended = end.map(|end| end.absorb_loser(&incoming.new, &incoming.indexes.causality));
         if ended.is_some() {
-            winner.new.content = Content::Tombstone;
+            incoming.new.content = Content::Tombstone;
         }
-        winner.books.keep(winner.key, field, winner.new.brief(), winner.slot.home(0));
-        self.whole = Some(winner.new);
+        incoming.indexes.add_cell(
+            incoming.key,
+            field,
+            incoming.new.as_cell_ref(),
+            incoming.slot.location(0),
+        );
+        self.whole = Some(incoming.new);
         match ended {
             Some(concurrent_with) => Merged::Ended { concurrent_with },
-            None => Merged::Won { lost: winner.lost },
+            None => Merged::Won { lost: incoming.lost },
         }
     }
 
@@ -346,24 +366,37 @@ impl Entry {
 
     /// Whether the stored cell at `dot` would beat `new`, or turn it into a tombstone.
     pub(super) fn covers(&self, key: &Key, field: &[u8], new: &Cell, dot: Dot) -> bool {
-        let is_it = |other| other == dot;
-        self.beats_by(key, field, new, is_it)
-            || field.is_empty() && self.has_end_over(new.seen().expired_until(), new.stamp(), is_it)
+        let is_match = |other| other == dot;
+        self.beats_by(key, field, new, is_match)
+            || field.is_empty()
+                && self.has_covering_end_marker(new.seen().expired_until(), new.stamp(), is_match)
     }
 
-    /// Whether `new` would lose to one of the stored cells whose dots `counts` accepts.
-    fn beats_by(&self, key: &Key, field: &[u8], new: &Cell, counts: impl Fn(Dot) -> bool) -> bool {
+    /// Whether `new` would lose to one of the stored cells whose dots `is_eligible` accepts.
+    fn beats_by(
+        &self,
+        key: &Key,
+        field: &[u8],
+        new: &Cell,
+        is_eligible: impl Fn(Dot) -> bool,
+    ) -> bool {
         let of_role = role_of(key, field);
-        let mut whole = self.whole.iter().filter(|whole| counts(whole.dot()));
+        let mut whole = self.whole.iter().filter(|whole| is_eligible(whole.dot()));
         let floor = new.floor(of_role);
         if !field.is_empty()
             && (whole.any(|whole| whole.stamp() > floor)
-                || self.has_end_over(new.knows_ends(of_role, field), floor, &counts))
+                || self.has_covering_end_marker(
+                    new.last_known_expiry(of_role, field),
+                    floor,
+                    &is_eligible,
+                ))
         {
             return true;
         }
-        let own = self.cell(field).filter(|own| counts(own.dot()));
-        own.is_some_and(|own| own.stamp() != new.stamp() && own.prevails(new, of_role, field))
+        let stored = self.cell(field).filter(|stored| is_eligible(stored.dot()));
+        stored.is_some_and(|stored| {
+            stored.stamp() != new.stamp() && stored.wins_over(new, of_role, field)
+        })
     }
 
     /// Removes and returns one cell. The caller must remove its dot from the index.
@@ -375,7 +408,7 @@ impl Entry {
         let cell = fields.remove(field);
         match fields.cells.is_empty() {
             true => self.fields = None,
-            false => fields.tighten(index),
+            false => fields.compact(index),
         }
         cell
     }
@@ -412,7 +445,7 @@ impl Entry {
 
     /// Applies an uncommitted change, so that later commands of the same transaction or script can read it.
     pub(super) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
-        let Brief { stamp, seq, .. } = Brief::staged(&content, origin);
+        let CellRef { stamp, seq, .. } = CellRef::staged(&content, origin);
         let new = Cell::new(stamp, seq, content, Seen::default());
         if field.is_empty() {
             self.fields = None;
@@ -428,32 +461,32 @@ impl Entry {
 }
 
 /// The state of one merge: the incoming version, and the concurrent versions that it has replaced so far.
-pub(super) struct Winner<'a> {
+pub(super) struct IncomingCell<'a> {
     pub(super) key: &'a Key,
     field: &'a [u8],
     pub(super) slot: Slot,
     of_role: Role,
     pub(super) new: Cell,
-    pub(super) books: &'a mut Books,
+    pub(super) indexes: &'a mut Indexes,
     pub(super) lost: Vec<Loser>,
 }
 
-impl Winner<'_> {
+impl IncomingCell<'_> {
     /// Accounts for the replacement of `old`: records any conflict, updates the indexes and absorbs its causal context.
     pub(super) fn replaces(&mut self, field: &[u8], old: &Cell) {
-        self.beats(field, old);
-        self.books.displace(self.key, field, old.brief());
+        self.record_if_concurrent(field, old);
+        self.indexes.displace(self.key, field, old.as_cell_ref());
         self.new.absorb(old);
     }
 
-    /// As [`Winner::replaces`] for each of many cells, without reading their names and values or freeing them.
+    /// As [`IncomingCell::replaces`] for each of many cells, without reading their names and values or freeing them.
     fn replaces_all(&mut self, fields: Fields, whole: Option<&Cell>) {
-        let Self { key, field, new, books, lost, .. } = self;
-        let late = books.missed().cloned();
-        books.displace_all(key, fields, whole, |losses, old_field, old| {
-            if let Some(loser) = new.unseen(old, late.as_ref()) {
+        let Self { key, field, new, indexes, lost, .. } = self;
+        let late = indexes.late_dots().cloned();
+        indexes.displace_all(key, fields, whole, |losses, old_field, old| {
+            if let Some(loser) = new.concurrent_loser(old, late.as_ref()) {
                 lost.push(loser);
-                losses.note(key, (field, new), (old_field, old));
+                losses.record_replaced(key, (field, new), (old_field, old));
             }
             new.absorb(old);
         });
@@ -462,20 +495,24 @@ impl Winner<'_> {
     /// Passes on the result of a merge in which `kept` prevails, and records a conflict.
     fn loses(self, merged: Merged, kept: (&[u8], &Cell)) -> Merged {
         if matches!(merged, Merged::Lost { concurrent_with: Some(_) }) {
-            self.books.losses.note(self.key, kept, (self.field, &self.new));
+            self.indexes.losses.record_replaced(self.key, kept, (self.field, &self.new));
         }
         merged
     }
 
     /// Reports a replaced version as a loser, unless the new one's writer had seen it.
-    pub(super) fn beats(&mut self, field: &[u8], old: &Cell) {
+    pub(super) fn record_if_concurrent(&mut self, field: &[u8], old: &Cell) {
         // A set removal that loses to an add has still removed the adds that it had seen, so nothing is lost.
         if self.of_role != Role::Set {
             // Only a writer that has seen an element knows its position.
-            let late = self.books.missed().filter(|_| self.of_role != Role::List);
-            if let Some(loser) = self.new.unseen(old, late) {
+            let late = self.indexes.late_dots().filter(|_| self.of_role != Role::List);
+            if let Some(loser) = self.new.concurrent_loser(old, late) {
                 self.lost.push(loser);
-                self.books.losses.note(self.key, (self.field, &self.new), (field, old));
+                self.indexes.losses.record_replaced(
+                    self.key,
+                    (self.field, &self.new),
+                    (field, old),
+                );
             }
         }
     }
@@ -495,19 +532,19 @@ mod tests {
     /// A peer may send malformed fields that start with a set member's prefix. They hide no add and are not counted,
     /// even after removals.
     #[test]
-    fn what_is_no_member_changes_nothing_of_a_set() {
+    fn malformed_member_fields_do_not_affect_a_set() {
         let (first, second) = (role::set_field(b"m", Origin(1)), role::set_field(b"m", Origin(3)));
         let prefix = role::set_prefix(b"m");
         let between =
             |last: u8| Field::new(&[&prefix[..], &[0, 0, 0, 0, 0, 0, 0, 2, last]].concat());
-        let goes = role::set_field(b"n", Origin(1));
+        let removed = role::set_field(b"n", Origin(1));
         let mut fields = Fields::default();
-        let all = [&first, &between(1), &between(2), &second, &goes];
+        let all = [&first, &between(1), &between(2), &second, &removed];
         for (seq, field) in (1..).zip(all) {
             fields.insert(field.clone(), cell(seq), &FixedState::default());
         }
         assert_eq!((fields.members(), fields.adds(&prefix).count()), (2, 2));
-        fields.remove_where(|field, _| field == &*goes);
+        fields.remove_where(|field, _| field == &*removed);
         assert_eq!((fields.members(), fields.adds(&prefix).count()), (1, 2));
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use super::index::Slot;
 use super::map::{Guard, Map};
 use super::view::View;
-use super::{Books, Store};
+use super::{Indexes, Store};
 use crate::protocol::model::cell::{Field, Key, is_reserved};
 use crate::protocol::model::database::{DATABASE_INDEXES, Database};
 use crate::protocol::model::stamp::Stamp;
@@ -27,19 +27,19 @@ pub(in crate::protocol) fn mark_field(database: Database) -> Field {
 }
 
 /// Whether `key` is the key that stores the flush marks.
-pub(in crate::protocol) fn is_mark(key: &[u8]) -> bool {
+pub(in crate::protocol) fn is_marks_key(key: &[u8]) -> bool {
     key == MARKS_KEY
 }
 
 /// The current flush marks, by database.
 #[derive(Default)]
-pub(super) struct Marks {
+pub(super) struct FlushMarks {
     /// `None` if no database has a mark.
-    all: Option<Box<[Option<Mark>; DATABASE_INDEXES]>>,
+    all: Option<Box<[Option<FlushMark>; DATABASE_INDEXES]>>,
 }
 
 /// A mark's stamp, with the number and the deadlines of the live keys that are newer.
-struct Mark {
+struct FlushMark {
     stamp: Stamp,
     live: usize,
     deadlines: BTreeSet<(u64, Slot)>,
@@ -47,7 +47,7 @@ struct Mark {
 
 /// A live key that is newer than its database's mark.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Newer {
+pub(super) struct PostFlushKey {
     database: Database,
     deadline: Option<(u64, Slot)>,
 }
@@ -71,18 +71,18 @@ impl Map {
         self.get(MARKS_KEY)?
             .view()
             .cell(&mark_field(database))
-            .filter(|it| it.shows())
+            .filter(|it| it.is_live())
             .map(|it| it.stamp())
     }
 }
 
-impl Marks {
-    fn of(&self, database: Database) -> Option<&Mark> {
+impl FlushMarks {
+    fn of(&self, database: Database) -> Option<&FlushMark> {
         self.all.as_ref()?[database.index()].as_ref()
     }
 
     #[inline]
-    pub(super) fn hide(&self, entry: &View<'_>) -> bool {
+    pub(super) fn hides(&self, entry: &View<'_>) -> bool {
         self.all.is_some()
             && self
                 .of(Database::of(entry.key()))
@@ -91,26 +91,26 @@ impl Marks {
 
     /// Returns the key's contribution to its mark's totals, or `None` unless the key is live and newer than a mark.
     #[inline]
-    pub(super) fn newer(&self, entry: &View<'_>, slot: Slot) -> Option<Newer> {
+    pub(super) fn post_flush(&self, entry: &View<'_>, slot: Slot) -> Option<PostFlushKey> {
         self.all.as_ref()?;
         let database = Database::of(entry.key());
         let is_newer = !entry.is_older_than(self.of(database)?.stamp);
         (is_newer && entry.is_live() && !is_reserved(entry.key()))
-            .then(|| Newer { database, deadline: entry.deadline().map(|at| (at, slot)) })
+            .then(|| PostFlushKey { database, deadline: entry.deadline().map(|at| (at, slot)) })
     }
 
     /// Updates the mark's totals after a key has changed.
     #[inline]
-    pub(super) fn recount(&mut self, before: Option<Newer>, entry: &View<'_>, slot: Slot) {
-        let now = self.newer(entry, slot);
-        let Some(all) = self.all.as_mut().filter(|_| before != now) else { return };
-        if let Some(Newer { database, deadline }) = before
+    pub(super) fn recount(&mut self, before: Option<PostFlushKey>, entry: &View<'_>, slot: Slot) {
+        let after = self.post_flush(entry, slot);
+        let Some(all) = self.all.as_mut().filter(|_| before != after) else { return };
+        if let Some(PostFlushKey { database, deadline }) = before
             && let Some(mark) = &mut all[database.index()]
         {
             mark.live -= 1;
             deadline.iter().for_each(|it| _ = mark.deadlines.remove(it));
         }
-        if let Some(Newer { database, deadline }) = now
+        if let Some(PostFlushKey { database, deadline }) = after
             && let Some(mark) = &mut all[database.index()]
         {
             mark.live += 1;
@@ -119,65 +119,65 @@ impl Marks {
     }
 
     fn set(&mut self, database: Database, stamp: Option<Stamp>) {
-        let mark = stamp.map(|stamp| Mark { stamp, live: 0, deadlines: BTreeSet::new() });
+        let mark = stamp.map(|stamp| FlushMark { stamp, live: 0, deadlines: BTreeSet::new() });
         self.all.get_or_insert_default()[database.index()] = mark;
         self.all.take_if(|all| all.iter().all(Option::is_none));
     }
 }
 
-impl Books {
+impl Indexes {
     /// How many keys of a database are not past their deadline at `now`, hidden ones too, and how many of those have
     /// a deadline.
     fn unexpired_in(&self, database: Database, now: WallTime) -> (usize, usize) {
-        let (ending, expired) = self.deadlines.count_in(database, now);
-        (self.keys_live[database.index()].saturating_sub(expired), ending - expired)
+        let (with_deadline, expired) = self.deadlines.count_in(database, now);
+        (self.keys_live[database.index()].saturating_sub(expired), with_deadline - expired)
     }
 }
 
 impl Store {
     /// Reloads the marks from their cells, after one of those has changed.
-    pub(super) fn read_marks(&mut self) {
+    pub(super) fn reload_marks(&mut self) {
         for database in Database::all() {
             let stamp = self.map.mark(database);
-            if stamp == self.books.marks.of(database).map(|mark| mark.stamp) {
+            if stamp == self.indexes.flush_marks.of(database).map(|mark| mark.stamp) {
                 continue;
             }
-            self.books.marks.set(database, stamp);
+            self.indexes.flush_marks.set(database, stamp);
             // In the log's order a mark is newer than every key. In a snapshot or a full sync it is not.
-            if stamp.is_some_and(|stamp| Some(stamp) <= self.books.newest) {
+            if stamp.is_some_and(|stamp| Some(stamp) <= self.indexes.newest) {
                 let entries = (0..self.slots()).filter_map(|slot| self.map.at(&self.slots, slot));
                 for entry in entries.filter(|entry| Database::of(entry.stored().key()) == database)
                 {
-                    self.books.marks.recount(None, &entry.view(), entry.stored().slot());
+                    self.indexes.flush_marks.recount(None, &entry.view(), entry.stored().slot());
                 }
             }
         }
-        self.map.note_marks(self.is_flushing());
+        self.map.set_has_marks(self.is_flushing());
     }
 
     /// Whether any database has a mark.
     #[inline]
     pub(in crate::protocol) fn is_flushing(&self) -> bool {
-        self.books.marks.all.is_some()
+        self.indexes.flush_marks.all.is_some()
     }
 
     /// Whether a database has a mark.
     pub(in crate::protocol) fn is_flushing_database(&self, database: Database) -> bool {
-        self.books.marks.of(database).is_some()
+        self.indexes.flush_marks.of(database).is_some()
     }
 
     /// Whether a flush hides a key.
     pub(in crate::protocol) fn is_flushed(&self, key: &[u8]) -> bool {
         self.is_flushing()
-            && self.map.get(key).is_some_and(|entry| self.books.marks.hide(&entry.view()))
+            && self.map.get(key).is_some_and(|entry| self.indexes.flush_marks.hides(&entry.view()))
     }
 
     /// Whether a key would be visible at `now` if a flush did not hide it. Replicas agree on this, even if only some of
     /// them have purged an expired key.
     pub(in crate::protocol) fn awaits_sweep(&self, key: &[u8], now: WallTime) -> bool {
-        self.map
-            .get(key)
-            .is_some_and(|it| self.books.marks.hide(&it.view()) && it.view().kind(now).is_some())
+        self.map.get(key).is_some_and(|it| {
+            self.indexes.flush_marks.hides(&it.view()) && it.view().kind(now).is_some()
+        })
     }
 
     /// The key in a slot and the number of its cells, if it awaits the sweep.
@@ -188,7 +188,7 @@ impl Store {
     ) -> Option<(Key, usize)> {
         let entry = self.entry_in(slot)?;
         let entry = entry.view();
-        (self.books.marks.hide(&entry) && entry.kind(now).is_some())
+        (self.indexes.flush_marks.hides(&entry) && entry.kind(now).is_some())
             .then(|| (entry.owned_key(), 1 + entry.field_count()))
     }
 
@@ -197,16 +197,18 @@ impl Store {
         &self,
         now: WallTime,
     ) -> impl Iterator<Item = (Database, usize)> {
-        Database::all().filter(|it| self.books.marks.of(*it).is_some()).map(move |database| {
-            let all = self.books.unexpired_in(database, now).0;
-            (database, all.saturating_sub(self.keys_in(database, now).0))
-        })
+        Database::all().filter(|it| self.indexes.flush_marks.of(*it).is_some()).map(
+            move |database| {
+                let all = self.indexes.unexpired_in(database, now).0;
+                (database, all.saturating_sub(self.keys_in(database, now).0))
+            },
+        )
     }
 
     /// How many keys of a database exist at `now`, and how many of those have a deadline.
     pub(crate) fn keys_in(&self, database: Database, now: WallTime) -> (usize, usize) {
-        let Some(mark) = self.books.marks.of(database) else {
-            return self.books.unexpired_in(database, now);
+        let Some(mark) = self.indexes.flush_marks.of(database) else {
+            return self.indexes.unexpired_in(database, now);
         };
         let expired = mark.deadlines.range(..=(now.0, Slot(u32::MAX))).count();
         (mark.live - expired, mark.deadlines.len() - expired)

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::claim::{CLAIMS_KEY, is_claim};
+use super::claim::{CLAIMS_KEY, is_claims_key};
 use super::index::Slot;
 use super::map::Guard;
 use super::version::Cell;
@@ -34,7 +34,7 @@ impl Store {
     /// Every dot of the origins that have cells here and are not in `vector`.
     pub(in crate::protocol) fn folded_dots(&self, vector: &VersionVector) -> VersionVector {
         let mut dots = VersionVector::default();
-        let origins = self.books.index.origins().filter(|it| vector.origin(*it).is_none());
+        let origins = self.indexes.index.origins().filter(|it| vector.origin(*it).is_none());
         origins.for_each(|origin| dots.insert_all(origin, 1, u64::MAX));
         dots
     }
@@ -75,40 +75,43 @@ impl Store {
         mut record: impl FnMut(Stamp, u64, &CellWrite),
     ) {
         // These merges are not client writes, so they must not be recorded as conflicts.
-        let records_losses = std::mem::take(&mut self.books.losses.is_on);
-        for slot in std::mem::take(&mut self.books.shared) {
+        let records_losses = std::mem::take(&mut self.indexes.losses.is_on);
+        for slot in std::mem::take(&mut self.indexes.foldable_keys) {
             let Some(key) = self.key_at(slot) else { continue };
-            let groups = self.groups(&key, fold);
-            let _several = (!groups.is_empty()).then(|| self.reader.several());
-            for (stamp, dot, cell) in groups.into_iter().flat_map(|it| merged(it, fold)) {
+            let mergeable_groups = self.mergeable_groups(&key, fold);
+            let _multi_cell_write =
+                (!mergeable_groups.is_empty()).then(|| self.reader.begin_multi_cell_write());
+            for (stamp, dot, cell) in
+                mergeable_groups.into_iter().flat_map(|it| merge_group(it, fold))
+            {
                 // This stamp is above the old versions, and below every future write.
                 let stamp = Stamp { epoch: fold.parameters.epoch, lamport: fold.floor(), ..stamp };
                 record(stamp, dot.seq, &cell);
                 self.merge(stamp, dot.seq, cell);
                 self.collect(dot);
             }
-            self.forget_displaced();
+            self.clear_displaced();
             let mut entry = self.map.open(&mut self.slots, &key);
-            let is_shared = entry.view().is_shared();
+            let is_foldable = entry.view().is_foldable();
             if let Some(fields) = &mut entry.fields {
-                fields.is_listed = is_shared;
-                self.books.shared.extend(fields.is_listed.then_some(slot));
+                fields.is_fold_candidate = is_foldable;
+                self.indexes.foldable_keys.extend(fields.is_fold_candidate.then_some(slot));
             }
         }
-        self.books.losses.is_on = records_losses;
+        self.indexes.losses.is_on = records_losses;
     }
 
     /// Returns the groups of a key's cells that can each be merged into one cell. Cells whose writers knew of different
     /// expiries stay apart, because an end marker may cover only some of them.
-    fn groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Stamped>> {
+    fn mergeable_groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Stamped>> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
         let entry = entry.unpacked();
-        let mut groups = BTreeMap::<_, Vec<(&[u8], &Cell)>>::new();
+        let mut mergeable_groups = BTreeMap::<_, Vec<(&[u8], &Cell)>>::new();
         for (field, cell) in entry.cells() {
             let is_dropped = |owner| fold.drops(owner) && fold.drops(cell.dot().origin);
-            if cell.shows() && role::owner(key, field).is_some_and(is_dropped) {
+            if cell.is_live() && role::owner(key, field).is_some_and(is_dropped) {
                 let group = (role::set_prefix_of(field), cell.seen().expired_until());
-                groups.entry(group).or_default().push((field, cell));
+                mergeable_groups.entry(group).or_default().push((field, cell));
             }
         }
         let version = |(field, cell): (&[u8], &Cell)| {
@@ -119,24 +122,26 @@ impl Store {
                 CellWrite { key: key.clone(), field: Field::new(field), content, seen },
             )
         };
-        let several = groups.into_values().filter(|group| group.len() > 1);
-        several.map(|group| group.into_iter().map(version).collect()).collect()
+        let mergeable = mergeable_groups.into_values().filter(|group| group.len() > 1);
+        mergeable.map(|group| group.into_iter().map(version).collect()).collect()
     }
 
     /// Removes the roster entries and expiry claims of former members, and the records of earlier folds.
-    pub(in crate::protocol) fn drop_past(&mut self, fold: &Fold) {
-        let is_past = |dot: &Dot| {
+    pub(in crate::protocol) fn drop_obsolete_metadata(&mut self, fold: &Fold) {
+        let is_obsolete = |dot: &Dot| {
             (fold.parameters.cut.contains(*dot) || fold.holds(*dot))
                 && fold.parameters.kept.binary_search(dot).is_err()
         };
         for key in [RESERVED_PREFIX, CLAIMS_KEY, FOLD_KEY] {
-            for (_, _, cell) in self.cells_of(key).into_iter().filter(|(_, dot, _)| is_past(dot)) {
+            for (_, _, cell) in
+                self.cells_of(key).into_iter().filter(|(_, dot, _)| is_obsolete(dot))
+            {
                 let mut entry = self.map.open(&mut self.slots, key);
-                if let Some(old) = entry.take(&cell.field, &mut self.books.index) {
-                    self.books.strike(&cell.key, &cell.field, old.brief());
+                if let Some(old) = entry.take(&cell.field, &mut self.indexes.index) {
+                    self.indexes.remove_cell(&cell.key, &cell.field, old.as_cell_ref());
                 }
-                if is_claim(key) {
-                    self.books.take_bound(cell.field, None);
+                if is_claims_key(key) {
+                    self.indexes.set_member_watermark(cell.field, None);
                 }
             }
         }
@@ -148,17 +153,17 @@ impl Store {
     /// otherwise report a conflict.
     pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
         for slot in slots {
-            let remembers = |it: &Guard<'_>| match it.view() {
+            let may_have_context = |it: &Guard<'_>| match it.view() {
                 View::Packed(record) => record.items().any(|it| it.has_context()),
                 View::Unpacked(_) => true,
             };
-            let Some(guard) = self.entry_in(slot).filter(remembers) else { continue };
+            let Some(guard) = self.entry_in(slot).filter(may_have_context) else { continue };
             let entry = guard.unpacked();
             let (key, provenances) = (entry.key.clone(), &mut Provenances::default());
             let is_held = |dot| fold.parameters.cut.contains(dot) || fold.holds(dot);
             let pruned = entry
                 .cells()
-                .filter(|(_, cell)| cell.shows() && is_held(cell.dot()))
+                .filter(|(_, cell)| cell.is_live() && is_held(cell.dot()))
                 .filter_map(|(field, cell)| {
                     // The rank of a set add depends on its owner's dot in the context, so that dot must stay.
                     let owner = role::owner(&key, field);
@@ -171,7 +176,7 @@ impl Store {
                         provenances.cell(cell.stamp(), cell.dot().seq, cell.content.clone(), seen);
                     let known = known.as_ref().unwrap_or(cell.known());
                     if !known.entries().is_empty() {
-                        new.learn(known);
+                        new.add_known(known);
                     }
                     Some((Field::new(field), new))
                 });
@@ -203,19 +208,19 @@ impl Store {
         from: Slot,
         writers: usize,
     ) -> Option<(Slot, usize)> {
-        let slot = *self.books.shared.range(from..).next()?;
+        let slot = *self.indexes.foldable_keys.range(from..).next()?;
         let cells = self.entry_in(slot.0 as usize).map(|entry| {
             let fields = entry.view();
             let counts = fields.live(Role::Count).saturating_sub(writers);
             counts + fields.live(Role::Set).saturating_sub(fields.members() * writers)
         });
-        Some((slot, footprint::SHARE * cells.unwrap_or(0)))
+        Some((slot, footprint::PER_ORIGIN_CELL * cells.unwrap_or(0)))
     }
 }
 
 /// Returns the cell versions that merge a group. The latest cell survives, with the total if it is a count, and the
 /// others become tombstones.
-fn merged(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
+fn merge_group(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
     group.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
     let Some(mut latest) = group.pop() else { return group };
     let is_count = Role::of(&latest.2.field) == Role::Count;

@@ -3,7 +3,7 @@
 //! The figures are measured resident bytes on x86-64 with mimalloc, indexes included.
 
 use super::record::Record;
-use super::version::Brief;
+use super::version::CellRef;
 use super::view::View;
 use crate::protocol::model::role::Role;
 
@@ -31,7 +31,7 @@ const DEADLINE: usize = 48;
 const TOMBSTONE: usize = 88;
 
 /// The approximate size of one origin's count or set add.
-pub(super) const SHARE: usize = 112;
+pub(super) const PER_ORIGIN_CELL: usize = 112;
 
 /// The minimum size of a key with a deadline.
 pub(super) const EXPIRING_KEY_MIN: usize = PACKED_KEY + PACKED_FIELD + DEADLINE;
@@ -42,7 +42,7 @@ pub(super) fn tombstone(key: &[u8], field: &[u8]) -> usize {
 
 /// Returns the bytes of a live cell's field and value, or 0 for a tombstone.
 #[inline]
-pub(super) fn content(field: &[u8], cell: Brief<'_>) -> usize {
+pub(super) fn content(field: &[u8], cell: CellRef<'_>) -> usize {
     cell.value.map_or(0, |value| field.len() + value.len())
 }
 
@@ -59,7 +59,7 @@ pub(super) fn structure(view: &View<'_>) -> usize {
         return packed(record);
     }
     let live = |role| view.fields().map_or(0, |it| it.live(role));
-    let (fields, cells) = view.fields().map_or((0, 0), |it| (it.shown(), it.cells.len()));
+    let (fields, cells) = view.fields().map_or((0, 0), |it| (it.live_total(), it.cells.len()));
     let layout = if fields == 0 && view.string().is_none() {
         return 0;
     } else if cells > LARGE_FIELDS {
@@ -112,7 +112,7 @@ mod tests {
             let content = length.map_or(Content::Tombstone, |it| Content::from(&vec![0; it][..]));
             let name = Key::from(&size.to_le_bytes()[..]);
             if rng.u8(..) == 0 {
-                store.forget(&name, stamp);
+                store.purge(&name, stamp);
             }
             store.merge(stamp, seq, CellWrite { key: name, field, content, seen: Seen::default() });
             let live: usize = store.keys().map(|it| key(&store.map.get(&it).unwrap().view())).sum();

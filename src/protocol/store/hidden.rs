@@ -33,7 +33,7 @@ pub(super) struct Candidate {
     pub(super) field: Field,
     pub(super) stamp: Stamp,
     /// Whether the cell's value has been visible at this node.
-    pub(super) was_held: bool,
+    pub(super) was_visible: bool,
 }
 
 impl Candidates {
@@ -44,20 +44,20 @@ impl Candidates {
     /// Adds a cell that has arrived in a key with values of another type.
     #[cold]
     pub(super) fn add_arrival(&mut self, key: &Key, field: &Field, stamp: Stamp) {
-        let candidate = Candidate { field: field.clone(), stamp, was_held: false };
+        let candidate = Candidate { field: field.clone(), stamp, was_visible: false };
         self.0.entry(key.clone()).or_default().push(candidate);
     }
 
-    /// Adds the values of the type `shown`, which was visible before a removal, if another type is visible now.
+    /// Adds the values of the type `visible_kind`, which was visible before a removal, if another type is visible now.
     #[cold]
-    pub(super) fn add_overturned(&mut self, entry: &Entry, shown: Kind) {
+    pub(super) fn add_hidden_by_removal(&mut self, entry: &Entry, visible_kind: Kind) {
         let view = entry.view();
-        if view.kind(WallTime(0)) != Some(shown) {
-            let values = view.elements(shown.role());
+        if view.kind(WallTime(0)) != Some(visible_kind) {
+            let values = view.elements(visible_kind.role());
             self.0.entry(entry.key.clone()).or_default().extend(values.map(|it| Candidate {
                 field: it.field(),
                 stamp: it.stamp(),
-                was_held: true,
+                was_visible: true,
             }));
         }
     }
@@ -75,7 +75,7 @@ impl Entry {
         let of_role = Role::of(field);
         TYPES.contains(&of_role)
             && (self.view().live_elements() > fields.live(of_role)
-                || of_role != Role::Count && self.whole.as_ref().is_some_and(|it| it.shows()))
+                || of_role != Role::Count && self.whole.as_ref().is_some_and(|it| it.is_live()))
     }
 
     /// Returns the visible type of a small key, if a removal at `field` could make another type visible.
@@ -99,7 +99,7 @@ impl Store {
     /// returns how many records were skipped because of the limit per key.
     pub(super) fn take_hidden(&mut self, recorded: &BTreeSet<Dot>) -> (Vec<Record>, u64) {
         let (mut records, mut skipped) = (Vec::new(), 0);
-        for (key, mut candidates) in std::mem::take(&mut self.books.losses.hidden.0) {
+        for (key, mut candidates) in std::mem::take(&mut self.indexes.losses.hidden.0) {
             if !self.is_small(&key) && !self.must_read(&key, &candidates) {
                 continue;
             }
@@ -107,7 +107,7 @@ impl Store {
                 .sort_by(|one, other| (one.stamp, &one.field).cmp(&(other.stamp, &other.field)));
             candidates
                 .dedup_by(|one, other| (one.stamp, &one.field) == (other.stamp, &other.field));
-            let mut lost = self.judge_hidden(&key, &candidates);
+            let mut lost = self.evaluate_hidden(&key, &candidates);
             lost.retain(|it| !recorded.contains(&it.loser.dot()));
             let excess = lost.len().saturating_sub(RECORDS_PER_KEY);
             skipped += excess as u64;
@@ -125,7 +125,7 @@ impl Store {
     /// type, thus cause no read.
     fn must_read(&self, key: &Key, candidates: &[Candidate]) -> bool {
         let Some(lowest) = candidates.iter().map(|it| it.stamp).min() else { return false };
-        if self.books.newest.is_some_and(|it| it.epoch > lowest.epoch) {
+        if self.indexes.newest.is_some_and(|it| it.epoch > lowest.epoch) {
             return true;
         }
         let role_of = |field: &[u8]| (!field.is_empty()).then(|| Role::of(field));

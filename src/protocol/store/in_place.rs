@@ -4,20 +4,20 @@
 //! Nearly all merges are of this kind. The result equals that of the general merge in `entry`, which has to unpack the
 //! key. Each merge function here returns false, and changes nothing, if the general merge is needed.
 
-use super::ending::Before;
+use super::ending::KeyStateBefore;
 use super::entry::Entry;
-use super::index::{Home, Slot};
+use super::index::{CellLocation, Slot};
 use super::locked::Locked;
-use super::record::{Editor, Item, Name, Record};
-use super::version::{Brief, Cell};
+use super::record::{Editor, PackedCell, Record, SplitField};
+use super::version::{Cell, CellRef};
 use super::view::View;
-use super::{Books, NewCell, hash_name, hash_version};
+use super::{Indexes, NewCell, hash_name, hash_version};
 use crate::protocol::model::cell::{Key, Seen};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
-impl Books {
+impl Indexes {
     /// Merges a cell of a client's key. `known` has the dots that a snapshot adds to its causal context.
     #[inline]
     pub(super) fn merge_in_place(
@@ -33,10 +33,11 @@ impl Books {
             && known.entries().is_empty();
         if field.is_empty() {
             is_plain
-                && locked
-                    .put_plain(new.brief(), |old| self.replace_plain(key, slot, old, new.brief()))
+                && locked.put_plain(new.as_cell_ref(), |old| {
+                    self.replace_plain(key, slot, old, new.as_cell_ref())
+                })
         } else if let Some(entry) = locked.unpacked_mut() {
-            is_plain && self.merge_next(entry, field, new)
+            is_plain && self.overwrite_in_large_key(entry, field, new)
         } else {
             locked.edit(is_last, |table| self.merge_packed(table, slot, (key, field), (new, known)))
         }
@@ -49,15 +50,17 @@ impl Books {
         &mut self,
         key: &Key,
         slot: Slot,
-        old: Option<Brief<'_>>,
-        new: Brief<'_>,
+        old: Option<CellRef<'_>>,
+        new: CellRef<'_>,
     ) -> bool {
         match old {
             None => {
                 self.keys_live[Database::of(key).index()] += 1;
-                self.keep(key, &[], new, slot.home(0));
+                self.add_cell(key, &[], new, slot.location(0));
             }
-            Some(old) if old.precedes(new) => _ = self.succeed(key, &[], [old, new], slot.home(0)),
+            Some(old) if old.precedes(new) => {
+                _ = self.account_overwrite(key, &[], [old, new], slot.location(0))
+            }
             Some(_) => return false,
         }
         true
@@ -65,7 +68,13 @@ impl Books {
 
     /// Updates the indexes for a live value that replaces another. Returns the change of the fingerprint.
     #[inline]
-    fn succeed(&mut self, key: &Key, field: &[u8], [old, new]: [Brief<'_>; 2], home: Home) -> u128 {
+    fn account_overwrite(
+        &mut self,
+        key: &Key,
+        field: &[u8],
+        [old, new]: [CellRef<'_>; 2],
+        location: CellLocation,
+    ) -> u128 {
         let name = hash_name(key, field);
         let change = hash_version(name, new).wrapping_sub(hash_version(name, old));
         self.fingerprint.add(change);
@@ -73,7 +82,7 @@ impl Books {
         self.content_bytes = self.content_bytes + new.value_bytes() - old.value_bytes();
         self.displaced.push(old.dot());
         self.index.remove(old.dot());
-        self.index.insert(new.dot(), home);
+        self.index.insert(new.dot(), location);
         self.free_garbage(1);
         change
     }
@@ -87,38 +96,39 @@ impl Books {
         (key, field): (&Key, &[u8]),
         (new, known): (&NewCell, &Seen),
     ) -> bool {
-        let (name, cell) = (Name::of(field), new.brief());
+        let (name, cell) = (SplitField::of(field), new.as_cell_ref());
         table.prepare_for(name.role);
         let record = table.record();
         let at = record.search(&name);
-        if !table.admits(at, &name, cell) || !self.is_undisputed(&record, name.role, new) {
+        if !table.admits(at, &name, cell) || !self.is_conflict_free(&record, name.role, new) {
             return false;
         }
         let old = at.ok().map(|at| record.item(at));
         // A new value for a key without a TTL changes nothing that is counted per key.
-        let is_steady = old.and_then(|it| it.value).and(cell.value).is_some()
+        let is_simple_overwrite = old.and_then(|it| it.value).and(cell.value).is_some()
             && record.control(Role::Deadline).is_none();
-        let before = (!is_steady).then(|| Before::of(&View::Packed(record), slot, self));
+        let before =
+            (!is_simple_overwrite).then(|| KeyStateBefore::of(&View::Packed(record), slot, self));
         let (mut merged, mut sum) = (None, record.sum().unwrap_or_default());
-        match old.map(|item| (item, item.brief())) {
-            None => self.keep(key, field, cell, slot.home(0)),
+        match old.map(|item| (item, item.as_cell_ref())) {
+            None => self.add_cell(key, field, cell, slot.location(0)),
             Some((item, old)) => {
                 if item.has_context() || old.value.is_none() || !old.precedes(cell) {
                     merged = self.successor(&item.unpack(None), new, field);
                     let Some(merged) = &mut merged else { return false };
-                    merged.learn(known);
+                    merged.add_known(known);
                 }
                 if old.value.and(cell.value).is_some() {
-                    sum.add(self.succeed(key, field, [old, cell], slot.home(0)));
+                    sum.add(self.account_overwrite(key, field, [old, cell], slot.location(0)));
                 } else {
                     self.displace(key, field, old);
-                    self.keep(key, field, cell, slot.home(0));
+                    self.add_cell(key, field, cell, slot.location(0));
                 }
             }
         }
         table.put(at, &name, cell, merged.as_ref().map_or([&new.seen, known], Cell::context));
         match before {
-            Some(before) => self.settle_table(table, slot, before),
+            Some(before) => self.reindex_packed_key(table, slot, before),
             None => table.set_sum(sum),
         }
         true
@@ -127,14 +137,14 @@ impl Books {
     /// Whether no cell of another field can cover `new` or conflict with it. That holds if `new` has the higher stamp
     /// in every pair that involves a control cell: the whole-key cell, the deadline or an end marker.
     #[inline]
-    fn is_undisputed(&self, record: &Record<'_>, of_role: Role, new: &NewCell) -> bool {
-        let is_older = |it: Item<'_>| match Role::of(it.stem) {
-            Role::Deadline => it.brief().stamp <= new.stamp,
-            _ => it.brief().stamp <= role::floor(of_role, new.stamp, &new.content),
+    fn is_conflict_free(&self, record: &Record<'_>, of_role: Role, new: &NewCell) -> bool {
+        let is_older = |it: PackedCell<'_>| match Role::of(it.stem) {
+            Role::Deadline => it.as_cell_ref().stamp <= new.stamp,
+            _ => it.as_cell_ref().stamp <= role::floor(of_role, new.stamp, &new.content),
         };
         let is_newest = || {
-            !self.may_have_rival(new.stamp)
-                || record.items().all(|it| it.brief().stamp <= new.stamp)
+            !self.may_conflict(new.stamp)
+                || record.items().all(|it| it.as_cell_ref().stamp <= new.stamp)
         };
         self.late.is_none()
             && of_role != Role::EndMarker
@@ -145,8 +155,8 @@ impl Books {
     /// Returns the cell to store, if `new` wins over `old` and its writer had seen `old`.
     fn successor(&self, old: &Cell, new: &NewCell, field: &[u8]) -> Option<Cell> {
         let mut new = Cell::new(new.stamp, new.seq, new.content.clone(), new.seen.clone());
-        let wins = old.stamp() != new.stamp() && !old.prevails(&new, Role::of(field), field);
-        (wins && new.unseen(old, self.missed()).is_none()).then(|| {
+        let wins = old.stamp() != new.stamp() && !old.wins_over(&new, Role::of(field), field);
+        (wins && new.concurrent_loser(old, self.late_dots()).is_none()).then(|| {
             new.absorb(old);
             new
         })
@@ -154,25 +164,34 @@ impl Books {
 
     /// Merges the next value of a large key's cell that only one origin has written.
     #[inline]
-    fn merge_next(&mut self, entry: &mut Entry, field: &[u8], new: &NewCell) -> bool {
-        let may_be_hidden = self.may_have_rival(new.stamp) && entry.has_other_type(field);
+    fn overwrite_in_large_key(&mut self, entry: &mut Entry, field: &[u8], new: &NewCell) -> bool {
+        let may_be_hidden = self.may_conflict(new.stamp) && entry.has_other_type(field);
         let Entry { key, slot, whole, fields: Some(fields) } = entry else { return false };
         let of_role = Role::of(field);
-        let is_steady = matches!(of_role, Role::Hash | Role::Set | Role::Sorted)
-            && fields.cells.are_many()
+        let is_simple_overwrite = matches!(of_role, Role::Hash | Role::Set | Role::Sorted)
+            && fields.cells.is_large()
             && fields.live(Role::Deadline) + fields.live(Role::EndMarker) == 0
             && !may_be_hidden
             && whole.as_ref().is_none_or(|it| it.stamp() <= new.stamp);
-        let Some(at) = is_steady.then(|| fields.cells.place(field)).flatten() else { return false };
-        let old = fields.cells.placed_at(at.place()).map(|(_, old)| old);
-        let Some(old) = old.filter(|it| it.shows() && it.is_followed_by(new)) else { return false };
+        let Some(at) = is_simple_overwrite.then(|| fields.cells.place(field)).flatten() else {
+            return false;
+        };
+        let old = fields.cells.at_place(at.place()).map(|(_, old)| old);
+        let Some(old) = old.filter(|it| it.is_live() && it.is_followed_by(new)) else {
+            return false;
+        };
 
-        fields.sum.add(self.succeed(key, field, [old.brief(), new.brief()], slot.home(at.place())));
-        let (next, old_bytes) = (old.followed_by(new), old.brief().value_bytes());
-        fields.add_bytes(field.len() + new.brief().value_bytes());
+        fields.sum.add(self.account_overwrite(
+            key,
+            field,
+            [old.as_cell_ref(), new.as_cell_ref()],
+            slot.location(at.place()),
+        ));
+        let (next, old_bytes) = (old.followed_by(new), old.as_cell_ref().value_bytes());
+        fields.add_bytes(field.len() + new.as_cell_ref().value_bytes());
         fields.bytes -= field.len() + old_bytes;
         if let Some((old, next)) = fields.cells.replace(at, next).zip(fields.cells.at_mut(at)) {
-            next.move_into(old.content);
+            next.reuse_buffer(old.content);
         }
         true
     }
@@ -184,7 +203,7 @@ impl Books {
         let old = record.item(at);
         let is_simple = record.len() > 2 && old.name().is_element();
         if is_simple {
-            self.strike(key, &old.name().field(), old.brief());
+            self.remove_cell(key, &old.name().field(), old.as_cell_ref());
             table.remove(at);
         }
         is_simple

@@ -18,7 +18,7 @@ use std::hint::black_box;
 
 use hashbrown::HashTable;
 
-use super::homes::Homes;
+use super::homes::CellLocations;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Dot;
 
@@ -30,21 +30,21 @@ const BLOCK: u64 = 256;
 const WORD: u64 = 64;
 
 /// Blocks with fewer locations are not compacted, because the next writes to a hot key would grow them again.
-const LEFT_MAX: usize = if cfg!(test) { 2 } else { 8 };
+const COMPACT_MIN: usize = if cfg!(test) { 2 } else { 8 };
 
 /// The number of a key, given when it first appears.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct Slot(pub(crate) u32);
 
 impl Slot {
-    pub(super) fn home(self, place: u32) -> Home {
-        Home { slot: self, place }
+    pub(super) fn location(self, place: u32) -> CellLocation {
+        CellLocation { slot: self, place }
     }
 }
 
 /// The location of a stored cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Home {
+pub(crate) struct CellLocation {
     /// The slot of its key.
     pub(crate) slot: Slot,
     /// The cell's position within its key, if the key is large; see `store::cells`.
@@ -54,25 +54,25 @@ pub(crate) struct Home {
 /// Maps the dots of all stored cells to their locations.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    names: BTreeSet<Name>,
+    block_ids: BTreeSet<BlockId>,
     /// Overwriting a key looks up a random block, which in a tree would take several cache misses.
-    blocks: HashTable<(Name, Block)>,
+    blocks: HashTable<(BlockId, Block)>,
 }
 
 /// The origin of a block, and its `seq / BLOCK`.
-type Name = (Origin, u64);
+type BlockId = (Origin, u64);
 
 /// [`BLOCK`] consecutive sequence numbers, with the locations of those whose cells are stored.
 #[derive(Debug, Default)]
 struct Block {
     /// Bit `n % WORD` of word `n / WORD` is set if the cell with number `n` of the block is stored.
-    kept: Bits,
-    /// A bitmap of the numbers at which an entry of `homes` starts. The entry applies up to the next set bit.
-    housed: Bits,
-    /// One location for each set bit of `housed`, in order. Both are empty while `run` gives all locations.
-    homes: Homes,
+    occupied: Bits,
+    /// A bitmap of the numbers at which an entry of `locations` starts. The entry applies up to the next set bit.
+    location_starts: Bits,
+    /// One location for each set bit of `location_starts`, in order. Both are empty while `run` gives all locations.
+    locations: CellLocations,
     run: Run,
-    /// The number of set bits in `kept`, cached because baseline x86-64 has no instruction that counts bits.
+    /// The number of set bits in `occupied`, cached because baseline x86-64 has no instruction that counts bits.
     len: usize,
 }
 
@@ -80,18 +80,18 @@ struct Block {
 #[derive(Clone, Copy, Debug, Default)]
 struct Run {
     /// One number within the block and its location, from which the others are computed.
-    known: (u32, Home),
+    anchor: (u32, CellLocation),
     /// Whether the place goes up, rather than the slot.
     is_one_key: bool,
 }
 
 impl Run {
-    fn home(self, seq: u64) -> Home {
-        let (number, Home { slot, place }) = self.known;
+    fn location(self, seq: u64) -> CellLocation {
+        let (number, CellLocation { slot, place }) = self.anchor;
         let step = ((seq % BLOCK) as u32).wrapping_sub(number);
         match self.is_one_key {
-            true => slot.home(place.wrapping_add(step)),
-            false => Slot(slot.0.wrapping_add(step)).home(place),
+            true => slot.location(place.wrapping_add(step)),
+            false => Slot(slot.0.wrapping_add(step)).location(place),
         }
     }
 }
@@ -125,15 +125,15 @@ impl Block {
     }
 
     /// Counts the stored locations that start at or before `seq`.
-    fn homes_up_to(&self, seq: u64) -> usize {
+    fn locations_up_to(&self, seq: u64) -> usize {
         let (word, bit) = Self::bit(seq);
-        let before: u32 = self.housed[..word].iter().map(|word| word.count_ones()).sum();
-        (before + (self.housed[word] & (bit | (bit - 1))).count_ones()) as usize
+        let before: u32 = self.location_starts[..word].iter().map(|word| word.count_ones()).sum();
+        (before + (self.location_starts[word] & (bit | (bit - 1))).count_ones()) as usize
     }
 
-    fn keeps(&self, seq: u64) -> bool {
+    fn contains(&self, seq: u64) -> bool {
         let (word, bit) = Self::bit(seq);
-        self.kept[word] & bit != 0
+        self.occupied[word] & bit != 0
     }
 
     fn is_empty(&self) -> bool {
@@ -141,159 +141,163 @@ impl Block {
     }
 
     /// Inserts a sequence number, or changes its location.
-    fn insert(&mut self, seq: u64, home: Home) {
+    fn insert(&mut self, seq: u64, location: CellLocation) {
         let (word, bit) = Self::bit(seq);
-        let used = |word: usize| self.housed[word] | self.kept[word];
-        let is_last = used(word) < bit && (word + 1..self.kept.len()).all(|it| used(it) == 0);
-        if !(self.homes.is_empty() && self.continues_run(seq, home)) {
+        let used = |word: usize| self.location_starts[word] | self.occupied[word];
+        let is_last = used(word) < bit && (word + 1..self.occupied.len()).all(|it| used(it) == 0);
+        if !(self.locations.is_empty() && self.continues_run(seq, location)) {
             if !is_last {
-                self.house_within(seq, home);
-            } else if self.homes.last_of(self.homes.len()) != Some(home) {
-                self.homes.insert(self.homes.len(), home);
-                self.housed[word] |= bit;
+                self.insert_within(seq, location);
+            } else if self.locations.last_of(self.locations.len()) != Some(location) {
+                self.locations.insert(self.locations.len(), location);
+                self.location_starts[word] |= bit;
             }
         }
-        self.len += usize::from(self.kept[word] & bit == 0);
-        self.kept[word] |= bit;
+        self.len += usize::from(self.occupied[word] & bit == 0);
+        self.occupied[word] |= bit;
     }
 
     /// Sets the location of a number in the middle of the block, and preserves the locations of later numbers.
-    fn house_within(&mut self, seq: u64, home: Home) {
-        let at = self.homes_up_to(seq);
-        let present = self.homes.last_of(at);
-        if present == Some(home) {
+    fn insert_within(&mut self, seq: u64, location: CellLocation) {
+        let at = self.locations_up_to(seq);
+        let present = self.locations.last_of(at);
+        if present == Some(location) {
             return;
         }
-        let next = self.next(seq % BLOCK + 1).filter(|next| self.homes_up_to(*next) == at);
-        for (seq, home) in next.zip(present).into_iter().chain([(seq, home)]) {
+        let next = self.next(seq % BLOCK + 1).filter(|next| self.locations_up_to(*next) == at);
+        for (seq, location) in next.zip(present).into_iter().chain([(seq, location)]) {
             let (word, bit) = Self::bit(seq);
-            self.homes.insert(at, home);
-            if self.housed[word] & bit != 0 {
-                self.homes.remove(at - 1);
+            self.locations.insert(at, location);
+            if self.location_starts[word] & bit != 0 {
+                self.locations.remove(at - 1);
             }
-            self.housed[word] |= bit;
+            self.location_starts[word] |= bit;
         }
         // A number that arrives out of order shares the following entry if their locations are equal.
-        let at = self.homes_up_to(seq);
-        if self.homes.last_of(at + 1) == Some(home)
-            && let Some((word, bit)) = first_from(&self.housed, seq % BLOCK + 1).map(Self::bit)
+        let at = self.locations_up_to(seq);
+        if self.locations.last_of(at + 1) == Some(location)
+            && let Some((word, bit)) =
+                first_from(&self.location_starts, seq % BLOCK + 1).map(Self::bit)
         {
-            self.homes.remove(at);
-            self.housed[word] &= !bit;
+            self.locations.remove(at);
+            self.location_starts[word] &= !bit;
         }
     }
 
     /// Whether the run yields this location for `seq`. If it does not, the block switches to storing its locations
     /// explicitly.
-    fn continues_run(&mut self, seq: u64, home: Home) -> bool {
-        let (number, first) = self.run.known;
+    fn continues_run(&mut self, seq: u64, location: CellLocation) -> bool {
+        let (number, first) = self.run.anchor;
         match self.len {
-            0 => self.run.known = ((seq % BLOCK) as u32, home),
-            1 if self.keeps(number.into()) => self.run.is_one_key = home.slot == first.slot,
+            0 => self.run.anchor = ((seq % BLOCK) as u32, location),
+            1 if self.contains(number.into()) => self.run.is_one_key = location.slot == first.slot,
             _ => {}
         }
-        if self.run.home(seq) == home {
+        if self.run.location(seq) == location {
             return true;
         }
 
-        let numbers = (0..).zip(self.kept).flat_map(|(at, word)| {
+        let numbers = (0..).zip(self.occupied).flat_map(|(at, word)| {
             ones(word).map(move |bit| at * WORD + u64::from(bit.trailing_zeros()))
         });
-        numbers.for_each(|number| self.homes.insert(self.homes.len(), self.run.home(number)));
-        self.housed = self.kept;
+        numbers.for_each(|number| {
+            self.locations.insert(self.locations.len(), self.run.location(number))
+        });
+        self.location_starts = self.occupied;
         false
     }
 
     #[inline(always)]
     fn remove(&mut self, dots: &[Dot]) {
         for (word, bit) in dots.iter().map(|dot| Self::bit(dot.seq)) {
-            self.len -= usize::from(self.kept[word] & bit != 0);
-            self.kept[word] &= !bit;
+            self.len -= usize::from(self.occupied[word] & bit != 0);
+            self.occupied[word] &= !bit;
         }
-        if self.homes.len() >= LEFT_MAX && (1..=self.homes.len() / 2).contains(&self.len) {
-            self.tighten();
+        if self.locations.len() >= COMPACT_MIN && (1..=self.locations.len() / 2).contains(&self.len)
+        {
+            self.compact();
         }
     }
 
     /// Drops the locations that only removed numbers used.
-    fn tighten(&mut self) {
+    fn compact(&mut self) {
         // The loop is branchless, because a branch would be mispredicted for every other location.
         let (mut from, mut to, mut is_unused) = (0, 0, false);
-        for (housed, kept) in self.housed.iter_mut().zip(self.kept) {
-            let begins = std::mem::take(housed);
-            for bit in ones(begins | kept) {
+        for (location_starts, occupied) in self.location_starts.iter_mut().zip(self.occupied) {
+            let begins = std::mem::take(location_starts);
+            for bit in ones(begins | occupied) {
                 from += usize::from(begins & bit != 0);
                 is_unused |= begins & bit != 0;
-                let is_first_use = is_unused & (kept & bit != 0);
-                self.homes.copy(from - 1, to.min(from - 1));
+                let is_first_use = is_unused & (occupied & bit != 0);
+                self.locations.copy(from - 1, to.min(from - 1));
                 to += usize::from(is_first_use);
-                *housed |= bit * u64::from(is_first_use);
+                *location_starts |= bit * u64::from(is_first_use);
                 is_unused &= !is_first_use;
             }
         }
-        self.homes.truncate(to, LEFT_MAX);
+        self.locations.truncate(to, COMPACT_MIN);
     }
 
-    fn home(&self, seq: u64) -> Option<Home> {
-        let stored = || self.homes.last_of(self.homes_up_to(seq));
-        self.keeps(seq).then(|| stored().unwrap_or_else(|| self.run.home(seq)))
+    fn location(&self, seq: u64) -> Option<CellLocation> {
+        let stored = || self.locations.last_of(self.locations_up_to(seq));
+        self.contains(seq).then(|| stored().unwrap_or_else(|| self.run.location(seq)))
     }
 
     /// Returns the first present number at or after `from`. Both are relative to the block.
     fn next(&self, from: u64) -> Option<u64> {
-        first_from(&self.kept, from)
+        first_from(&self.occupied, from)
     }
 
     /// Returns the last present number below `before`. Both are relative to the block.
     fn previous(&self, before: u64) -> Option<u64> {
         let last = (before / WORD) as usize;
         let below = (1 << (before % WORD)) - 1;
-        let words = (0..).zip(&self.kept).take(last + 1);
+        let words = (0..).zip(&self.occupied).take(last + 1);
         let words = words.map(|(at, word)| (at, if at == last { word & below } else { *word }));
         let (at, word) = words.filter(|(_, word)| *word != 0).last()?;
         Some(at as u64 * WORD + u64::from(word.ilog2()))
     }
 }
 
-fn name(dot: Dot) -> Name {
+fn block_id(dot: Dot) -> BlockId {
     (dot.origin, dot.seq / BLOCK)
 }
 
 /// Hashes a block ID. Multiplying by the golden ratio spreads consecutive numbers evenly.
-fn hash((origin, number): Name) -> u64 {
+fn hash((origin, number): BlockId) -> u64 {
     origin.0.wrapping_add(number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
 
 impl Index {
     #[inline]
-    fn block(&self, name: Name) -> Option<&Block> {
-        self.blocks.find(hash(name), |it| it.0 == name).map(|it| &it.1)
+    fn block(&self, block_id: BlockId) -> Option<&Block> {
+        self.blocks.find(hash(block_id), |it| it.0 == block_id).map(|it| &it.1)
     }
 
     /// Adds a dot that is not listed.
-    pub(crate) fn insert(&mut self, dot: Dot, home: Home) {
-        let name = name(dot);
-        let entry = self.blocks.entry(hash(name), |it| it.0 == name, |it| hash(it.0));
+    pub(crate) fn insert(&mut self, dot: Dot, location: CellLocation) {
+        let block_id = block_id(dot);
+        let entry = self.blocks.entry(hash(block_id), |it| it.0 == block_id, |it| hash(it.0));
         let new = || {
-            self.names.insert(name);
-            (name, Block::default())
+            self.block_ids.insert(block_id);
+            (block_id, Block::default())
         };
-        entry.or_insert_with(new).get_mut().1.insert(dot.seq, home);
+        entry.or_insert_with(new).get_mut().1.insert(dot.seq, location);
     }
 
     /// Prefetches the memory that removing `dot` will touch.
     #[inline]
     pub(super) fn prefetch(&self, dot: Dot) {
-        black_box(self.block(name(dot)).map(|block| (block.kept, block.homes.len())));
+        black_box(self.block(block_id(dot)).map(|block| (block.occupied, block.locations.len())));
     }
 
     /// Updates the place of a dot's cell within its key, if the dot is listed.
-    pub(crate) fn place(&mut self, dot: Dot, place: u32) {
-        let block = self.blocks.find_mut(hash(name(dot)), |it| it.0 == name(dot));
+    pub(crate) fn set_place(&mut self, dot: Dot, place: u32) {
+        let block = self.blocks.find_mut(hash(block_id(dot)), |it| it.0 == block_id(dot));
         if let Some((_, block)) = block
-            && let Some(home) = block.home(dot.seq)
+            && let Some(location) = block.location(dot.seq)
         {
-            block.insert(dot.seq, home.slot.home(place));
+            block.insert(dot.seq, location.slot.location(place));
         }
     }
 
@@ -305,15 +309,16 @@ impl Index {
     /// Removes many dots; those that follow each other in one block share a lookup.
     #[inline(always)]
     pub(super) fn remove_all(&mut self, dots: &[Dot]) {
-        for dots in dots.chunk_by(|one, next| name(*one) == name(*next)) {
-            let name = name(dots[0]);
-            let Ok(mut entry) = self.blocks.find_entry(hash(name), |it| it.0 == name) else {
+        for dots in dots.chunk_by(|one, next| block_id(*one) == block_id(*next)) {
+            let block_id = block_id(dots[0]);
+            let Ok(mut entry) = self.blocks.find_entry(hash(block_id), |it| it.0 == block_id)
+            else {
                 continue;
             };
             entry.get_mut().1.remove(dots);
             if entry.get().1.is_empty() {
                 entry.remove();
-                self.names.remove(&name);
+                self.block_ids.remove(&block_id);
                 if self.blocks.len() < self.blocks.capacity() / 8 {
                     self.blocks.shrink_to_fit(|it| hash(it.0));
                 }
@@ -323,13 +328,14 @@ impl Index {
 
     /// The origins that have a kept cell.
     pub(super) fn origins(&self) -> impl Iterator<Item = Origin> {
-        let next = |origin: &Origin| self.names.range((*origin, u64::MAX)..).next().map(|it| it.0);
-        std::iter::successors(self.names.first().map(|it| it.0), next)
+        let next =
+            |origin: &Origin| self.block_ids.range((*origin, u64::MAX)..).next().map(|it| it.0);
+        std::iter::successors(self.block_ids.first().map(|it| it.0), next)
     }
 
     /// Returns the location of the cell at `dot`.
-    pub(crate) fn home(&self, dot: Dot) -> Option<Home> {
-        self.block(name(dot))?.home(dot.seq)
+    pub(crate) fn location(&self, dot: Dot) -> Option<CellLocation> {
+        self.block(block_id(dot))?.location(dot.seq)
     }
 
     /// Returns the last listed sequence number of `origin` below `before`.
@@ -337,7 +343,10 @@ impl Index {
         let within =
             |number, before| Some(number * BLOCK + self.block((origin, number))?.previous(before)?);
         within(before / BLOCK, before % BLOCK).or_else(|| {
-            within(self.names.range((origin, 0)..(origin, before / BLOCK)).next_back()?.1, BLOCK)
+            within(
+                self.block_ids.range((origin, 0)..(origin, before / BLOCK)).next_back()?.1,
+                BLOCK,
+            )
         })
     }
 
@@ -346,7 +355,10 @@ impl Index {
         let within =
             |number, from| Some(number * BLOCK + self.block((origin, number))?.next(from)?);
         within(from / BLOCK, from % BLOCK).or_else(|| {
-            within(self.names.range((origin, from / BLOCK + 1)..(origin, u64::MAX)).next()?.1, 0)
+            within(
+                self.block_ids.range((origin, from / BLOCK + 1)..(origin, u64::MAX)).next()?.1,
+                0,
+            )
         })
     }
 }
@@ -366,25 +378,25 @@ mod tests {
     }
 
     #[test]
-    fn a_run_stores_no_homes() {
-        for home in [|it| Slot(it).home(0), |it| Slot(3).home(it)] {
+    fn a_run_stores_no_locations() {
+        for location in [|it| Slot(it).location(0), |it| Slot(3).location(it)] {
             let (mut index, dot) =
                 (Index::default(), |it| Dot { origin: Origin(1), seq: u64::from(it) + 9 });
-            (0..1_000u32).for_each(|it| index.insert(dot(it), home(it)));
+            (0..1_000u32).for_each(|it| index.insert(dot(it), location(it)));
             (0..1_000).step_by(3).for_each(|it| index.remove(dot(it)));
-            assert_eq!(index.home(dot(500)), Some(home(500)));
-            assert!(index.blocks.iter().all(|(_, block)| block.homes.is_empty()));
+            assert_eq!(index.location(dot(500)), Some(location(500)));
+            assert!(index.blocks.iter().all(|(_, block)| block.locations.is_empty()));
         }
     }
 
     #[test]
-    fn the_cells_of_a_small_key_share_a_home_in_any_order() {
+    fn the_cells_of_a_small_key_share_a_location_in_any_order() {
         let (mut index, mut numbers) = (Index::default(), Vec::from_iter(0..256u32));
         numbers.chunks_mut(32).for_each(|it| fastrand::Rng::with_seed(1).shuffle(it));
         for seq in numbers {
-            index.insert(Dot { origin: Origin(1), seq: seq.into() }, Slot(seq / 32).home(0));
+            index.insert(Dot { origin: Origin(1), seq: seq.into() }, Slot(seq / 32).location(0));
         }
-        assert_eq!(index.block((Origin(1), 0)).unwrap().homes.len(), 8);
+        assert_eq!(index.block((Origin(1), 0)).unwrap().locations.len(), 8);
     }
 
     proptest! {
@@ -400,11 +412,11 @@ mod tests {
             for (dot, step, number) in steps {
                 // Most locations continue a run.
                 let next = dot.seq as u32;
-                let home = match number {
-                    0 => Slot(next / 2).home(next / 3),
-                    _ if has_small_keys => Slot(next / 8).home(0),
-                    _ if is_one_key != (number == 1) => Slot(7).home(next),
-                    _ => Slot(next).home(0),
+                let location = match number {
+                    0 => Slot(next / 2).location(next / 3),
+                    _ if has_small_keys => Slot(next / 8).location(0),
+                    _ if is_one_key != (number == 1) => Slot(7).location(next),
+                    _ => Slot(next).location(0),
                 };
                 match step {
                     0 => {
@@ -412,22 +424,22 @@ mod tests {
                         model.remove(&dot);
                     }
                     1 => {
-                        index.place(dot, number);
-                        model.entry(dot).and_modify(|home: &mut Home| home.place = number);
+                        index.set_place(dot, number);
+                        model.entry(dot).and_modify(|location: &mut CellLocation| location.place = number);
                     }
                     _ => {
-                        if model.insert(dot, home).is_some() {
+                        if model.insert(dot, location).is_some() {
                             index.remove(dot);
                         }
-                        index.insert(dot, home);
+                        index.insert(dot, location);
                     }
                 }
             }
             for (_, block) in &index.blocks {
-                prop_assert!(block.homes.len() <= LEFT_MAX.max(2 * block.len));
+                prop_assert!(block.locations.len() <= COMPACT_MIN.max(2 * block.len));
             }
             for dot in probes.into_iter().chain(model.keys().copied()) {
-                prop_assert_eq!(index.home(dot), model.get(&dot).copied());
+                prop_assert_eq!(index.location(dot), model.get(&dot).copied());
                 let end = Dot { seq: u64::MAX, ..dot };
                 let next = model.range(dot..=end).next().map(|(dot, _)| dot.seq);
                 prop_assert_eq!(index.next(dot.origin, dot.seq), next);
@@ -438,7 +450,7 @@ mod tests {
             let origins: BTreeSet<_> = model.keys().map(|dot| dot.origin).collect();
             prop_assert!(index.origins().eq(origins));
             model.keys().for_each(|dot| index.remove(*dot));
-            prop_assert!(index.names.is_empty() && index.blocks.is_empty());
+            prop_assert!(index.block_ids.is_empty() && index.blocks.is_empty());
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use super::tests::from_scratch;
+use super::tests::recomputed_fingerprint;
 use super::*;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Epoch, Lamport};
@@ -36,11 +36,14 @@ fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
     let mut writer = Writer::new();
     writer.put(1, Field::whole_key(), Some(b"before"));
     (0..20_000).for_each(|at| writer.put((at % 3).into(), field(at), (at % 7 > 0).then_some(b"v")));
-    writer.store.forget_displaced();
+    writer.store.clear_displaced();
     writer.put(1, Field::whole_key(), Some(b"after"));
     let store = &mut writer.store;
     assert_eq!((store.cells(), store.tombstones(), store.bytes()), (1, 0, 6));
-    assert_eq!((store.fingerprint(), store.displaced().len()), (from_scratch(store), 20_001));
+    assert_eq!(
+        (store.fingerprint(), store.displaced().len()),
+        (recomputed_fingerprint(store), 20_001)
+    );
     assert_eq!([0, 1, 2].map(|it| store.next_seq(Origin(it), 1)), [None, Some(20_002), None]);
     store.free_garbage();
     assert!(store.has_garbage());
@@ -55,7 +58,7 @@ fn a_large_key_is_purged_at_once_unless_part_of_it_is_newer() {
         (0..299).for_each(|at| writer.put(1, field(at), (at % 7 > 0).then_some(b"v")));
         writer.put(1, role::deadline_field(), Some(&role::deadline_value(5)));
         let store = &mut writer.store;
-        store.forget(
+        store.purge(
             &Key::from("k"),
             Stamp { epoch: Epoch(0), lamport: Lamport(last), origin: Origin(1) },
         );
@@ -64,7 +67,7 @@ fn a_large_key_is_purged_at_once_unless_part_of_it_is_newer() {
             (left, 300 - left, left == 0)
         );
         assert_eq!((store.keys_live(), store.keys_with_deadline()), (left.min(1), left.min(1)));
-        assert_eq!(store.fingerprint(), from_scratch(store));
+        assert_eq!(store.fingerprint(), recomputed_fingerprint(store));
     }
 }
 
@@ -82,9 +85,9 @@ fn a_member_that_several_origins_added_counts_once() {
     for (origin, member) in (1..4).flat_map(|origin| (0..200u8).map(move |it| (origin, it))) {
         writer.put(origin, role::set_field(&[member], Origin(origin)), Some(b""));
     }
-    writer.store.reader().look(b"k", WallTime(0), |shown| {
-        assert_eq!((shown.set_size(), shown.members().count()), (200, 200));
-        assert_eq!(shown.adds(&role::set_prefix(&[7])).count(), 3);
+    writer.store.reader().read_key(b"k", WallTime(0), |value| {
+        assert_eq!((value.set_size(), value.members().count()), (200, 200));
+        assert_eq!(value.adds(&role::set_prefix(&[7])).count(), 3);
     });
 }
 
@@ -92,36 +95,36 @@ proptest! {
     /// A snapshot needs every cell that did not change while it was taken.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn a_walk_misses_no_cell_that_stays(
+    fn an_export_includes_every_unchanged_cell(
         size in 1..200u32,
         changes in proptest::collection::vec((any::<bool>(), 0..200u32, 0..200u32), 0..30),
     ) {
         let mut writer = Writer::new();
         (0..size).rev().for_each(|at| writer.put(1, field(at), Some(b"v")));
         let (before, mut changes) = (writer.seq, changes.into_iter());
-        let (mut cursor, mut walked) = (Some(Cursor::default()), BTreeSet::new());
+        let (mut cursor, mut exported) = (Some(Cursor::default()), BTreeSet::new());
         while let Some(from) = cursor {
-            let (cells, next) = writer.store.kept(&from, 60, true);
-            walked.extend(cells.iter().map(|it| it.seq));
+            let (cells, next) = writer.store.export_cells(&from, 60, true);
+            exported.extend(cells.iter().map(|it| it.seq));
             cursor = next;
             if let Some((adds, first, count)) = changes.next() {
                 (first..first + count).for_each(|at| writer.put(1, field(at), adds.then_some(b"w")));
                 writer.store.collect_everything();
             }
         }
-        let mut stayed = writer.store.all().map(|(_, dot, _)| dot.seq).filter(|seq| *seq <= before);
-        prop_assert!(stayed.all(|seq| walked.contains(&seq)));
+        let mut unchanged = writer.store.all().map(|(_, dot, _)| dot.seq).filter(|seq| *seq <= before);
+        prop_assert!(unchanged.all(|seq| exported.contains(&seq)));
     }
 }
 
 #[test]
 fn the_slices_of_a_scan_follow_changes() {
-    let (mut writer, mut live, mut random) =
+    let (mut writer, mut live, mut rng) =
         (Writer::new(), BTreeSet::new(), fastrand::Rng::with_seed(1));
     for round in 0..20 {
         // After many changes, the unread slices of the scan order are dropped and must be rebuilt.
         for _ in 0..if round % 5 == 0 { 8_000 } else { 50 } {
-            let (number, is_live) = (random.u32(..600), random.bool());
+            let (number, is_live) = (rng.u32(..600), rng.bool());
             writer.put(1, field(number), is_live.then_some(b"v"));
             if is_live {
                 live.insert(number)
@@ -129,12 +132,12 @@ fn the_slices_of_a_scan_follow_changes() {
                 live.remove(&number)
             };
         }
-        let cursor = if round == 0 { u64::MAX } else { random.u64(..1 << 53) };
+        let cursor = if round == 0 { u64::MAX } else { rng.u64(..1 << 53) };
         let entry = writer.store.map.get(b"k").unwrap();
         let entry = entry.view();
         let mut scanned = Vec::new();
         for by in Order::of_scan(live.len(), 1, cursor) {
-            let slice = Shown::of(Some(&entry), crate::protocol::model::time::WallTime(0))
+            let slice = VisibleKey::of(Some(&entry), crate::protocol::model::time::WallTime(0))
                 .ordered(Kind::Hash, by)
                 .unwrap();
             assert!(slice.len() < live.len() / 8);

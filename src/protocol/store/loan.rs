@@ -22,10 +22,10 @@ pub(in crate::protocol) struct Loan<'a> {
 
 impl Reader {
     /// Borrows a key for temporary changes, if it is too large to copy. The caller must hold the guard from
-    /// [`Reader::several`] until they are undone.
+    /// [`Reader::begin_multi_cell_write`] until they are undone.
     pub(in crate::protocol) fn lend(&self, key: &[u8]) -> Option<Loan<'_>> {
         let entry = self.map.unflushed(key)?;
-        let is_large = entry.view().fields().is_some_and(|fields| fields.cells.are_many());
+        let is_large = entry.view().fields().is_some_and(|fields| fields.cells.is_large());
         is_large.then(|| Loan { reader: self, key: key.into(), undo: Vec::new() })
     }
 }

@@ -14,9 +14,9 @@ use super::index::Slot;
 use super::last_use::LastUse;
 use super::partition::{Form, Handle, Partition, Stored};
 use super::places::Places;
-use super::record::{self, Editor, Raw, SHORT_BYTES_MAX};
+use super::record::{self, Editor, RawRecord, SHORT_BYTES_MAX};
 use super::slab::Head;
-use super::version::Brief;
+use super::version::CellRef;
 
 use crate::protocol::model::cell::{Key, Seen};
 use crate::protocol::model::packed::Packer;
@@ -125,13 +125,13 @@ impl<'a> Locked<'a> {
         self.site.unpacked_mut()
     }
 
-    /// Stores a string under a new key, or over a [plain](Raw::plain) string. `admit` gets the old string, if any, and
+    /// Stores a string under a new key, or over a [plain](RawRecord::plain) string. `admit` gets the old string, if any, and
     /// may refuse. Returns whether the new string was stored.
     #[inline]
     pub(super) fn put_plain(
         &mut self,
-        new: Brief<'_>,
-        admit: impl FnOnce(Option<Brief<'_>>) -> bool,
+        new: CellRef<'_>,
+        admit: impl FnOnce(Option<CellRef<'_>>) -> bool,
     ) -> bool {
         let Self { site, slots: Slots { locations, record, structure_bytes, .. }, key } = self;
         let old = site.stored().map(Stored::plain);
@@ -276,7 +276,7 @@ impl Drop for GuardMut<'_> {
         if entry.whole.is_none() && entry.fields.is_none() {
             site.replace(locations, None);
         } else if !self.stays_unpacked && record::pack(entry, record, scratch) {
-            *structure_bytes += footprint::packed(&Raw(&record.0).open());
+            *structure_bytes += footprint::packed(&RawRecord(&record.0).open());
             site.store_record(locations, &record.0, true);
         } else {
             *structure_bytes += footprint::structure(&entry.view());

@@ -22,7 +22,7 @@ use crate::protocol::model::time::WallTime;
 const PAIRS_PER_WRITE_MAX: usize = 1_024;
 
 /// A cell with its field.
-type Named<'a> = (&'a [u8], &'a Cell);
+type FieldWithCell<'a> = (&'a [u8], &'a Cell);
 
 /// The concurrent writes that merges have found since they were last taken.
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(super) struct Losses {
 
 /// What [`Store::take_losses`] returns.
 #[derive(Default)]
-pub(crate) struct Lost {
+pub(crate) struct LossReport {
     /// Each record, and whether this replica must report it. Normally the loser's writer reports. If the loser is only
     /// hidden, this replica does too, because no other may detect the conflict.
     pub(crate) records: Vec<(Record, bool)>,
@@ -50,13 +50,18 @@ pub(crate) struct Lost {
 impl Losses {
     /// Records that the concurrent `winner` has replaced `loser`. Nothing is lost if both are deletes.
     #[cold]
-    pub(super) fn note(&mut self, key: &Key, winner: Named<'_>, loser: Named<'_>) {
-        if winner.1.shows() || loser.1.shows() {
-            self.note_pair(key, winner, loser);
+    pub(super) fn record_replaced(
+        &mut self,
+        key: &Key,
+        winner: FieldWithCell<'_>,
+        loser: FieldWithCell<'_>,
+    ) {
+        if winner.1.is_live() || loser.1.is_live() {
+            self.record_pair(key, winner, loser);
         }
     }
 
-    fn note_pair(&mut self, key: &Key, high: Named<'_>, low: Named<'_>) {
+    fn record_pair(&mut self, key: &Key, high: FieldWithCell<'_>, low: FieldWithCell<'_>) {
         // A full causal context has dropped its lowest dots, so the winner's writer may have seen the loser.
         let seen = high.1.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
@@ -108,62 +113,68 @@ fn side(field: &[u8], cell: &Cell) -> Side {
 
 impl Store {
     /// Turns on conflict recording. The caller must [take](Self::take_losses) the records after each input.
-    pub(in crate::protocol) fn record_losses(&mut self) {
-        self.books.losses.is_on = true;
+    pub(in crate::protocol) fn enable_loss_records(&mut self) {
+        self.indexes.losses.is_on = true;
     }
 
     /// Withdraws the record of a cell that the last merge has replaced.
     pub(in crate::protocol) fn withdraw_loss(&mut self, loser: Dot) {
-        let records = &mut self.books.losses.records;
+        let records = &mut self.indexes.losses.records;
         let latest = records.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
         records.extract_if(latest, |it| it.loser.dot() == loser).for_each(drop);
     }
 
     /// Records a conflict between two cells that both remain stored, if they are provably concurrent.
-    pub(super) fn note_rival(&mut self, key: &Key, field: &[u8], rival: Dot) {
-        let (Some(entry), Some(home)) = (self.map.get(key), self.books.index.home(rival)) else {
+    pub(super) fn record_stored_pair(&mut self, key: &Key, field: &[u8], conflicting: Dot) {
+        let (Some(entry), Some(location)) =
+            (self.map.get(key), self.indexes.index.location(conflicting))
+        else {
             return;
         };
         let entry = entry.unpacked();
-        let (Some(kept), Some(new)) = (entry.find(rival, home.place), entry.cell(field)) else {
+        let (Some(stored), Some(new)) =
+            (entry.find(conflicting, location.place), entry.cell(field))
+        else {
             return;
         };
-        let mut pair = [kept, (field, new)];
+        let mut pair = [stored, (field, new)];
         pair.sort_by_key(|(_, cell)| cell.stamp());
-        if self.books.are_concurrent(kept.1, new) {
-            self.books.losses.note_pair(key, pair[1], pair[0]);
+        if self.indexes.are_concurrent(stored.1, new) {
+            self.indexes.losses.record_pair(key, pair[1], pair[0]);
         }
     }
 
     /// Drains the captured pairs, and returns records for those in which a read at `now` lacks one write's effect.
     #[inline]
-    pub(in crate::protocol) fn take_losses(&mut self, now: WallTime) -> Option<Lost> {
-        let Losses { records, hidden, .. } = &self.books.losses;
-        (!records.is_empty() || !hidden.is_empty()).then(|| self.judge_pairs(now))
+    pub(in crate::protocol) fn take_losses(&mut self, now: WallTime) -> Option<LossReport> {
+        let Losses { records, hidden, .. } = &self.indexes.losses;
+        (!records.is_empty() || !hidden.is_empty()).then(|| self.evaluate_pairs(now))
     }
 
     #[cold]
-    fn judge_pairs(&mut self, now: WallTime) -> Lost {
-        let Losses { records, skipped, .. } = &mut self.books.losses;
-        let (pairs, unjudged) = (std::mem::take(records), std::mem::take(skipped));
-        let (mut lost, mut hidden) = (Lost::default(), None);
+    fn evaluate_pairs(&mut self, now: WallTime) -> LossReport {
+        let Losses { records, skipped, .. } = &mut self.indexes.losses;
+        let (pairs, unevaluated) = (std::mem::take(records), std::mem::take(skipped));
+        let (mut lost, mut hidden) = (LossReport::default(), None);
         for pair in pairs {
             let stamp = pair.loser.stamp;
             let ttl =
                 pair.loser.deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
             lost.ttls.extend(ttl.map(|end| (pair.key.clone(), stamp, end)));
-            let Some(mut record) = self.judge(pair, now) else { continue };
+            let Some(mut record) = self.evaluate_conflict(pair, now) else { continue };
             // One write may have replaced many elements.
             let second = self
-                .judge_winner(&mut record)
+                .evaluate_winner(&mut record)
                 .filter(|it| hidden.replace(it.loser.dot()) != Some(it.loser.dot()));
             for record in [record].into_iter().chain(second) {
                 let loser = record.loser.dot();
-                lost.records
-                    .push((record, self.books.witness.wrote(loser) || self.stamp(loser).is_some()));
+                lost.records.push((
+                    record,
+                    self.indexes.causality.wrote(loser) || self.stamp(loser).is_some(),
+                ));
             }
         }
-        lost.skipped = if lost.records.is_empty() { 0 } else { unjudged };
+        lost.skipped = if lost.records.is_empty() { 0 } else { unevaluated };
         let recorded = BTreeSet::from_iter(lost.records.iter().map(|(it, _)| it.loser.dot()));
         let (records, skipped) = self.take_hidden(&recorded);
         lost.records.extend(records.into_iter().map(|it| (it, true)));

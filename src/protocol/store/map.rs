@@ -21,7 +21,7 @@ use foldhash::fast::FixedState;
 
 use super::changes::Changes;
 use super::entry::Entry;
-use super::flushed::is_mark;
+use super::flushed::is_marks_key;
 use super::locked::{GuardMut, Locked, Slots};
 use super::partition::{Handle, Partition, Stored};
 use super::scan::Position;
@@ -60,7 +60,7 @@ impl Map {
 
     /// Waits while the writer waits for other readers. The caller must hold no guard.
     #[inline]
-    pub(super) fn let_writer_pass(&self) {
+    pub(super) fn yield_to_writer(&self) {
         if self.is_writer_waiting.load(Ordering::Relaxed) {
             drop(self.gate.lock());
         }
@@ -71,7 +71,7 @@ impl Map {
         self.has_marks.load(Ordering::Acquire)
     }
 
-    pub(super) fn note_marks(&self, has_marks: bool) {
+    pub(super) fn set_has_marks(&self, has_marks: bool) {
         self.has_marks.store(has_marks, Ordering::Release);
     }
 
@@ -82,7 +82,7 @@ impl Map {
     }
 
     /// A partition, locked for reading, unless it never had a key.
-    pub(super) fn numbered(&self, number: u8) -> Option<Ref<'_, u8, Partition>> {
+    pub(super) fn partition_by_number(&self, number: u8) -> Option<Ref<'_, u8, Partition>> {
         self.partitions.get(&number)
     }
 
@@ -119,7 +119,7 @@ impl Map {
     fn write(&self, number: u8, key: &[u8]) -> RefMut<'_, u8, Partition> {
         let entry = self.partitions.try_entry(number).unwrap_or_else(|| self.await_readers(number));
         let mut partition = entry.or_default();
-        partition.changed_at = self.changes.mark(is_mark(key));
+        partition.changed_at = self.changes.mark(is_marks_key(key));
         partition
     }
 
@@ -140,7 +140,7 @@ impl Map {
 
     /// Returns the change mark of the key's partition (see `changes`). No change of `key` has a later mark.
     pub(super) fn changed_at(&self, key: &[u8]) -> u64 {
-        self.numbered(Position::of(key).partition()).map_or(0, |it| it.changed_at)
+        self.partition_by_number(Position::of(key).partition()).map_or(0, |it| it.changed_at)
     }
 
     /// Locks a key, which need not exist, for writing.
@@ -212,7 +212,7 @@ mod tests {
                 prop_assert_eq!(map.get(name).map(read), model.get(&at).cloned());
                 prop_assert_eq!(model.get(&at).and_then(|it| map.at(&slots, it.0.0 as usize)).map(read), model.get(&at).cloned());
             }
-            prop_assert_eq!(map.numbered(0).map_or(0, |it| it.handles().count()), model.len());
+            prop_assert_eq!(map.partition_by_number(0).map_or(0, |it| it.handles().count()), model.len());
         }
     }
 }

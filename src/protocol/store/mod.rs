@@ -82,40 +82,40 @@ use crate::protocol::model::version::VersionVector;
 use cells::{Bookmark, Cells};
 use claim::Purgeable;
 use deadlines::Deadlines;
-use ending::Before;
+use ending::KeyStateBefore;
 use entry::Fields;
-use flushed::Marks;
-use index::{Home, Index, Slot};
+use flushed::FlushMarks;
+use index::{CellLocation, Index, Slot};
 use locked::Slots;
 use losses::Losses;
 use map::{Guard, Map};
-use rivals::{Search, Witness};
-use version::{Brief, Cell, Provenances};
+use rivals::{ConflictSearch, LocalCausality};
+use version::{Cell, CellRef, Provenances};
 use view::{CellView, View};
 
-pub(super) use changes::Several;
+pub(super) use changes::MultiCellWrite;
 pub(super) use draft::Draft;
 pub(super) use limit::Extent;
 pub(crate) use limit::Limit;
 pub(super) use loan::Loan;
-pub(crate) use losses::Lost;
+pub(crate) use losses::LossReport;
 pub(super) use ordered::Ordered;
 pub(super) use orders::{Edge, Order, hash};
 pub use reader::{Reader, Version};
 #[cfg(test)]
-pub(crate) use removal::prevails;
-pub(super) use shown::Shown;
+pub(crate) use removal::wins_tie_break;
+pub(super) use shown::VisibleKey;
 pub use shown::{Kind, Text};
 
 /// How many slots without a visible key, such as those of deleted keys, one scan call may skip. That takes a fraction
 /// of a millisecond.
-const PASSED_MAX: usize = 1_000;
+const SKIPPED_SLOTS_MAX: usize = 1_000;
 
 /// How many blocks of a few dozen cells are freed in one go: a fraction of a millisecond.
 const GARBAGE_SLICE: usize = 64;
 
 /// The capacity that the list of displaced dots keeps between writes.
-const DISPLACED_ROOM: usize = 4_096;
+const DISPLACED_CAPACITY: usize = 4_096;
 
 /// A position in an iteration over all stored cells, in slot order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -174,14 +174,14 @@ pub struct Store {
     reader: Reader,
     slots: Slots,
     provenances: Provenances,
-    books: Books,
+    indexes: Indexes,
     /// The expired keys that all members have declared purgeable.
     agreed: Purgeable,
 }
 
 /// The indexes and totals over all cells. Every merge updates them.
 #[derive(Default)]
-struct Books {
+struct Indexes {
     /// Protects the hash tables of large keys against hash flooding. The seed has no visible effect.
     hasher: FixedState,
     /// The location of each stored cell, by dot.
@@ -191,11 +191,11 @@ struct Books {
     /// The fingerprint of all live cells, including those of expired keys.
     fingerprint: Fingerprint,
     /// The fingerprint of the reserved keys alone.
-    reserved: Fingerprint,
+    reserved_fingerprint: Fingerprint,
     deadlines: Deadlines,
     /// For each member with an expiry claim, the time up to which it claims that keys have expired at all members.
-    bounds: BTreeMap<Field, WallTime>,
-    marks: Marks,
+    expiry_watermarks: BTreeMap<Field, WallTime>,
+    flush_marks: FlushMarks,
     /// The greatest stamp of a client's cell that was merged.
     newest: Option<Stamp>,
     /// The dots that missed a switch and that the cluster still lacks. No write of a later epoch has seen them.
@@ -203,7 +203,7 @@ struct Books {
     /// The late dots that were left to gossip in this epoch. A write of this epoch has seen them only if its causal
     /// context lists them.
     released: Option<VersionVector>,
-    witness: Witness,
+    causality: LocalCausality,
     losses: Losses,
     /// The number of keys with a value, by database.
     keys_live: [usize; DATABASE_INDEXES],
@@ -215,7 +215,7 @@ struct Books {
     /// The dots of the cells that recent merges have replaced or covered.
     displaced: Vec<Dot>,
     /// Keys that a fold could shrink: they may have counts from several origins, or several adds of one set member.
-    shared: BTreeSet<Slot>,
+    foldable_keys: BTreeSet<Slot>,
     /// The cells of large keys that were replaced, until they are freed slice by slice.
     garbage: Vec<Cells>,
 }
@@ -230,8 +230,8 @@ pub(super) struct NewCell {
 
 impl NewCell {
     #[inline]
-    fn brief(&self) -> Brief<'_> {
-        Brief { stamp: self.stamp, seq: self.seq, value: self.content.value() }
+    fn as_cell_ref(&self) -> CellRef<'_> {
+        CellRef { stamp: self.stamp, seq: self.seq, value: self.content.value() }
     }
 }
 
@@ -245,7 +245,7 @@ impl Store {
             map,
             slots: Slots::default(),
             provenances: Provenances::default(),
-            books: Books::new(hasher),
+            indexes: Indexes::new(hasher),
             agreed: Purgeable::default(),
         }
     }
@@ -257,75 +257,75 @@ impl Store {
 
     /// Returns the hash of all live cells, excluding keys that have expired at all members.
     pub fn fingerprint(&self) -> Fingerprint {
-        let mut fingerprint = self.books.fingerprint;
-        fingerprint.remove(self.books.deadlines.hidden().0);
+        let mut fingerprint = self.indexes.fingerprint;
+        fingerprint.remove(self.indexes.deadlines.excluded_sum().0);
         fingerprint
     }
 
     /// Returns the fingerprint without the reserved keys.
     pub(super) fn clients_fingerprint(&self) -> Fingerprint {
         let mut clients = self.fingerprint();
-        clients.remove(self.books.reserved.0);
+        clients.remove(self.indexes.reserved_fingerprint.0);
         clients
     }
 
     /// Returns the fingerprint without the reserved keys, and without keys that expire by `wall`, which is rounded down
     /// to a bucket boundary of the TTL index.
     pub(super) fn clients_fingerprint_at(&self, wall: WallTime) -> Fingerprint {
-        let mut clients = self.books.fingerprint;
-        clients.remove(self.books.deadlines.sum_until(deadlines::bound_before(wall)).0);
-        clients.remove(self.books.reserved.0);
+        let mut clients = self.indexes.fingerprint;
+        clients.remove(self.indexes.deadlines.sum_until(deadlines::bucket_floor(wall)).0);
+        clients.remove(self.indexes.reserved_fingerprint.0);
         clients
     }
 
     /// The greatest stamp of a client's cell that was merged.
     pub(super) fn newest(&self) -> Option<Stamp> {
-        self.books.newest
+        self.indexes.newest
     }
 
     /// The dots that missed a switch and that the cluster still lacks; `None` unless this replica withholds such writes.
     pub(super) fn late(&self) -> Option<&VersionVector> {
-        self.books.late.as_ref()
+        self.indexes.late.as_ref()
     }
 
     pub(super) fn set_late(&mut self, late: Option<VersionVector>) {
-        (self.books.late, self.books.released) = (late, None);
+        (self.indexes.late, self.indexes.released) = (late, None);
     }
 
     /// Leaves the late dots to gossip.
     pub(super) fn release_late(&mut self) {
-        self.books.released = self.books.late.take();
+        self.indexes.released = self.indexes.late.take();
     }
 
     /// Records that the cluster now has the `merged` dots, so they are no longer late.
     pub(super) fn remove_late(&mut self, merged: &VersionVector) {
-        self.books.late = self.late().map(|late| late.without(merged));
+        self.indexes.late = self.late().map(|late| late.without(merged));
     }
 
     /// The dots of the live cells of a key.
     pub(super) fn live_dots(&self, key: &[u8]) -> Vec<Dot> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
-        entry.view().cells().filter(CellView::shows).map(|cell| cell.dot()).collect()
+        entry.view().cells().filter(CellView::is_live).map(|cell| cell.dot()).collect()
     }
 
     /// Returns the number of keys that have a value, including expired keys that are not purged yet.
     pub fn keys_live(&self) -> usize {
-        self.books.keys_live[..DATABASES].iter().sum()
+        self.indexes.keys_live[..DATABASES].iter().sum()
     }
 
     /// Returns the number of stored cells, tombstones included.
     pub fn cells(&self) -> usize {
-        self.books.cells
+        self.indexes.cells
     }
 
     /// Returns the number of stored tombstones.
     pub fn tombstones(&self) -> usize {
-        self.books.tombstones.len()
+        self.indexes.tombstones.len()
     }
 
     /// About how much memory the tombstones take.
     pub(super) fn tombstone_bytes(&self) -> usize {
-        self.books.tombstone_bytes
+        self.indexes.tombstone_bytes
     }
 
     /// Whether the store has a client's key or a tombstone.
@@ -335,13 +335,13 @@ impl Store {
 
     /// Returns the total bytes of the keys, fields and values of all stored cells.
     pub fn bytes(&self) -> usize {
-        self.books.bytes
+        self.indexes.bytes
     }
 
     /// Estimates the memory that the cells and their indexes take, excluding the sort orders that reads build for large
     /// keys.
     pub fn memory_bytes(&self) -> usize {
-        self.slots.structure_bytes() + self.books.content_bytes + self.books.tombstone_bytes
+        self.slots.structure_bytes() + self.indexes.content_bytes + self.indexes.tombstone_bytes
     }
 
     /// See [`Reader::prepare`].
@@ -374,12 +374,12 @@ impl Store {
         new: NewCell,
         is_last: bool,
     ) -> Merged {
-        self.merge_known(key, field, (new, &Seen::default()), is_last, true)
+        self.merge_with_known(key, field, (new, &Seen::default()), is_last, true)
     }
 
     /// Merges one cell, together with `known`: the dots of the losers that a snapshot has recorded for it. `in_place`
     /// allows the fast path, and only tests turn it off.
-    fn merge_known(
+    fn merge_with_known(
         &mut self,
         key: &Key,
         field: &Field,
@@ -388,11 +388,11 @@ impl Store {
         in_place: bool,
     ) -> Merged {
         let in_place = in_place && !key.is_reserved() && !self.is_flushing();
-        let Self { map, slots, books, reader, provenances, .. } = self;
+        let Self { map, slots, indexes, reader, provenances, .. } = self;
         let mut locked = map.lock(slots, key);
-        reader.usage.advance(|| locked.last_use());
-        if in_place && books.merge_in_place(&mut locked, (key, field), (&new, known), is_last) {
-            books.newest = books.newest.max(Some(new.stamp));
+        reader.usage.count_write(|| locked.last_use());
+        if in_place && indexes.merge_in_place(&mut locked, (key, field), (&new, known), is_last) {
+            indexes.newest = indexes.newest.max(Some(new.stamp));
             return Merged::Won { lost: Vec::new() };
         }
 
@@ -400,56 +400,57 @@ impl Store {
         let mut guard = locked.unpack();
         guard.stays_unpacked = !is_last;
         let entry = &mut *guard;
-        let before = Before::of(&entry.view(), entry.slot, books);
-        let (first_loss, deadline) = (books.losses.records.len(), before.deadline());
-        let is_recorded = books.losses.is_on && !key.is_reserved();
+        let before = KeyStateBefore::of(&entry.view(), entry.slot, indexes);
+        let (first_loss, deadline) = (indexes.losses.records.len(), before.deadline());
+        let is_recorded = indexes.losses.is_on && !key.is_reserved();
         let is_removal = content.value().is_none() && !field.is_empty();
         let contested = (is_recorded && is_removal).then(|| entry.contested_kind(field)).flatten();
         let mut merged =
-            entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
-        if let Some(shown) = contested {
-            books.losses.hidden.add_overturned(entry, shown);
+            entry.merge(key, field, provenances.cell(stamp, seq, content, seen), indexes);
+        if let Some(visible_kind) = contested {
+            indexes.losses.hidden.add_hidden_by_removal(entry, visible_kind);
         } else if is_recorded
             && !is_removal
             && matches!(merged, Merged::Won { .. })
-            && books.may_have_rival(stamp)
+            && indexes.may_conflict(stamp)
             && entry.has_other_type(field)
         {
-            books.losses.hidden.add_arrival(key, field, stamp);
+            indexes.losses.hidden.add_arrival(key, field, stamp);
         }
         if !known.entries().is_empty() && matches!(merged, Merged::Won { .. }) {
-            entry.cell_mut(field).into_iter().for_each(|cell| cell.learn(known));
+            entry.cell_mut(field).into_iter().for_each(|cell| cell.add_known(known));
         }
-        let is_quiet = matches!(&merged, Merged::Won { lost } if lost.is_empty());
-        let search = match is_quiet && books.may_have_rival(stamp) && !key.is_reserved() {
-            true => entry.rival(field, books),
-            false => Search::Done(None),
+        let won_without_conflict = matches!(&merged, Merged::Won { lost } if lost.is_empty());
+        let search = match won_without_conflict && indexes.may_conflict(stamp) && !key.is_reserved()
+        {
+            true => entry.find_conflict(field, indexes),
+            false => ConflictSearch::Done(None),
         };
-        books.settle(entry, before);
+        indexes.reindex_key(entry, before);
         if !key.is_reserved() {
-            books.newest = books.newest.max(Some(stamp));
-        } else if claim::is_claim(key) {
+            indexes.newest = indexes.newest.max(Some(stamp));
+        } else if claim::is_claims_key(key) {
             let cell = entry.cell(field).and_then(|cell| cell.content.value());
-            books.take_bound(field.clone(), cell);
+            indexes.set_member_watermark(field.clone(), cell);
         }
         drop(guard);
-        if flushed::is_mark(key) {
-            self.read_marks();
+        if flushed::is_marks_key(key) {
+            self.reload_marks();
         }
-        let rival = match search {
-            Search::Done(rival) => rival,
-            Search::AmongOwn => self.own_rival(key, field, stamp),
+        let conflicting = match search {
+            ConflictSearch::Done(conflicting) => conflicting,
+            ConflictSearch::AmongOwn => self.find_own_conflict(key, field, stamp),
         };
-        if let Some(rival) = rival {
-            self.note_rival(key, field, rival.dot);
-            merged = Merged::Won { lost: vec![rival] };
+        if let Some(conflicting) = conflicting {
+            self.record_stored_pair(key, field, conflicting.dot);
+            merged = Merged::Won { lost: vec![conflicting] };
         }
-        self.books.losses.end_merge(first_loss, Dot { origin: stamp.origin, seq }, deadline);
+        self.indexes.losses.end_merge(first_loss, Dot { origin: stamp.origin, seq }, deadline);
         merged
     }
 
     /// Merges a cell that is known to have lost, provided that its winner is still stored.
-    pub(super) fn lose(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) {
+    pub(super) fn merge_loser(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) {
         if self.would_lose(stamp, seq, &cell) {
             self.merge(stamp, seq, cell);
         }
@@ -459,7 +460,7 @@ impl Store {
     pub(super) fn would_lose(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         let Some(entry) = self.map.get(&cell.key) else { return false };
         let (content, seen) = (cell.content.clone(), cell.seen.clone());
-        entry.view().around(&cell.field).beats(
+        entry.view().competitors(&cell.field).beats(
             &cell.key,
             &cell.field,
             &Cell::new(stamp, seq, content, seen),
@@ -479,10 +480,10 @@ impl Store {
         self.map.get(key)?.view().cells().map(|cell| cell.stamp()).max()
     }
 
-    /// Restores a cell that [`Store::kept`] has returned.
+    /// Restores a cell that [`Store::export_cells`] has returned.
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
-        self.merge_known(
+        self.merge_with_known(
             &key,
             &field,
             (NewCell { stamp, seq, content, seen }, &known),
@@ -492,12 +493,12 @@ impl Store {
     }
 
     /// Returns about `bytes_max` bytes of cells from `cursor` on, and the next cursor, which is `None` at the end.
-    /// Unless `cuts_keys` is set, all cells of a key are returned together, however many there are.
-    pub(super) fn kept(
+    /// Unless `splits_keys` is set, all cells of a key are returned together, however many there are.
+    pub(super) fn export_cells(
         &self,
         cursor: &Cursor,
         bytes_max: usize,
-        cuts_keys: bool,
+        splits_keys: bool,
     ) -> (Vec<KeptCell>, Option<Cursor>) {
         let from = usize::try_from(cursor.slot).unwrap_or(usize::MAX);
         let (mut cells, mut bytes) = (Vec::new(), 0);
@@ -522,18 +523,18 @@ impl Store {
                 }
             };
             for (bookmark, cell) in all {
-                let may_cut = if after.is_some() { cuts_keys } else { cells.len() == first };
-                if bytes >= bytes_max && may_cut {
+                let may_split = if after.is_some() { splits_keys } else { cells.len() == first };
+                if bytes >= bytes_max && may_split {
                     return (cells, Some(Cursor { slot, after }));
                 }
                 after = bookmark;
-                let (Brief { stamp, seq, .. }, known) =
-                    (cell.brief(), cell.context().1.into_owned());
+                let (CellRef { stamp, seq, .. }, known) =
+                    (cell.as_cell_ref(), cell.context().1.into_owned());
                 let cell = cell.to_write(key.clone());
                 bytes += cell.bytes();
                 cells.push(KeptCell { stamp, seq, cell, known });
             }
-            if !cuts_keys {
+            if !splits_keys {
                 cells[first..].sort_unstable_by(|one, other| one.cell.field.cmp(&other.cell.field));
             }
         }
@@ -542,24 +543,24 @@ impl Store {
 
     /// Returns the dots of the cells that were replaced or covered since the list was last cleared.
     pub(super) fn displaced(&self) -> &[Dot] {
-        &self.books.displaced
+        &self.indexes.displaced
     }
 
     /// Clears the list of displaced dots.
-    pub(crate) fn forget_displaced(&mut self) {
-        self.books.displaced.clear();
-        self.books.displaced.shrink_to(DISPLACED_ROOM);
+    pub(crate) fn clear_displaced(&mut self) {
+        self.indexes.displaced.clear();
+        self.indexes.displaced.shrink_to(DISPLACED_CAPACITY);
     }
 
     /// Returns the first sequence number at or after `from` for which a cell of `origin` is stored.
     pub(super) fn next_seq(&self, origin: Origin, from: u64) -> Option<u64> {
-        self.books.index.next(origin, from)
+        self.indexes.index.next(origin, from)
     }
 
     /// Returns the stamp of the last stored cell of `dot`'s origin, up to and including `dot`.
     pub(super) fn latest_up_to(&self, dot: Dot) -> Option<Stamp> {
         self.stamp(Dot {
-            seq: self.books.index.previous(dot.origin, dot.seq.checked_add(1)?)?,
+            seq: self.indexes.index.previous(dot.origin, dot.seq.checked_add(1)?)?,
             ..dot
         })
     }
@@ -568,19 +569,19 @@ impl Store {
     pub(super) fn dots_of(&self, stamp: Stamp, dot: Dot) -> impl Iterator<Item = Dot> {
         let Dot { origin, seq } = dot;
         let at = move |seq| Dot { origin, seq };
-        let is_of = move |seq: &u64| self.stamp(at(*seq)) == Some(stamp);
-        let step = move |seq: &u64| self.books.index.previous(origin, *seq);
-        let before = std::iter::successors(step(&seq), step).take_while(is_of);
+        let is_same_write = move |seq: &u64| self.stamp(at(*seq)) == Some(stamp);
+        let step = move |seq: &u64| self.indexes.index.previous(origin, *seq);
+        let before = std::iter::successors(step(&seq), step).take_while(is_same_write);
         let step = move |seq: &u64| self.next_seq(origin, seq.checked_add(1)?);
-        let after = std::iter::successors(Some(seq), step).take_while(is_of);
+        let after = std::iter::successors(Some(seq), step).take_while(is_same_write);
         before.chain(after).map(at)
     }
 
     /// Returns the dot of the end marker that covers the cell at `dot`, if that cell remains stored as a tombstone.
-    pub(super) fn end_over(&self, dot: Dot) -> Option<Dot> {
+    pub(super) fn covering_end_marker(&self, dot: Dot) -> Option<Dot> {
         self.find(dot, |view, cell| {
-            let field = (!cell.shows() && view.has_ends()).then(|| cell.field())?;
-            view.around(&field).end_of(&field, &cell.unpack())
+            let field = (!cell.is_live() && view.has_end_markers()).then(|| cell.field())?;
+            view.competitors(&field).covering_end_marker(&field, &cell.unpack())
         })?
     }
 
@@ -595,7 +596,7 @@ impl Store {
     }
 
     fn find<T>(&self, dot: Dot, read: impl FnOnce(&View<'_>, CellView<'_>) -> T) -> Option<T> {
-        let Home { slot, place } = self.books.index.home(dot)?;
+        let CellLocation { slot, place } = self.indexes.index.location(dot)?;
         let entry =
             self.entry_in(slot.0 as usize).expect("the index names only keys that are kept");
         let view = entry.view();
@@ -604,7 +605,7 @@ impl Store {
 
     /// Finds the cell of `key` with the greatest stamp among the fields that `wanted` accepts. Returns its stamp, its
     /// dot and the size of its value, which is `None` for a tombstone.
-    pub(super) fn greatest(
+    pub(super) fn newest_cell(
         &self,
         key: &[u8],
         wanted: impl Fn(&Field) -> bool,
@@ -634,22 +635,22 @@ impl Store {
 
     /// Frees a bounded number of the cells of replaced or deleted large keys.
     pub(super) fn free_garbage(&mut self) {
-        self.books.free_garbage(GARBAGE_SLICE);
+        self.indexes.free_garbage(GARBAGE_SLICE);
     }
 
     pub(super) fn has_garbage(&self) -> bool {
-        !self.books.garbage.is_empty()
+        !self.indexes.garbage.is_empty()
     }
 
     /// Returns the key in `slot` and its type, if clients can see it at `now`.
-    pub(super) fn shown_in(&self, slot: usize, now: WallTime) -> Option<(Key, Kind)> {
-        self.listed(&self.entry_in(slot)?.view(), now)
+    pub(super) fn visible_key_in(&self, slot: usize, now: WallTime) -> Option<(Key, Kind)> {
+        self.visible_key(&self.entry_in(slot)?.view(), now)
     }
 
     /// Returns the key of `view` and its type, if clients can see it at `now`.
-    fn listed(&self, view: &View<'_>, now: WallTime) -> Option<(Key, Kind)> {
+    fn visible_key(&self, view: &View<'_>, now: WallTime) -> Option<(Key, Kind)> {
         let (kind, key) = (view.kind(now)?, view.owned_key());
-        (!key.is_internal() && !self.books.marks.hide(view)).then_some((key, kind))
+        (!key.is_internal() && !self.indexes.flush_marks.hides(view)).then_some((key, kind))
     }
 
     /// Calls `found` with the stored names of `count` keys that are visible at `now`, from `cursor` on. It finds fewer
@@ -665,10 +666,11 @@ impl Store {
         mut found: impl FnMut(&Key, Kind),
     ) -> u64 {
         let from = usize::try_from(cursor).unwrap_or(usize::MAX).min(self.slots());
-        let most = from.saturating_add(count).saturating_add(PASSED_MAX).min(self.slots());
+        let slot_limit =
+            from.saturating_add(count).saturating_add(SKIPPED_SLOTS_MAX).min(self.slots());
         let (mut at, mut left) = (from, count.max(1));
-        while at < most && left > 0 {
-            if let Some((key, kind)) = self.shown_in(at, now) {
+        while at < slot_limit && left > 0 {
+            if let Some((key, kind)) = self.visible_key_in(at, now) {
                 found(&key, kind);
                 left -= 1;
             }
@@ -682,30 +684,30 @@ impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store")
             .field("keys_live", &self.keys_live())
-            .field("cells", &self.books.cells)
-            .field("fingerprint", &self.books.fingerprint)
+            .field("cells", &self.indexes.cells)
+            .field("fingerprint", &self.indexes.fingerprint)
             .finish_non_exhaustive()
     }
 }
 
-impl Books {
+impl Indexes {
     fn new(hasher: FixedState) -> Self {
         Self { hasher, ..Self::default() }
     }
 
     /// Adds a newly stored cell to the indexes and totals.
-    fn keep(&mut self, key: &Key, field: &[u8], new: Brief<'_>, home: Home) {
+    fn add_cell(&mut self, key: &Key, field: &[u8], new: CellRef<'_>, location: CellLocation) {
         if new.value.is_some() {
             let hash = hash_cell(key, field, new);
             self.fingerprint.add(hash);
             if key.is_reserved() {
-                self.reserved.add(hash);
+                self.reserved_fingerprint.add(hash);
             }
         } else {
             self.tombstones.insert(new.dot());
             self.tombstone_bytes += footprint::tombstone(key, field);
         }
-        self.index.insert(new.dot(), home);
+        self.index.insert(new.dot(), location);
         self.cells += 1;
         self.content_bytes += footprint::content(field, new);
         self.bytes += bytes_of(key, field, new);
@@ -718,42 +720,42 @@ impl Books {
     fn free_garbage(&mut self, blocks: usize) {
         for _ in 0..blocks {
             let Some(cells) = self.garbage.last_mut() else { return };
-            if !cells.shed() {
+            if !cells.free_step() {
                 self.garbage.pop();
             }
         }
     }
 
     /// Removes a replaced cell from the indexes and totals, and records its dot as displaced.
-    fn displace(&mut self, key: &Key, field: &[u8], old: Brief<'_>) {
-        self.strike(key, field, old);
+    fn displace(&mut self, key: &Key, field: &[u8], old: CellRef<'_>) {
+        self.remove_cell(key, field, old);
         self.displaced.push(old.dot());
     }
 
     /// Displaces all `fields` of a client's key, but not its whole-key cell `whole`. The key's hash sum saves hashing
-    /// them again. Calls `meet` for each displaced cell.
+    /// them again. Calls `on_displaced` for each displaced cell.
     fn displace_all(
         &mut self,
         key: &Key,
         fields: Fields,
         whole: Option<&Cell>,
-        mut meet: impl FnMut(&mut Losses, &[u8], &Cell),
+        mut on_displaced: impl FnMut(&mut Losses, &[u8], &Cell),
     ) {
         self.fingerprint.remove(fields.sum.0);
-        self.fingerprint.add(whole.map_or(0, |whole| hash_cell(key, &[], whole.brief())));
+        self.fingerprint.add(whole.map_or(0, |whole| hash_cell(key, &[], whole.as_cell_ref())));
         let first = self.displaced.len();
         self.displaced.reserve(fields.cells.len());
         fields.cells.unordered().for_each(|(field, old)| {
-            meet(&mut self.losses, field, old);
-            self.uncount(key, field, old.brief());
+            on_displaced(&mut self.losses, field, old);
+            self.subtract_from_totals(key, field, old.as_cell_ref());
             self.displaced.push(old.dot());
         });
         self.index.remove_all(&self.displaced[first..]);
-        self.garbage.extend(Some(fields.cells).filter(Cells::are_many));
+        self.garbage.extend(Some(fields.cells).filter(Cells::is_large));
     }
 
     #[inline]
-    fn uncount(&mut self, key: &Key, field: &[u8], old: Brief<'_>) {
+    fn subtract_from_totals(&mut self, key: &Key, field: &[u8], old: CellRef<'_>) {
         if old.value.is_none() {
             self.tombstones.remove(&old.dot());
             self.tombstone_bytes -= footprint::tombstone(key, field);
@@ -764,26 +766,26 @@ impl Books {
     }
 
     /// Removes a cell that is no longer stored from the indexes and totals.
-    fn strike(&mut self, key: &Key, field: &[u8], old: Brief<'_>) {
-        self.uncount(key, field, old);
+    fn remove_cell(&mut self, key: &Key, field: &[u8], old: CellRef<'_>) {
+        self.subtract_from_totals(key, field, old);
         if old.value.is_some() {
             let hash = hash_cell(key, field, old);
             self.fingerprint.remove(hash);
             if key.is_reserved() {
-                self.reserved.remove(hash);
+                self.reserved_fingerprint.remove(hash);
             }
         }
         self.index.remove(old.dot());
     }
 }
 
-fn bytes_of(key: &Key, field: &[u8], cell: Brief<'_>) -> usize {
+fn bytes_of(key: &Key, field: &[u8], cell: CellRef<'_>) -> usize {
     key.len() + field.len() + cell.value_bytes()
 }
 
 /// Hashes a cell's key, its field, its stamp and dot, and its value, seeding each hash with the previous one. A
 /// tombstone's hash is zero.
-fn hash_cell(key: &[u8], field: &[u8], cell: Brief<'_>) -> u128 {
+fn hash_cell(key: &[u8], field: &[u8], cell: CellRef<'_>) -> u128 {
     hash_version(hash_name(key, field), cell)
 }
 
@@ -795,7 +797,7 @@ fn hash_name(key: &[u8], field: &[u8]) -> u64 {
     }
 }
 
-fn hash_version(name: u64, Brief { stamp, seq, value }: Brief<'_>) -> u128 {
+fn hash_version(name: u64, CellRef { stamp, seq, value }: CellRef<'_>) -> u128 {
     let Some(value) = value else { return 0 };
     let mut numbers = [0; 32];
     let parts = [u64::from(stamp.epoch.0), stamp.lamport.0, stamp.origin.0, seq];

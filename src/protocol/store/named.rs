@@ -89,9 +89,9 @@ impl NamedPlaces {
     }
 
     /// Frees the last block, as one step of an incremental drop. Returns false if none was left.
-    pub(super) fn shed(&mut self) -> bool {
+    pub(super) fn free_step(&mut self) -> bool {
         self.names.pop();
-        self.cells.shed()
+        self.cells.free_step()
     }
 
     /// The cells from a place on, with their places and names.

@@ -21,7 +21,7 @@ type Run = VecDeque<(Field, u32)>;
 
 /// A sorted map from cell names to places.
 #[derive(Clone, Default)]
-pub(super) struct Names {
+pub(super) struct SortedNames {
     runs: VecDeque<Run>,
     count: usize,
 }
@@ -33,7 +33,7 @@ struct Gap {
     at: usize,
 }
 
-impl Names {
+impl SortedNames {
     pub(super) fn len(&self) -> usize {
         self.count
     }
@@ -43,7 +43,7 @@ impl Names {
     }
 
     /// Frees the last run, as one step of an incremental drop. Returns false if none was left.
-    pub(super) fn shed(&mut self) -> bool {
+    pub(super) fn free_step(&mut self) -> bool {
         self.runs.pop_back().is_some()
     }
 
@@ -52,7 +52,7 @@ impl Names {
     }
 
     /// Returns `Less` if `name` sorts before all stored names, `Greater` if after all of them, and otherwise `Equal`.
-    fn beside(&self, name: &[u8]) -> Ordering {
+    fn compare_to_bounds(&self, name: &[u8]) -> Ordering {
         match (self.first(), self.last()) {
             (_, Some(last)) if last.as_bytes() >= name => match self.first() {
                 Some(first) if name < first.as_bytes() => Ordering::Less,
@@ -64,7 +64,7 @@ impl Names {
 
     /// Where a name is, or the gap into which it belongs.
     fn search(&self, name: &[u8]) -> Result<Gap, Gap> {
-        match self.beside(name) {
+        match self.compare_to_bounds(name) {
             Ordering::Less => return Err(Gap { run: 0, at: 0 }),
             Ordering::Greater => return Err(self.end()),
             Ordering::Equal => {}
@@ -96,7 +96,7 @@ impl Names {
     /// Adds a name that is not there.
     pub(super) fn insert(&mut self, name: Field, place: u32) {
         self.count += 1;
-        let gap = match self.beside(name.as_bytes()) {
+        let gap = match self.compare_to_bounds(name.as_bytes()) {
             Ordering::Less => match self.runs.front_mut().filter(|run| run.len() < RUN_MAX) {
                 Some(run) => return run.push_front((name, place)),
                 None => return self.runs.push_front([(name, place)].into()),
@@ -130,12 +130,12 @@ impl Names {
         if left == 0 {
             self.runs.remove(number);
         } else if left <= RUN_MAX / 4 {
-            self.join(number);
+            self.merge_with_next(number);
         }
     }
 
     /// Merges a short run with the next one, if the result is at most half full.
-    fn join(&mut self, number: usize) {
+    fn merge_with_next(&mut self, number: usize) {
         let lengths = [number, number + 1].map(|run| self.runs.get(run).map(VecDeque::len));
         let [Some(short), Some(next)] = lengths else { return };
         if short + next <= RUN_MAX / 2
@@ -147,7 +147,7 @@ impl Names {
     }
 
     /// How many names come before this one.
-    pub(super) fn before(&self, name: &[u8]) -> usize {
+    pub(super) fn count_before(&self, name: &[u8]) -> usize {
         let Gap { run, at } = self.search(name).unwrap_or_else(|gap| gap);
         let names = |runs: &mut dyn Iterator<Item = &Run>| runs.map(VecDeque::len).sum::<usize>();
         at + match run <= self.runs.len() / 2 {
@@ -162,11 +162,11 @@ impl Names {
         match self.count.checked_sub(number) {
             None => self.end(),
             Some(behind) if behind < number => {
-                all.pass_back(behind);
+                all.skip_back(behind);
                 all.to
             }
             Some(_) => {
-                all.pass(number);
+                all.skip_front(number);
                 all.from
             }
         }
@@ -208,30 +208,30 @@ pub(super) struct Range<'a> {
 
 impl Range<'_> {
     /// Skips `count` names at the front, a run at a time.
-    fn pass(&mut self, mut count: usize) {
+    fn skip_front(&mut self, mut count: usize) {
         while self.from < self.to {
             let is_last = self.from.run == self.to.run;
             let end = self.runs.get(self.from.run).map_or(0, VecDeque::len);
-            let there = (if is_last { self.to.at } else { end }) - self.from.at;
-            if count < there {
+            let available = (if is_last { self.to.at } else { end }) - self.from.at;
+            if count < available {
                 self.from.at += count;
                 return;
             }
-            count -= there;
+            count -= available;
             self.from = if is_last { self.to } else { Gap { run: self.from.run + 1, at: 0 } };
         }
     }
 
     /// Skips `count` names at the back, a run at a time.
-    fn pass_back(&mut self, mut count: usize) {
+    fn skip_back(&mut self, mut count: usize) {
         while self.from < self.to {
             let is_last = self.from.run == self.to.run;
-            let there = self.to.at - if is_last { self.from.at } else { 0 };
-            if count < there {
+            let available = self.to.at - if is_last { self.from.at } else { 0 };
+            if count < available {
                 self.to.at -= count;
                 return;
             }
-            count -= there;
+            count -= available;
             let run = self.to.run.saturating_sub(1);
             let before = Gap { run, at: self.runs.get(run).map_or(0, VecDeque::len) };
             self.to = if is_last { self.from } else { before };
@@ -243,7 +243,7 @@ impl Iterator for Range<'_> {
     type Item = u32;
 
     fn nth(&mut self, number: usize) -> Option<u32> {
-        self.pass(number);
+        self.skip_front(number);
         self.next()
     }
 
@@ -262,7 +262,7 @@ impl Iterator for Range<'_> {
 
 impl DoubleEndedIterator for Range<'_> {
     fn nth_back(&mut self, number: usize) -> Option<u32> {
-        self.pass_back(number);
+        self.skip_back(number);
         self.next_back()
     }
 
@@ -289,18 +289,18 @@ mod tests {
 
     /// An operation on a map whose names have one byte each.
     #[derive(Clone, Copy, Debug)]
-    enum Act {
+    enum MapOperation {
         Insert(u8),
         /// Inserts a name after all others (true) or before them (false).
         Push(bool),
         Remove(u8),
     }
 
-    fn act() -> impl Strategy<Value = Act> {
+    fn operation() -> impl Strategy<Value = MapOperation> {
         prop_oneof![
-            any::<u8>().prop_map(Act::Insert),
-            any::<bool>().prop_map(Act::Push),
-            any::<u8>().prop_map(Act::Remove),
+            any::<u8>().prop_map(MapOperation::Insert),
+            any::<bool>().prop_map(MapOperation::Push),
+            any::<u8>().prop_map(MapOperation::Remove),
         ]
     }
 
@@ -316,20 +316,20 @@ mod tests {
         /// After any inserts and removals, lookups and ranges from both ends match a `BTreeMap`. No run is empty or too
         /// long.
         #[test]
-        fn it_is_a_sorted_map(
-            acts in proptest::collection::vec(act(), 0..120),
+        fn behaves_like_a_btree_map(
+            operations in proptest::collection::vec(operation(), 0..120),
             from in (0u8..3, any::<u8>()),
             to in (0u8..3, any::<u8>()),
         ) {
-            let (mut names, mut map) = (Names::default(), BTreeMap::new());
-            for (place, act) in (0..).zip(acts) {
-                let name = match act {
-                    Act::Insert(name) | Act::Remove(name) => name,
-                    Act::Push(true) => map.keys().last().map_or(128, |last: &u8| last.saturating_add(1)),
-                    Act::Push(false) => map.keys().next().map_or(128, |first| first.saturating_sub(1)),
+            let (mut names, mut map) = (SortedNames::default(), BTreeMap::new());
+            for (place, operation) in (0..).zip(operations) {
+                let name = match operation {
+                    MapOperation::Insert(name) | MapOperation::Remove(name) => name,
+                    MapOperation::Push(true) => map.keys().last().map_or(128, |last: &u8| last.saturating_add(1)),
+                    MapOperation::Push(false) => map.keys().next().map_or(128, |first| first.saturating_sub(1)),
                 };
-                match act {
-                    Act::Remove(_) => {
+                match operation {
+                    MapOperation::Remove(_) => {
                         names.remove(&[name]);
                         map.remove(&name);
                     }
@@ -366,8 +366,8 @@ mod tests {
             }
             let all: Vec<u32> = map.values().copied().collect();
             for (number, name) in map.keys().enumerate() {
-                prop_assert_eq!(names.before(&[*name]), number);
-                prop_assert_eq!(names.before(&[*name, 0]), number + 1);
+                prop_assert_eq!(names.count_before(&[*name]), number);
+                prop_assert_eq!(names.count_before(&[*name, 0]), number + 1);
                 for end in number..=all.len() {
                     prop_assert_eq!(names.part(number..end).collect::<Vec<_>>(), &all[number..end]);
                 }

@@ -7,9 +7,9 @@ use std::ops::Range;
 use either::Either::{Left, Right};
 
 use super::cells::Cells;
-use super::names::Names;
+use super::names::SortedNames;
 use super::orders::{Edge, Order, hash, hash_rank, score_rank};
-use super::record::Name;
+use super::record::SplitField;
 use super::shown::Kind;
 use super::view::View;
 use crate::protocol::model::role::{self, Role};
@@ -23,7 +23,7 @@ enum Form<'a> {
     /// The members with their numeric sort keys, in the order of their fields, which breaks ties.
     Few(Vec<(u64, Member<'a>)>),
     /// `span` is the part of `names` that has the wanted role.
-    Many { names: &'a Names, cells: &'a Cells, span: Range<usize> },
+    Many { names: &'a SortedNames, cells: &'a Cells, span: Range<usize> },
 }
 
 impl<'a> Ordered<'a> {
@@ -33,7 +33,7 @@ impl<'a> Ordered<'a> {
         {
             let (from, to) = of_role.range();
             let span = match by {
-                Order::Hash | Order::Slice(_) => names.before(&from)..names.before(&to),
+                Order::Hash | Order::Slice(_) => names.count_before(&from)..names.count_before(&to),
                 Order::Place | Order::Score | Order::Name => 0..names.len(),
             };
             return Self(Form::Many { names, cells, span });
@@ -55,7 +55,7 @@ impl<'a> Ordered<'a> {
 
     /// Counts the members before `point`, a sort key as `orders` encodes it. Its 8-byte number begins at offset
     /// `start`, and a name may follow.
-    fn before(&self, point: &[u8], start: usize) -> usize {
+    fn count_before(&self, point: &[u8], start: usize) -> usize {
         match &self.0 {
             Form::Few(few) => {
                 let (rank, name) = point[start..].split_first_chunk().expect("a rank has a number");
@@ -63,19 +63,19 @@ impl<'a> Ordered<'a> {
                 few.iter().filter(|(rank, (name, _))| (*rank, *name) < point).count()
             }
             Form::Many { names, span, .. } => {
-                names.before(point).clamp(span.start, span.end) - span.start
+                names.count_before(point).clamp(span.start, span.end) - span.start
             }
         }
     }
 
     /// Counts the members before this point in the order by score.
     pub(in crate::protocol) fn before_score(&self, score: f64, edge: Edge<'_>) -> usize {
-        self.before(&edge.rank(score), 0)
+        self.count_before(&edge.rank(score), 0)
     }
 
     /// Counts the members with a smaller hash.
     pub(in crate::protocol) fn before_hash(&self, kind: Kind, hash: u64) -> usize {
-        self.before(&hash_rank(kind.role(), hash), 1)
+        self.count_before(&hash_rank(kind.role(), hash), 1)
     }
 
     /// Iterates over the members whose indexes are in `wanted`.
@@ -96,23 +96,24 @@ impl<'a> Ordered<'a> {
             }
             Form::Many { names, cells, span } => {
                 Right(names.part(span.start + start..span.start + end).filter_map(|place| {
-                    let (field, cell) = cells.placed_at(place)?;
-                    Some((Name::of(field).stem, cell.content.value()?))
+                    let (field, cell) = cells.at_place(place)?;
+                    Some((SplitField::of(field).stem, cell.content.value()?))
                 }))
             }
         }
     }
 
     /// Returns the members at these indexes, in the given order.
-    pub(in crate::protocol) fn chosen(&self, numbers: &[usize]) -> Vec<Member<'a>> {
+    pub(in crate::protocol) fn at_indexes(&self, indexes: &[usize]) -> Vec<Member<'a>> {
         // A single lookup gets slower as the key grows, so for many lookups it is cheaper to collect all members once.
-        let few = numbers.len() < (self.len() / 16).clamp(2, 1_024);
-        let all: Vec<_> = if few { Vec::new() } else { self.part(0..self.len()).collect() };
-        let one = |number: &usize| match few {
+        let looks_up_singly = indexes.len() < (self.len() / 16).clamp(2, 1_024);
+        let all: Vec<_> =
+            if looks_up_singly { Vec::new() } else { self.part(0..self.len()).collect() };
+        let member_at = |number: &usize| match looks_up_singly {
             true => self.part(*number..number + 1).next(),
             false => all.get(*number).copied(),
         };
-        numbers.iter().filter_map(one).collect()
+        indexes.iter().filter_map(member_at).collect()
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use twox_hash::XxHash3_64;
 
-use super::names::Names;
+use super::names::SortedNames;
 
 use super::version::Cell;
 use crate::protocol::model::cell::Field;
@@ -69,9 +69,9 @@ fn slice_of(hash: u64) -> u8 {
 const UNREAD_MAX: usize = 4_096;
 
 /// A built order, with the number of cell changes since it was last read.
-struct Made {
-    names: Names,
-    unread: AtomicUsize,
+struct CachedOrder {
+    names: SortedNames,
+    changes_since_read: AtomicUsize,
     /// How many cells were visited to build it, tombstones included.
     walked: usize,
 }
@@ -79,8 +79,8 @@ struct Made {
 /// The cached orders of a large key. A clone starts empty.
 #[derive(Default)]
 pub(super) struct Orders {
-    whole: [OnceLock<Made>; ALL.len()],
-    slices: OnceLock<Box<[OnceLock<Made>]>>,
+    whole: [OnceLock<CachedOrder>; ALL.len()],
+    slices: OnceLock<Box<[OnceLock<CachedOrder>]>>,
 }
 
 impl Clone for Orders {
@@ -95,11 +95,11 @@ impl Orders {
         &self,
         by: Order,
         cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>,
-    ) -> &Names {
-        let make = || {
+    ) -> &SortedNames {
+        let build = || {
             let mut walked = 0;
-            let names = make(by, cells.inspect(|_| walked += 1));
-            Made { names, unread: AtomicUsize::new(0), walked }
+            let names = build(by, cells.inspect(|_| walked += 1));
+            CachedOrder { names, changes_since_read: AtomicUsize::new(0), walked }
         };
         let order = match by {
             Order::Slice(at) => &self
@@ -107,9 +107,9 @@ impl Orders {
                 .get_or_init(|| (0..SLICES).map(|_| OnceLock::new()).collect())[usize::from(at)],
             _ => &self.whole[ALL.iter().take_while(|it| **it != by).count()],
         };
-        let made = order.get_or_init(make);
-        made.unread.store(0, Relaxed);
-        &made.names
+        let cached = order.get_or_init(build);
+        cached.changes_since_read.store(0, Relaxed);
+        &cached.names
     }
 
     /// Whether the order `by` is cached. It is always false for a slice.
@@ -120,17 +120,20 @@ impl Orders {
     /// Iterates over the cached orders that may contain `field`, and counts a change in each. Drops orders that have
     /// gone unread for so long that maintaining them costs more than rebuilding them.
     #[inline]
-    fn made(&mut self, field: &[u8]) -> impl Iterator<Item = (Order, &mut Names)> {
+    fn orders_to_update(
+        &mut self,
+        field: &[u8],
+    ) -> impl Iterator<Item = (Order, &mut SortedNames)> {
         let slice = self.slices.get_mut().and_then(|all| {
             let at = slice_of(hash_of_field(field)?);
             Some((Order::Slice(at), &mut all[usize::from(at)]))
         });
         ALL.into_iter().zip(&mut self.whole).chain(slice).filter_map(|(by, order)| {
-            let made = order.get_mut()?;
-            let unread = made.unread.get_mut();
+            let cached = order.get_mut()?;
+            let changes_since_read = cached.changes_since_read.get_mut();
             // A slice sees only its share of the changes.
-            *unread += if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
-            if *unread > made.names.len().max(made.walked) + UNREAD_MAX {
+            *changes_since_read += if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
+            if *changes_since_read > cached.names.len().max(cached.walked) + UNREAD_MAX {
                 order.take();
             }
             Some((by, &mut order.get_mut()?.names))
@@ -138,16 +141,16 @@ impl Orders {
     }
 
     /// Frees part of one order, as one step of an incremental drop. Returns false if nothing was left.
-    pub(super) fn shed(&mut self) -> bool {
+    pub(super) fn free_step(&mut self) -> bool {
         self.whole
             .iter_mut()
             .chain(self.slices.get_mut().into_iter().flatten())
             .filter_map(OnceLock::get_mut)
-            .any(|made| made.names.shed())
+            .any(|cached| cached.names.free_step())
     }
 
     pub(super) fn insert(&mut self, field: &[u8], cell: &Cell, place: u32) {
-        for (by, order) in self.made(field) {
+        for (by, order) in self.orders_to_update(field) {
             if let Some(rank) = rank(by, field, cell) {
                 order.insert(rank, place);
             }
@@ -155,7 +158,7 @@ impl Orders {
     }
 
     pub(super) fn remove(&mut self, field: &[u8], cell: &Cell) {
-        for (by, order) in self.made(field) {
+        for (by, order) in self.orders_to_update(field) {
             if let Some(rank) = rank(by, field, cell) {
                 order.remove(rank.as_bytes());
             }
@@ -164,10 +167,10 @@ impl Orders {
 
     /// Updates the orders after `new` has replaced `old` at `field`.
     pub(super) fn replace(&mut self, field: &[u8], old: &Cell, new: &Cell, place: u32) {
-        for (by, order) in self.made(field) {
+        for (by, order) in self.orders_to_update(field) {
             // Only the order by score depends on a live cell's value.
-            let stays = old.shows() == new.shows();
-            if stays && (by != Order::Score || old.content == new.content) {
+            let same_liveness = old.is_live() == new.is_live();
+            if same_liveness && (by != Order::Score || old.content == new.content) {
                 continue;
             }
             if let Some(old) = rank(by, field, old) {
@@ -181,11 +184,11 @@ impl Orders {
 }
 
 /// Builds the order `by` from these cells.
-fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -> Names {
+fn build<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -> SortedNames {
     let ranked = cells.filter_map(|(place, field, cell)| Some((rank(by, field, cell)?, place)));
     let mut ranked: Vec<(Field, u32)> = ranked.collect();
     ranked.sort_unstable_by(|one, other| one.0.as_bytes().cmp(other.0.as_bytes()));
-    let mut order = Names::default();
+    let mut order = SortedNames::default();
     ranked.into_iter().for_each(|(rank, place)| order.insert(rank, place));
     order
 }
@@ -194,7 +197,7 @@ fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -
 fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
     let (name, of_role) = (field, Role::of(field));
     if by == Order::Name {
-        return (of_role == Role::EndMarker || cell.shows() && of_role != Role::List)
+        return (of_role == Role::EndMarker || cell.is_live() && of_role != Role::List)
             .then(|| Field::new(field));
     }
     let value = cell.content.value()?;

@@ -10,12 +10,12 @@ use crate::protocol::model::stamp::{Epoch, Lamport};
 const KINDS: [Kind; 6] = [Kind::Text, Kind::Hash, Kind::Set, Kind::List, Kind::Sorted, Kind::Other];
 const NAMES: [&[u8]; 5] = [b"", b"b", b"ab", b"c", &[b'a'; 130]];
 
-fn field(random: &mut Rng, kind: Kind, names: usize) -> Field {
-    let (name, origin) = (NAMES[random.usize(..names)], Origin(random.u64(1..3)));
-    match (random.u8(..40), kind) {
+fn field(rng: &mut Rng, kind: Kind, names: usize) -> Field {
+    let (name, origin) = (NAMES[rng.usize(..names)], Origin(rng.u64(1..3)));
+    match (rng.u8(..40), kind) {
         (0..3, _) => Field::whole_key(),
         (3..6, _) => role::deadline_field(),
-        (6, _) => role::end_marker_field(WallTime(random.u64(..3))),
+        (6, _) => role::end_marker_field(WallTime(rng.u64(..3))),
         (7, _) => role::hash_field(name),
         (_, Kind::Text) if names < 3 => Field::whole_key(),
         (_, Kind::Text) => role::count_field(origin),
@@ -24,58 +24,76 @@ fn field(random: &mut Rng, kind: Kind, names: usize) -> Field {
         (_, Kind::List) => role::list_field(ListPosition {
             number: name.len() as i64 - 1,
             origin,
-            index: random.u32(255..257),
+            index: rng.u32(255..257),
         }),
         (_, Kind::Sorted) => role::sorted_field(name),
         (_, Kind::Other) => Field::new(&[b"x", name].concat()),
     }
 }
 
-fn content(random: &mut Rng, stamp: Stamp) -> Content {
-    let earlier = Stamp { lamport: Lamport(stamp.lamport.0 - random.u64(..9)), ..stamp };
-    match random.u8(..10) {
+fn content(rng: &mut Rng, stamp: Stamp) -> Content {
+    let earlier = Stamp { lamport: Lamport(stamp.lamport.0 - rng.u64(..9)), ..stamp };
+    match rng.u8(..10) {
         0..2 => Content::Tombstone,
-        2..4 => role::count_value(random.i64(-5..5), Some(earlier)),
-        4..6 => vec![random.u8(..); random.choice([0, 1, 127, 128, 400, 900]).unwrap()].into(),
-        _ => Content::from(&role::score_value(random.i8(-1..3).into())[..]),
+        2..4 => role::count_value(rng.i64(-5..5), Some(earlier)),
+        4..6 => vec![rng.u8(..); rng.choice([0, 1, 127, 128, 400, 900]).unwrap()].into(),
+        _ => Content::from(&role::score_value(rng.i8(-1..3).into())[..]),
     }
 }
 
 /// Everything that commands can read.
-fn reads(shown: Shown<'_>, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
-    let own = |(name, value): (&[u8], &[u8])| (name.to_vec(), value.to_vec());
+fn reads(visible: VisibleKey<'_>, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
+    let to_owned = |(name, value): (&[u8], &[u8])| (name.to_vec(), value.to_vec());
     let ordered =
         [(Kind::Hash, Order::Hash), (Kind::Set, Order::Hash), (Kind::Sorted, Order::Score)].map(
             |(kind, by)| {
-                let all = shown.ordered(kind, by)?;
+                let all = visible.ordered(kind, by)?;
                 let before = match by {
                     Order::Score => [Edge::First, Edge::At(b"b"), Edge::After(b"b"), Edge::Last]
                         .map(|it| all.before_score(1.0, it)),
                     _ => [0, 1, 2, 3].map(|it| all.before_hash(kind, hash(NAMES[it]))),
                 };
-                Some((before, [0..9, 1..3, 2..2].map(|it| Vec::from_iter(all.part(it).map(own)))))
+                Some((
+                    before,
+                    [0..9, 1..3, 2..2].map(|it| Vec::from_iter(all.part(it).map(to_owned))),
+                ))
             },
         );
-    let mut cells = Vec::from_iter(shown.cells().map(|it| (it.0, it.1.to_vec(), it.2)));
+    let mut cells = Vec::from_iter(visible.cells().map(|it| (it.0, it.1.to_vec(), it.2)));
     cells.sort();
     let list =
-        [shown.elements().nth(1), shown.elements().nth_back(1), shown.elements().next_back()];
+        [visible.elements().nth(1), visible.elements().nth_back(1), visible.elements().next_back()];
     (
-        (shown.kind(), shown.deadline(), shown.end(), shown.version(), shown.bytes_max()),
-        (shown.text().map(Vec::from), shown.count(Origin(1)), shown.dot(field), shown.set_size()),
-        KINDS.map(|it| (shown.count_of(it), shown.has_other_than(it))),
-        NAMES.map(|it| Vec::from_iter(shown.adds(&role::set_prefix(it)))),
-        Vec::from_iter(shown.stream_range(b"xab", b"xb").rev().map(own)),
+        (
+            visible.kind(),
+            visible.deadline(),
+            visible.end_marker_time(),
+            visible.version(),
+            visible.bytes_max(),
+        ),
+        (
+            visible.text().map(Vec::from),
+            visible.count(Origin(1)),
+            visible.dot(field),
+            visible.set_size(),
+        ),
+        KINDS.map(|it| (visible.count_of(it), visible.has_other_than(it))),
+        NAMES.map(|it| Vec::from_iter(visible.adds(&role::set_prefix(it)))),
+        Vec::from_iter(visible.stream_range(b"xab", b"xb").rev().map(to_owned)),
         list.map(|it| it.map(|(place, value)| (place, value.to_vec()))),
-        (ordered, cells, shown.copied(Origin(9))),
+        (ordered, cells, visible.copied(Origin(9))),
     )
 }
 
 /// Collects the store's cells, indexes, totals and read results for comparison.
-fn books(store: &Store, key: &Key, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
-    let by_dot = |dot| (dot, (store.cell(dot), store.end_over(dot)));
+fn observable_state(
+    store: &Store,
+    key: &Key,
+    field: &Field,
+) -> impl PartialEq + fmt::Debug + use<> {
+    let by_dot = |dot| (dot, (store.cell(dot), store.covering_end_marker(dot)));
     (
-        store.kept(&Cursor::default(), usize::MAX, false).0,
+        store.export_cells(&Cursor::default(), usize::MAX, false).0,
         BTreeMap::from_iter(store.dots_at(key).into_iter().map(by_dot)),
         BTreeSet::from_iter(store.displaced().iter().copied()),
         (store.fingerprint(), store.clients_fingerprint_at(WallTime(1 << 63)), store.newest()),
@@ -86,8 +104,12 @@ fn books(store: &Store, key: &Key, field: &Field) -> impl PartialEq + fmt::Debug
             store.keys_live(),
             store.first_deadline(),
         ),
-        (store.books.shared.clone(), store.books.content_bytes, store.seen(key, field, Origin(1))),
-        store.reader().look(key, WallTime(1), |shown| reads(shown, field)),
+        (
+            store.indexes.foldable_keys.clone(),
+            store.indexes.content_bytes,
+            store.seen(key, field, Origin(1)),
+        ),
+        store.reader().read_key(key, WallTime(1), |visible| reads(visible, field)),
     )
 }
 
@@ -102,22 +124,19 @@ fn sorted(mut merged: Merged) -> Merged {
 fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
     let (key, mut packed_steps) = (Key::from("k"), 0);
     for seed in 0..240 {
-        let random = &mut Rng::with_seed(seed);
-        let (kind, names) = (KINDS[seed as usize % 6], random.usize(1..=NAMES.len()));
-        let (origins, base) =
-            (random.u64(1..4), random.choice([10, 1 << 32, u64::MAX / 2]).unwrap());
+        let rng = &mut Rng::with_seed(seed);
+        let (kind, names) = (KINDS[seed as usize % 6], rng.usize(1..=NAMES.len()));
+        let (origins, base) = (rng.u64(1..4), rng.choice([10, 1 << 32, u64::MAX / 2]).unwrap());
         let [mut packed, mut unpacked] = [(); 2].map(|()| Store::new(1));
-        [&mut packed, &mut unpacked].into_iter().for_each(|it| it.note_writer(Origin(1)));
+        [&mut packed, &mut unpacked].into_iter().for_each(|it| it.set_own_origin(Origin(1)));
         for step in 0..40 {
-            let (origin, seq) = (Origin(random.u64(1..=origins)), base + step * 37);
-            let lamport = Lamport(base + step + random.u64(..3));
-            let stamp =
-                Stamp { epoch: Epoch((step + random.u64(..3)) as u32 / 30), lamport, origin };
-            let (field, content) = (field(random, kind, names), content(random, stamp));
-            let seen =
-                if random.bool() { packed.seen(&key, &field, origin) } else { Seen::default() };
+            let (origin, seq) = (Origin(rng.u64(1..=origins)), base + step * 37);
+            let lamport = Lamport(base + step + rng.u64(..3));
+            let stamp = Stamp { epoch: Epoch((step + rng.u64(..3)) as u32 / 30), lamport, origin };
+            let (field, content) = (field(rng, kind, names), content(rng, stamp));
+            let seen = if rng.bool() { packed.seen(&key, &field, origin) } else { Seen::default() };
             let known = Seen::from_entries(Vec::from_iter(
-                (random.u8(..9) == 0).then_some(Dot { origin: Origin(7), seq }),
+                (rng.u8(..9) == 0).then_some(Dot { origin: Origin(7), seq }),
             ))
             .unwrap();
 
@@ -130,11 +149,11 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             let [one, other] = [&packed, &unpacked].map(|store| {
                 let mut draft = store.reader().copy(&key);
                 draft.stage(field.clone(), content.clone(), origin);
-                let staged = draft.look(WallTime(1), |shown| reads(shown, &field));
+                let staged = draft.read_key(WallTime(1), |visible| reads(visible, &field));
                 (
                     staged,
                     store.would_lose(stamp, seq, &cell),
-                    store.tombstones_over(stamp, seq, &cell),
+                    store.covering_tombstones(stamp, seq, &cell),
                 )
             });
             assert_eq!(one, other, "seed {seed}, step {step}");
@@ -142,13 +161,13 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             let new =
                 || (NewCell { stamp, seq, content: content.clone(), seen: seen.clone() }, &known);
             assert_eq!(
-                sorted(packed.merge_known(&key, &field, new(), random.u8(..4) > 0, true)),
-                sorted(unpacked.merge_known(&key, &field, new(), false, false)),
+                sorted(packed.merge_with_known(&key, &field, new(), rng.u8(..4) > 0, true)),
+                sorted(unpacked.merge_with_known(&key, &field, new(), false, false)),
                 "seed {seed}, step {step}"
             );
             assert_eq!(
-                books(&packed, &key, &field),
-                books(&unpacked, &key, &field),
+                observable_state(&packed, &key, &field),
+                observable_state(&unpacked, &key, &field),
                 "seed {seed}, step {step}"
             );
             let entry = packed.map.get(&key).unwrap();
@@ -158,7 +177,7 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
                 footprint::key(&entry.view()) + packed.tombstone_bytes()
             );
             drop(entry);
-            if let Some(dot) = packed.books.tombstones.first().copied().filter(|_| random.bool()) {
+            if let Some(dot) = packed.indexes.tombstones.first().copied().filter(|_| rng.bool()) {
                 assert_eq!(packed.collect(dot), unpacked.collect(dot));
             }
         }

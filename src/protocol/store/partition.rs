@@ -13,9 +13,9 @@ use super::entry::Entry;
 use super::index::Slot;
 use super::last_use::LastUse;
 use super::places::Places;
-use super::record::Raw;
+use super::record::RawRecord;
 use super::slab::{Head, Slab};
-use super::version::Brief;
+use super::version::CellRef;
 use super::view::View;
 
 /// The record sizes of slabs are multiples of this.
@@ -34,7 +34,7 @@ pub(super) struct Handle(NonZeroU32);
 /// A reference to an entry in its stored form.
 #[derive(Clone, Copy)]
 pub(super) enum Stored<'a> {
-    Packed(Raw<'a>, &'a Head),
+    Packed(RawRecord<'a>, &'a Head),
     Unpacked(&'a Entry, &'a LastUse),
 }
 
@@ -74,7 +74,7 @@ impl Handle {
 
     /// Returns the entry's index if the handle is of this `kind`, which is [`LONG`] or [`UNPACKED`].
     #[inline]
-    fn among(self, kind: u32) -> Option<u32> {
+    fn index_if(self, kind: u32) -> Option<u32> {
         (self.0.get() & UNPACKED == kind).then(|| self.index())
     }
 
@@ -101,7 +101,7 @@ impl<'a> Stored<'a> {
     }
 
     #[inline]
-    pub(super) fn plain(self) -> Option<Brief<'a>> {
+    pub(super) fn plain(self) -> Option<CellRef<'a>> {
         if let Self::Packed(record, _) = self { record.plain() } else { None }
     }
 
@@ -127,10 +127,10 @@ impl Entries {
     fn get(&self, handle: Handle) -> Stored<'_> {
         let index = handle.index();
         match handle.slab().map(|slab| &self.slabs[slab]) {
-            Some(slab) => Stored::Packed(Raw(slab.bytes(index)), slab.head(index)),
-            None if handle.among(LONG).is_some() => {
+            Some(slab) => Stored::Packed(RawRecord(slab.bytes(index)), slab.head(index)),
+            None if handle.index_if(LONG).is_some() => {
                 let (record, head) = self.long.get(index).expect("a handle names an entry");
-                Stored::Packed(Raw(record), head)
+                Stored::Packed(RawRecord(record), head)
             }
             None => {
                 let (entry, last_use) = self.unpacked.get(index).expect("a handle names an entry");
@@ -182,13 +182,13 @@ impl Partition {
     /// The entry, unless it is packed.
     #[inline]
     pub(super) fn unpacked_mut(&mut self, handle: Handle) -> Option<&mut Entry> {
-        self.entries.unpacked.get_mut(handle.among(UNPACKED)?).map(|(entry, _)| entry)
+        self.entries.unpacked.get_mut(handle.index_if(UNPACKED)?).map(|(entry, _)| entry)
     }
 
     /// The record, if it has its own allocation.
     #[inline]
     pub(super) fn long_mut(&mut self, handle: Handle) -> Option<&mut (Vec<u8>, Head)> {
-        self.entries.long.get_mut(handle.among(LONG)?)
+        self.entries.long.get_mut(handle.index_if(LONG)?)
     }
 
     /// The entry that a key with this hash probably has, found without comparing keys.
@@ -234,11 +234,11 @@ impl Partition {
                 Handle::new(UNPACKED, entries.unpacked.put((entry, head.last_use)))
             }
         };
-        self.list(hash, handle)
+        self.index_handle(hash, handle)
     }
 
     #[inline]
-    fn list(&mut self, (hash, hasher): (u64, &FixedState), handle: Handle) -> Handle {
+    fn index_handle(&mut self, (hash, hasher): (u64, &FixedState), handle: Handle) -> Handle {
         let Self { by_key, entries, .. } = self;
         let hash_of = |it: &Handle| hasher.hash_one(entries.get(*it).key());
         if by_key.len() < by_key.capacity() {
@@ -259,7 +259,7 @@ impl Partition {
     ) -> (LastUse, Option<Slot>) {
         self.by_key.find_entry(hash, |it| *it == handle).into_iter().for_each(|it| _ = it.remove());
         let Some(number) = handle.slab() else {
-            let last_use = match handle.among(LONG) {
+            let last_use = match handle.index_if(LONG) {
                 Some(index) => self.entries.long.take(index).map(|(_, head)| head.last_use),
                 None => self.entries.unpacked.take(handle.index()).map(|(_, last_use)| last_use),
             };
@@ -269,7 +269,7 @@ impl Partition {
         let Head { last_use, .. } = slab.swap_remove(handle.index());
         let former = Handle::new(number as u32, slab.len());
         let moved = (former != handle).then(|| {
-            let hash = hasher.hash_one(Raw(slab.bytes(handle.index())).key());
+            let hash = hasher.hash_one(RawRecord(slab.bytes(handle.index())).key());
             *self.by_key.find_mut(hash, |it| *it == former).expect("a record is in the table") =
                 handle;
             slab.head(handle.index()).slot

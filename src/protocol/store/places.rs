@@ -49,30 +49,30 @@ impl<T> Places<T> {
     }
 
     /// Inserts an item and returns its place.
-    pub(super) fn put(&mut self, thing: T) -> u32 {
+    pub(super) fn put(&mut self, item: T) -> u32 {
         let next = self.next();
         if self.free.pop().is_none() {
             if self.len.is_multiple_of(BLOCK) {
                 // The first block grows on demand, because even a small store has many arenas.
                 self.blocks.push(Vec::with_capacity(if self.len == 0 { 1 } else { BLOCK }));
             }
-            self.blocks[self.len / BLOCK].push(Some(thing));
+            self.blocks[self.len / BLOCK].push(Some(item));
             self.len += 1;
             return next;
         }
-        self.blocks[next as usize / BLOCK][next as usize % BLOCK] = Some(thing);
+        self.blocks[next as usize / BLOCK][next as usize % BLOCK] = Some(item);
         next
     }
 
     /// Removes and returns the item at `place`, which becomes free.
     pub(super) fn take(&mut self, place: u32) -> Option<T> {
-        let thing = self.place_mut(place)?.take()?;
+        let item = self.place_mut(place)?.take()?;
         self.free.push(place);
-        Some(thing)
+        Some(item)
     }
 
     /// Frees the last block, as one step of an incremental drop. Returns false if none was left.
-    pub(super) fn shed(&mut self) -> bool {
+    pub(super) fn free_step(&mut self) -> bool {
         self.blocks.pop().is_some()
     }
 
@@ -85,7 +85,7 @@ impl<T> Places<T> {
     pub(super) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &T)> {
         let blocks = self.blocks.get(first as usize / BLOCK..).unwrap_or_default();
         let places = (first..).zip(blocks.iter().flatten().skip(first as usize % BLOCK));
-        places.filter_map(|(place, thing)| Some((place, thing.as_ref()?)))
+        places.filter_map(|(place, item)| Some((place, item.as_ref()?)))
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     proptest! {
         /// After any inserts and removals, every item is still at the place that it was given.
         #[test]
-        fn things_stay_in_their_places(steps in proptest::collection::vec((0..4u8, 0..200u32), 0..600)) {
+        fn items_keep_their_places(steps in proptest::collection::vec((0..4u8, 0..200u32), 0..600)) {
             let (mut places, mut model) = (Places::default(), BTreeMap::new());
             for (number, (step, place)) in steps.into_iter().enumerate() {
                 if step == 0 {
@@ -110,8 +110,8 @@ mod tests {
                     places.put(number);
                 }
             }
-            let all: Vec<_> = places.iter().map(|(place, thing)| (place, *thing)).collect();
-            prop_assert!(all.iter().all(|(place, thing)| places.get(*place) == Some(thing)));
+            let all: Vec<_> = places.iter().map(|(place, item)| (place, *item)).collect();
+            prop_assert!(all.iter().all(|(place, item)| places.get(*place) == Some(item)));
             prop_assert_eq!(all, model.into_iter().collect::<Vec<_>>());
         }
     }

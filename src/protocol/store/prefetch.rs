@@ -29,7 +29,7 @@ type Group<T> = SmallVec<[T; GROUP]>;
 
 /// The arguments of a request that probably name a key and one of its cells.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Glimpse<'a> {
+pub(crate) struct PrefetchHint<'a> {
     pub(crate) key: &'a [u8],
     /// The argument after the key: a hash field or a set member.
     pub(crate) next: &'a [u8],
@@ -38,14 +38,14 @@ pub(crate) struct Glimpse<'a> {
 }
 
 /// Identifies a cell to prefetch.
-trait Wanted: Copy {
+trait PrefetchTarget: Copy {
     fn key(&self) -> &[u8];
 
     /// Returns the hash under which a large key indexes the cell.
     fn hash(&self, fields: &Fields) -> Option<u64>;
 }
 
-impl Wanted for &CellWrite {
+impl PrefetchTarget for &CellWrite {
     fn key(&self) -> &[u8] {
         &self.key
     }
@@ -55,7 +55,7 @@ impl Wanted for &CellWrite {
     }
 }
 
-impl Wanted for Glimpse<'_> {
+impl PrefetchTarget for PrefetchHint<'_> {
     fn key(&self) -> &[u8] {
         self.key
     }
@@ -81,7 +81,7 @@ impl Store {
 
     /// Prepares for executing requests for these keys.
     pub(in crate::protocol) fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.prefetch_all(keys.map(|key| Glimpse { key, ..Glimpse::default() }));
+        self.prefetch_all(keys.map(|key| PrefetchHint { key, ..PrefetchHint::default() }));
     }
 
     /// Prepares for reading the keys in the next [`GROUP`] slots.
@@ -96,41 +96,41 @@ impl Store {
         }
     }
 
-    fn prefetch_all(&self, mut all: impl Iterator<Item: Wanted>) {
+    fn prefetch_all(&self, mut all: impl Iterator<Item: PrefetchTarget>) {
         loop {
             let group: Group<_> = all.by_ref().take(GROUP).map(|it| (&self.reader, it)).collect();
             if group.len() < GROUP_MIN {
                 return;
             }
-            load(&group, Some(|old| self.books.index.prefetch(old)));
+            load(&group, Some(|old| self.indexes.index.prefetch(old)));
         }
     }
 }
 
 /// Prepares for up to [`GROUP`] requests, which may be for different shards.
-pub(crate) fn prefetch<'a>(group: impl Iterator<Item = (&'a Reader, Glimpse<'a>)>) {
+pub(crate) fn prefetch<'a>(group: impl Iterator<Item = (&'a Reader, PrefetchHint<'a>)>) {
     let group: Group<_> = group.collect();
     if group.len() >= GROUP_MIN {
         load(&group, None::<fn(Dot)>);
     }
 }
 
-/// Prefetches the cells that `group` identifies, and calls `also` with the dot of each.
-fn load(group: &[(&Reader, impl Wanted)], also: Option<impl Fn(Dot)>) {
+/// Prefetches the cells that `group` identifies, and calls `on_dot` with the dot of each.
+fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) {
     // Taking a lock ends the overlap, so all locks are taken first. A partition that the writer holds is skipped.
     let locked: Group<_> = group
         .iter()
-        .filter_map(|(reader, wanted)| Some((reader.map.partition(wanted.key())?, *wanted)))
+        .filter_map(|(reader, target)| Some((reader.map.partition(target.key())?, *target)))
         .collect();
     let handles: Group<_> =
         locked.iter().map(|((partition, hash), _)| partition.guess(*hash)).collect();
     let entries: Group<_> = locked
         .iter()
         .zip(handles)
-        .filter_map(|(((partition, _), wanted), handle)| Some((partition.get(handle?), *wanted)))
+        .filter_map(|(((partition, _), target), handle)| Some((partition.get(handle?), *target)))
         .collect();
     let (mut records, mut cells, mut keys) = (Group::new(), Group::new(), Group::new());
-    for (entry, wanted) in entries {
+    for (entry, target) in entries {
         match entry {
             Stored::Packed(record, head) => {
                 touch(record.0);
@@ -140,18 +140,18 @@ fn load(group: &[(&Reader, impl Wanted)], also: Option<impl Fn(Dot)>) {
             Stored::Unpacked(entry, _) => {
                 touch(&entry.key);
                 cells.extend(entry.whole.as_ref());
-                keys.extend(entry.fields.as_deref().map(|fields| (fields, wanted)));
+                keys.extend(entry.fields.as_deref().map(|fields| (fields, target)));
             }
         }
     }
     for (fields, _) in &keys {
-        black_box((fields.sum, fields.members(), fields.cells.are_many()));
+        black_box((fields.sum, fields.members(), fields.cells.is_large()));
     }
     // The processor looks only some 200 instructions ahead, so a step that misses does no other work.
     let hashes: Group<_> = keys
         .iter()
-        .map(|(fields, wanted)| {
-            (*fields, fields.cells.are_many().then(|| wanted.hash(fields)).flatten())
+        .map(|(fields, target)| {
+            (*fields, fields.cells.is_large().then(|| target.hash(fields)).flatten())
         })
         .collect();
     let places: Group<_> = hashes
@@ -162,16 +162,16 @@ fn load(group: &[(&Reader, impl Wanted)], also: Option<impl Fn(Dot)>) {
         })
         .collect();
     let named: Group<(&[u8], &Cell)> =
-        places.iter().filter_map(|(fields, place)| fields.cells.placed_at(*place)).collect();
+        places.iter().filter_map(|(fields, place)| fields.cells.at_place(*place)).collect();
     for (field, cell) in named {
         touch(field);
         cells.push(cell);
     }
     cells.iter().filter_map(|cell| cell.content.value()).for_each(touch);
-    let Some(also) = also else { return };
+    let Some(on_dot) = on_dot else { return };
     let short = records.into_iter().filter(|it| it.0.len() <= SHORT_BYTES_MAX);
-    let dots: Group<_> = short.map(|it| it.open().item(0).brief().dot()).collect();
-    dots.into_iter().chain(cells.into_iter().map(Cell::dot)).for_each(also);
+    let dots: Group<_> = short.map(|it| it.open().item(0).as_cell_ref().dot()).collect();
+    dots.into_iter().chain(cells.into_iter().map(Cell::dot)).for_each(on_dot);
 }
 
 /// Loads all of a short name or value.

@@ -12,7 +12,7 @@ use super::map::Guard;
 use super::partition::Stored;
 use super::usage::Recency;
 use super::view::View;
-use super::{Extent, Kind, Limit, Map, Several, Shown, Text};
+use super::{Extent, Kind, Limit, Map, MultiCellWrite, Text, VisibleKey};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::replica_state::SharedState;
@@ -46,18 +46,18 @@ impl Reader {
     }
 
     /// Marks a write of several cells as in progress until the returned guard is dropped.
-    pub(in crate::protocol) fn several(&self) -> Several {
-        self.map.changes.several()
+    pub(in crate::protocol) fn begin_multi_cell_write(&self) -> MultiCellWrite {
+        self.map.changes.begin_multi_cell_write()
     }
 
     /// Runs `read` so that it sees each write of another thread either completely or not at all. Returns [`None`] if a
     /// write of several cells overlapped with it.
     #[inline]
     pub fn undivided<T>(&self, read: impl FnOnce(&Self) -> T) -> Option<T> {
-        self.map.let_writer_pass();
+        self.map.yield_to_writer();
         let before = self.map.changes.count();
         let found = before.is_multiple_of(2).then(|| read(self));
-        found.filter(|_| !self.map.changes.has_several_after(before))
+        found.filter(|_| !self.map.changes.has_multi_cell_write_after(before))
     }
 
     /// Reads some keys as they all were at one instant. Returns `None` if another thread may have changed one of them
@@ -72,11 +72,11 @@ impl Reader {
         K: IntoIterator<Item: AsRef<[u8]>>,
     {
         let (changes, map) = (&self.map.changes, &self.map);
-        map.let_writer_pass();
+        map.yield_to_writer();
         let before = changes.count();
         let found = read(self);
         let is_intact = before.is_multiple_of(2) && changes.count() == before
-            || !changes.has_changed_all_after(before)
+            || !changes.has_global_change_after(before)
                 && keys().into_iter().all(|key| map.changed_at(key.as_ref()) <= before);
         is_intact.then_some(found)
     }
@@ -108,7 +108,7 @@ impl Reader {
                     return read(Text::Is(value));
                 }
                 let view = limit.admits(entry.stored(), Extent::STRING).then(|| entry.view());
-                self.shown(view.as_ref(), now).read_text(read)
+                self.visible(view.as_ref(), now).read_text(read)
             }
             None => read(Text::Nothing),
         }
@@ -126,7 +126,7 @@ impl Reader {
     }
 
     /// Whether `key` has a stored value, even if it has expired or a flush hides it.
-    pub(crate) fn remains(&self, key: &[u8]) -> bool {
+    pub(crate) fn has_stored_value(&self, key: &[u8]) -> bool {
         self.map.get(key).is_some_and(|entry| entry.view().is_live())
     }
 
@@ -150,42 +150,43 @@ impl Reader {
     /// according to the log, use [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
     pub fn version(&self, key: &[u8], now: WallTime) -> Version {
         Version(
-            Shown::of(self.map.unflushed(key).as_ref().map(Guard::view).as_ref(), now).version(),
+            VisibleKey::of(self.map.unflushed(key).as_ref().map(Guard::view).as_ref(), now)
+                .version(),
         )
     }
 
     /// Calls `read` with the visible value of `key`. `read` must not call the store.
-    pub(in crate::protocol) fn look<T>(
+    pub(in crate::protocol) fn read_key<T>(
         &self,
         key: &[u8],
         now: WallTime,
-        read: impl FnOnce(Shown<'_>) -> T,
+        read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
-        self.look_within(None, key, now, read)
+        self.read_key_within(None, key, now, read)
     }
 
-    /// Like `look`, but finds nothing if a read of the given extent would exceed the limit.
+    /// Like `read_key`, but finds nothing if a read of the given extent would exceed the limit.
     #[inline]
-    pub(in crate::protocol) fn look_within<T>(
+    pub(in crate::protocol) fn read_key_within<T>(
         &self,
         limit: Option<(&Limit, Extent)>,
         key: &[u8],
         now: WallTime,
-        read: impl FnOnce(Shown<'_>) -> T,
+        read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
         let entry = self.map.unflushed(key).inspect(|entry| self.usage.count_read(entry));
         let entry = entry
             .filter(|it| limit.is_none_or(|(limit, extent)| limit.admits(it.stored(), extent)));
-        read(self.shown(entry.as_ref().map(Guard::view).as_ref(), now))
+        read(self.visible(entry.as_ref().map(Guard::view).as_ref(), now))
     }
 
     #[inline]
-    fn shown<'a>(&self, view: Option<&'a View<'a>>, now: WallTime) -> Shown<'a> {
-        let shown = Shown::of(view, now);
-        if shown.left_deadline().is_some() {
+    fn visible<'a>(&self, view: Option<&'a View<'a>>, now: WallTime) -> VisibleKey<'a> {
+        let visible = VisibleKey::of(view, now);
+        if visible.leftover_deadline().is_some() {
             self.expired_reads.fetch_add(1, Ordering::Relaxed);
         }
-        shown
+        visible
     }
 
     /// Returns how many reads have found an expired key.
@@ -227,8 +228,8 @@ impl Reader {
         };
         let entry = entry.view();
         let mut seen = entry.seen(field, writer);
-        let ended = |deadline| deadline <= now.0;
-        if entry.deadline().is_some_and(ended) {
+        let is_expired = |deadline| deadline <= now.0;
+        if entry.deadline().is_some_and(is_expired) {
             seen.insert_expired_until(now);
         }
         (entry.owned_key(), seen)
@@ -237,7 +238,7 @@ impl Reader {
     /// The stamp of the string or tombstone at `key`, and whether it is a string.
     pub fn stamp(&self, key: &[u8]) -> Option<(Stamp, bool)> {
         let entry = self.map.get(key)?;
-        entry.view().whole().map(|cell| (cell.stamp(), cell.shows()))
+        entry.view().whole().map(|cell| (cell.stamp(), cell.is_live()))
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::hidden::Candidate;
 use super::losses::side_of;
-use super::shown::Shown;
+use super::shown::VisibleKey;
 use super::view::{CellView, View};
 use super::{Kind, Reader, Store};
 use crate::protocol::model::cell::Key;
@@ -24,22 +24,22 @@ const SEARCHED_ELEMENTS_MAX: usize = 1_024;
 const SAME_TTL_MILLISECONDS: u64 = 1_000;
 
 /// A key's stored cells, together with the value that a read returns.
-struct Reading<'a> {
+struct KeyRead<'a> {
     entry: &'a View<'a>,
-    shown: Shown<'a>,
+    visible: VisibleKey<'a>,
 }
 
 impl Store {
     /// Turns a pair of concurrent writes into the record of a loss. `None` if a read shows the effects of both.
-    pub(super) fn judge(&self, mut pair: Record, now: WallTime) -> Option<Record> {
+    pub(super) fn evaluate_conflict(&self, mut pair: Record, now: WallTime) -> Option<Record> {
         let Some(entry) = self.map.get(&pair.key) else { return Some(pair) };
         let entry = &entry.view();
         // Expiry counts as a loss only if one of the two writes has set the TTL. Otherwise read at time 0, when nothing
         // has expired.
         let has_ttl = pair.winner.deadline().or(pair.loser.deadline()).is_some();
-        let reading = Reading {
+        let key_read = KeyRead {
             entry,
-            shown: Shown::of(Some(entry), if has_ttl { now } else { WallTime(0) }),
+            visible: VisibleKey::of(Some(entry), if has_ttl { now } else { WallTime(0) }),
         };
         // The lost TTL belongs to the replaced value, which gets its own record if it differs.
         if pair.loser.deadline().is_some()
@@ -48,14 +48,14 @@ impl Store {
         {
             return None;
         }
-        if reading.shows(&pair.loser) {
-            if !reading.keeps(&pair.loser) || reading.shows(&pair.winner) {
+        if key_read.reflects(&pair.loser) {
+            if !key_read.is_stored(&pair.loser) || key_read.reflects(&pair.winner) {
                 return None;
             }
             std::mem::swap(&mut pair.winner, &mut pair.loser);
             pair.was_held = !pair.was_held;
         }
-        pair.winner = reading.winner(pair.winner, &pair.loser)?;
+        pair.winner = key_read.winner(pair.winner, &pair.loser)?;
         let deadline = entry.deadline().map(WallTime);
         pair.winner.expires = deadline.or(pair.winner.expires);
         if !pair.winner.field.is_whole_key() {
@@ -66,88 +66,89 @@ impl Store {
 
     /// Checks whether a third concurrent write hides the record's winner too. If so, makes that write the winner of
     /// `record`, and returns a second record in which the former winner loses.
-    pub(super) fn judge_winner(&self, record: &mut Record) -> Option<Record> {
+    pub(super) fn evaluate_winner(&self, record: &mut Record) -> Option<Record> {
         let entry = self.map.get(&record.key)?;
         let entry = &entry.view();
-        let reading = Reading { entry, shown: Shown::of(Some(entry), WallTime(0)) };
-        if !reading.keeps(&record.winner) || reading.shows(&record.winner) {
+        let key_read = KeyRead { entry, visible: VisibleKey::of(Some(entry), WallTime(0)) };
+        if !key_read.is_stored(&record.winner) || key_read.reflects(&record.winner) {
             return None;
         }
-        let mut shown = reading.winner(record.loser.clone(), &record.winner)?;
+        let mut visible = key_read.winner(record.loser.clone(), &record.winner)?;
         // No writer adds another type to a value that it has seen, so the two are concurrent. If the hidden write is a
         // delete, only the node that wrote the visible value knows whether it had seen it.
-        let is_concurrent = record.winner.has_value() || self.books.witness.wrote(shown.dot());
-        if !is_concurrent || shown.stamp <= record.winner.stamp {
+        let is_concurrent =
+            record.winner.has_value() || self.indexes.causality.wrote(visible.dot());
+        if !is_concurrent || visible.stamp <= record.winner.stamp {
             return None;
         }
-        shown.expires = entry.deadline().map(WallTime);
-        let loser = std::mem::replace(&mut record.winner, shown);
+        visible.expires = entry.deadline().map(WallTime);
+        let loser = std::mem::replace(&mut record.winner, visible);
         Some(Record { loser, was_held: !record.was_held, ..record.clone() })
     }
 
     /// The records of the candidates that a later, concurrent value of another type hides. It reads the key once.
-    pub(super) fn judge_hidden(&self, key: &Key, candidates: &[Candidate]) -> Vec<Record> {
+    pub(super) fn evaluate_hidden(&self, key: &Key, candidates: &[Candidate]) -> Vec<Record> {
         let Some(entry) = self.map.get(key).filter(|_| !key.is_internal()) else {
             return Vec::new();
         };
         let entry = &entry.view();
-        let reading = Reading { entry, shown: Shown::of(Some(entry), WallTime(0)) };
+        let key_read = KeyRead { entry, visible: VisibleKey::of(Some(entry), WallTime(0)) };
         let mut latest = BTreeMap::new();
-        for cell in entry.cells().filter(|it| reading.is_of_shown_type(it)) {
+        for cell in entry.cells().filter(|it| key_read.is_of_visible_type(it)) {
             let kept = latest.entry(cell.stamp().origin).or_insert(cell);
             *kept = std::cmp::max_by_key(*kept, cell, |it| (it.stamp(), it.dot()));
         }
-        let judge = |candidate: &Candidate| {
+        let evaluate_conflict = |candidate: &Candidate| {
             let cell = entry.cell(&candidate.field).filter(|it| it.stamp() == candidate.stamp)?;
             let mut loser = side_of(cell);
             let follows = |it: &CellView<'_>| {
                 it.stamp().origin == cell.stamp().origin || it.context().0.contains(cell.dot())
             };
             // A delete has not lost if a writer that had seen it has created the key again.
-            let is_undone = !cell.shows() && entry.cells().any(|it| it.shows() && follows(&it));
-            if is_undone || reading.shows(&loser) {
+            let is_undone = !cell.is_live() && entry.cells().any(|it| it.is_live() && follows(&it));
+            if is_undone || key_read.reflects(&loser) {
                 return None;
             }
             // No writer adds another type to a value that it has seen, so the two are concurrent. If the candidate is a
             // delete, only the node that wrote the visible value knows whether it had seen it.
             let is_concurrent = |it: &&CellView<'_>| {
-                !follows(it) && (cell.shows() || self.books.witness.wrote(it.dot()))
+                !follows(it) && (cell.is_live() || self.indexes.causality.wrote(it.dot()))
             };
             let winner = latest.values().filter(is_concurrent).max_by_key(|it| it.stamp());
             let mut winner = side_of(*winner.filter(|it| it.stamp() > cell.stamp())?);
             [winner.expires, loser.expires] = [entry.deadline().map(WallTime); 2];
-            let (key, was_held) = (key.clone(), candidate.was_held);
+            let (key, was_held) = (key.clone(), candidate.was_visible);
             Some(Record { key, winner, loser, was_held, at: WallTime(0), number: 0 })
         };
-        candidates.iter().filter_map(judge).collect()
+        candidates.iter().filter_map(evaluate_conflict).collect()
     }
 }
 
 impl Reader {
     /// Whether a read shows the effect of a record's loser by now.
-    pub(crate) fn shows_loser(&self, record: &Record) -> bool {
+    pub(crate) fn reflects_loser(&self, record: &Record) -> bool {
         let Some(entry) = self.map.get(&record.key) else { return false };
         let entry = &entry.view();
-        Reading { entry, shown: Shown::of(Some(entry), WallTime(0)) }.shows(&record.loser)
+        KeyRead { entry, visible: VisibleKey::of(Some(entry), WallTime(0)) }.reflects(&record.loser)
     }
 }
 
-impl Reading<'_> {
+impl KeyRead<'_> {
     /// Whether the store still has the write's cell.
-    fn keeps(&self, side: &Side) -> bool {
+    fn is_stored(&self, side: &Side) -> bool {
         self.entry.cell(&side.field).is_some_and(|it| it.dot() == side.dot())
     }
 
     /// Whether a cell is a value of the type that a read shows.
-    fn is_of_shown_type(&self, cell: &CellView<'_>) -> bool {
+    fn is_of_visible_type(&self, cell: &CellView<'_>) -> bool {
         let field = cell.field();
         let of_role = if field.is_whole_key() { Role::Count } else { Role::of(&field) };
-        cell.shows() && self.shown.kind().map(Kind::role) == Some(of_role)
+        cell.is_live() && self.visible.kind().map(Kind::role) == Some(of_role)
     }
 
     /// Whether a read shows the write's effect, whichever cell has it.
-    fn shows(&self, Side { field, content, .. }: &Side) -> bool {
-        let (entry, kind, value) = (self.entry, self.shown.kind(), content.value());
+    fn reflects(&self, Side { field, content, .. }: &Side) -> bool {
+        let (entry, kind, value) = (self.entry, self.visible.kind(), content.value());
         if field.is_whole_key() {
             let Some(value) = value else { return kind.is_none() };
             let is_base = entry.live(Role::Count) == 0 || number::integer(value).is_some();
@@ -155,55 +156,59 @@ impl Reading<'_> {
         }
         let of_role = Role::of(field);
         let is_of_type = kind.map(Kind::role) == Some(of_role);
-        let held = entry.cell(field).and_then(|it| it.value());
+        let stored = entry.cell(field).and_then(|it| it.value());
         match (of_role, value) {
             (Role::EndMarker, _) => true,
             (Role::Deadline, _) => {
-                let ends = held
+                let deadline_gap = stored
                     .zip(value)
-                    .map(|(held, own)| role::deadline(held).abs_diff(role::deadline(own)));
-                kind.is_none() || held == value || ends.is_some_and(|it| it < SAME_TTL_MILLISECONDS)
+                    .map(|(stored, own)| role::deadline(stored).abs_diff(role::deadline(own)));
+                kind.is_none()
+                    || stored == value
+                    || deadline_gap.is_some_and(|it| it < SAME_TTL_MILLISECONDS)
             }
             (Role::Set, _) => {
-                (is_of_type && self.shown.has_member(role::set_prefix_of(field))) == value.is_some()
+                (is_of_type && self.visible.has_member(role::set_prefix_of(field)))
+                    == value.is_some()
             }
-            (_, None) => !is_of_type || held.is_none(),
+            (_, None) => !is_of_type || stored.is_none(),
             _ if !is_of_type => false,
-            (Role::Count, _) => held.is_some(),
+            (Role::Count, _) => stored.is_some(),
             // A list that was deleted and written again has its elements at other positions.
             (Role::List, _) if entry.cell(field).is_none() => {
                 entry.live(Role::List) <= SEARCHED_ELEMENTS_MAX
                     && entry.elements(Role::List).any(|it| it.value() == value)
             }
-            _ => held == value,
+            _ => stored == value,
         }
     }
 
     /// Returns the write that a read shows instead of `loser`, which conflicted with `other`. Returns `None` if no
     /// concurrent write hides the loser, as when its own writer has superseded it.
     fn winner(&self, other: Side, loser: &Side) -> Option<Side> {
-        let Some(kind) = self.shown.kind() else { return Some(other) };
+        let Some(kind) = self.visible.kind() else { return Some(other) };
         let is_concurrent = |cell: &CellView<'_>| {
             let ((seen, known), dot) = (cell.context(), loser.dot());
             let successor = Dot { seq: dot.seq.saturating_add(1), ..dot };
             let is_rewritten = loser.content.value().is_none() && known.contains(successor);
             cell.dot().origin != dot.origin && !seen.contains(dot) && !is_rewritten
         };
-        let fits = |cell: &CellView<'_>| self.is_of_shown_type(cell) && is_concurrent(cell);
-        if self.keeps(loser) {
-            let met = self.entry.cell(&other.field).filter(|it| !it.field().is_whole_key());
+        let can_be_winner =
+            |cell: &CellView<'_>| self.is_of_visible_type(cell) && is_concurrent(cell);
+        if self.is_stored(loser) {
+            let other_cell = self.entry.cell(&other.field).filter(|it| !it.field().is_whole_key());
             let elements = std::iter::once_with(|| self.entry.elements(kind.role())).flatten();
-            return met
+            return other_cell
                 .into_iter()
                 .chain(elements)
                 .chain(self.entry.whole())
-                .find(fits)
+                .find(can_be_winner)
                 .map(side_of);
         }
         // The other writer has deleted the key, and may have written the loser's element again.
         let is_delete = other.field.is_whole_key() && other.content.value().is_none();
-        let again = self.entry.cell(&loser.field).filter(|it| is_delete && fits(it));
-        let again = again.filter(|it| it.dot().origin == other.stamp.origin);
-        Some(again.map_or(other, side_of))
+        let rewritten = self.entry.cell(&loser.field).filter(|it| is_delete && can_be_winner(it));
+        let rewritten = rewritten.filter(|it| it.dot().origin == other.stamp.origin);
+        Some(rewritten.map_or(other, side_of))
     }
 }

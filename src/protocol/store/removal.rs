@@ -5,7 +5,7 @@
 
 use twox_hash::XxHash3_64;
 
-use super::ending::Before;
+use super::ending::KeyStateBefore;
 use super::index::Slot;
 use super::version::Cell;
 use super::{Fingerprint, Merged, Store};
@@ -24,24 +24,25 @@ impl Store {
     ///
     /// The dot is not recorded as displaced: the caller guarantees that no peer still needs the tombstone.
     pub(in crate::protocol) fn collect(&mut self, dot: Dot) -> Option<Seen> {
-        if !self.books.tombstones.contains(&dot) {
+        if !self.indexes.tombstones.contains(&dot) {
             return None;
         }
         let mut beaten = Seen::default();
-        let home = self.books.index.home(dot).expect("a tombstone that is kept is in the index");
-        let key = self.key_at(home.slot).expect("the index names only kept keys");
+        let location =
+            self.indexes.index.location(dot).expect("a tombstone that is kept is in the index");
+        let key = self.key_at(location.slot).expect("the index names only kept keys");
         let in_place = !self.is_flushing();
         let mut locked = self.map.lock(&mut self.slots, &key);
-        if in_place && locked.edit(true, |table| self.books.collect_packed(table, &key, dot)) {
+        if in_place && locked.edit(true, |table| self.indexes.collect_packed(table, &key, dot)) {
             return Some(beaten);
         }
         let mut entry = locked.unpack();
-        let field = entry.find(dot, home.place).map(|(field, _)| Field::new(field));
+        let field = entry.find(dot, location.place).map(|(field, _)| Field::new(field));
         let field = field.expect("the index names only cells that are kept");
-        let newer = self.books.marks.newer(&entry.view(), entry.slot);
-        if let Some(old) = entry.take(&field, &mut self.books.index) {
-            self.books.strike(&key, &field, old.brief());
-            self.books.marks.recount(newer, &entry.view(), entry.slot);
+        let post_flush = self.indexes.flush_marks.post_flush(&entry.view(), entry.slot);
+        if let Some(old) = entry.take(&field, &mut self.indexes.index) {
+            self.indexes.remove_cell(&key, &field, old.as_cell_ref());
+            self.indexes.flush_marks.recount(post_flush, &entry.view(), entry.slot);
             if field.is_empty() || role_of(&key, &field) == Role::EndMarker {
                 beaten.merge(old.seen());
                 beaten.merge(old.known());
@@ -51,17 +52,18 @@ impl Store {
     }
 
     /// The tombstones of a key that a version of a cell would lose to.
-    pub(in crate::protocol) fn tombstones_over(
+    pub(in crate::protocol) fn covering_tombstones(
         &self,
         stamp: Stamp,
         seq: u64,
         cell: &CellWrite,
     ) -> Vec<Dot> {
         let Some(entry) = self.map.get(&cell.key) else { return Vec::new() };
-        let entry = entry.view().around(&cell.field);
+        let entry = entry.view().competitors(&cell.field);
         let new = Cell::new(stamp, seq, cell.content.clone(), cell.seen.clone());
-        let rivals = entry.whole.iter().chain(entry.cell(&cell.field)).chain(entry.end_cells());
-        let tombstones = rivals.filter(|it| !it.shows()).map(Cell::dot);
+        let competitors =
+            entry.whole.iter().chain(entry.cell(&cell.field)).chain(entry.end_marker_cells());
+        let tombstones = competitors.filter(|it| !it.is_live()).map(Cell::dot);
         let beats = |dot: &Dot| entry.covers(&cell.key, &cell.field, &new, *dot);
         tombstones.filter(beats).collect()
     }
@@ -74,7 +76,7 @@ impl Store {
     ) -> impl Iterator<Item = Dot> + 'a {
         std::iter::from_fn(move || {
             loop {
-                let dot = *self.books.tombstones.range(from..).next()?;
+                let dot = *self.indexes.tombstones.range(from..).next()?;
                 let ranges = dots(dot.origin);
                 match ranges.get(ranges.partition_point(|range| range.1 < dot.seq)) {
                     Some((first, _)) if *first > dot.seq => from = Dot { seq: *first, ..dot },
@@ -94,26 +96,26 @@ impl Store {
     pub(in crate::protocol) fn repair(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         // A dot identifies one cell, so reject a cell whose dot is stored under another key or field.
         let dot = Dot { origin: stamp.origin, seq };
-        let other =
-            |(_, kept): (Stamp, CellWrite)| kept.key != cell.key || kept.field != cell.field;
-        if self.cell(dot).is_some_and(other) {
+        let has_other_name =
+            |(_, stored): (Stamp, CellWrite)| stored.key != cell.key || stored.field != cell.field;
+        if self.cell(dot).is_some_and(has_other_name) {
             return false;
         }
         if self.would_lose(stamp, seq, cell) {
             return false;
         }
-        if self.find(dot, |_, own| own.stamp()) == Some(stamp) {
+        if self.find(dot, |_, stored| stored.stamp()) == Some(stamp) {
             let mut entry = self.map.open(&mut self.slots, &cell.key);
-            let Some(own) = entry.cell_mut(&cell.field) else { return false };
+            let Some(stored) = entry.cell_mut(&cell.field) else { return false };
             let theirs = cell.content.value().unwrap_or_default();
-            let ours = own.content.value().unwrap_or_default();
-            if own.content == cell.content || !prevails(theirs, ours) {
+            let ours = stored.content.value().unwrap_or_default();
+            if stored.content == cell.content || !wins_tie_break(theirs, ours) {
                 return false;
             }
-            let before = Before::of(&entry.view(), entry.slot, &self.books);
-            let Some(old) = entry.take(&cell.field, &mut self.books.index) else { return false };
-            self.books.strike(&cell.key, &cell.field, old.brief());
-            self.books.settle(&mut entry, before);
+            let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
+            let Some(old) = entry.take(&cell.field, &mut self.indexes.index) else { return false };
+            self.indexes.remove_cell(&cell.key, &cell.field, old.as_cell_ref());
+            self.indexes.reindex_key(&mut entry, before);
         }
         let merged = self.merge(stamp, seq, cell.clone());
         matches!(merged, Merged::Won { .. } | Merged::Ended { .. })
@@ -131,25 +133,25 @@ impl Store {
                 reserved.add(sum.0);
                 continue;
             }
-            let before = Before::of(&entry.view(), entry.slot, &self.books);
+            let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
             if let Some(fields) = &mut entry.fields {
                 fields.sum = sum;
             }
-            self.books.relist(&entry, before);
+            self.indexes.update_ttl_index(&entry, before);
         }
-        (self.books.fingerprint, self.books.reserved) = (fingerprint, reserved);
+        (self.indexes.fingerprint, self.indexes.reserved_fingerprint) = (fingerprint, reserved);
     }
 
     /// Removes every tombstone.
     #[cfg(test)]
     pub(crate) fn collect_everything(&mut self) {
-        let dots: Vec<Dot> = self.books.tombstones.iter().copied().collect();
+        let dots: Vec<Dot> = self.indexes.tombstones.iter().copied().collect();
         dots.into_iter().for_each(|dot| drop(self.collect(dot)));
     }
 
     /// Simulates memory corruption: overwrites a string without a write, or removes it if `content` is `None`.
     #[cfg(test)]
-    pub(in crate::protocol) fn spoil(&mut self, key: &[u8], content: Option<&[u8]>) {
+    pub(in crate::protocol) fn corrupt(&mut self, key: &[u8], content: Option<&[u8]>) {
         let mut entry = self.map.open(&mut self.slots, key);
         match content {
             Some(content) => {
@@ -157,9 +159,9 @@ impl Store {
                 drop(entry);
             }
             None => {
-                let old = entry.take(&Field::whole_key(), &mut self.books.index).unwrap();
-                self.books.strike(&Key::from(key), &Field::whole_key(), old.brief());
-                self.books.keys_live[0] -= 1;
+                let old = entry.take(&Field::whole_key(), &mut self.indexes.index).unwrap();
+                self.indexes.remove_cell(&Key::from(key), &Field::whole_key(), old.as_cell_ref());
+                self.indexes.keys_live[0] -= 1;
                 drop(entry);
             }
         }
@@ -171,7 +173,7 @@ impl Store {
         &mut self,
         is_stable: impl Fn(Dot) -> bool,
     ) -> Vec<Seen> {
-        let dots = self.books.tombstones.iter().filter(|dot| is_stable(**dot));
+        let dots = self.indexes.tombstones.iter().filter(|dot| is_stable(**dot));
         let dots: Vec<Dot> = dots.copied().collect();
         dots.into_iter().filter_map(|dot| self.collect(dot)).collect()
     }
@@ -198,6 +200,6 @@ impl Store {
 }
 
 /// Whether the value `one` wins over `other` when both have the same stamp.
-pub(crate) fn prevails(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn wins_tie_break(one: &[u8], other: &[u8]) -> bool {
     (XxHash3_64::oneshot(one), one) > (XxHash3_64::oneshot(other), other)
 }

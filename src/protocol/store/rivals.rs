@@ -16,7 +16,7 @@
 
 use super::entry::{Entry, Fields};
 use super::version::Cell;
-use super::{Books, Loser, Store};
+use super::{Indexes, Loser, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::number;
@@ -33,7 +33,7 @@ pub(super) const TYPES: [Role; 6] =
 
 /// A replica's local evidence that writes were concurrent, beyond the causal contexts of the cells.
 #[derive(Default)]
-pub(super) struct Witness {
+pub(super) struct LocalCausality {
     /// For each origin of this replica, the last dot that it wrote and has held ever since. The present origin is last.
     own: Vec<Dot>,
     /// Whether the cells that arrive are late.
@@ -41,51 +41,51 @@ pub(super) struct Witness {
 }
 
 /// The result of a search for a cell that conflicts with a new one.
-pub(super) enum Search {
+pub(super) enum ConflictSearch {
     Done(Option<Loser>),
     /// The key is large, and only this replica's own writes could conflict.
     AmongOwn,
 }
 
-impl Witness {
+impl LocalCausality {
     pub(super) fn wrote(&self, dot: Dot) -> bool {
         self.own.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
     }
 
-    /// Whether the writer of a `kept` cell had certainly not seen the one that arrives now.
-    pub(super) fn has_missed(&self, kept: &Cell, new: &Cell) -> bool {
-        self.wrote(kept.dot()) || self.is_merging_late && kept.stamp().epoch > new.stamp().epoch
+    /// Whether the writer of a `stored` cell had certainly not seen the one that arrives now.
+    pub(super) fn has_missed(&self, stored: &Cell, new: &Cell) -> bool {
+        self.wrote(stored.dot()) || self.is_merging_late && stored.stamp().epoch > new.stamp().epoch
     }
 }
 
-impl Books {
+impl Indexes {
     /// Returns the stored late dots, which a write of a later epoch may not have seen.
-    pub(super) fn missed(&self) -> Option<&VersionVector> {
+    pub(super) fn late_dots(&self) -> Option<&VersionVector> {
         self.late.as_ref().or(self.released.as_ref())
     }
 
     /// Whether a new cell with this stamp could be proven concurrent with a stored cell. That never applies to the
     /// replica's own write.
     #[inline]
-    pub(super) fn may_have_rival(&self, stamp: Stamp) -> bool {
+    pub(super) fn may_conflict(&self, stamp: Stamp) -> bool {
         Some(stamp) < self.newest || self.late.is_some()
     }
 
-    pub(super) fn are_concurrent(&self, kept: &Cell, new: &Cell) -> bool {
-        let (of_kept, of_new) = (kept.stamp(), new.stamp());
-        let is_known = match of_kept > of_new {
-            true => self.witness.has_missed(kept, new),
-            false => self.late.as_ref().is_some_and(|late| late.contains(kept.dot())),
+    pub(super) fn are_concurrent(&self, stored: &Cell, new: &Cell) -> bool {
+        let (stored_stamp, new_stamp) = (stored.stamp(), new.stamp());
+        let is_known = match stored_stamp > new_stamp {
+            true => self.causality.has_missed(stored, new),
+            false => self.late.as_ref().is_some_and(|late| late.contains(stored.dot())),
         };
         is_known
-            && of_kept.origin != of_new.origin
-            && !kept.seen().contains(new.dot())
-            && !new.seen().contains(kept.dot())
+            && stored_stamp.origin != new_stamp.origin
+            && !stored.seen().contains(new.dot())
+            && !new.seen().contains(stored.dot())
     }
 }
 
 /// Whether the first cell affects the meaning of the second, although their fields differ.
-fn acts_on((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) -> bool {
+fn affects((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) -> bool {
     let (of_role, other_role) = (Role::of(field), Role::of(other_field));
     match of_role {
         _ if field.is_empty() => true,
@@ -95,7 +95,7 @@ fn acts_on((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) 
             other_role != Role::EndMarker
                 && other.seen().expired_until() < role::end_marker_deadline(field)
         }
-        _ => of_role != other_role && cell.shows() && other.shows(),
+        _ => of_role != other_role && cell.is_live() && other.is_live(),
     }
 }
 
@@ -108,36 +108,43 @@ impl Fields {
 
 impl Entry {
     /// Searches for a cell that conflicts with the one that has just been merged at `field`.
-    pub(super) fn rival(&self, field: &[u8], books: &Books) -> Search {
+    pub(super) fn find_conflict(&self, field: &[u8], indexes: &Indexes) -> ConflictSearch {
         let (Some(fields), Some(new)) = (&self.fields, self.cell(field)) else {
-            return Search::Done(None);
+            return ConflictSearch::Done(None);
         };
         let of_role = Role::of(field);
-        let acts_on_all = field.is_empty()
+        let affects_whole_key = field.is_empty()
             || matches!(of_role, Role::Deadline | Role::EndMarker)
             || fields.is_new_type(of_role);
-        if !acts_on_all {
+        if !affects_whole_key {
             let named = [&[][..], &role::DEADLINE_NAME].into_iter();
             let named = named.filter_map(|name| Some((name, self.cell(name)?)));
-            let ends = fields.ends().map(|(_, name, cell)| (name, cell));
-            return Search::Done(first_rival(named.chain(ends), (field, new), books));
+            let end_markers = fields.end_markers().map(|(_, name, cell)| (name, cell));
+            return ConflictSearch::Done(oldest_conflict(
+                named.chain(end_markers),
+                (field, new),
+                indexes,
+            ));
         }
-        match fields.cells.are_many() && books.late.is_none() && !books.witness.is_merging_late {
-            true => Search::AmongOwn,
-            false => Search::Done(first_rival(self.cells(), (field, new), books)),
+        match fields.cells.is_large()
+            && indexes.late.is_none()
+            && !indexes.causality.is_merging_late
+        {
+            true => ConflictSearch::AmongOwn,
+            false => ConflictSearch::Done(oldest_conflict(self.cells(), (field, new), indexes)),
         }
     }
 }
 
 /// Returns the cell with the lowest stamp among the `cells` that conflict with `new`. It goes by stamp because the
 /// order of the cells differs between replicas.
-fn first_rival<'a>(
+fn oldest_conflict<'a>(
     cells: impl Iterator<Item = (&'a [u8], &'a Cell)>,
     new: (&[u8], &Cell),
-    books: &Books,
+    indexes: &Indexes,
 ) -> Option<Loser> {
     let type_of = |(field, cell): (&[u8], &Cell)| {
-        Some(Role::of(field)).filter(|it| cell.shows() && TYPES.contains(it) && !field.is_empty())
+        Some(Role::of(field)).filter(|it| cell.is_live() && TYPES.contains(it) && !field.is_empty())
     };
     let is_other_type = |of_role| match new.0.is_empty() {
         true => new.1.content.value().is_some_and(|string| match of_role {
@@ -146,36 +153,36 @@ fn first_rival<'a>(
         }),
         false => type_of(new).is_some_and(|it| it != of_role),
     };
-    let hides_new = |kept: (&[u8], &Cell)| {
-        kept.1.stamp() > new.1.stamp()
-            && kept.1.stamp().origin != new.1.stamp().origin
-            && type_of(kept).is_some_and(is_other_type)
+    let hides_new = |stored: (&[u8], &Cell)| {
+        stored.1.stamp() > new.1.stamp()
+            && stored.1.stamp().origin != new.1.stamp().origin
+            && type_of(stored).is_some_and(is_other_type)
     };
-    let rivals = cells
-        .filter(|kept| books.are_concurrent(kept.1, new.1) || hides_new(*kept))
-        .filter(|kept| acts_on(*kept, new) || acts_on(new, *kept));
-    let (stamp, dot) = rivals.map(|(_, cell)| (cell.stamp(), cell.dot())).min()?;
+    let conflicting = cells
+        .filter(|stored| indexes.are_concurrent(stored.1, new.1) || hides_new(*stored))
+        .filter(|stored| affects(*stored, new) || affects(new, *stored));
+    let (stamp, dot) = conflicting.map(|(_, cell)| (cell.stamp(), cell.dot())).min()?;
     Some(Loser { stamp, dot, is_deletion: false })
 }
 
 impl Store {
     /// Records that this replica wrote the dots of `last.origin` up to `last`, and still holds everything that it had
     /// seen then.
-    pub(in crate::protocol) fn note_own(&mut self, last: Dot) {
-        let own = &mut self.books.witness.own;
+    pub(in crate::protocol) fn record_own_writes(&mut self, last: Dot) {
+        let own = &mut self.indexes.causality.own;
         own.retain(|it| it.origin != last.origin);
         own.push(last);
         own.drain(..own.len().saturating_sub(OWN_ORIGINS_MAX));
     }
 
     /// Records the origin under which this replica writes from now on.
-    pub(in crate::protocol) fn note_writer(&mut self, origin: Origin) {
-        self.note_own(Dot { origin, seq: u64::MAX });
+    pub(in crate::protocol) fn set_own_origin(&mut self, origin: Origin) {
+        self.record_own_writes(Dot { origin, seq: u64::MAX });
     }
 
     /// Sets whether the cells that are merged from now on are late writes, which no write of a later epoch has seen.
     pub(in crate::protocol) fn set_merging_late(&mut self, is_merging_late: bool) {
-        self.books.witness.is_merging_late = is_merging_late;
+        self.indexes.causality.is_merging_late = is_merging_late;
     }
 
     /// Returns the stamp of this replica's own whole-key write, if that covers an element that arrives only now. The
@@ -191,36 +198,37 @@ impl Store {
             return None;
         }
         let entry = self.map.get(key)?;
-        let own = entry.view().whole().filter(|it| self.books.witness.wrote(it.dot()))?.stamp();
+        let own = entry.view().whole().filter(|it| self.indexes.causality.wrote(it.dot()))?.stamp();
         (own > stamp && own.origin != stamp.origin).then_some(own)
     }
 
-    /// Finishes [`Search::AmongOwn`]. It reads this replica's cells above `stamp` or those of the key, whichever are
+    /// Finishes [`ConflictSearch::AmongOwn`]. It reads this replica's cells above `stamp` or those of the key, whichever are
     /// fewer, so that an `EXPIRE` of a large key stays cheap.
-    pub(super) fn own_rival(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
+    pub(super) fn find_own_conflict(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
         let own = self.own_dots_above(key, stamp);
         let entry = self.map.get(key)?;
         let entry = entry.unpacked();
         let new = (field, entry.cell(field)?);
-        let Some(own) = own else { return first_rival(entry.cells(), new, &self.books) };
+        let Some(own) = own else { return oldest_conflict(entry.cells(), new, &self.indexes) };
         let in_key = |dot| {
-            let home = self.books.index.home(dot).filter(|home| home.slot == entry.slot)?;
-            entry.find(dot, home.place)
+            let location =
+                self.indexes.index.location(dot).filter(|location| location.slot == entry.slot)?;
+            entry.find(dot, location.place)
         };
-        first_rival(own.into_iter().filter_map(in_key), new, &self.books)
+        oldest_conflict(own.into_iter().filter_map(in_key), new, &self.indexes)
     }
 
     /// The dots of this replica's cells above `stamp`, in any key. `None` unless they are fewer than the cells of `key`.
     pub(super) fn own_dots_above(&self, key: &Key, stamp: Stamp) -> Option<Vec<Dot>> {
         let size = self.map.get(key)?.view().field_count();
         let above = |last: &Dot| {
-            let (origin, index) = (last.origin, &self.books.index);
+            let (origin, index) = (last.origin, &self.indexes.index);
             let before = move |seq: &u64| index.previous(origin, *seq);
             std::iter::successors(before(&last.seq.saturating_add(1)), before)
                 .map(move |seq| Dot { origin, seq })
                 .take_while(|dot| self.stamp(*dot) > Some(stamp))
         };
-        let own: Vec<_> = self.books.witness.own.iter().flat_map(above).take(size).collect();
+        let own: Vec<_> = self.indexes.causality.own.iter().flat_map(above).take(size).collect();
         (own.len() < size).then_some(own)
     }
 }

@@ -11,7 +11,7 @@ use std::ops::Range;
 use twox_hash::XxHash3_64;
 
 use super::partition::Stored;
-use super::{Kind, PASSED_MAX, Store};
+use super::{Kind, SKIPPED_SLOTS_MAX, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::WallTime;
 
@@ -83,7 +83,7 @@ impl Store {
     ) -> Page {
         let (mut keys, mut end, mut hidden) = (Vec::new(), Position::END, 0);
         for number in from.partition()..=u8::MAX {
-            let Some(partition) = self.map.numbered(number) else { continue };
+            let Some(partition) = self.map.partition_by_number(number) else { continue };
             let (mut ahead, mut deleted) = (Vec::new(), 0);
             for handle in partition.handles() {
                 match partition.get(handle) {
@@ -103,17 +103,17 @@ impl Store {
             let mut ahead = BinaryHeap::from(ahead);
             let count = count.max(partition.len() / PAGES_PER_PARTITION).clamp(1, count_max);
             while let Some(Reverse((at, handle))) = ahead.pop().filter(|it| it.0.0 < end) {
-                let shown = self
-                    .listed(&partition.get(handle).view(), now)
+                let visible = self
+                    .visible_key(&partition.get(handle).view(), now)
                     .map(|(key, kind)| (at, key, kind));
-                hidden += usize::from(shown.is_none());
-                if shown.is_some() && keys.len() >= count {
+                hidden += usize::from(visible.is_none());
+                if visible.is_some() && keys.len() >= count {
                     // Keys with one position stay together, and every page advances.
                     end = end.min(at.max(Position(from.0 + 1)));
                 }
-                keys.extend(shown);
+                keys.extend(visible);
             }
-            if end == Position::END && hidden >= PASSED_MAX {
+            if end == Position::END && hidden >= SKIPPED_SLOTS_MAX {
                 end = Position::after_partition(number);
             }
             if end != Position::END {

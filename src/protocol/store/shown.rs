@@ -12,7 +12,7 @@ use either::Either::{Left, Right};
 use super::footprint;
 use super::ordered::Ordered;
 use super::orders::Order;
-use super::record::Item;
+use super::record::PackedCell;
 use super::version::Cell;
 use super::view::{CellView, View};
 use crate::protocol::model::cell::Field;
@@ -90,12 +90,12 @@ impl<'a> Text<'a> {
 
 /// One key as a command sees it at the time of its execution.
 #[derive(Clone, Copy)]
-pub(in crate::protocol) struct Shown<'a> {
+pub(in crate::protocol) struct VisibleKey<'a> {
     /// The key's cells, if the key is visible. Commands never see expired cells.
     entry: Option<&'a View<'a>>,
     kind: Option<Kind>,
     /// The key's remaining cells, if the key has expired or has no value.
-    left: Option<&'a View<'a>>,
+    leftover: Option<&'a View<'a>>,
 }
 
 impl View<'_> {
@@ -108,17 +108,21 @@ impl View<'_> {
         } else if self.live_elements() == 0 {
             return has_string.then_some(Text);
         }
-        let shows = |kind: &Kind| self.live(kind.role()) > 0 || *kind == Text && has_string;
-        let mut shown = KINDS.into_iter().filter(shows);
-        match shown.next() {
-            one if matches!(self, Self::Packed(_)) || shown.next().is_none() => one,
-            _ => KINDS.into_iter().filter(shows).max_by_key(|kind| self.greatest(*kind)),
+        let has_live_cells =
+            |kind: &Kind| self.live(kind.role()) > 0 || *kind == Text && has_string;
+        let mut live_kinds = KINDS.into_iter().filter(has_live_cells);
+        match live_kinds.next() {
+            one if matches!(self, Self::Packed(_)) || live_kinds.next().is_none() => one,
+            _ => KINDS
+                .into_iter()
+                .filter(has_live_cells)
+                .max_by_key(|kind| self.greatest_stamp(*kind)),
         }
     }
 
     /// Returns the greatest stamp among the live cells of a type.
-    fn greatest(&self, kind: Kind) -> Option<Stamp> {
-        let stamps = self.cells().filter(CellView::shows).filter_map(|cell| match cell.field() {
+    fn greatest_stamp(&self, kind: Kind) -> Option<Stamp> {
+        let stamps = self.cells().filter(CellView::is_live).filter_map(|cell| match cell.field() {
             field if field.is_whole_key() => (kind == Kind::Text).then(|| cell.stamp()),
             field if Role::of(&field) != kind.role() => None,
             _ if kind == Kind::Text => Some(role::counted_at(&cell.unpack().content, cell.stamp())),
@@ -128,12 +132,12 @@ impl View<'_> {
     }
 }
 
-impl<'a> Shown<'a> {
+impl<'a> VisibleKey<'a> {
     #[inline]
     pub(super) fn of(entry: Option<&'a View<'a>>, now: WallTime) -> Self {
         let kind = entry.and_then(|entry| entry.kind(now));
-        let (entry, left) = if kind.is_some() { (entry, None) } else { (None, entry) };
-        Self { entry, kind, left }
+        let (entry, leftover) = if kind.is_some() { (entry, None) } else { (None, entry) };
+        Self { entry, kind, leftover }
     }
 
     /// Calls `read` with the key's value as a string.
@@ -153,26 +157,26 @@ impl<'a> Shown<'a> {
 
     /// Returns the deadline of a key that is not visible. Either the deadline has passed, or it is the key's only live
     /// cell.
-    pub(in crate::protocol) fn left_deadline(&self) -> Option<WallTime> {
-        self.left?.deadline().map(WallTime)
+    pub(in crate::protocol) fn leftover_deadline(&self) -> Option<WallTime> {
+        self.leftover?.deadline().map(WallTime)
     }
 
     /// Returns the time for the end marker of a write that recreates this key.
     ///
     /// It is the key's deadline, raised above every expiry that the writers of the remaining cells knew of, because
     /// their clocks may have been ahead. Tombstones do not count, as replicas collect them at different times.
-    pub(in crate::protocol) fn end(&self) -> WallTime {
-        let cells = self.left.into_iter().flat_map(View::cells).filter(CellView::shows);
+    pub(in crate::protocol) fn end_marker_time(&self) -> WallTime {
+        let cells = self.leftover.into_iter().flat_map(View::cells).filter(CellView::is_live);
         let known =
             cells.map(|cell| cell.context().0.expired_until()).max().filter(|known| known.0 > 0);
         let after = known.map(|known| WallTime(known.0.saturating_add(1)));
-        after.max(self.left_deadline()).unwrap_or_default()
+        after.max(self.leftover_deadline()).unwrap_or_default()
     }
 
     /// Returns a number that changes whenever the visible cells do.
     pub(in crate::protocol) fn version(&self) -> u64 {
         let Some(entry) = self.entry else { return 0 };
-        let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.brief().version());
+        let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.as_cell_ref().version());
         match entry.fields() {
             Some(fields) => entry.whole().into_iter().fold(fields.cells.version(), add),
             None => entry.cells().fold(0, add),
@@ -181,9 +185,9 @@ impl<'a> Shown<'a> {
 
     /// Returns the `OBJECT ENCODING` that Redis would report for this value, with its default size limits.
     pub(in crate::protocol) fn encoding(&self) -> &'static str {
-        let is_small = |kind, most| {
+        let is_small = |kind, count_max| {
             let is_short = |(name, value): (&[u8], &[u8])| name.len().max(value.len()) <= 64;
-            self.count_of(kind) <= most && self.named(kind).all(is_short)
+            self.count_of(kind) <= count_max && self.named(kind).all(is_short)
         };
         let is_integer = |text: &[u8]| number::integer(text).is_some();
         match self.kind {
@@ -272,26 +276,26 @@ impl<'a> Shown<'a> {
 
     /// The value and stamp of a visible cell, which may be the whole key's.
     pub(in crate::protocol) fn cell(&self, field: &[u8]) -> Option<(&'a [u8], Stamp)> {
-        let cell = self.entry?.cell(field)?.brief();
+        let cell = self.entry?.cell(field)?.as_cell_ref();
         Some((cell.value?, cell.stamp))
     }
 
     /// The dot of a visible cell.
     pub(in crate::protocol) fn dot(&self, field: &[u8]) -> Option<Dot> {
-        self.entry?.cell(field).filter(CellView::shows).map(|cell| cell.dot())
+        self.entry?.cell(field).filter(CellView::is_live).map(|cell| cell.dot())
     }
 
     /// Returns the dot of the orphan from which the log has written a visible cell. Other values that the log writes
     /// have no dots in their causal context.
-    pub(in crate::protocol) fn source(&self, field: &[u8]) -> Option<Dot> {
-        let is_logged = |cell: &CellView<'_>| cell.shows() && cell.stamp().epoch.is_strong();
+    pub(in crate::protocol) fn source_orphan(&self, field: &[u8]) -> Option<Dot> {
+        let is_logged = |cell: &CellView<'_>| cell.is_live() && cell.stamp().epoch.is_strong();
         self.entry?.cell(field).filter(is_logged)?.context().0.iter().next()
     }
 
     /// Whether the visible count of a dot's origin includes the increment with that dot.
     pub(in crate::protocol) fn has_counted(&self, dot: Dot) -> bool {
         let count = self.entry.and_then(|entry| entry.cell(&role::count_field(dot.origin)));
-        count.is_some_and(|cell| cell.shows() && cell.unpack().latest_of(dot.origin) >= dot.seq)
+        count.is_some_and(|cell| cell.is_live() && cell.unpack().latest_of(dot.origin) >= dot.seq)
     }
 
     /// All visible cells, in an order that differs between replicas.
@@ -388,7 +392,7 @@ impl<'a> Shown<'a> {
     /// Whether the key holds a part of a stream that was written after `stamp`.
     pub(in crate::protocol) fn has_stream_after(&self, stamp: Stamp) -> bool {
         self.count_of(Kind::Other) > 0
-            && self.entry.and_then(|it| it.greatest(Kind::Other)) > Some(stamp)
+            && self.entry.and_then(|it| it.greatest_stamp(Kind::Other)) > Some(stamp)
     }
 
     /// Iterates over the list's elements in order. Skipping from either end is cheap.
@@ -396,7 +400,7 @@ impl<'a> Shown<'a> {
         &self,
     ) -> impl DoubleEndedIterator<Item = (ListPosition, &'a [u8])> + use<'a> {
         if let Some(View::Packed(record)) = self.entry {
-            let element = |it: Item<'a>| (it.name().place(), it.value.unwrap_or_default());
+            let element = |it: PackedCell<'a>| (it.name().place(), it.value.unwrap_or_default());
             return Left(Left(Decoded(record.live(Role::List), element)));
         }
         let fields = self.entry.and_then(View::fields);

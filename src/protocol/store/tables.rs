@@ -15,7 +15,7 @@ const SPLIT_AT: usize = if cfg!(test) { 8 } else { 7_168 };
 const PARTS: usize = if cfg!(test) { 4 } else { 256 };
 
 #[derive(Clone)]
-pub(super) struct Tables {
+pub(super) struct NameIndex {
     parts: Vec<HashTable<u32>>,
     len: usize,
     pub(super) hasher: FixedState,
@@ -25,7 +25,7 @@ fn hash(hasher: &FixedState, name: &[u8]) -> u64 {
     hasher.hash_one(if Role::of(name) == Role::Set { role::set_prefix_of(name) } else { name })
 }
 
-impl Tables {
+impl NameIndex {
     pub(super) fn new(hasher: FixedState) -> Self {
         Self { parts: vec![HashTable::new()], len: 0, hasher }
     }
@@ -51,8 +51,8 @@ impl Tables {
     }
 
     #[inline]
-    pub(super) fn find(&self, hash: u64, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
-        self.parts[self.part(hash)].find(hash, |place| is_it(*place)).copied()
+    pub(super) fn find(&self, hash: u64, mut is_match: impl FnMut(u32) -> bool) -> Option<u32> {
+        self.parts[self.part(hash)].find(hash, |place| is_match(*place)).copied()
     }
 
     /// Inserts a new name. `places` supplies the existing names for rehashing.
@@ -73,8 +73,8 @@ impl Tables {
     pub(super) fn remove(&mut self, name: &[u8], place: u32) {
         let hash = self.hash(name);
         let part = self.part(hash);
-        if let Ok(listed) = self.parts[part].find_entry(hash, |other| *other == place) {
-            listed.remove();
+        if let Ok(entry) = self.parts[part].find_entry(hash, |other| *other == place) {
+            entry.remove();
             self.len -= 1;
         }
     }

@@ -33,7 +33,7 @@ pub(in crate::protocol) fn merged(
     let mut greatest = Cells::new();
     for (name, cell) in cells {
         match greatest.get(&name) {
-            Some(stands) if stands.0 >= cell.0 => {}
+            Some(existing) if existing.0 >= cell.0 => {}
             _ => drop(greatest.insert(name, cell)),
         }
     }
@@ -83,7 +83,7 @@ fn name((stamp, seq, cell): &(Stamp, u64, CellWrite)) -> ((Key, Field), (Stamp, 
     ((cell.key.clone(), cell.field.clone()), (*stamp, dot, cell.content.clone()))
 }
 
-pub(super) fn filled(history: &History) -> Store {
+pub(super) fn store_from(history: &History) -> Store {
     let mut store = Store::new(1);
     for (stamp, seq, cell) in history.clone() {
         store.merge(stamp, seq, cell);
@@ -94,7 +94,7 @@ pub(super) fn filled(history: &History) -> Store {
 /// Corruption or a faulty peer may give one dot two stamps. The greater replaces the other, and the totals stay
 /// correct.
 #[test]
-fn of_two_cells_with_one_dot_the_greater_stays() {
+fn the_greater_stamp_wins_when_two_cells_share_a_dot() {
     let cell = |content: &Option<&[u8]>| {
         CellWrite::whole_key("k", content.map_or(Content::Tombstone, Content::from))
     };
@@ -123,16 +123,16 @@ proptest! {
     #[ignore = "needs the optimised build of tests/run"]
     fn merging_depends_on_neither_order_nor_repetition(
         history in histories(),
-        again in proptest::collection::vec(any::<prop::sample::Index>(), 0..20),
+        repeats in proptest::collection::vec(any::<prop::sample::Index>(), 0..20),
         order in any::<u64>(),
     ) {
         let mut other = history.clone();
         if !history.is_empty() {
-            other.extend(again.iter().map(|at| at.get(&history).clone()));
+            other.extend(repeats.iter().map(|at| at.get(&history).clone()));
         }
         fastrand::Rng::with_seed(order).shuffle(&mut other);
         let model = merged(history.iter().map(name));
-        for store in [filled(&history), filled(&other)] {
+        for store in [store_from(&history), store_from(&other)] {
             prop_assert_eq!(&store.dump(), &model);
             prop_assert_eq!(store.cells(), model.len());
             prop_assert_eq!(store.keys_live(), live(&model).len());
@@ -140,26 +140,26 @@ proptest! {
                 key.len() + field.as_bytes().len() + content.value().map_or(0, <[u8]>::len)
             });
             prop_assert_eq!(store.bytes(), bytes.sum::<usize>());
-            prop_assert_eq!(store.fingerprint(), from_scratch(&store));
+            prop_assert_eq!(store.fingerprint(), recomputed_fingerprint(&store));
         }
-        prop_assert_eq!(filled(&history).fingerprint(), filled(&other).fingerprint());
+        prop_assert_eq!(store_from(&history).fingerprint(), store_from(&other).fingerprint());
     }
 
     /// The dot index lists exactly the stored cells, in order.
     #[test]
-    fn the_index_names_what_is_kept(history in histories()) {
-        let store = filled(&history);
+    fn the_index_lists_exactly_the_stored_cells(history in histories()) {
+        let store = store_from(&history);
         let model = merged(history.iter().map(name));
-        let kept: BTreeMap<Dot, _> =
+        let stored: BTreeMap<Dot, _> =
             model.iter().map(|(name, (stamp, dot, content))| (*dot, (name, stamp, content))).collect();
         for (stamp, seq, _) in &history {
             let dot = Dot { origin: stamp.origin, seq: *seq };
-            prop_assert_eq!(store.cell(dot).is_some(), kept.contains_key(&dot));
-            prop_assert_eq!(store.stamp(dot), kept.get(&dot).map(|kept| *kept.1));
+            prop_assert_eq!(store.cell(dot).is_some(), stored.contains_key(&dot));
+            prop_assert_eq!(store.stamp(dot), stored.get(&dot).map(|stored| *stored.1));
             if let Some((stamp, cell)) = store.cell(dot) {
-                let (name, kept_stamp, content) = kept[&dot];
+                let (name, stored_stamp, content) = stored[&dot];
                 prop_assert_eq!(&(cell.key, cell.field), name);
-                prop_assert_eq!((&stamp, &cell.content), (kept_stamp, content));
+                prop_assert_eq!((&stamp, &cell.content), (stored_stamp, content));
             }
         }
         let mut listed = BTreeSet::new();
@@ -170,13 +170,13 @@ proptest! {
                 from = seq + 1;
             }
         }
-        prop_assert_eq!(listed, kept.keys().copied().collect());
+        prop_assert_eq!(listed, stored.keys().copied().collect());
     }
 
     /// The displaced dots are exactly those that were stored before the merge and are not stored after it.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn what_is_displaced_is_told(history in histories(), order in any::<u64>()) {
+    fn a_merge_reports_the_dots_it_displaces(history in histories(), order in any::<u64>()) {
         let mut history = history;
         fastrand::Rng::with_seed(order).shuffle(&mut history);
         let mut store = Store::new(1);
@@ -186,9 +186,9 @@ proptest! {
             };
             let before = dots(&store);
             store.merge(stamp, seq, cell);
-            let gone = &before - &dots(&store);
-            prop_assert_eq!(store.displaced().iter().copied().collect::<BTreeSet<_>>(), gone);
-            store.forget_displaced();
+            let removed = &before - &dots(&store);
+            prop_assert_eq!(store.displaced().iter().copied().collect::<BTreeSet<_>>(), removed);
+            store.clear_displaced();
         }
     }
 
@@ -200,8 +200,8 @@ proptest! {
         during in histories(),
         count in 1..5usize,
     ) {
-        let mut store = filled(&before);
-        let mut incarnations = live(&store.dump());
+        let mut store = store_from(&before);
+        let mut always_live = live(&store.dump());
         let mut during = during.into_iter();
         let (mut cursor, mut found) = (0, Vec::new());
         loop {
@@ -214,10 +214,10 @@ proptest! {
                 let lamport = Lamport(stamp.lamport.0 + 1_000);
                 let origin = Origin(stamp.origin.0 + 10);
                 store.merge(Stamp { lamport, origin, ..stamp }, seq, cell);
-                incarnations = &incarnations & &live(&store.dump());
+                always_live = &always_live & &live(&store.dump());
             }
         }
-        for key in incarnations {
+        for key in always_live {
             prop_assert_eq!(found.iter().filter(|found| **found == key).count(), 1);
         }
         let distinct: BTreeSet<_> = found.iter().collect();
@@ -228,24 +228,24 @@ proptest! {
     /// slots are reused.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn collecting_keeps_the_books(
+    fn collecting_tombstones_keeps_the_indexes_consistent(
         history in histories(),
         choices in proptest::collection::vec((any::<bool>(), any::<prop::sample::Index>()), 40),
     ) {
         let mut store = Store::new(1);
         let mut model = Cells::new();
-        let mut gone = BTreeSet::new();
+        let mut removed = BTreeSet::new();
         for (one, (collects, at)) in history.iter().zip(choices) {
             let (stamp, seq, cell) = one.clone();
             // Skip writes that a collected tombstone may have covered, which a real cluster would not deliver.
-            let (new, now) = name(one);
+            let (new, new_version) = name(one);
             let later = model.keys().all(|(key, _): &(Key, Field)| *key != new.0)
-                && gone.iter().all(|(key, stamp): &(Key, Stamp)| *key != new.0 || *stamp < now.0);
-            if !later && gone.iter().any(|(key, _)| *key == new.0) {
+                && removed.iter().all(|(key, stamp): &(Key, Stamp)| *key != new.0 || *stamp < new_version.0);
+            if !later && removed.iter().any(|(key, _)| *key == new.0) {
                 continue;
             }
             store.merge(stamp, seq, cell);
-            model = merged(model.into_iter().chain([(new, now)]));
+            model = merged(model.into_iter().chain([(new, new_version)]));
             let tombstones: Vec<Dot> =
                 store.tombstones_among(|_| &[(1, u64::MAX)], Dot { origin: Origin(0), seq: 0 }).collect();
             let listed: BTreeSet<Dot> = model
@@ -258,17 +258,17 @@ proptest! {
                 let dot = *at.get(&tombstones);
                 prop_assert!(store.collect(dot).is_some() && store.collect(dot).is_none());
                 prop_assert!(store.cell(dot).is_none());
-                model.retain(|(key, _), (stamp, kept, _)| {
-                    if *kept == dot {
-                        gone.insert((key.clone(), *stamp));
+                model.retain(|(key, _), (stamp, stored, _)| {
+                    if *stored == dot {
+                        removed.insert((key.clone(), *stamp));
                     }
-                    *kept != dot
+                    *stored != dot
                 });
             }
             prop_assert_eq!(&store.dump(), &model);
             prop_assert_eq!(store.cells(), model.len());
             prop_assert_eq!(store.keys_live(), live(&model).len());
-            prop_assert_eq!(store.fingerprint(), from_scratch(&store));
+            prop_assert_eq!(store.fingerprint(), recomputed_fingerprint(&store));
             let keys: BTreeSet<_> = model.keys().map(|(key, _)| key).collect();
             prop_assert_eq!(store.keys().count(), keys.len());
             prop_assert!(store.slots() <= 3, "slots are given out again");
@@ -286,30 +286,30 @@ proptest! {
     /// Three nodes write, and receive each other's writes in any order, or never.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn concurrency_is_told_exactly(
+    fn conflicts_are_detected_exactly(
         steps in proptest::collection::vec((0..3usize, any::<prop::sample::Index>()), 1..80),
         with_fields in any::<bool>(),
     ) {
         let mut nodes: Vec<Writer> = (0..3).map(Writer::new).collect();
-        let mut made = Vec::<(Stamp, u64, CellWrite, BTreeSet<Dot>)>::new();
+        let mut writes = Vec::<(Stamp, u64, CellWrite, BTreeSet<Dot>)>::new();
         for (at, choice) in steps {
-            let choice = choice.index(2 * made.len() + 3);
-            if let Some((stamp, seq, cell, past)) = made.get(choice).cloned() {
-                nodes[at].hear(stamp, seq, cell, &past, with_fields)?;
+            let choice = choice.index(2 * writes.len() + 3);
+            if let Some((stamp, seq, cell, past)) = writes.get(choice).cloned() {
+                nodes[at].receive(stamp, seq, cell, &past, with_fields)?;
             } else {
                 let field = Field::new(&[1, 2][..if with_fields { choice % 3 } else { 0 }]);
-                made.push(nodes[at].write(field, with_fields)?);
+                writes.push(nodes[at].write(field, with_fields)?);
             }
         }
     }
 }
 
-pub(super) fn from_scratch(store: &Store) -> Fingerprint {
+pub(super) fn recomputed_fingerprint(store: &Store) -> Fingerprint {
     let mut fingerprint = Fingerprint::default();
     for key in store.keys() {
         let entry = store.map.get(&key).unwrap();
         for (field, cell) in entry.unpacked().cells() {
-            fingerprint.add(hash_cell(&key, field, cell.brief()));
+            fingerprint.add(hash_cell(&key, field, cell.as_cell_ref()));
         }
     }
     fingerprint
@@ -321,13 +321,13 @@ struct Writer {
     origin: Origin,
     lamport: u64,
     seq: u64,
-    taken: BTreeMap<Dot, (Field, BTreeSet<Dot>)>,
+    received: BTreeMap<Dot, (Field, BTreeSet<Dot>)>,
 }
 
 impl Writer {
     fn new(at: u64) -> Self {
-        let taken = BTreeMap::new();
-        Self { store: Store::new(1), origin: Origin(at), lamport: 0, seq: 0, taken }
+        let received = BTreeMap::new();
+        Self { store: Store::new(1), origin: Origin(at), lamport: 0, seq: 0, received }
     }
 
     fn write(
@@ -341,18 +341,18 @@ impl Writer {
         let seen = self.store.seen(b"k", &field, self.origin);
         let key = Key::from("k");
         // The causal past has the writes to this field or to the whole key, and everything that those had seen.
-        let related = self.taken.iter().filter(|(_, (other, _))| {
+        let related = self.received.iter().filter(|(_, (other, _))| {
             *other == field || other.is_whole_key() || field.is_whole_key()
         });
         let past = related.flat_map(|(dot, (_, past))| past.iter().copied().chain([*dot]));
         let past: BTreeSet<Dot> = past.collect();
         let cell = CellWrite { key, field, content: Content::from(&b"v"[..]), seen };
-        self.hear(stamp, self.seq, cell.clone(), &past, with_fields)?;
+        self.receive(stamp, self.seq, cell.clone(), &past, with_fields)?;
         Ok((stamp, self.seq, cell, past))
     }
 
     /// Merges a write, and checks the reported conflicts against its exact causal `past`.
-    fn hear(
+    fn receive(
         &mut self,
         stamp: Stamp,
         seq: u64,
@@ -361,7 +361,7 @@ impl Writer {
         with_fields: bool,
     ) -> Result<(), TestCaseError> {
         let dot = Dot { origin: stamp.origin, seq };
-        if self.taken.insert(dot, (cell.field.clone(), past.clone())).is_some() {
+        if self.received.insert(dot, (cell.field.clone(), past.clone())).is_some() {
             return Ok(());
         }
         self.lamport = self.lamport.max(stamp.lamport.0);
@@ -369,7 +369,7 @@ impl Writer {
             self.store.dump().into_values().map(|(stamp, dot, _)| (stamp, dot)).collect();
         let merged = self.store.merge(stamp, seq, cell);
         let displaced = self.store.displaced().to_vec();
-        self.store.forget_displaced();
+        self.store.clear_displaced();
         match merged {
             Merged::Won { lost } => {
                 let lost: BTreeSet<Dot> = lost.iter().map(|loser| before[&loser.stamp]).collect();
@@ -385,7 +385,7 @@ impl Writer {
                 let cells = self.store.dump();
                 let winners = cells.values().filter(|(winner, _, _)| *winner > stamp);
                 let mut unseen =
-                    winners.filter(|(_, winner, _)| !self.taken[winner].1.contains(&dot));
+                    winners.filter(|(_, winner, _)| !self.received[winner].1.contains(&dot));
                 match concurrent_with {
                     Some(winner) => prop_assert!(unseen.any(|unseen| unseen.0 == winner)),
                     None if with_fields => {}

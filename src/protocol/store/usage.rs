@@ -32,9 +32,9 @@ pub(super) struct Recency(Arc<Shared>);
 struct Shared {
     /// The node's clock in milliseconds, so that keys of all its shards compare. Zero while nothing is tracked.
     clock: AtomicU64,
-    /// The keys that were read since the last report. `room` is how many more bytes the queue accepts.
+    /// The keys that were read since the last report. `bytes_left` is how many more bytes the queue accepts.
     reads: Mutex<Vec<Key>>,
-    room: AtomicUsize,
+    bytes_left: AtomicUsize,
 }
 
 /// A key that could be evicted.
@@ -55,7 +55,7 @@ impl Recency {
     pub(super) fn count_read(&self, entry: &Guard<'_>) {
         let Some(now) = self.now() else { return };
         let entry = entry.stored();
-        if self.0.room.load(Relaxed) == 0 {
+        if self.0.bytes_left.load(Relaxed) == 0 {
             entry.last_use().touch(now);
         } else if entry.last_use().idle(now) > LEASE_MILLISECONDS / 2 {
             self.queue(entry, now);
@@ -64,7 +64,7 @@ impl Recency {
 
     /// Counts a write.
     #[inline]
-    pub(super) fn advance<'a>(&self, last: impl FnOnce() -> &'a LastUse) {
+    pub(super) fn count_write<'a>(&self, last: impl FnOnce() -> &'a LastUse) {
         if let Some(now) = self.now() {
             last().touch(now);
         }
@@ -72,11 +72,13 @@ impl Recency {
 
     fn queue(&self, entry: Stored<'_>, now: u32) {
         let mut reads = self.0.reads.lock();
-        let room = self.0.room.load(Relaxed);
-        if room == 0 {
+        let bytes_left = self.0.bytes_left.load(Relaxed);
+        if bytes_left == 0 {
             return entry.last_use().touch(now);
         }
-        self.0.room.store(room.saturating_sub(entry.key().len() + QUEUED_BYTES_EXTRA), Relaxed);
+        self.0
+            .bytes_left
+            .store(bytes_left.saturating_sub(entry.key().len() + QUEUED_BYTES_EXTRA), Relaxed);
         reads.push(entry.key().into());
         entry.last_use().lease(now);
     }
@@ -101,11 +103,11 @@ impl Reader {
     /// A read that finds no room counts only here, and the key's next read tries again.
     pub(crate) fn take_reads(&self, bytes_max: usize) -> Vec<Key> {
         let mut reads = self.usage.0.reads.lock();
-        self.usage.0.room.store(bytes_max, Relaxed);
+        self.usage.0.bytes_left.store(bytes_max, Relaxed);
         let mut keys = std::mem::take(&mut *reads);
         drop(reads);
         // A delete reads its key too.
-        keys.retain(|key| self.remains(key));
+        keys.retain(|key| self.has_stored_value(key));
         keys
     }
 
@@ -123,7 +125,7 @@ impl Store {
     /// The client's key in a slot, if it exists at `now`.
     pub(in crate::protocol) fn candidate(&self, slot: usize, now: WallTime) -> Option<Candidate> {
         let entry = self.entry_in(slot)?;
-        let (key, _) = self.listed(&entry.view(), now)?;
+        let (key, _) = self.visible_key(&entry.view(), now)?;
         let idle = self.reader.usage.now().map_or(0, |now| entry.stored().last_use().idle(now));
         Some(Candidate { key, idle, deadline: entry.view().deadline() })
     }
@@ -131,7 +133,7 @@ impl Store {
     /// The slots of the keys that expire after `now`, the next one first.
     pub(in crate::protocol) fn expiring(&self, now: WallTime) -> impl Iterator<Item = usize> {
         let from = (now.0.saturating_add(1), Slot(0));
-        self.ended_from(from, WallTime(u64::MAX)).map(|(_, slot)| slot.0 as usize)
+        self.expiring_from(from, WallTime(u64::MAX)).map(|(_, slot)| slot.0 as usize)
     }
 
     /// About how much memory deleting a key frees, once its tombstone is collected.
@@ -146,7 +148,7 @@ impl Store {
 
     /// About how much memory the keys take that exist at `now`.
     pub(in crate::protocol) fn live_bytes(&self, now: WallTime) -> usize {
-        let bytes = self.memory_bytes().saturating_sub(self.books.tombstone_bytes);
+        let bytes = self.memory_bytes().saturating_sub(self.indexes.tombstone_bytes);
         let expired = self.keys_live() - self.keys_shown(now);
         bytes.saturating_sub(bytes / self.keys_live().max(1) * expired)
     }
@@ -187,13 +189,13 @@ mod tests {
     #[test]
     fn a_popular_key_is_reported_twice_a_second_and_never_looks_idle_at_a_peer() {
         for start in [0, u64::from(u32::MAX) - 5_000] {
-            let (here, peer) = (store(start), store(start));
-            let mut reports = here.reader().take_reads(1_000).len();
+            let (local, peer) = (store(start), store(start));
+            let mut reports = local.reader().take_reads(1_000).len();
             for now in (start..start + 10_000).step_by(10) {
-                set_clock(&here, now);
+                set_clock(&local, now);
                 set_clock(&peer, now);
-                read(&here, 7);
-                let keys = here.reader().take_reads(1_000);
+                read(&local, 7);
+                let keys = local.reader().take_reads(1_000);
                 peer.reader().count_reads(&keys);
                 reports += keys.len();
                 assert!(idle(&peer, 7) < LEASE_MILLISECONDS);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use twox_hash::XxHash3_64;
 
 use super::NewCell;
-use super::rivals::Witness;
+use super::rivals::LocalCausality;
 use super::{Loser, Merged};
 use crate::protocol::model::cell::{Content, Seen};
 use crate::protocol::model::id::Origin;
@@ -31,14 +31,14 @@ pub(super) struct Cell {
 
 /// A borrowed version of a cell, packed or not, without its causal context.
 #[derive(Clone, Copy)]
-pub(super) struct Brief<'a> {
+pub(super) struct CellRef<'a> {
     pub(super) stamp: Stamp,
     pub(super) seq: u64,
     /// `None` for a tombstone.
     pub(super) value: Option<&'a [u8]>,
 }
 
-impl<'a> Brief<'a> {
+impl<'a> CellRef<'a> {
     /// Creates an uncommitted version, whose stamp is above all others.
     pub(super) fn staged(content: &'a Content, origin: Origin) -> Self {
         let stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(u64::MAX), origin };
@@ -114,13 +114,13 @@ impl Provenances {
 impl Cell {
     /// Creates a version with its own provenance.
     pub(super) fn new(stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Self {
-        Self::beside(None, (stamp, seq), content, (seen, Seen::default()))
+        Self::with_context(None, (stamp, seq), content, (seen, Seen::default()))
     }
 
     /// Creates a version with the causal context (`seen`, `known`). It shares the provenance of `other` if they are
     /// equal.
     #[inline]
-    pub(super) fn beside(
+    pub(super) fn with_context(
         other: Option<&Self>,
         (stamp, seq): (Stamp, u64),
         content: Content,
@@ -160,7 +160,7 @@ impl Cell {
     /// Moves the value into the buffer of `former`, if that has the same size and is unshared. The allocator then gets
     /// back the block that it has just handed out, so its next block is still in the cache.
     #[inline]
-    pub(super) fn move_into(&mut self, former: Content) {
+    pub(super) fn reuse_buffer(&mut self, former: Content) {
         if let (Content::Value(own), Content::Value(mut former)) = (&mut self.content, former)
             && own.len() == former.len()
             && let Some(bytes) = Arc::get_mut(&mut former)
@@ -201,24 +201,24 @@ impl Cell {
     }
 
     /// Adds to [`Cell::known`].
-    pub(super) fn learn(&mut self, known: &Seen) {
+    pub(super) fn add_known(&mut self, known: &Seen) {
         Arc::make_mut(&mut self.provenance).known.merge(known);
     }
 
     /// Whether the cell has a value, as opposed to being a tombstone.
-    pub(super) fn shows(&self) -> bool {
+    pub(super) fn is_live(&self) -> bool {
         self.content.value().is_some()
     }
 
-    /// [`Brief::version`].
+    /// [`CellRef::version`].
     #[inline]
     pub(super) fn version(&self) -> u64 {
-        self.brief().version()
+        self.as_cell_ref().version()
     }
 
     #[inline]
-    pub(super) fn brief(&self) -> Brief<'_> {
-        Brief { stamp: self.stamp(), seq: self.seq(), value: self.content.value() }
+    pub(super) fn as_cell_ref(&self) -> CellRef<'_> {
+        CellRef { stamp: self.stamp(), seq: self.seq(), value: self.content.value() }
     }
 
     /// [`Cell::seen`] and [`Cell::known`].
@@ -231,20 +231,20 @@ impl Cell {
         role::floor(of_role, self.stamp(), &self.content)
     }
 
-    /// Returns the merge result for `new` if this version [wins](Self::prevails) or is the same. `None` means that
+    /// Returns the merge result for `new` if this version [wins](Self::wins_over) or is the same. `None` means that
     /// `new` wins.
-    pub(super) fn stays(
+    pub(super) fn try_reject(
         &mut self,
         new: &Self,
         of_role: Role,
         field: &[u8],
-        witness: &Witness,
+        causality: &LocalCausality,
     ) -> Option<Merged> {
         if self.stamp() == new.stamp() {
             return Some(Merged::Known);
         }
-        self.prevails(new, of_role, field).then(|| {
-            let concurrent_with = self.absorb_loser(new, witness);
+        self.wins_over(new, of_role, field).then(|| {
+            let concurrent_with = self.absorb_loser(new, causality);
             let is_loss = !matches!(of_role, Role::Set | Role::EndMarker);
             Merged::Lost { concurrent_with: concurrent_with.filter(|_| is_loss) }
         })
@@ -252,7 +252,7 @@ impl Cell {
 
     /// Whether this version of a cell wins over `other`: the higher stamp does. Only a set's member differs, where an add
     /// survives a removal that had not seen it.
-    pub(super) fn prevails(&self, other: &Self, of_role: Role, field: &[u8]) -> bool {
+    pub(super) fn wins_over(&self, other: &Self, of_role: Role, field: &[u8]) -> bool {
         let owner = match of_role {
             Role::Set => role::member(field).map(|(_, owner)| owner),
             _ => None,
@@ -266,7 +266,7 @@ impl Cell {
     /// Returns the sort key for versions of a set member that `owner` added. The version that knows the later add wins,
     /// then a removal, then the greater stamp.
     fn rank(&self, owner: Origin) -> (u64, bool, Stamp) {
-        (self.latest_of(owner), !self.shows(), self.stamp())
+        (self.latest_of(owner), !self.is_live(), self.stamp())
     }
 
     /// Returns the sequence number of the latest dot of `owner` that this version is or has seen.
@@ -287,19 +287,23 @@ impl Cell {
 
     /// Returns `other` as a conflict's loser, unless the writer of this version had seen it.
     #[inline]
-    pub(super) fn unseen(&self, other: &Self, late: Option<&VersionVector>) -> Option<Loser> {
+    pub(super) fn concurrent_loser(
+        &self,
+        other: &Self,
+        late: Option<&VersionVector>,
+    ) -> Option<Loser> {
         let loser =
-            || Loser { stamp: other.stamp(), dot: other.dot(), is_deletion: !other.shows() };
+            || Loser { stamp: other.stamp(), dot: other.dot(), is_deletion: !other.is_live() };
         let is_late = || late.is_some_and(|late| late.contains(other.dot()));
         (!self.has_seen(other, is_late)).then(loser)
     }
 
     /// Adds the superseded version `other`, and its causal context, to this cell's `known` dots.
     pub(super) fn absorb(&mut self, other: &Self) {
-        let is_news = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
+        let is_unseen = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
         let (dot, earlier) =
             (other.dot(), other.seen().entries().iter().chain(other.known().entries()));
-        if !is_news(&dot) && !earlier.into_iter().any(is_news) {
+        if !is_unseen(&dot) && !earlier.into_iter().any(is_unseen) {
             return;
         }
         let own = self.dot();
@@ -311,8 +315,12 @@ impl Cell {
     }
 
     /// Absorbs a losing version. Returns this version's stamp if the two were concurrent.
-    pub(super) fn absorb_loser(&mut self, loser: &Self, witness: &Witness) -> Option<Stamp> {
-        let concurrent = !self.has_seen(loser, || witness.has_missed(self, loser));
+    pub(super) fn absorb_loser(
+        &mut self,
+        loser: &Self,
+        causality: &LocalCausality,
+    ) -> Option<Stamp> {
+        let concurrent = !self.has_seen(loser, || causality.has_missed(self, loser));
         self.absorb(loser);
         concurrent.then(|| self.stamp())
     }

@@ -8,8 +8,8 @@ use either::Either::{Left, Right};
 use super::Fingerprint;
 use super::cells::Range;
 use super::entry::{Entry, Fields};
-use super::record::{Item, Name, Record};
-use super::version::{Brief, Cell};
+use super::record::{PackedCell, Record, SplitField};
+use super::version::{Cell, CellRef};
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
@@ -25,7 +25,7 @@ pub(super) enum View<'a> {
 /// One cell with its name.
 #[derive(Clone, Copy)]
 pub(super) enum CellView<'a> {
-    Packed(Item<'a>),
+    Packed(PackedCell<'a>),
     Unpacked(&'a [u8], &'a Cell),
 }
 
@@ -79,7 +79,9 @@ impl<'a> View<'a> {
     pub(super) fn live_elements(&self) -> usize {
         match self {
             Self::Packed(record) => record.header.live.into(),
-            Self::Unpacked(_) => self.fields().map_or(0, |it| it.shown() - it.live(Role::Deadline)),
+            Self::Unpacked(_) => {
+                self.fields().map_or(0, |it| it.live_total() - it.live(Role::Deadline))
+            }
         }
     }
 
@@ -87,14 +89,16 @@ impl<'a> View<'a> {
     #[inline]
     pub(super) fn members(&self) -> usize {
         match self {
-            Self::Packed(record) => self.live(Role::Set) - usize::from(record.header.adds_again),
+            Self::Packed(record) => {
+                self.live(Role::Set) - usize::from(record.header.duplicate_adds)
+            }
             Self::Unpacked(_) => self.fields().map_or(0, Fields::members),
         }
     }
 
     /// Whether a fold could shrink the key: it has counts from several origins, or several adds of one set member.
     #[inline]
-    pub(super) fn is_shared(&self) -> bool {
+    pub(super) fn is_foldable(&self) -> bool {
         self.live(Role::Count) > 1 || self.live(Role::Set) > self.members()
     }
 
@@ -145,12 +149,12 @@ impl<'a> View<'a> {
     pub(super) fn cell(&self, field: &[u8]) -> Option<CellView<'a>> {
         match self {
             Self::Packed(record) => {
-                Some(CellView::Packed(record.item(record.search(&Name::of(field)).ok()?)))
+                Some(CellView::Packed(record.item(record.search(&SplitField::of(field)).ok()?)))
             }
             Self::Unpacked(_) if field.is_empty() => self.whole(),
             Self::Unpacked(_) => {
                 let cells = &self.fields()?.cells;
-                cells.placed_at(cells.place(field)?.place()).map(unpacked)
+                cells.at_place(cells.place(field)?.place()).map(unpacked)
             }
         }
     }
@@ -178,7 +182,7 @@ impl<'a> View<'a> {
         if let Self::Packed(record) = self {
             return Left(record.live(role).map(CellView::Packed));
         }
-        Right(self.unpacked_range(role).filter(|(_, cell)| cell.shows()).map(unpacked))
+        Right(self.unpacked_range(role).filter(|(_, cell)| cell.is_live()).map(unpacked))
     }
 
     /// The names and values of the live fields of a hash, or of the members of a set or sorted set.
@@ -190,8 +194,9 @@ impl<'a> View<'a> {
         if let Self::Packed(record) = self {
             return Left(record.live(role).map(|it| (it.stem, it.value.unwrap_or_default())));
         }
-        let stem =
-            move |field| if role == Role::Set { Name::of(field).stem } else { role::name(field) };
+        let stem = move |field| {
+            if role == Role::Set { SplitField::of(field).stem } else { role::name(field) }
+        };
         Right(
             self.unpacked_range(role)
                 .filter_map(move |(field, cell)| Some((stem(field), cell.content.value()?))),
@@ -210,31 +215,35 @@ impl<'a> View<'a> {
 
     /// Iterates over the end markers, which record the key's past expiries, each with its deadline.
     #[inline]
-    pub(super) fn ends(&self) -> impl Iterator<Item = (WallTime, CellView<'a>)> {
+    pub(super) fn end_markers(&self) -> impl Iterator<Item = (WallTime, CellView<'a>)> {
         match self {
             Self::Packed(record) => {
-                let ends = record.controls().filter(|it| Role::of(it.stem) == Role::EndMarker);
-                Left(ends.map(|it| (role::end_marker_deadline(it.stem), CellView::Packed(it))))
+                let end_markers =
+                    record.controls().filter(|it| Role::of(it.stem) == Role::EndMarker);
+                Left(
+                    end_markers
+                        .map(|it| (role::end_marker_deadline(it.stem), CellView::Packed(it))),
+                )
             }
             Self::Unpacked(_) => {
-                let ends = self.fields().into_iter().flat_map(Fields::ends);
-                Right(ends.map(|(end, field, cell)| (end, CellView::Unpacked(field, cell))))
+                let end_markers = self.fields().into_iter().flat_map(Fields::end_markers);
+                Right(end_markers.map(|(end, field, cell)| (end, CellView::Unpacked(field, cell))))
             }
         }
     }
 
     #[inline]
-    pub(super) fn has_ends(&self) -> bool {
+    pub(super) fn has_end_markers(&self) -> bool {
         match self {
             Self::Packed(record) => record.control(Role::EndMarker).is_some(),
-            Self::Unpacked(entry) => entry.has_ends(),
+            Self::Unpacked(entry) => entry.has_end_markers(),
         }
     }
 
     /// An entry with at least the cells that a version of `field` could lose to.
-    pub(super) fn around(&self, field: &[u8]) -> Cow<'a, Entry> {
+    pub(super) fn competitors(&self, field: &[u8]) -> Cow<'a, Entry> {
         match self {
-            Self::Packed(record) => Cow::Owned(record.unpack_around(field)),
+            Self::Packed(record) => Cow::Owned(record.unpack_competitors(field)),
             Self::Unpacked(entry) => Cow::Borrowed(entry),
         }
     }
@@ -249,10 +258,10 @@ impl<'a> View<'a> {
             self.whole().inspect(|cell| cell.add_to(&mut seen, origin));
             self.cell(field).inspect(|cell| cell.add_to(&mut seen, origin));
         }
-        if self.has_ends() {
+        if self.has_end_markers() {
             // Writes carry the time at which the key was recreated, so that their effect does not depend on whether the
             // end marker has been collected.
-            for (end, cell) in self.ends() {
+            for (end, cell) in self.end_markers() {
                 let (of_writer, known) = cell.context();
                 seen.insert_expired_until(
                     end.max(of_writer.expired_until()).max(known.expired_until()),
@@ -283,7 +292,7 @@ impl<'a> CellView<'a> {
     }
 
     #[inline]
-    pub(super) fn shows(&self) -> bool {
+    pub(super) fn is_live(&self) -> bool {
         self.value().is_some()
     }
 
@@ -296,19 +305,19 @@ impl<'a> CellView<'a> {
     }
 
     #[inline]
-    pub(super) fn brief(&self) -> Brief<'a> {
+    pub(super) fn as_cell_ref(&self) -> CellRef<'a> {
         match self {
-            Self::Packed(item) => item.brief(),
-            Self::Unpacked(_, cell) => cell.brief(),
+            Self::Packed(item) => item.as_cell_ref(),
+            Self::Unpacked(_, cell) => cell.as_cell_ref(),
         }
     }
 
     pub(super) fn stamp(&self) -> Stamp {
-        self.brief().stamp
+        self.as_cell_ref().stamp
     }
 
     pub(super) fn dot(&self) -> Dot {
-        self.brief().dot()
+        self.as_cell_ref().dot()
     }
 
     /// Returns the causal context: the dots that the cell's writer had seen, and those of the losers that this node has
@@ -345,10 +354,10 @@ impl<'a> CellView<'a> {
     #[inline(always)]
     fn add_to(&self, seen: &mut Seen, origin: Origin) {
         let dot = match self {
-            Self::Packed(item) if !item.has_context() => item.brief().dot(),
+            Self::Packed(item) if !item.has_context() => item.as_cell_ref().dot(),
             Self::Packed(item) => {
                 <[_; 2]>::from(item.context()).iter().for_each(|it| seen.merge(it));
-                item.brief().dot()
+                item.as_cell_ref().dot()
             }
             Self::Unpacked(_, cell) => {
                 cell.context().into_iter().for_each(|it| seen.merge(it));

@@ -273,8 +273,8 @@ impl Applier<'_> {
     ) -> Option<Written> {
         let mut written = None;
         let mut cells = cells.into_iter().peekable();
-        let _several =
-            (cells.size_hint().0 > 1).then(|| self.writer.state.store().reader().several());
+        let _several = (cells.size_hint().0 > 1)
+            .then(|| self.writer.state.store().reader().begin_multi_cell_write());
         while let Some(write) = self.log.next_write(self.writer.state, self.standing, &mut cells) {
             written = Some(self.writer.state.write_id(write.stamp, write.last_dot()));
             self.push_log(&write);

@@ -13,8 +13,8 @@ use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Merge;
-use crate::protocol::store::claim::is_claim;
-use crate::protocol::store::flushed::is_mark;
+use crate::protocol::store::claim::is_claims_key;
+use crate::protocol::store::flushed::is_marks_key;
 use crate::protocol::store::{Merged, NewCell};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
@@ -49,8 +49,8 @@ impl WritePath<'_> {
         let (mut missing, mut stands) = (false, true);
         // Readers must not see half of an atomic write or of a flush.
         let whole =
-            cells.len() > 1 && !apart || cells.first().is_some_and(|cell| is_mark(&cell.key));
-        let several = whole.then(|| self.state.store().reader().several());
+            cells.len() > 1 && !apart || cells.first().is_some_and(|cell| is_marks_key(&cell.key));
+        let several = whole.then(|| self.state.store().reader().begin_multi_cell_write());
         output.append.hold();
         let mut cells = (0..).zip(cells).peekable();
         while let Some((more, mut cell)) = cells.next() {
@@ -81,7 +81,7 @@ impl WritePath<'_> {
             let change = self.state.emits_changes().then(|| {
                 (
                     Change::hinted(hint, &field, &content, is_last),
-                    self.state.store().reader().remains(&key),
+                    self.state.store().reader().has_stored_value(&key),
                 )
             });
             self.waiters.record_write(&key);
@@ -109,10 +109,10 @@ impl WritePath<'_> {
             }
             if let Some(content) = reserved {
                 match merged {
-                    Merged::Won { .. } if is_claim(&key) => {
+                    Merged::Won { .. } if is_claims_key(&key) => {
                         self.expiry.on_claim(self.state, &content)
                     }
-                    Merged::Won { .. } if is_mark(&key) => {}
+                    Merged::Won { .. } if is_marks_key(&key) => {}
                     Merged::Won { .. } => self.roster.apply_entry(&field, stamp, &content),
                     Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => stands = false,
                 }

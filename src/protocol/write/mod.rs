@@ -22,7 +22,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::state::waiters::Waiters;
-use crate::protocol::store::claim::Claim;
+use crate::protocol::store::claim::ExpiryClaim;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::outcome::{Failure, Outcome, Written};
@@ -55,7 +55,7 @@ impl WritePath<'_> {
             true => self.write_if_room(now, cells, output),
             // One write has a size limit, and a flush has none.
             false if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() => {
-                let _several = self.state.store().reader().several();
+                let _several = self.state.store().reader().begin_multi_cell_write();
                 cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
                     let written = self.write(now, slice.into(), output);
                     written.map_err(|why| last.map_or(why, |_| Failure::FlushInterrupted))
@@ -140,7 +140,7 @@ impl WritePath<'_> {
     }
 
     /// Writes this node's expiry watermark, the time up to which it treats TTLs as expired (`lifecycle::expiry`).
-    pub(crate) fn make_claim(&mut self, now: Time, claim: Claim, output: &mut Output) {
+    pub(crate) fn make_claim(&mut self, now: Time, claim: ExpiryClaim, output: &mut Output) {
         let Some((claim, cell)) = claim_cell(self.state, claim, output) else { return };
         if let Some((stamp, dot)) = self.write_own(now, [cell], output) {
             output.events.push(Event::Claimed { dot });

@@ -173,7 +173,7 @@ fn confirm_pending(replicas: &Replicas, age: Duration) {
     let until =
         WallTime(if age.is_zero() { u64::MAX } else { now.saturating_sub(age.as_millis() as u64) });
     let is_visible_again =
-        |it: &Record| replicas.of_key(&it.key).is_some_and(|at| at.reader.shows_loser(it));
+        |it: &Record| replicas.of_key(&it.key).is_some_and(|at| at.reader.reflects_loser(it));
     let limit = host.memory.limit();
     host.conflicts.lock().confirm_pending(until, limit, is_visible_again);
 }

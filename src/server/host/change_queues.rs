@@ -255,7 +255,7 @@ impl Unread {
             };
             let value = has_value.then(|| reader.string(key, wall(), short)).flatten();
             let change = KeyChange { key: ByteBuf::from(name), event: event.to_owned(), value };
-            let event = Event::Change { change, remains: reader.remains(key) };
+            let event = Event::Change { change, remains: reader.has_stored_value(key) };
             self.bytes += event.bytes();
             self.events.push_back(event);
         }

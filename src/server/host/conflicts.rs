@@ -7,7 +7,7 @@ use crate::protocol::cell::Key;
 use crate::protocol::id::Origin;
 use crate::protocol::model::conflict::{ConflictRecords, Record};
 use crate::protocol::shard::Shard;
-use crate::protocol::store::Lost;
+use crate::protocol::store::LossReport;
 use crate::protocol::time::WallTime;
 use crate::server::rpc::member::Version;
 
@@ -74,7 +74,11 @@ impl Conflicts {
 
 impl Host {
     /// Records the writes that have just lost a conflict at a replica.
-    pub(crate) fn record_losses(&self, shard: &Shard, Lost { records, skipped, ttls }: Lost) {
+    pub(crate) fn record_losses(
+        &self,
+        shard: &Shard,
+        LossReport { records, skipped, ttls }: LossReport,
+    ) {
         let (now, limit) = (wall(), self.memory.limit());
         let conflicts = &mut *self.conflicts.lock();
         conflicts.is_changed |= !ttls.is_empty();

@@ -16,7 +16,7 @@ use crate::protocol::command::task::{Step, Task};
 use crate::protocol::id::ShardId;
 use crate::protocol::operation::{Keys, Moment, Operation};
 use crate::protocol::order::{self, Access, Path, Place};
-use crate::protocol::store::prefetch::{Glimpse, prefetch};
+use crate::protocol::store::prefetch::{PrefetchHint, prefetch};
 use crate::protocol::store::{Limit, Reader};
 use crate::protocol::strong::event::Submission;
 use crate::protocol::time::WallTime;
@@ -107,7 +107,7 @@ impl<'a> Batch<'a> {
 
     /// Prefetches the locally held keys of `group` into the CPU cache.
     #[inline]
-    pub(crate) fn prefetch(&mut self, group: &[Glimpse<'_>]) {
+    pub(crate) fn prefetch(&mut self, group: &[PrefetchHint<'_>]) {
         self.locks.yield_to_siblings();
         prefetch(
             group.iter().filter_map(|it| Some((&self.replica_of(it.key)?.replica.reader, *it))),

@@ -292,7 +292,7 @@ impl Lan {
             oracle.fail_with_stall(world, Some(&key), &what);
         }
         let shard = world.shard(node).filter(|_| node < self.sentinel_holders);
-        if shard.is_some_and(|it| !it.store().reader().remains(SENTINEL_KEY.as_bytes())) {
+        if shard.is_some_and(|it| !it.store().reader().has_stored_value(SENTINEL_KEY.as_bytes())) {
             self.fail(&format!("node {node} has a partial store"));
         }
     }

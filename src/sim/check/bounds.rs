@@ -33,8 +33,10 @@ pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<
 fn difference(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     let cells = |shard: &Shard| -> BTreeSet<String> {
         let store = shard.store();
-        let is_comparable =
-            |key: &Key| store.ended(key, store.bound()).is_none() && !oracle.may_have_survivor(key);
+        let is_comparable = |key: &Key| {
+            store.expired_at(key, store.expiry_watermark()).is_none()
+                && !oracle.may_have_survivor(key)
+        };
         let cells = store.all().filter(|(_, _, cell)| is_comparable(&cell.key));
         cells.map(|(stamp, _, cell)| format!("{} {:?} {stamp}", cell.key, cell.field)).collect()
     };

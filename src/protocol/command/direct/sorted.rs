@@ -11,7 +11,7 @@ use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::role;
-use crate::protocol::store::{Kind, Shown};
+use crate::protocol::store::{Kind, VisibleKey};
 
 /// The options of `ZMPOP` and `BZMPOP`.
 pub(super) struct Pop {
@@ -111,14 +111,14 @@ fn sum(one: f64, other: f64) -> f64 {
 }
 
 /// Returns the members of a sorted set with their scores. Members of a plain set have the score 1.
-fn members<'a>(view: Shown<'a>) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a> {
+fn members<'a>(view: VisibleKey<'a>) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a> {
     match view.kind() {
         Some(Kind::Set) => Box::new(view.members().map(|member| (member, 1.0))),
         _ => Box::new(view.named(Kind::Sorted).map(|(member, score)| (member, role::score(score)))),
     }
 }
 
-fn score_in(view: Shown<'_>, member: &[u8]) -> Option<f64> {
+fn score_in(view: VisibleKey<'_>, member: &[u8]) -> Option<f64> {
     match view.kind()? {
         Kind::Set => view.has_member(&role::set_prefix(member)).then_some(1.0),
         _ => view.value(&role::sorted_field(member)).map(role::score),

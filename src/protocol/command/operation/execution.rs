@@ -5,7 +5,7 @@
 //! earlier writes (`staging`).
 //!
 //! The first write to an expired key includes an *end marker*, a cell that supersedes the expired content
-//! (`store::ends`).
+//! (`store::end_markers`).
 
 use std::borrow::Cow;
 
@@ -24,7 +24,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Version;
 use crate::protocol::store::scan::Position;
-use crate::protocol::store::{Extent, Kind, Limit, Reader, Shown, Store};
+use crate::protocol::store::{Extent, Kind, Limit, Reader, Store, VisibleKey};
 
 /// The maximum size of the values that a batch writes. A command of a few dozen bytes can create a value of the maximum
 /// size, so even a short batch could exhaust memory.
@@ -325,10 +325,10 @@ impl<'a> Execution<'a> {
     }
 
     #[inline]
-    fn read_stored<T>(&self, key: &[u8], read: impl FnOnce(Shown<'_>) -> T) -> T {
+    fn read_stored<T>(&self, key: &[u8], read: impl FnOnce(VisibleKey<'_>) -> T) -> T {
         match self.staging.as_ref().and_then(|staging| staging.copy_of(key, &self.cells)) {
-            Some(draft) => draft.look(self.now, read),
-            None => self.reader.look_within(self.limit, key, self.now, read),
+            Some(draft) => draft.read_key(self.now, read),
+            None => self.reader.read_key_within(self.limit, key, self.now, read),
         }
     }
 
@@ -337,7 +337,7 @@ impl<'a> Execution<'a> {
     pub(in crate::protocol::command) fn read<T>(
         &self,
         key: &[u8],
-        read: impl FnOnce(Shown<'_>) -> T,
+        read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
         self.read_stored(&self.stored(key), read)
     }
@@ -347,7 +347,7 @@ impl<'a> Execution<'a> {
         &self,
         key: &[u8],
         kind: Kind,
-        read: impl FnOnce(Shown<'_>) -> T,
+        read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> Result<T, Refused> {
         self.read(key, |view| match view.kind() {
             Some(other) if other != kind => Err(Refused::WrongKind),
@@ -474,7 +474,8 @@ impl<'a> Execution<'a> {
         if !self.merges() || self.store.is_some_and(is_flushing) {
             return self.prepare_new_key_exclusive(key);
         }
-        let leftover_ttl = |view: Shown<'_>| view.left_deadline().map(|at| (at, view.end()));
+        let leftover_ttl =
+            |view: VisibleKey<'_>| view.leftover_deadline().map(|at| (at, view.end_marker_time()));
         let Some(leftover_ttl) =
             self.read(key, |view| view.kind().is_none().then(|| leftover_ttl(view)))
         else {
@@ -490,7 +491,7 @@ impl<'a> Execution<'a> {
                 self.latest_expiry = self.latest_expiry.max(end);
                 // Other members may have purged a key that all have agreed on, and a real marker would supersede their
                 // new writes.
-                let is_agreed = self.store.is_some_and(|store| store.is_agreed(&stored));
+                let is_agreed = self.store.is_some_and(|store| store.is_agreed_purgeable(&stored));
                 return self.put_quietly(
                     key,
                     role::end_marker_field(if is_agreed { role::BLANK_END_DEADLINE } else { end }),
@@ -539,7 +540,7 @@ impl<'a> Execution<'a> {
     /// Removes the TTL of a key that has lost its last element.
     pub(in crate::protocol::command) fn on_key_emptied(&mut self, key: &[u8]) {
         // A transaction sees its own removals, so there the key is empty already.
-        let has_leftover_ttl = |view: Shown<'_>| view.left_deadline().is_some();
+        let has_leftover_ttl = |view: VisibleKey<'_>| view.leftover_deadline().is_some();
         if !self.persist(key) && self.merges() && self.read(key, has_leftover_ttl) {
             self.put(key, role::deadline_field(), Content::Tombstone);
         }

@@ -8,7 +8,7 @@ use super::{Answer, Argument, Refused, Why, part};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::number::{FloatSumError, integer};
 use crate::protocol::model::{number, role};
-use crate::protocol::store::{Kind, Order, Shown};
+use crate::protocol::store::{Kind, Order, VisibleKey};
 
 /// An operation on hashes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ impl<'a> Hash<'a> {
 
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         let key = self.key();
-        let read_hash = |cx: &Execution<'_>, read: &dyn Fn(Shown<'_>) -> Answer| {
+        let read_hash = |cx: &Execution<'_>, read: &dyn Fn(VisibleKey<'_>) -> Answer| {
             cx.read_as(&key, Kind::Hash, read)
         };
         match self {
@@ -151,7 +151,7 @@ impl<'a> Hash<'a> {
     }
 }
 
-fn value<'a>(view: Shown<'a>, name: &[u8]) -> Option<&'a [u8]> {
+fn value<'a>(view: VisibleKey<'a>, name: &[u8]) -> Option<&'a [u8]> {
     view.kind().and_then(|_| view.value(&role::hash_field(name)))
 }
 
@@ -211,7 +211,7 @@ fn random(
     let chosen = part::choose(cx, size, count)?;
     cx.read_as(key, Kind::Hash, |view| {
         let fields = view.ordered(Kind::Hash, Order::Hash);
-        let chosen = fields.map(|fields| fields.chosen(&chosen)).unwrap_or_default();
+        let chosen = fields.map(|fields| fields.at_indexes(&chosen)).unwrap_or_default();
         let mut chosen = chosen.into_iter();
         if count.is_none() {
             return Answer::bulk_or_nil(chosen.next().map(|(name, _)| name));

@@ -5,7 +5,7 @@
 //! the new value has the TTL only if the `EXPIRE` wins.
 //!
 //! A key whose deadline is past at an operation's time is invisible, without any further write. The first write to it
-//! begins with an end marker (`store::ends`), or in strong mode possibly with a delete, so that no expired content
+//! begins with an end marker (`store::end_markers`), or in strong mode possibly with a delete, so that no expired content
 //! comes back.
 
 use serde::{Deserialize, Serialize};
@@ -377,7 +377,7 @@ fn random(cx: &mut Execution<'_>) -> Answer {
         }
         let (database, now) = (cx.context.database, cx.now());
         let name_in = |slot| {
-            let (stored, _) = store.shown_in(slot, now)?;
+            let (stored, _) = store.visible_key_in(slot, now)?;
             let (of, name) = Database::split(&stored);
             (of == database).then(|| name.to_vec())
         };

@@ -21,7 +21,7 @@ use crate::protocol::model::number::span;
 use crate::protocol::model::role;
 use crate::protocol::model::role::ListPosition;
 use crate::protocol::store::Store;
-use crate::protocol::store::{Kind, Shown};
+use crate::protocol::store::{Kind, VisibleKey};
 
 /// The gap between the numbers of two pushes. It leaves room for twenty insertions at one spot before elements must be
 /// renumbered.
@@ -227,11 +227,11 @@ impl<'a> Lists<'a> {
     }
 }
 
-fn length(view: Shown<'_>) -> usize {
+fn length(view: VisibleKey<'_>) -> usize {
     view.kind().map_or(0, |_| view.count_of(Kind::List))
 }
 
-fn at(view: Shown<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
+fn at(view: VisibleKey<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
     let length = length(view);
     let span = span(index, index, length).filter(|_| index >= -(length as i64))?;
     match span.start < length / 2 {
@@ -241,7 +241,7 @@ fn at(view: Shown<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
 }
 
 /// Returns the number for the next push at `end`.
-fn next_push_number(view: Shown<'_>, end: End) -> i64 {
+fn next_push_number(view: VisibleKey<'_>, end: End) -> i64 {
     let mut elements = view.elements();
     let outermost = match end {
         _ if view.kind().is_none() => None,
@@ -427,7 +427,7 @@ fn insert(
 }
 
 fn position(
-    view: Shown<'_>,
+    view: VisibleKey<'_>,
     element: &[u8],
     rank: i64,
     count: Option<u64>,

@@ -12,7 +12,7 @@ use super::answer::CHOSEN_MAX;
 use super::execution::Execution;
 use super::{ANSWER_BYTES_MAX, Answer, Argument, Refused};
 use crate::protocol::model::glob;
-use crate::protocol::store::{Kind, Order, Shown, hash};
+use crate::protocol::store::{Kind, Order, VisibleKey, hash};
 
 /// The maximum size of a scan page, give or take one member, regardless of its `COUNT` hint.
 const PAGE_BYTES: usize = 16 * 1024 * 1024;
@@ -34,7 +34,7 @@ impl Part<'_> {
     /// cell's bytes, or returns [`Answer::Nil`] to omit it.
     pub(super) fn answer(
         &self,
-        view: Shown<'_>,
+        view: VisibleKey<'_>,
         kind: Kind,
 
         value: impl Fn(&[u8]) -> Answer,

@@ -15,7 +15,7 @@ use super::{Answer, Argument, Refused, Why, part};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
-use crate::protocol::store::{Kind, Order, Shown};
+use crate::protocol::store::{Kind, Order, VisibleKey};
 
 /// A way to combine sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -188,7 +188,7 @@ fn contains(cx: &Execution<'_>, key: &[u8], member: &[u8]) -> Result<bool, Refus
     cx.read_as(key, Kind::Set, |view| has(&view, member))
 }
 
-fn has(view: &Shown<'_>, member: &[u8]) -> bool {
+fn has(view: &VisibleKey<'_>, member: &[u8]) -> bool {
     view.kind().is_some() && view.has_member(&role::set_prefix(member))
 }
 
@@ -287,7 +287,7 @@ fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<
     }
     cx.read_as(key, Kind::Set, |view| {
         let members = view.ordered(Kind::Set, Order::Hash);
-        let chosen = members.map(|members| members.chosen(&chosen)).unwrap_or_default();
+        let chosen = members.map(|members| members.at_indexes(&chosen)).unwrap_or_default();
         copied(chosen.into_iter().map(|(member, _)| member))
     })?
 }

@@ -11,7 +11,7 @@ use super::{Answer, Argument, Refused, When, Why, part};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::number::span;
 use crate::protocol::model::role;
-use crate::protocol::store::{Edge, Kind, Order, Ordered, Shown};
+use crate::protocol::store::{Edge, Kind, Order, Ordered, VisibleKey};
 
 /// A bound of a range of scores.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -328,7 +328,7 @@ impl<'a> Sorted<'a> {
     }
 }
 
-fn score(view: Shown<'_>, member: &[u8]) -> Option<f64> {
+fn score(view: VisibleKey<'_>, member: &[u8]) -> Option<f64> {
     view.kind()?;
     view.value(&role::sorted_field(member)).map(role::score)
 }
@@ -355,7 +355,7 @@ fn scored<'a>((member, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
 }
 
 impl<'a> Members<'a> {
-    fn of(view: Shown<'a>) -> Self {
+    fn of(view: VisibleKey<'a>) -> Self {
         Self(view.ordered(Kind::Sorted, Order::Score))
     }
 
@@ -368,7 +368,7 @@ impl<'a> Members<'a> {
     }
 
     fn chosen(&self, numbers: &[usize]) -> Vec<(f64, &'a [u8])> {
-        let chosen = self.0.as_ref().map(|members| members.chosen(numbers));
+        let chosen = self.0.as_ref().map(|members| members.at_indexes(numbers));
         chosen.unwrap_or_default().into_iter().map(scored).collect()
     }
 
@@ -444,7 +444,7 @@ impl Name<'_> {
 }
 
 fn ranged<'a>(
-    view: Shown<'a>,
+    view: VisibleKey<'a>,
     by: &By<'_>,
     reverse: bool,
     limit: Option<(i64, i64)>,

@@ -11,7 +11,7 @@ use crate::protocol::model::cell::{CellWrite, Field, Key};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::time::WallTime;
-use crate::protocol::store::{Draft, Loan, Reader, Several};
+use crate::protocol::store::{Draft, Loan, MultiCellWrite, Reader};
 
 /// The keys that a task has written. Cells are identified by their index in the task's list of cells.
 pub(super) struct Staging<'a> {
@@ -21,7 +21,7 @@ pub(super) struct Staging<'a> {
     /// Cells before this position may be needed again by a rollback.
     pinned: usize,
     /// Held while any key is lent. Declared after `keys`, so that it is dropped after the loans.
-    lending: OnceCell<Several>,
+    lending: OnceCell<MultiCellWrite>,
 }
 
 #[derive(Default)]
@@ -109,7 +109,7 @@ impl<'a> Staging<'a> {
         let staged =
             staged.cells.iter().map(|(field, at)| (field.clone(), cells[*at].content.clone()));
         if let Some(mut loan) = self.reader.lend(key).filter(|_| !is_new) {
-            self.lending.get_or_init(|| self.reader.several());
+            self.lending.get_or_init(|| self.reader.begin_multi_cell_write());
             staged.for_each(|(field, content)| loan.stage(field, content, self.origin));
             return View::Lent(loan);
         }

@@ -4,7 +4,7 @@
 //! would count as purgeable, and a write to such a key would drop its other fields and its TTL. The claim cannot simply
 //! be dropped either, because another member may have relied on it to purge keys. So a member
 //!
-//! 1. lowers `judged`, which stops every member's `purgeable` from growing;
+//! 1. lowers `clock_floor`, which stops every member's `purgeable` from growing;
 //! 2. waits until all members have done so, and have agreed on the keys that all of them declare purgeable;
 //! 3. purges those keys, and then lowers the rest of its claim.
 
@@ -14,8 +14,8 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::claim::{Claim, Purgeable};
-use crate::protocol::store::deadlines::bound_before;
+use crate::protocol::store::claim::{ExpiryClaim, Purgeable};
+use crate::protocol::store::deadlines::bucket_floor;
 use crate::protocol::store::index::Slot;
 use crate::protocol::wire::boundary::Output;
 
@@ -23,7 +23,7 @@ impl Expiry {
     /// Whether this node's claim has a time that its clock has not reached.
     pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
         let (own, last_reading) = (&self.own, state.last_wall_reading());
-        let claim_time = own.judged.max(own.purgeable.until);
+        let claim_time = own.clock_floor.max(own.purgeable.until);
         WallTime(0) < last_reading && last_reading < claim_time && state.wall() < claim_time
     }
 
@@ -32,29 +32,31 @@ impl Expiry {
         &mut self,
         state: &mut Replicated,
         gossip: &Gossip,
-        claims: Option<&[(NodeId, Stamp, Claim)]>,
+        claims: Option<&[(NodeId, Stamp, ExpiryClaim)]>,
         output: &mut Output,
-    ) -> Claim {
+    ) -> ExpiryClaim {
         let (wall, mut own) = (state.wall(), self.own.clone());
-        if own.judged > wall {
-            return Claim { judged: bound_before(self.grace_cutoff(state)), ..own };
+        if own.clock_floor > wall {
+            return ExpiryClaim { clock_floor: bucket_floor(self.grace_cutoff(state)), ..own };
         }
         let all = || claims.into_iter().flatten().map(|(.., claim)| claim);
-        let Some(purgeable) = Purgeable::common(all().map(|claim| claim.purgeable.clone())) else {
+        let Some(purgeable) = Purgeable::intersection(all().map(|claim| claim.purgeable.clone()))
+        else {
             return own;
         };
-        if all().any(|claim| claim.judged > wall) {
+        if all().any(|claim| claim.clock_floor > wall) {
             return own;
         }
         if purgeable.until > wall && !all().all(|claim| claim.agreed.covers(&purgeable)) {
             own.agreed.merge(&purgeable);
             return own;
         }
-        let from = (bound_before(wall).0.saturating_add(1), Slot(0));
-        let is_agreed =
-            |(_, slot)| state.store().key_at(slot).is_some_and(|key| state.store().is_agreed(&key));
+        let from = (bucket_floor(wall).0.saturating_add(1), Slot(0));
+        let is_agreed = |(_, slot)| {
+            state.store().key_at(slot).is_some_and(|key| state.store().is_agreed_purgeable(&key))
+        };
         if own.agreed.until > wall
-            && state.store().ended_from(from, own.agreed.until).any(is_agreed)
+            && state.store().expiring_from(from, own.agreed.until).any(is_agreed)
         {
             self.purge_slice(
                 state,
@@ -64,7 +66,7 @@ impl Expiry {
             );
             return own;
         }
-        own.purgeable.until = own.purgeable.until.min(bound_before(wall));
+        own.purgeable.until = own.purgeable.until.min(bucket_floor(wall));
         own.agreed.until = own.agreed.until.min(own.purgeable.until);
         own
     }

@@ -329,7 +329,7 @@ fn batch_recreates_a_key_that_awaits_purging() {
     cluster.hset(0, "key", "old");
     cluster.expire(0, "key", 10);
     cluster.deliver();
-    while !cluster.shard(0).store().is_agreed(b"key") {
+    while !cluster.shard(0).store().is_agreed_purgeable(b"key") {
         cluster.advance(Duration::from_millis(500));
         assert_eq!(cluster.cells(0), 2, "it has not been forgotten");
     }
@@ -402,7 +402,7 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
     for at in 0..3 {
         assert_eq!(cluster.hkeys(at, "a"), names(&[]));
         let reader = cluster.shard(at).reader();
-        assert!(["a", "c", "d"].iter().all(|key| !reader.remains(key.as_bytes())), "{at}");
+        assert!(["a", "c", "d"].iter().all(|key| !reader.has_stored_value(key.as_bytes())), "{at}");
     }
     assert_same_log_point(&cluster);
     assert!(cluster.is_consistent());
@@ -553,13 +553,14 @@ fn claim_round_trips() {
     dots.insert_all(Origin(7), 1, 9);
     let purgeable = Purgeable { until: WallTime(16_000), dots: dots.clone() };
     let agreed = Purgeable { until: WallTime(8_000), dots: VersionVector::default() };
-    let claim = Claim { judged: WallTime(24_000), held: dots, purgeable, agreed, urgent: true };
+    let claim =
+        ExpiryClaim { clock_floor: WallTime(24_000), held: dots, purgeable, agreed, urgent: true };
     let bytes = claim.encode();
-    assert_eq!(Claim::decode(&bytes), Some(claim));
-    assert_eq!(Claim::bound(&bytes), Some(WallTime(16_000)));
+    assert_eq!(ExpiryClaim::decode(&bytes), Some(claim));
+    assert_eq!(ExpiryClaim::decode_watermark(&bytes), Some(WallTime(16_000)));
     assert!(Key::from(CLAIMS_KEY).is_reserved());
     for cut in 0..bytes.len() {
-        assert_eq!(Claim::decode(&bytes[..cut]), None);
+        assert_eq!(ExpiryClaim::decode(&bytes[..cut]), None);
     }
 }
 
@@ -568,5 +569,5 @@ fn claim_round_trips() {
 fn released_claim_format_decodes() {
     let none = VersionVector::default();
     let bytes = [vec![0; 24], rmp_serde::to_vec(&(&none, &none, &none)).unwrap()].concat();
-    assert_eq!(Claim::decode(&bytes), Some(Claim::default()));
+    assert_eq!(ExpiryClaim::decode(&bytes), Some(ExpiryClaim::default()));
 }

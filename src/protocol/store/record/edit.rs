@@ -4,13 +4,13 @@
 
 use std::ops::Range;
 
-use super::item::{Context, Item, Name, Writer};
-use super::{Header, INTACT, LIVE, Line, Raw, Record, is_live, offset, tag};
+use super::item::{Context, PackedCell, SplitField, Writer};
+use super::{DirectoryEntry, Header, INTACT, LIVE, RawRecord, Record, is_live, offset, tag};
 use crate::protocol::model::packed::{Packer, Unpacker};
 use crate::protocol::model::role::Role;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::store::entry::Entry;
-use crate::protocol::store::version::Brief;
+use crate::protocol::store::version::CellRef;
 
 /// The longest record in a slab, and the longest that is not a table.
 pub(in crate::protocol::store) const SHORT_BYTES_MAX: usize = 512;
@@ -54,7 +54,7 @@ pub(in crate::protocol::store) fn capacity_for(bytes: usize) -> usize {
 #[inline]
 pub(in crate::protocol::store) fn pack_single(
     key: &[u8],
-    cell: Brief<'_>,
+    cell: CellRef<'_>,
     context: Context<'_>,
     record: &mut Packer,
 ) -> bool {
@@ -67,7 +67,7 @@ pub(in crate::protocol::store) fn pack_single(
     let (start, writer) = (record.0.len(), Writer::of(cell, 0));
     writer.write(record);
     record.0[start - 1] = (record.0.len() - start) as u8;
-    Item::write(record, &Name::of(&[]), cell, context, writer);
+    PackedCell::write(record, &SplitField::of(&[]), cell, context, writer);
     record.0.len() <= SHORT_BYTES_MAX
 }
 
@@ -83,26 +83,28 @@ pub(in crate::protocol::store) fn pack(
     }
     let whole = entry.whole.as_ref();
     let Some(fields) = &entry.fields else {
-        return whole.is_some_and(|it| pack_single(&entry.key, it.brief(), it.context(), record));
+        return whole
+            .is_some_and(|it| pack_single(&entry.key, it.as_cell_ref(), it.context(), record));
     };
     let cells = fields.cells.len() + usize::from(whole.is_some());
-    let bytes = entry.key.len() + fields.bytes + whole.map_or(0, |it| it.brief().value_bytes());
-    if fields.cells.are_many() || !is_small(cells, bytes) {
+    let bytes =
+        entry.key.len() + fields.bytes + whole.map_or(0, |it| it.as_cell_ref().value_bytes());
+    if fields.cells.is_large() || !is_small(cells, bytes) {
         return false;
     }
     let mut table = Editor::create(&entry.key, record, scratch);
     for (field, cell) in entry.cells() {
-        let name = Name::of(field);
+        let name = SplitField::of(field);
         let at = if name.is_element() { table.header.count } else { table.header.controls };
-        if !table.is_of_type(&name) || table.bytes.len() > bytes_max(cells) {
+        if !table.keeps_single_type(&name) || table.bytes.len() > bytes_max(cells) {
             return false;
         }
         table.prepare_for(name.role);
-        table.put(Err(at.into()), &name, cell.brief(), cell.context());
+        table.put(Err(at.into()), &name, cell.as_cell_ref(), cell.context());
     }
     table.set_sum(fields.sum);
-    if fields.is_listed {
-        table.set_listed();
+    if fields.is_fold_candidate {
+        table.set_fold_candidate();
     }
     true
 }
@@ -112,7 +114,7 @@ fn bytes_max(cells: usize) -> usize {
 }
 
 #[inline]
-fn line(offset: usize, cell: Brief<'_>) -> Line {
+fn directory_entry(offset: usize, cell: CellRef<'_>) -> DirectoryEntry {
     assert!(offset < LIVE.into(), "a table stays far below 32 KiB");
     let [low, high] = (offset as u16 | cell.value.map_or(0, |_| LIVE)).to_le_bytes();
     [low, high, tag(cell.seq)]
@@ -143,14 +145,14 @@ impl<'a> Editor<'a> {
         let header = Header::read(rest.string().and(rest.array()).expect(INTACT));
         let start = bytes.len() - rest.rest().len() + header.sum_bytes();
         let table = Self { bytes, scratch, header, start };
-        let end = table.line(header.count.into());
+        let end = table.entry_offset(header.count.into());
         table.bytes.truncate(end);
         table
     }
 
     #[inline(always)]
     pub(in crate::protocol::store) fn record(&self) -> Record<'_> {
-        Raw(self.bytes).open()
+        RawRecord(self.bytes).open()
     }
 
     /// Whether the table can take a field. `at` is the result of [`Record::search`].
@@ -158,19 +160,19 @@ impl<'a> Editor<'a> {
     pub(in crate::protocol::store) fn admits(
         &self,
         at: Result<usize, usize>,
-        name: &Name<'_>,
-        cell: Brief<'_>,
+        name: &SplitField<'_>,
+        cell: CellRef<'_>,
     ) -> bool {
         let cells = usize::from(self.header.count) + usize::from(at.is_err());
         cells <= CELLS_MAX
             && self.bytes.len() + name.stem.len() + cell.value_bytes() <= bytes_max(cells)
             && usize::from(self.header.writer_bytes) <= (cells + 1) * WRITER_BYTES
-            && self.is_of_type(name)
+            && self.keeps_single_type(name)
     }
 
     /// Whether the key would still have a single type with this field. A string and counts are the same type.
     #[inline]
-    fn is_of_type(&self, name: &Name<'_>) -> bool {
+    fn keeps_single_type(&self, name: &SplitField<'_>) -> bool {
         let has_string = || self.record().control(Role::Other).is_some_and(|it| it.value.is_some());
         match self.header.count > self.header.controls {
             _ if !name.is_element() => true,
@@ -183,8 +185,8 @@ impl<'a> Editor<'a> {
     pub(in crate::protocol::store) fn put(
         &mut self,
         at: Result<usize, usize>,
-        name: &Name<'_>,
-        cell: Brief<'_>,
+        name: &SplitField<'_>,
+        cell: CellRef<'_>,
         context: Context<'_>,
     ) {
         if usize::from(self.header.count) == usize::from(at.is_ok()) {
@@ -197,25 +199,26 @@ impl<'a> Editor<'a> {
         let writer = writer.unwrap_or_else(|| self.add_writer(cell));
 
         let (Ok(number) | Err(number)) = at;
-        let lines = self.line(number)..self.line(number + usize::from(at.is_ok()));
-        splice(self.bytes, lines, &line(span.start, cell));
+        let entry_span =
+            self.entry_offset(number)..self.entry_offset(number + usize::from(at.is_ok()));
+        splice(self.bytes, entry_span, &directory_entry(span.start, cell));
 
         self.scratch.0.clear();
-        Item::write(self.scratch, name, cell, context, writer);
+        PackedCell::write(self.scratch, name, cell, context, writer);
         self.replace_bytes(span);
     }
 
     /// Makes `cell` the table's only cell. The writer entry is rebased on it, so that a counter's record does not grow
     /// with each increment.
     #[inline]
-    fn put_only(&mut self, name: &Name<'_>, cell: Brief<'_>, context: Context<'_>) {
+    fn put_only(&mut self, name: &SplitField<'_>, cell: CellRef<'_>, context: Context<'_>) {
         let (mut out, writer) = (Packer(std::mem::take(self.bytes)), Writer::of(cell, 0));
         out.0.truncate(self.start);
-        Item::write(&mut out, name, cell, context, writer);
+        PackedCell::write(&mut out, name, cell, context, writer);
         let cell_bytes = (out.0.len() - self.start) as u16;
         writer.write(&mut out);
         let writer_bytes = (out.0.len() - self.start) as u16 - cell_bytes;
-        out.0.extend_from_slice(&line(0, cell));
+        out.0.extend_from_slice(&directory_entry(0, cell));
         *self.bytes = out.0;
 
         let (controls, live) =
@@ -234,10 +237,11 @@ impl<'a> Editor<'a> {
 
     /// Removes a tombstone.
     pub(in crate::protocol::store) fn remove(&mut self, at: usize) {
-        let (span, line) = (self.record().bytes_of(at), self.line(at)..self.line(at + 1));
+        let (span, directory_entry) =
+            (self.record().bytes_of(at), self.entry_offset(at)..self.entry_offset(at + 1));
         self.header.controls -= u8::from(at < self.header.controls.into());
         self.header.count -= 1;
-        splice(self.bytes, line, &[]);
+        splice(self.bytes, directory_entry, &[]);
         self.scratch.0.clear();
         self.replace_bytes(span);
     }
@@ -261,20 +265,21 @@ impl<'a> Editor<'a> {
         }
     }
 
-    pub(in crate::protocol::store) fn set_listed(&mut self) {
-        self.header.is_listed = true;
+    pub(in crate::protocol::store) fn set_fold_candidate(&mut self) {
+        self.header.is_fold_candidate = true;
         self.write_header();
     }
 
     /// Returns the byte offset of a directory entry.
     #[inline]
-    fn line(&self, number: usize) -> usize {
+    fn entry_offset(&self, number: usize) -> usize {
         let Header { cell_bytes, writer_bytes, .. } = self.header;
-        self.start + usize::from(cell_bytes + writer_bytes) + number * size_of::<Line>()
+        self.start + usize::from(cell_bytes + writer_bytes) + number * size_of::<DirectoryEntry>()
     }
 
-    fn add_writer(&mut self, first: Brief<'_>) -> Writer {
-        let (writer, end) = (Writer::of(first, self.header.writer_bytes.into()), self.line(0));
+    fn add_writer(&mut self, first: CellRef<'_>) -> Writer {
+        let (writer, end) =
+            (Writer::of(first, self.header.writer_bytes.into()), self.entry_offset(0));
         self.scratch.0.clear();
         writer.write(self.scratch);
         splice(self.bytes, end..end, &self.scratch.0);
@@ -287,11 +292,13 @@ impl<'a> Editor<'a> {
     fn replace_bytes(&mut self, span: Range<usize>) {
         let growth = self.scratch.0.len().wrapping_sub(span.len()) as u16;
         if growth != 0 && span.end < self.header.cell_bytes.into() {
-            let directory = self.line(0);
-            for line in self.bytes[directory..].as_chunks_mut().0 {
-                let step = growth * u16::from(offset(*line) > span.start);
-                [line[0], line[1]] =
-                    u16::from_le_bytes([line[0], line[1]]).wrapping_add(step).to_le_bytes();
+            let directory = self.entry_offset(0);
+            for directory_entry in self.bytes[directory..].as_chunks_mut().0 {
+                let step = growth * u16::from(offset(*directory_entry) > span.start);
+                [directory_entry[0], directory_entry[1]] =
+                    u16::from_le_bytes([directory_entry[0], directory_entry[1]])
+                        .wrapping_add(step)
+                        .to_le_bytes();
             }
         }
         splice(self.bytes, self.start + span.start..self.start + span.end, &self.scratch.0);
@@ -315,7 +322,12 @@ impl Record<'_> {
 
     /// Returns the header as it will be after a cell is replaced or added.
     #[inline]
-    fn header_after(&self, at: Result<usize, usize>, name: &Name<'_>, will_live: bool) -> Header {
+    fn header_after(
+        &self,
+        at: Result<usize, usize>,
+        name: &SplitField<'_>,
+        will_live: bool,
+    ) -> Header {
         let mut header = self.header;
         header.count += u8::from(at.is_err());
         if !name.is_element() {
@@ -326,11 +338,13 @@ impl Record<'_> {
         (header.role, header.live) = (name.role, header.live.wrapping_add_signed(change));
         if name.role == Role::Set && change != 0 {
             let (Ok(number) | Err(number)) = at;
-            let is_same = |line: &&Line| self.element(**line).stem == name.stem;
+            let is_same = |directory_entry: &&DirectoryEntry| {
+                self.element(**directory_entry).stem == name.stem
+            };
             let before = self.directory[header.controls.into()..number].iter().rev();
             let after = self.directory[number + usize::from(at.is_ok())..].iter();
             if before.take_while(is_same).chain(after.take_while(is_same)).any(|it| is_live(*it)) {
-                header.adds_again = header.adds_again.wrapping_add_signed(change);
+                header.duplicate_adds = header.duplicate_adds.wrapping_add_signed(change);
             }
         }
         header

@@ -13,7 +13,7 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::packed::{Packer, Unpacker, flag};
 use crate::protocol::model::role::{self, ListPosition, Role};
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
-use crate::protocol::store::version::{Brief, Cell};
+use crate::protocol::store::version::{Cell, CellRef};
 
 const LIVE: u8 = 1;
 const NAME: u8 = 1 << 1;
@@ -30,7 +30,7 @@ pub(in crate::protocol::store) type Context<'a> = [&'a Seen; 2];
 
 /// A field, split so that a record need not repeat its role or its owner.
 #[derive(Clone, Copy)]
-pub(in crate::protocol::store) struct Name<'a> {
+pub(in crate::protocol::store) struct SplitField<'a> {
     pub(in crate::protocol::store) role: Role,
     /// The name of a hash field or a member, the number of a list element, or else the whole field.
     pub(in crate::protocol::store) stem: &'a [u8],
@@ -42,7 +42,7 @@ pub(in crate::protocol::store) struct Name<'a> {
 
 /// A partly decoded cell. The name and value are ready, and the rest is decoded on demand.
 #[derive(Clone, Copy)]
-pub(in crate::protocol::store) struct Item<'a> {
+pub(in crate::protocol::store) struct PackedCell<'a> {
     flags: u8,
     pub(super) role: Role,
     pub(in crate::protocol::store) stem: &'a [u8],
@@ -59,7 +59,7 @@ pub(super) struct Writer {
     seq: u64,
 }
 
-impl<'a> Name<'a> {
+impl<'a> SplitField<'a> {
     #[inline(always)]
     pub(in crate::protocol::store) fn of(field: &'a [u8]) -> Self {
         let role = Role::of(field);
@@ -116,7 +116,7 @@ impl<'a> Name<'a> {
 
 impl Writer {
     /// Creates a writer entry whose bases are the stamp and sequence number of its first cell.
-    pub(super) fn of(first: Brief<'_>, offset: usize) -> Self {
+    pub(super) fn of(first: CellRef<'_>, offset: usize) -> Self {
         Self { offset, stamp: first.stamp, seq: first.seq }
     }
 
@@ -144,7 +144,7 @@ impl Writer {
     }
 }
 
-impl<'a> Item<'a> {
+impl<'a> PackedCell<'a> {
     /// Decodes the cell at the start of `bytes`.
     #[inline(always)]
     pub(super) fn new(bytes: &'a [u8], role: Role, writers: &'a [u8]) -> Self {
@@ -160,8 +160,8 @@ impl<'a> Item<'a> {
     #[inline(always)]
     pub(super) fn write(
         out: &mut Packer,
-        name: &Name<'_>,
-        cell: Brief<'_>,
+        name: &SplitField<'_>,
+        cell: CellRef<'_>,
         context: Context<'_>,
         writer: Writer,
     ) {
@@ -206,7 +206,7 @@ impl<'a> Item<'a> {
 
     /// Compares this cell's field with another of its role.
     #[inline(always)]
-    pub(super) fn compare(&self, other: &Name<'_>) -> Ordering {
+    pub(super) fn compare(&self, other: &SplitField<'_>) -> Ordering {
         let length = |stem: &[u8]| if other.role == Role::Set { stem.len() } else { 0 };
         (length(self.stem), self.stem).cmp(&(length(other.stem), other.stem)).then_with(|| {
             let own = self.name();
@@ -215,13 +215,13 @@ impl<'a> Item<'a> {
     }
 
     #[inline(always)]
-    pub(in crate::protocol::store) fn name(&self) -> Name<'a> {
+    pub(in crate::protocol::store) fn name(&self) -> SplitField<'a> {
         self.read_name(&mut Unpacker::new(self.rest)).expect(INTACT).0
     }
 
     #[inline(always)]
-    pub(in crate::protocol::store) fn brief(&self) -> Brief<'a> {
-        self.read_brief(&mut Unpacker::new(self.rest)).expect(INTACT)
+    pub(in crate::protocol::store) fn as_cell_ref(&self) -> CellRef<'a> {
+        self.read_cell_ref(&mut Unpacker::new(self.rest)).expect(INTACT)
     }
 
     #[inline]
@@ -236,22 +236,22 @@ impl<'a> Item<'a> {
             return Default::default();
         }
         let rest = &mut Unpacker::new(self.rest);
-        self.read_brief(rest).and_then(|_| rest.seen().zip(rest.seen())).expect(INTACT)
+        self.read_cell_ref(rest).and_then(|_| rest.seen().zip(rest.seen())).expect(INTACT)
     }
 
     /// Unpacks the cell. It shares the provenance of `other` if it can.
     #[inline]
     pub(in crate::protocol::store) fn unpack(&self, other: Option<&Cell>) -> Cell {
-        let Brief { stamp, seq, value } = self.brief();
+        let CellRef { stamp, seq, value } = self.as_cell_ref();
         let content = value.map_or(Content::Tombstone, Content::from);
-        Cell::beside(other, (stamp, seq), content, self.context())
+        Cell::with_context(other, (stamp, seq), content, self.context())
     }
 
     /// How many bytes follow the cell.
     #[inline]
     pub(super) fn bytes_after(&self) -> usize {
         let rest = &mut Unpacker::new(self.rest);
-        self.read_brief(rest).expect(INTACT);
+        self.read_cell_ref(rest).expect(INTACT);
         if self.has_context() {
             rest.seen().and(rest.seen()).expect(INTACT);
         }
@@ -265,7 +265,7 @@ impl<'a> Item<'a> {
 
     /// The name, and the offset of the writer.
     #[inline(always)]
-    fn read_name(&self, rest: &mut Unpacker<'_>) -> Option<(Name<'a>, usize)> {
+    fn read_name(&self, rest: &mut Unpacker<'_>) -> Option<(SplitField<'a>, usize)> {
         let writer = self.number_if(WRITER, rest)? as usize;
         let owner = match self.role {
             _ if self.flags & OWNER != 0 => rest.origin(),
@@ -275,16 +275,16 @@ impl<'a> Item<'a> {
             _ => None,
         };
         let index = if self.role == Role::List { u32::from_le_bytes(rest.array()?) } else { 0 };
-        Some((Name { role: self.role, stem: self.stem, owner, index }, writer))
+        Some((SplitField { role: self.role, stem: self.stem, owner, index }, writer))
     }
 
     #[inline(always)]
-    fn read_brief(&self, rest: &mut Unpacker<'_>) -> Option<Brief<'a>> {
+    fn read_cell_ref(&self, rest: &mut Unpacker<'_>) -> Option<CellRef<'a>> {
         let (_, offset) = self.read_name(rest)?;
         let writer = Writer::read(offset, &mut Unpacker::new(self.writers.get(offset..)?))?;
-        let lamport = Lamport(after(writer.stamp.lamport.0, self.number_if(LAMPORT, rest)?));
-        let seq = after(writer.seq, self.number_if(SEQ, rest)?);
-        Some(Brief { stamp: Stamp { lamport, ..writer.stamp }, seq, value: self.value })
+        let lamport = Lamport(apply_step(writer.stamp.lamport.0, self.number_if(LAMPORT, rest)?));
+        let seq = apply_step(writer.seq, self.number_if(SEQ, rest)?);
+        Some(CellRef { stamp: Stamp { lamport, ..writer.stamp }, seq, value: self.value })
     }
 }
 
@@ -295,6 +295,6 @@ fn step(from: u64, to: u64) -> u64 {
 }
 
 /// Adds a zigzag-encoded difference to `from`.
-fn after(from: u64, step: u64) -> u64 {
+fn apply_step(from: u64, step: u64) -> u64 {
     from.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg())
 }

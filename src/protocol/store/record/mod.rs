@@ -17,11 +17,11 @@ mod item;
 use std::ops::Range;
 
 pub(super) use edit::{Editor, SHORT_BYTES_MAX, capacity_for, is_small, pack, pack_single};
-pub(super) use item::{Item, Name};
+pub(super) use item::{PackedCell, SplitField};
 
 use super::entry::{Entry, Fields};
 use super::index::Slot;
-use super::version::Brief;
+use super::version::CellRef;
 use super::{Fingerprint, hash_cell};
 use crate::protocol::model::cell::{Field, Key};
 use crate::protocol::model::id::Origin;
@@ -33,7 +33,7 @@ const INTACT: &str = "a record is read as it was written";
 
 /// Marks a table in the byte after the key. Otherwise that byte is the length of the writer.
 const TABLE: u8 = 1 << 7;
-const LISTED: u8 = 1 << 6;
+const FOLD_CANDIDATE: u8 = 1 << 6;
 const SUM: u8 = 1 << 5;
 /// The roles by their [index](Role::index).
 const BY_INDEX: [Role; ROLES] = {
@@ -42,12 +42,12 @@ const BY_INDEX: [Role; ROLES] = {
 };
 
 /// A directory entry: 15 bits for the cell's offset, one bit that says whether it is live, and the [`tag`] of its dot.
-type Line = [u8; 3];
+type DirectoryEntry = [u8; 3];
 const LIVE: u16 = 1 << 15;
 
 /// The bytes of a record, possibly followed by padding.
 #[derive(Clone, Copy)]
-pub(super) struct Raw<'a>(pub(super) &'a [u8]);
+pub(super) struct RawRecord<'a>(pub(super) &'a [u8]);
 
 /// A record, divided into its parts.
 #[derive(Clone, Copy)]
@@ -58,7 +58,7 @@ pub(super) struct Record<'a> {
     sum: Option<&'a [u8; 16]>,
     cells: &'a [u8],
     writers: &'a [u8],
-    directory: &'a [Line],
+    directory: &'a [DirectoryEntry],
 }
 
 /// A table's header: its flags, its cell counts and the sizes of its sections.
@@ -66,8 +66,8 @@ pub(super) struct Record<'a> {
 pub(super) struct Header {
     /// The role of the elements.
     pub(super) role: Role,
-    /// Whether the key is listed as a fold candidate, as in [`Fields::is_listed`].
-    pub(super) is_listed: bool,
+    /// Whether the key is listed as a fold candidate, as in [`Fields::is_fold_candidate`].
+    pub(super) is_fold_candidate: bool,
     /// A table of nothing but counts stores no sum: it would be a fifth of the record, and only a TTL needs it.
     has_sum: bool,
     controls: u8,
@@ -75,15 +75,15 @@ pub(super) struct Header {
     /// How many elements are live.
     pub(super) live: u8,
     /// The number of live set adds beyond the first of each member.
-    pub(super) adds_again: u8,
+    pub(super) duplicate_adds: u8,
     cell_bytes: u16,
     writer_bytes: u16,
 }
 
 /// The live elements of a record, in order. Skipping some does not decode them.
-pub(super) struct Live<'r, 'a> {
+pub(super) struct LiveElements<'r, 'a> {
     record: &'r Record<'a>,
-    lines: std::slice::Iter<'a, Line>,
+    entries: std::slice::Iter<'a, DirectoryEntry>,
 }
 
 /// Returns a one-byte hash of a sequence number, which distinguishes most dots of a record.
@@ -93,12 +93,12 @@ fn tag(seq: u64) -> u8 {
 }
 
 #[inline]
-fn offset([low, high, _]: Line) -> usize {
+fn offset([low, high, _]: DirectoryEntry) -> usize {
     (u16::from_le_bytes([low, high]) & !LIVE).into()
 }
 
 #[inline]
-fn is_live([low, high, _]: Line) -> bool {
+fn is_live([low, high, _]: DirectoryEntry) -> bool {
     u16::from_le_bytes([low, high]) & LIVE != 0
 }
 
@@ -108,18 +108,19 @@ impl Header {
 
     #[inline(always)]
     const fn read(
-        [form, controls, count, live, adds_again, a, b, c, d]: [u8; Self::BYTES],
+        [form, controls, count, live, duplicate_adds, a, b, c, d]: [u8; Self::BYTES],
     ) -> Self {
-        let (role, is_listed) = (BY_INDEX[form as usize % ROLES], form & LISTED != 0);
+        let (role, is_fold_candidate) =
+            (BY_INDEX[form as usize % ROLES], form & FOLD_CANDIDATE != 0);
         let (cell_bytes, writer_bytes) = (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
         Self {
             role,
-            is_listed,
+            is_fold_candidate,
             has_sum: form & SUM != 0,
             controls,
             count,
             live,
-            adds_again,
+            duplicate_adds,
             cell_bytes,
             writer_bytes,
         }
@@ -127,9 +128,12 @@ impl Header {
 
     #[inline]
     fn bytes(self) -> [u8; Self::BYTES] {
-        let form = TABLE | flag(LISTED, self.is_listed) | flag(SUM, self.has_sum) | self.role as u8;
+        let form = TABLE
+            | flag(FOLD_CANDIDATE, self.is_fold_candidate)
+            | flag(SUM, self.has_sum)
+            | self.role as u8;
         let ([a, b], [c, d]) = (self.cell_bytes.to_le_bytes(), self.writer_bytes.to_le_bytes());
-        [form, self.controls, self.count, self.live, self.adds_again, a, b, c, d]
+        [form, self.controls, self.count, self.live, self.duplicate_adds, a, b, c, d]
     }
 
     #[inline]
@@ -138,7 +142,7 @@ impl Header {
     }
 }
 
-impl<'a> Raw<'a> {
+impl<'a> RawRecord<'a> {
     #[inline]
     pub(super) fn key(self) -> &'a [u8] {
         Unpacker::new(self.0).string().unwrap_or_default()
@@ -146,17 +150,19 @@ impl<'a> Raw<'a> {
 
     /// The only cell, unless the record is a table.
     #[inline(always)]
-    pub(super) fn single(self) -> Option<Item<'a>> {
+    pub(super) fn single(self) -> Option<PackedCell<'a>> {
         let mut rest = Unpacker::new(self.0);
         let length = rest.string().and(rest.byte()).filter(|it| it & TABLE == 0)?;
         let (writer, cell) = rest.rest().split_at(length.into());
-        Some(Item::new(cell, Role::Other, writer))
+        Some(PackedCell::new(cell, Role::Other, writer))
     }
 
     /// Returns the only cell, if it is a *plain* string: one with an empty causal context.
     #[inline]
-    pub(super) fn plain(self) -> Option<Brief<'a>> {
-        self.single().filter(|it| it.value.is_some() && !it.has_context()).map(|it| it.brief())
+    pub(super) fn plain(self) -> Option<CellRef<'a>> {
+        self.single()
+            .filter(|it| it.value.is_some() && !it.has_context())
+            .map(|it| it.as_cell_ref())
     }
 
     /// The writer of a string or counter that is the record's only cell, and has no context.
@@ -171,7 +177,7 @@ impl<'a> Raw<'a> {
         self.single()
             .or_else(count)
             .filter(|it| !it.has_context())
-            .map(|it| it.brief().stamp.origin)
+            .map(|it| it.as_cell_ref().stamp.origin)
     }
 
     #[inline(always)]
@@ -188,7 +194,8 @@ impl<'a> Raw<'a> {
         let (sum, rest) = rest.split_at(header.sum_bytes());
         let (cells, rest) = rest.split_at(header.cell_bytes.into());
         let (writers, rest) = rest.split_at(header.writer_bytes.into());
-        let (directory, _) = rest[..size_of::<Line>() * usize::from(header.count)].as_chunks();
+        let (directory, _) =
+            rest[..size_of::<DirectoryEntry>() * usize::from(header.count)].as_chunks();
         Record { key, header, sum: sum.first_chunk(), cells, writers, directory }
     }
 }
@@ -207,13 +214,14 @@ impl<'a> Record<'a> {
     }
 
     fn compute_sum(&self) -> Fingerprint {
-        let hashes = self.items().map(|it| hash_cell(self.key, &it.name().field(), it.brief()));
+        let hashes =
+            self.items().map(|it| hash_cell(self.key, &it.name().field(), it.as_cell_ref()));
         Fingerprint(hashes.fold(0, u128::wrapping_add))
     }
 
     /// Returns the cell at this directory index.
     #[inline(always)]
-    pub(super) fn item(&self, at: usize) -> Item<'a> {
+    pub(super) fn item(&self, at: usize) -> PackedCell<'a> {
         let mut item = self.element(self.directory[at]);
         if at < self.header.controls.into() {
             item.role = Role::of(item.stem);
@@ -222,23 +230,23 @@ impl<'a> Record<'a> {
     }
 
     #[inline(always)]
-    fn element(&self, line: Line) -> Item<'a> {
-        Item::new(&self.cells[offset(line)..], self.header.role, self.writers)
+    fn element(&self, entry: DirectoryEntry) -> PackedCell<'a> {
+        PackedCell::new(&self.cells[offset(entry)..], self.header.role, self.writers)
     }
 
     /// All cells, with the controls first.
-    pub(super) fn items(&self) -> impl Iterator<Item = Item<'a>> {
+    pub(super) fn items(&self) -> impl Iterator<Item = PackedCell<'a>> {
         (0..self.len()).map(|at| self.item(at))
     }
 
     #[inline]
-    pub(super) fn controls(&self) -> impl Iterator<Item = Item<'a>> {
+    pub(super) fn controls(&self) -> impl Iterator<Item = PackedCell<'a>> {
         (0..self.header.controls.into()).map(|at| self.item(at))
     }
 
     /// Returns the control cell of a role that has at most one. [`Role::Other`] selects the whole-key cell.
     #[inline]
-    pub(super) fn control(&self, role: Role) -> Option<Item<'a>> {
+    pub(super) fn control(&self, role: Role) -> Option<PackedCell<'a>> {
         if self.header.controls == 0 { None } else { self.controls().find(|it| it.role == role) }
     }
 
@@ -251,20 +259,20 @@ impl<'a> Record<'a> {
 
     /// The live elements of a role.
     #[inline]
-    pub(super) fn live(&self, role: Role) -> Live<'_, 'a> {
-        Live { record: self, lines: self.directory[self.span(role)].iter() }
+    pub(super) fn live(&self, role: Role) -> LiveElements<'_, 'a> {
+        LiveElements { record: self, entries: self.directory[self.span(role)].iter() }
     }
 
     /// The live parts of a stream with names from `from` to `to`, inclusive.
-    pub(super) fn stream_range(&self, from: &[u8], to: &[u8]) -> Live<'_, 'a> {
-        let lines = &self.directory[self.span(Role::Other)];
-        let lines = &lines[lines.partition_point(|it| self.element(*it).stem < from)..];
-        let lines = &lines[..lines.partition_point(|it| self.element(*it).stem <= to)];
-        Live { record: self, lines: lines.iter() }
+    pub(super) fn stream_range(&self, from: &[u8], to: &[u8]) -> LiveElements<'_, 'a> {
+        let entries = &self.directory[self.span(Role::Other)];
+        let entries = &entries[entries.partition_point(|it| self.element(*it).stem < from)..];
+        let entries = &entries[..entries.partition_point(|it| self.element(*it).stem <= to)];
+        LiveElements { record: self, entries: entries.iter() }
     }
 
     /// Returns the directory index of the cell with this name, or else the index at which to insert it.
-    pub(super) fn search(&self, name: &Name<'_>) -> Result<usize, usize> {
+    pub(super) fn search(&self, name: &SplitField<'_>) -> Result<usize, usize> {
         let Range { mut start, mut end } = match name.is_element() {
             true => self.span(name.role),
             false => 0..self.header.controls.into(),
@@ -272,7 +280,7 @@ impl<'a> Record<'a> {
         while start < end {
             let middle = start.midpoint(end);
             let bytes = &self.cells[offset(self.directory[middle])..];
-            match Item::new(bytes, name.role, self.writers).compare(name) {
+            match PackedCell::new(bytes, name.role, self.writers).compare(name) {
                 std::cmp::Ordering::Less => start = middle + 1,
                 std::cmp::Ordering::Equal => return Ok(middle),
                 std::cmp::Ordering::Greater => end = middle,
@@ -282,21 +290,24 @@ impl<'a> Record<'a> {
     }
 
     /// The live adds of a set member.
-    pub(super) fn adds(&self, member: &[u8]) -> impl Iterator<Item = Item<'a>> {
-        let (Ok(first) | Err(first)) = self.search(&Name::before_member(member));
-        let rest = self.directory[first..].iter().map(|line| self.element(*line));
+    pub(super) fn adds(&self, member: &[u8]) -> impl Iterator<Item = PackedCell<'a>> {
+        let (Ok(first) | Err(first)) = self.search(&SplitField::before_member(member));
+        let rest = self.directory[first..].iter().map(|entry| self.element(*entry));
         rest.take_while(move |it| it.stem == member).filter(|it| it.value.is_some())
     }
 
     /// Returns the directory index of the cell with this dot. It decodes only cells with the dot's tag.
     #[inline]
     pub(super) fn position(&self, dot: Dot) -> Option<usize> {
-        let is_it = |at: &usize| self.item(*at).brief().dot() == dot;
+        let is_match = |at: &usize| self.item(*at).as_cell_ref().dot() == dot;
         if self.len() == 1 {
-            return Some(0).filter(is_it);
+            return Some(0).filter(is_match);
         }
         let found = memchr::memchr_iter(tag(dot.seq), self.directory.as_flattened());
-        found.filter(|at| at % size_of::<Line>() == 2).map(|at| at / size_of::<Line>()).find(is_it)
+        found
+            .filter(|at| at % size_of::<DirectoryEntry>() == 2)
+            .map(|at| at / size_of::<DirectoryEntry>())
+            .find(is_match)
     }
 
     pub(super) fn unpack(&self, slot: Slot) -> Entry {
@@ -304,13 +315,13 @@ impl<'a> Record<'a> {
     }
 
     /// Unpacks the cells that a version of `field` competes with.
-    pub(super) fn unpack_around(&self, field: &[u8]) -> Entry {
-        let name = Name::of(field);
+    pub(super) fn unpack_competitors(&self, field: &[u8]) -> Entry {
+        let name = SplitField::of(field);
         let own = self.search(&name).ok().filter(|_| name.is_element());
         self.unpack_only(Slot(0), self.controls().chain(own.map(|at| self.item(at))))
     }
 
-    fn unpack_only(&self, slot: Slot, items: impl Iterator<Item = Item<'a>>) -> Entry {
+    fn unpack_only(&self, slot: Slot, items: impl Iterator<Item = PackedCell<'a>>) -> Entry {
         let mut entry = Entry::new(Key::from(self.key), slot);
         let mut named: Vec<(Field, _)> = Vec::new();
         for item in items {
@@ -327,32 +338,35 @@ impl<'a> Record<'a> {
             // Counts sort before the controls.
             named.sort_by(|one, other| one.0.cmp(&other.0));
             let fields = entry.fields.insert(Box::new(Fields::sorted(named)));
-            (fields.sum, fields.is_listed) =
-                (self.sum().unwrap_or_else(|| self.compute_sum()), self.header.is_listed);
+            (fields.sum, fields.is_fold_candidate) =
+                (self.sum().unwrap_or_else(|| self.compute_sum()), self.header.is_fold_candidate);
         }
         entry
     }
 }
 
-impl<'a> Iterator for Live<'_, 'a> {
-    type Item = Item<'a>;
+impl<'a> Iterator for LiveElements<'_, 'a> {
+    type Item = PackedCell<'a>;
 
     #[inline(always)]
-    fn next(&mut self) -> Option<Item<'a>> {
-        Some(self.record.element(*self.lines.find(|it| is_live(**it))?))
+    fn next(&mut self) -> Option<PackedCell<'a>> {
+        Some(self.record.element(*self.entries.find(|it| is_live(**it))?))
     }
 
-    fn nth(&mut self, number: usize) -> Option<Item<'a>> {
-        Some(self.record.element(*self.lines.by_ref().filter(|it| is_live(**it)).nth(number)?))
+    fn nth(&mut self, number: usize) -> Option<PackedCell<'a>> {
+        Some(self.record.element(*self.entries.by_ref().filter(|it| is_live(**it)).nth(number)?))
     }
 }
 
-impl<'a> DoubleEndedIterator for Live<'_, 'a> {
-    fn next_back(&mut self) -> Option<Item<'a>> {
+impl<'a> DoubleEndedIterator for LiveElements<'_, 'a> {
+    fn next_back(&mut self) -> Option<PackedCell<'a>> {
         self.nth_back(0)
     }
 
-    fn nth_back(&mut self, number: usize) -> Option<Item<'a>> {
-        Some(self.record.element(*self.lines.by_ref().filter(|it| is_live(**it)).nth_back(number)?))
+    fn nth_back(&mut self, number: usize) -> Option<PackedCell<'a>> {
+        Some(
+            self.record
+                .element(*self.entries.by_ref().filter(|it| is_live(**it)).nth_back(number)?),
+        )
     }
 }

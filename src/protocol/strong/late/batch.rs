@@ -85,8 +85,9 @@ impl LateBatch {
                 break;
             }
             // An expired cell is sent with the cell that marks its expiry, as in a delta.
-            if let Some(end) =
-                store.end_over(dot).filter(|end| late.contains(*end) && ends.insert(*end))
+            if let Some(end) = store
+                .covering_end_marker(dot)
+                .filter(|end| late.contains(*end) && ends.insert(*end))
                 && let Some((stamp, cell)) =
                     store.cell(end).filter(|(of, it)| is_late(ledger, *of, it))
             {
@@ -186,5 +187,5 @@ pub(super) fn is_late(ledger: &Ledger, stamp: Stamp, cell: &CellWrite) -> bool {
 /// Whether a cell would delete a stream's older entries and leave its newer ones.
 pub(super) fn tears_stream(store: &Store, wall: WallTime, stamp: Stamp, cell: &CellWrite) -> bool {
     role::covers_older_cells(&cell.field)
-        && store.reader().look(&cell.key, wall, |it| it.has_stream_after(stamp))
+        && store.reader().read_key(&cell.key, wall, |it| it.has_stream_after(stamp))
 }

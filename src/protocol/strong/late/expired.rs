@@ -29,7 +29,7 @@ pub(crate) fn end_expired(
 ) {
     let (state, store) = (&*writer.state, writer.state.store());
     let Some(mut late) = store.late().cloned() else { return };
-    let expired = store.ended_from((0, Slot(0)), state.wall());
+    let expired = store.expiring_from((0, Slot(0)), state.wall());
     let mut keys: Vec<_> = expired.filter_map(|(_, slot)| store.key_at(slot)).collect();
     keys.sort_unstable();
     let ends = keys.into_iter().filter_map(|key| end_of(state, ledger, &late, seen, key)).collect();
@@ -54,7 +54,8 @@ fn end_of(
         return None;
     }
     let last = store.dots_at(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;
-    let field = role::end_marker_field(store.reader().look(&key, now, |shown| shown.end()));
+    let field =
+        role::end_marker_field(store.reader().read_key(&key, now, |shown| shown.end_marker_time()));
     let content = Content::Tombstone;
     let (key, seen) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
     let end = CellWrite { key, field, content, seen };

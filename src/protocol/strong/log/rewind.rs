@@ -149,7 +149,7 @@ impl Log {
             Some(CellWrite { key, field, content, seen: Seen::default() })
         };
         let later =
-            state.store().ended_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
+            state.store().expiring_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
         let mut cells: Vec<_> = later.filter_map(adjust).collect();
         // The store's order differs between voters.
         cells.sort_unstable_by(|one, other| one.key.cmp(&other.key));

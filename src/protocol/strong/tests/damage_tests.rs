@@ -5,7 +5,7 @@ use super::*;
 /// Corrupts a string at one member, as faulty memory would.
 fn spoil(cluster: &mut Cluster, at: usize) {
     let shard = cluster.shards[at].as_mut().unwrap();
-    shard.state_mut().store_mut().spoil(b"k", Some(b"rotten"));
+    shard.state_mut().store_mut().corrupt(b"k", Some(b"rotten"));
     shard.state_mut().store_mut().recompute_fingerprint();
 }
 

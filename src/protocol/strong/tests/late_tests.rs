@@ -60,7 +60,7 @@ fn a_large_return_merges_in_order_and_survives_an_interruption() {
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
     cluster.lose(|_, to, word| to == LAPTOP && matches!(word, StrongMessage::Forwarded { .. }));
     set_away(&mut cluster, false);
-    cluster.until("a batch", |it| it.shard(0).reader().remains(b"jobs"));
+    cluster.until("a batch", |it| it.shard(0).reader().has_stored_value(b"jobs"));
     set_away(&mut cluster, true);
     let Answer::Integer(merged @ 1..400) = cluster.run(0, 0, "llen|jobs") else {
         panic!("not a part")
@@ -92,7 +92,10 @@ fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
     assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(11));
     let (_, dot, _) =
         cluster.shard(LAPTOP).store().cells_of(b"n").into_iter().min_by_key(|it| it.0).unwrap();
-    assert!(!cluster.shard(2).vector().contains(dot) && !cluster.shard(2).reader().remains(b"n"));
+    assert!(
+        !cluster.shard(2).vector().contains(dot)
+            && !cluster.shard(2).reader().has_stored_value(b"n")
+    );
     cluster.let_go();
     come_back(&mut cluster);
     cluster.assert_all_show_without_orphans("n", "11");

@@ -52,7 +52,7 @@ fn different_fingerprints_give_a_switch_up() {
         for at in spoilt {
             let rotten = format!("rotten {at}");
             let shard = cluster.shards[*at].as_mut().unwrap();
-            shard.state_mut().store_mut().spoil(b"k", Some(rotten.as_bytes()));
+            shard.state_mut().store_mut().corrupt(b"k", Some(rotten.as_bytes()));
         }
         let switched = cluster.switch(2, Mode::Strong, &[]);
         if spoilt.len() == 2 {

@@ -279,6 +279,6 @@ pub(crate) fn begin_recovered_log(cx: &mut Context<'_>, mode: Mode) {
     let log = Epoch(cx.state.epoch().0 | 1);
     let epoch = Epoch(log.0.saturating_add(u32::from(mode == Mode::Eventual)));
     let ledger = &mut cx.standing.ledger;
-    ledger.wall = ledger.wall.max(cx.state.store().bound());
+    ledger.wall = ledger.wall.max(cx.state.store().expiry_watermark());
     begin_log_alone(cx, log, epoch);
 }
