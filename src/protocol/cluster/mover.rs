@@ -194,7 +194,7 @@ mod tests {
                 Shard::new(Config { roster: false, ..Config::new(NodeId(1), Origin(1), 1) });
             let (output, mut outbox, now) = (&mut Output::default(), Vec::new(), Time::START);
             shard.handle(now, Input::PeerUp(NodeId(2), Duration::ZERO), output);
-            shard.standing_mut().left_out = left_out;
+            shard.hard_state_mut().left_out = left_out;
             let placement =
                 Placement { members: vec![(NodeId(2), Role::Serving)], ..Placement::default() };
             let mut step = Step {

@@ -28,7 +28,7 @@ use crate::protocol::model::silence::HedgeDelay;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::{doubt, slack};
-use crate::protocol::strong::requests::{HELD_PATIENCE, ROUND_TRIPS_MAX};
+use crate::protocol::strong::requests::{HELD_TIMEOUT, ROUND_TRIPS_MAX};
 use crate::protocol::transfer::{LARGE_BYTES, ShardTransfers, Transfers};
 use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
@@ -593,7 +593,7 @@ impl<T> Route<T> {
         for (id, pending) in old {
             pending.progress_at = pending.progress_at.max(match pending.target {
                 // The replica holds the batch during the switch, and refuses it if the switch takes too long.
-                Some((_, at)) if self.is_switching && now < at + HELD_PATIENCE => Some(now),
+                Some((_, at)) if self.is_switching && now < at + HELD_TIMEOUT => Some(now),
                 Some((to, _)) if to != self.me => {
                     let second = pending.hedge.second.map(|it| self.transfers.pending_at(it, *id));
                     self.transfers.pending_at(to, *id).max(second.flatten())

@@ -23,7 +23,7 @@ pub(crate) enum ServiceState {
     Halted,
 }
 
-/// Why a replica holds requests. Each message completes the phrase "waits for"; `protocol::verdict` adds names and
+/// Why a replica holds requests. Each message completes the phrase "waits for"; `protocol::diagnosis` adds names and
 /// advice.
 ///
 /// The variants appear in `/status` and on the wire, so their names and order must not change.

@@ -21,7 +21,7 @@ use crate::protocol::store::Cursor;
 use crate::protocol::store::flushed::is_marks_key;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::event::Submission;
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal};
@@ -218,7 +218,11 @@ impl Shard {
     fn submit_internal(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
         let operation = Task::new(Context::default(), step).encode(false);
         let moment = Moment { wall: self.state.wall(), dice: 0 };
-        self.feed(now, StrongInput::Call(Asker::Nobody, Call::new(operation, moment)), output);
+        self.feed(
+            now,
+            StrongInput::Call(Requester::Internal, Call::new(operation, moment)),
+            output,
+        );
     }
 
     /// Sets the memory limit for cells and orphans, above which clients' writes are refused. `None` removes the limit.

@@ -53,7 +53,7 @@ impl Shard {
             return;
         };
         let (view, direct) = (self.view(), self.service() == ServiceState::Local);
-        let (knows, start) = (voters::knows(view, peer), self.strong.switch().start(view));
+        let (knows, start) = (voters::group_info(view, peer), self.strong.switch().start(view));
         let mut handshake = Handshake { knows, direct, start, ..handshake };
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|it| it.is_stale)
@@ -187,7 +187,7 @@ impl Shard {
         output: &mut Output,
     ) {
         let (ledger, seen) = (self.ledger().clone(), Context { vector, fold: fold.as_ref() });
-        late::end_expired(&mut self.writer(), &ledger, seen, output);
+        late::delete_expired(&mut self.writer(), &ledger, seen, output);
     }
 
     /// Reconciles the two replicas' folds. Returns whether to continue processing the handshake.
@@ -345,7 +345,7 @@ impl Shard {
 
     /// Whether a live peer has reported that it is resyncing, and so needs a full copy.
     pub fn fills_itself(&self, peer: NodeId) -> bool {
-        self.view().fills_itself(peer)
+        self.view().is_peer_resyncing(peer)
     }
 
     /// Begins a resync under a new origin, unless this node is about to leave. Returns whether it did.
@@ -384,7 +384,7 @@ impl Shard {
         let has_all_links =
             self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
         let has_no_source = peers.iter().all(|peer| self.fills_itself(*peer))
-            && (!self.strong.standing().left_out || has_all_links);
+            && (!self.strong.hard_state().left_out || has_all_links);
         if has_no_source && !peers.is_empty() && self.resync.has_waited_enough(now) {
             return self.join(now, None, output);
         }
@@ -399,7 +399,8 @@ impl Shard {
             self.expire_late_keys(peer.vector, fold, output);
         }
         let (need, source) = (self.resync.need(), self.gossip.source());
-        let left_out = self.strong.standing().left_out.then_some(&self.strong.standing().ledger);
+        let left_out =
+            self.strong.hard_state().left_out.then_some(&self.strong.hard_state().ledger);
         let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {
             return;
         };

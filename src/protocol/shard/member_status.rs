@@ -37,13 +37,13 @@ impl Shard {
 
     /// The linked peers that serve as another cluster, with their names.
     pub(crate) fn separate_peers(&self) -> Vec<(NodeId, Option<String>)> {
-        self.strong.generations().separate(self.view())
+        self.strong.generations().separate_peers(self.view())
     }
 
     /// Returns a warning to append to any advice to continue without the absent members, if doing so could split the
     /// cluster.
     pub(crate) fn split_warning(&self) -> Option<&'static str> {
-        mode::split_caution(self.view())
+        mode::split_warning(self.view())
     }
 
     /// Whether `is_in` holds for most of the members that count towards majorities.
@@ -242,7 +242,7 @@ impl Shard {
             && !keeps_absent
             && startup.is_new()
             && self.has_log()
-            && voters::links_most_voters(self.view())
+            && voters::reaches_voter_majority(self.view())
         {
             // Whatever its name, a newcomer takes the place of a voter that is down. In strong mode that
             // voter accepts no writes on its own.

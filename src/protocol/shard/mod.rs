@@ -98,7 +98,7 @@ impl Shard {
         strong: Strong,
     ) -> Self {
         state.resume(
-            strong.standing().ledger.epoch,
+            strong.hard_state().ledger.epoch,
             strong.orphans().memory_bytes(),
             need.is_some(),
         );
@@ -445,7 +445,7 @@ impl Shard {
                 );
             }
             Message::Push { mut writes, relay } => {
-                Log::sift(self.strong.standing(), &mut writes);
+                Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
                 let has_log = self.has_log();
                 self.writer().receive_push(now, peer, writes, relay, has_log, output);
             }

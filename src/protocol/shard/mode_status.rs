@@ -40,12 +40,12 @@ impl Shard {
     /// This voter's strong epoch, applied slot count and fingerprint of unexpired client data. All voters have the same
     /// fingerprint at the same slot.
     pub fn log_point(&self) -> Option<(Epoch, u64, Fingerprint)> {
-        self.strong.log().point(&self.state, self.strong.standing())
+        self.strong.log().applied_state(&self.state, self.strong.hard_state())
     }
 
     /// Writes the hard state to a snapshot, without orphans. Returns the current consensus records, to be added later.
     pub fn export_strong(&self, append: &mut Append) -> LogRecords {
-        self.strong.log().export(self.strong.standing(), append)
+        self.strong.log().export(self.strong.hard_state(), append)
     }
 
     /// Whether the links suffice to serve requests. A non-voter needs only one voter.
@@ -60,7 +60,7 @@ impl Shard {
 
     /// The departed members that still count as voters, because too few voters are up to remove them.
     pub fn votes_of_gone(&self) -> Vec<NodeId> {
-        voters::votes_of_gone(self.view())
+        voters::unremovable_voters(self.view())
     }
 
     /// Whether two members vote, or are about to: see `surplus_voter`.
@@ -75,12 +75,12 @@ impl Shard {
 
     /// The other voters that are down, if stopping this one would lose the quorum.
     pub fn voters_missed(&self) -> Vec<NodeId> {
-        voters::voters_missed(self.view())
+        voters::absent_voters_needed(self.view())
     }
 
     /// This member's vote, fence and copy of the ledger.
     pub(crate) fn hard_state(&self) -> &Standing {
-        self.strong.standing()
+        self.strong.hard_state()
     }
 
     pub(crate) fn ledger(&self) -> &Ledger {
@@ -142,8 +142,8 @@ impl Shard {
     }
 
     /// The mode that a changed flag requests, and what that switch waits for.
-    pub(crate) fn flag_blocker(&self) -> Option<(Mode, mode::Obstacle)> {
-        self.strong.switch().flag_obstacle(self.view())
+    pub(crate) fn flag_blocker(&self) -> Option<(Mode, mode::SwitchBlocker)> {
+        self.strong.switch().flag_blocker(self.view())
     }
 
     /// Returns the voter sets. A decision needs a majority of each.

@@ -32,7 +32,7 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         let is_supplied =
-            self.strong.log().supplies(&self.state, self.strong.standing(), now, peer, theirs)
+            self.strong.log().supplies(&self.state, self.strong.hard_state(), now, peer, theirs)
                 && self.gossip.peers().live(peer).is_some_and(|link| !link.awaits_full_copy);
         if is_supplied {
             self.feed(now, StrongInput::PeerBehind(peer), output);
@@ -55,7 +55,7 @@ impl Shard {
         if self.gossip.source() == Some(peer) {
             return self.receive_copy(now, peer, round, chunk, writes, output);
         }
-        let mut refused = Log::sift(self.strong.standing(), &mut writes);
+        let mut refused = Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
         let load = load_of(&writes);
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
         let has_log = self.has_log();
@@ -77,7 +77,7 @@ impl Shard {
         self.gossip.record_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
             let unapplied =
-                Log::missing_writes(&self.state, self.strong.standing(), &captured.vector);
+                Log::missing_writes(&self.state, self.strong.hard_state(), &captured.vector);
             if !unapplied.is_empty() {
                 self.feed(now, StrongInput::PeerAhead, output);
             } else if !self.state.has_all(&refused) {
@@ -193,10 +193,10 @@ impl Shard {
             return;
         }
         let voters = self.gossip.differing().filter(|peer| self.votes(*peer));
-        if self.strong.log().are_against(
+        if self.strong.log().is_outvoted(
             &self.state,
             self.gossip.peers(),
-            self.strong.standing(),
+            self.strong.hard_state(),
             voters.count(),
         ) {
             self.begin_resync(now, Distrust::Differs, Some(peer), output);

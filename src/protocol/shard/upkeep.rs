@@ -20,7 +20,7 @@ use crate::protocol::store::claim::GRACE;
 use crate::protocol::store::deadlines::bucket_floor;
 use crate::protocol::strong::STEP_MILLISECONDS_MIN;
 use crate::protocol::strong::event::StrongInput;
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::notice::Notice;
@@ -177,11 +177,15 @@ impl Shard {
         // An idle log's clock must pass the keys' deadlines too, or a node that is out of memory would never purge a
         // key.
         let first = self.state.store().first_deadline();
-        let log = self.strong.log().wall(self.strong.standing());
+        let log = self.strong.log().wall(self.strong.hard_state());
         if log.zip(first).is_some_and(|(log, deadline)| bucket_floor(log) < deadline)
             && self.service() == ServiceState::Propose
         {
-            self.feed(now, StrongInput::Call(Asker::Nobody, Call::tick(self.state.wall())), output);
+            self.feed(
+                now,
+                StrongInput::Call(Requester::Internal, Call::tick(self.state.wall())),
+                output,
+            );
         }
         self.state.make_reportable(output);
         let Some(stable) = self.collection.stable(&self.state, &self.roster) else { return };

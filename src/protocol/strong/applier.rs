@@ -14,7 +14,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::strong::log::{Action, Log};
-use crate::protocol::strong::requests::{Asker, Lease, Requests};
+use crate::protocol::strong::requests::{Lease, Requester, Requests};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::Ledger;
@@ -28,7 +28,7 @@ use crate::protocol::write::WritePath;
 /// The components that a decided entry touches.
 pub(crate) struct Applier<'a> {
     pub(crate) writer: WritePath<'a>,
-    pub(crate) standing: &'a mut Standing,
+    pub(crate) hard_state: &'a mut Standing,
     pub(crate) log: &'a mut Log,
     pub(crate) requests: &'a mut Requests,
     pub(crate) now: Time,
@@ -44,26 +44,26 @@ impl Applier<'_> {
         rewinds: u32,
         header: Option<Header>,
     ) -> Option<WallTime> {
-        let ledger = &self.standing.ledger;
+        let ledger = &self.hard_state.ledger;
         if ledger.epoch != epoch || ledger.mode() != Mode::Strong {
             return None;
         }
         let Some(Header { proposer, cutoffs, ttl_start }) = header else {
             return Some(WallTime(0));
         };
-        if rewinds != ledger.rewinds || self.meet(proposer).is_some() {
+        if rewinds != ledger.rewinds || self.observe_term(proposer).is_some() {
             return None;
         }
-        cutoffs.into_iter().for_each(|it| _ = self.meet(it));
+        cutoffs.into_iter().for_each(|it| _ = self.observe_term(it));
         Some(ttl_start)
     }
 
     /// Raises the cutoff of the author's node to the author's term. If that term has already ended, returns the author
     /// with the node's current term.
-    fn meet(&mut self, author: Author) -> Option<Author> {
-        let cutoffs = &mut self.standing.ledger.opened.as_mut()?.extension.cutoffs;
+    fn observe_term(&mut self, author: Author) -> Option<Author> {
+        let cutoffs = &mut self.hard_state.ledger.opened.as_mut()?.extension.cutoffs;
         if cutoffs.raise(author) {
-            self.log.note_changed();
+            self.log.mark_hard_state_changed();
         }
         #[cfg(test)]
         if self.writer.state.has_injected_bug(crate::protocol::state::InjectedBug::IgnoresCutoffs) {
@@ -75,26 +75,26 @@ impl Applier<'_> {
 
     /// Whether a copy of this call was applied earlier, or its sender has given it up.
     fn is_settled(&self, call: &CallRef<'_>) -> bool {
-        let opened = self.standing.ledger.opened.as_ref();
+        let opened = self.hard_state.ledger.opened.as_ref();
         call.ticket.zip(opened).is_some_and(|(ticket, it)| {
             ticket.epoch != it.epoch || !it.extension.sessions.is_unused(ticket)
         })
     }
 
-    /// Applies the calls of entry `number` of the proposer `by`. `ttl_start` is the result of [`Self::admit_entry`].
+    /// Applies the calls of entry `number` of the proposer `proposer`. `ttl_start` is the result of [`Self::admit_entry`].
     /// Returns this node's calls that were not applied.
     pub(crate) fn apply_calls(
         &mut self,
-        by: u64,
+        proposer: u64,
         number: u64,
         ttl_start: Option<WallTime>,
         calls: Vec<CallRef<'_>>,
         operations: &mut [Action<'_>],
-    ) -> Vec<(Asker, Call)> {
-        let (is_own, count) = (Some(by) == self.log.incarnation(), calls.len());
-        let (askers, lease) =
+    ) -> Vec<(Requester, Call)> {
+        let (is_own, count) = (Some(proposer) == self.log.incarnation(), calls.len());
+        let (requesters, lease) =
             if is_own { self.requests.decided(number) } else { Default::default() };
-        let (mut askers, now) = (askers.into_iter(), self.writer.state.now());
+        let (mut requesters, now) = (requesters.into_iter(), self.writer.state.now());
         let mut outcomes = Vec::with_capacity(if is_own { 0 } else { count });
         if ttl_start.is_none() && !is_own {
             outcomes.resize(count, Outcome::failed(Refusal::Busy));
@@ -111,12 +111,16 @@ impl Applier<'_> {
                 }));
             }
             let Some((call, operation)) = calls.next().zip(operations.next()) else { break };
-            let asker = askers.next();
-            if let Some(current) = call.author.and_then(|it| self.meet(it))
+            let requester = requesters.next();
+            if let Some(current) = call.author.and_then(|it| self.observe_term(it))
                 && !self.is_settled(&call)
             {
-                match asker {
-                    Some(asker) => self.requests.return_void(asker, operation.alone(call), current),
+                match requester {
+                    Some(requester) => self.requests.return_void(
+                        requester,
+                        operation.standalone_call(call),
+                        current,
+                    ),
                     None if is_own => {}
                     None => outcomes.push(Outcome::failed(Refusal::Busy)),
                 }
@@ -127,16 +131,16 @@ impl Applier<'_> {
             }
             let (outcome, start) = match call.ticket {
                 Some(ticket) => self.apply_once(ticket, operation, call.moment),
-                None => self.apply_call(operation, call.moment, asker.is_some()),
+                None => self.apply_call(operation, call.moment, requester.is_some()),
             };
-            match asker {
-                Some(asker) => {
+            match requester {
+                Some(requester) => {
                     let lease = lease.zip(start).map(|(it, start)| Lease {
                         start,
                         is_repeat: start < it.start,
                         ..it
                     });
-                    self.requests.answer_applied(now, asker, outcome, lease)
+                    self.requests.answer_applied(now, requester, outcome, lease)
                 }
                 None if is_own => {}
                 // The TTL started with an earlier copy of the call, and the proposer can confirm only the start of its
@@ -148,9 +152,11 @@ impl Applier<'_> {
             }
         }
         if count > 0 && outcomes.len() == count {
-            self.log.outcomes.keep(by, number, outcomes);
+            self.log.outcomes.keep(proposer, number, outcomes);
         }
-        askers.zip(calls.zip(operations).map(|(call, action)| action.alone(call))).collect()
+        requesters
+            .zip(calls.zip(operations).map(|(call, action)| action.standalone_call(call)))
+            .collect()
     }
 
     /// Applies a forwarded call unless it is a duplicate. Every voter keeps the reply, as any may get a retry.
@@ -160,7 +166,7 @@ impl Applier<'_> {
         action: &mut Action<'_>,
         moment: Moment,
     ) -> (Outcome, Option<WallTime>) {
-        let Ledger { opened, slot, .. } = &mut self.standing.ledger;
+        let Ledger { opened, slot, .. } = &mut self.hard_state.ledger;
         let Some(opened) = opened.as_mut().filter(|it| it.epoch == ticket.epoch) else {
             return (Outcome::failed(Refusal::Busy), None);
         };
@@ -173,23 +179,24 @@ impl Applier<'_> {
     }
 
     /// Executes a call. Returns its outcome, and the start of any relative TTL that it has set. A read advances the
-    /// log's time at every voter, but runs only if `is_asked` is set.
+    /// log's time at every voter, but runs only if `needs_reply` is set.
     fn apply_call(
         &mut self,
         action: &mut Action<'_>,
         moment: Moment,
-        is_asked: bool,
+        needs_reply: bool,
     ) -> (Outcome, Option<WallTime>) {
-        let Some((origin, moment)) = self.log.begin_call(self.writer.state, self.standing, moment)
+        let Some((origin, moment)) =
+            self.log.begin_call(self.writer.state, self.hard_state, moment)
         else {
             return (Outcome::answered(Refused::Syntax.into()), None);
         };
         match action {
             Action::Restore(batch) => (self.apply_restore(batch), None),
             Action::Merge(batch) => (Outcome::answered(self.apply_late(batch)), None),
-            Action::Operate(task) if is_asked || task.step.is_write() => {
+            Action::Operate(task) if needs_reply || task.step.is_write() => {
                 task.raise_level(
-                    self.standing.ledger.opened.as_ref().and_then(|it| it.extension.level),
+                    self.hard_state.ledger.opened.as_ref().and_then(|it| it.extension.level),
                 );
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
@@ -205,7 +212,7 @@ impl Applier<'_> {
 
     /// Merges late writes, or refuses all of them.
     fn apply_late(&mut self, batch: &mut LateBatch) -> Answer {
-        if let Some(refusal) = batch.refusal(self.writer.state.store(), &self.standing.ledger) {
+        if let Some(refusal) = batch.refusal(self.writer.state.store(), &self.hard_state.ledger) {
             return refusal;
         }
         std::mem::take(batch).merge(&mut self.writer, self.output);
@@ -217,7 +224,7 @@ impl Applier<'_> {
         };
         if let Some(write) = self.log.next_write(
             self.writer.state,
-            self.standing,
+            self.hard_state,
             &mut [filler].into_iter().peekable(),
         ) {
             self.writer.merge(write, self.output);
@@ -232,9 +239,12 @@ impl Applier<'_> {
     fn apply_restore(&mut self, batch: &Batch) -> Outcome {
         let (mut counts, mut written) = (Restored::default(), None);
         for cells in batch.keys() {
-            if let Some(cells) =
-                batch.restore(cells, self.writer.state.store(), &self.standing.ledger, &mut counts)
-            {
+            if let Some(cells) = batch.restore(
+                cells,
+                self.writer.state.store(),
+                &self.hard_state.ledger,
+                &mut counts,
+            ) {
                 written = self.write_log(cells);
             }
         }
@@ -243,7 +253,7 @@ impl Applier<'_> {
 
     pub(crate) fn apply_rewind(&mut self, rewind: Rewind) {
         let Some((cells, notice)) =
-            self.log.rewind(self.writer.state, self.standing, self.now, rewind)
+            self.log.rewind(self.writer.state, self.hard_state, self.now, rewind)
         else {
             return;
         };
@@ -255,14 +265,14 @@ impl Applier<'_> {
 
     /// Ends strong mode, unless the entry is stale. Returns whether it did.
     pub(crate) fn apply_relax(&mut self, epoch: Epoch) -> bool {
-        if !Log::relaxes(self.standing, epoch) {
+        if !Log::relaxes(self.hard_state, epoch) {
             return false;
         }
         // Finish any flush now: in eventual mode, deleting a hidden key could undo another node's new write to it.
-        for cells in flush::remainder(self.writer.state.store(), self.standing.ledger.wall) {
+        for cells in flush::remainder(self.writer.state.store(), self.hard_state.ledger.wall) {
             self.write_log(cells);
         }
-        self.standing.ledger.epoch = epoch;
+        self.hard_state.ledger.epoch = epoch;
         true
     }
 
@@ -273,9 +283,10 @@ impl Applier<'_> {
     ) -> Option<Written> {
         let mut written = None;
         let mut cells = cells.into_iter().peekable();
-        let _several = (cells.size_hint().0 > 1)
+        let _multi_cell_write = (cells.size_hint().0 > 1)
             .then(|| self.writer.state.store().reader().begin_multi_cell_write());
-        while let Some(write) = self.log.next_write(self.writer.state, self.standing, &mut cells) {
+        while let Some(write) = self.log.next_write(self.writer.state, self.hard_state, &mut cells)
+        {
             written = Some(self.writer.state.write_id(write.stamp, write.last_dot()));
             self.push_log(&write);
             self.writer.merge(write, self.output);
@@ -289,10 +300,10 @@ impl Applier<'_> {
     /// Pushes a write of the log to the non-voters, if this voter is the primary.
     fn push_log(&mut self, write: &Write) {
         let is_pushed = self.writer.gossip.pushes_upkeep(self.writer.state.config());
-        if !is_pushed || !self.log.is_primary(self.standing) {
+        if !is_pushed || !self.log.is_primary(self.hard_state) {
             return;
         }
-        let to = Log::learners(self.writer.gossip.peers(), self.standing);
+        let to = Log::learners(self.writer.gossip.peers(), self.hard_state);
         if !to.is_empty() {
             self.writer.gossip.push_to(self.writer.state, &to, write, self.output);
         }

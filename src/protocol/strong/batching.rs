@@ -78,7 +78,7 @@ impl Backup {
     }
 
     /// Whether clients of this backup may be waiting for delayed decisions.
-    fn misses_decisions(&self, now: Time) -> bool {
+    fn has_waiting_clients(&self, now: Time) -> bool {
         now < self.awaited_until
     }
 
@@ -90,31 +90,31 @@ impl Backup {
 
 impl Batching {
     /// Records an incoming consensus message.
-    pub(super) fn hear(&mut self, now: Time, from: NodeId, purpose: Purpose) {
+    pub(super) fn on_message(&mut self, now: Time, from: NodeId, purpose: Purpose) {
         match purpose {
-            Purpose::Reply(slot) if self.is_under_way(slot) => {
+            Purpose::Reply(slot) if self.is_in_flight(slot) => {
                 self.backups.entry(from).and_modify(|backup| backup.replied = Some(slot));
             }
-            Purpose::Forward => self.attend(now, from),
+            Purpose::Forward => self.mark_awaited(now, from),
             _ => {}
         }
     }
 
     /// Records that a client waits for this backup to apply decisions.
-    pub(super) fn attend(&mut self, now: Time, backup: NodeId) {
+    pub(super) fn mark_awaited(&mut self, now: Time, backup: NodeId) {
         self.backups.entry(backup).and_modify(|backup| backup.awaited_until = now + AWAITED_TIME);
     }
 
     /// Records that clients wait at all backups.
-    pub(super) fn attend_all(&mut self, now: Time) {
+    pub(super) fn mark_all_awaited(&mut self, now: Time) {
         for backup in self.backups.values_mut() {
             backup.awaited_until = now + AWAITED_TIME;
         }
     }
 
     /// Records a decision, and drops the delayed requests for its slot.
-    pub(super) fn decide(&mut self, now: Time, slot: u64) {
-        if let Some((_, began)) = self.slot.take_if(|(under_way, _)| *under_way <= slot) {
+    pub(super) fn on_decided(&mut self, now: Time, slot: u64) {
+        if let Some((_, began)) = self.slot.take_if(|(in_flight, _)| *in_flight <= slot) {
             (self.decided, self.was_slow) = (Some(now), now.since(began) >= HELD_MAX);
             self.backups.values_mut().for_each(|backup| backup.request = None);
         }
@@ -134,7 +134,7 @@ impl Batching {
         self.backups.values().filter_map(Backup::deadline).min()
     }
 
-    /// Delays a request, or returns the messages to send now. `Log::say` sends older decisions first.
+    /// Delays a request, or returns the messages to send now. `Log::send_message` sends older decisions first.
     ///
     /// The request overtakes the latest decision, which the backup then applies while its disk syncs. If it overtook
     /// more, the library would consider the backup behind, and fetch decisions that are already in transit.
@@ -145,7 +145,7 @@ impl Batching {
         slot: u64,
         message: StrongMessage,
     ) -> [Option<StrongMessage>; 2] {
-        if !self.is_under_way(slot) {
+        if !self.is_in_flight(slot) {
             self.begin(now, slot);
         }
         let may_hold = self.is_thrifty(now, slot) && !slot.is_multiple_of(PROBE_SLOTS);
@@ -167,7 +167,7 @@ impl Batching {
     ) -> Option<StrongMessage> {
         let may_hold = self.is_thrifty(now, slot);
         let Some(backup) = self.backups.get_mut(&to) else { return Some(message) };
-        if !may_hold || backup.misses_decisions(now) || !backup.has_room(&message) {
+        if !may_hold || backup.has_waiting_clients(now) || !backup.has_room(&message) {
             return Some(message);
         }
         backup.decisions.push((now + HELD_MAX, message));
@@ -187,22 +187,22 @@ impl Batching {
     pub(super) fn release(&mut self, now: Time) -> Vec<(NodeId, StrongMessage)> {
         let mut released = Vec::new();
         for (to, backup) in &mut self.backups {
-            if backup.deadline().is_some_and(|due| due <= now || backup.misses_decisions(now)) {
+            if backup.deadline().is_some_and(|due| due <= now || backup.has_waiting_clients(now)) {
                 let request = backup.request.take_if(|(due, _)| *due <= now);
-                let words = backup.decisions.drain(..).chain(request);
-                released.extend(words.map(|(_, message)| (*to, message)));
+                let messages = backup.decisions.drain(..).chain(request);
+                released.extend(messages.map(|(_, message)| (*to, message)));
             }
         }
         released
     }
 
-    fn is_under_way(&self, slot: u64) -> bool {
-        self.slot.is_some_and(|(under_way, _)| under_way == slot)
+    fn is_in_flight(&self, slot: u64) -> bool {
+        self.slot.is_some_and(|(in_flight, _)| in_flight == slot)
     }
 
     /// Whether messages about this slot may be delayed.
     fn is_thrifty(&self, now: Time, slot: u64) -> bool {
-        let is_quick = |(under_way, began)| under_way == slot && now.since(began) < HELD_MAX;
+        let is_quick = |(in_flight, began)| in_flight == slot && now.since(began) < HELD_MAX;
         self.streak >= BUSY_SLOTS && !self.was_slow && self.slot.is_some_and(is_quick)
     }
 }

@@ -1,7 +1,7 @@
 //! The interface through which the voter set, the mode switch and the late writes access the replica.
 //!
 //! Queries take a [`View`] and changes take a [`Context`]. A step cannot call into another part of strong mode, so it
-//! queues that work as [`Next`]. Work for the shard is an [`Effect`]. `Next` runs after the step, and effects after the
+//! queues that work as [`FollowUp`]. Work for the shard is an [`Effect`]. `FollowUp` runs after the step, and effects after the
 //! input.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub(crate) struct View<'a> {
     pub(crate) gossip: &'a Gossip,
     pub(crate) roster: &'a Roster,
     pub(crate) startup: Option<&'a Startup>,
-    pub(super) standing: &'a Standing,
+    pub(super) hard_state: &'a Standing,
     pub(super) log: &'a Log,
 }
 
@@ -41,26 +41,26 @@ pub(crate) struct Context<'a> {
     pub(crate) gossip: &'a mut Gossip,
     pub(crate) roster: &'a Roster,
     pub(crate) startup: Option<&'a Startup>,
-    pub(crate) standing: &'a mut Standing,
+    pub(crate) hard_state: &'a mut Standing,
     pub(crate) log: &'a mut Log,
     pub(crate) requests: &'a mut Requests,
     pub(crate) output: &'a mut Output,
-    pub(super) next: Vec<Next>,
+    pub(super) next: Vec<FollowUp>,
     pub(super) effects: &'a mut Vec<Effect>,
 }
 
 /// Work within strong mode that follows a step.
 #[derive(Debug)]
-pub(super) enum Next {
+pub(super) enum FollowUp {
     /// Send a message to a member, which may be this one.
-    Say(NodeId, StrongMessage),
-    /// Like `Say`, once all records so far are durable.
-    SayDurably(NodeId, StrongMessage),
+    Send(NodeId, StrongMessage),
+    /// Like `Send`, once all records so far are durable.
+    SendDurably(NodeId, StrongMessage),
     /// Open rounds with these members.
     Fetch(Vec<NodeId>),
     /// Begin the epoch that the ledger names.
     EnterEpoch,
-    RecordStanding,
+    RecordHardState,
     /// Advance the pending switch requests.
     AdvanceSwitch,
     /// Refuse the switch requests that wait, as these members are unreachable.
@@ -68,24 +68,24 @@ pub(super) enum Next {
 }
 
 /// The version vector and Lamport counter that each fenced member has reported.
-pub(crate) type Answers = BTreeMap<NodeId, (VersionVector, Lamport)>;
+pub(crate) type VectorReports = BTreeMap<NodeId, (VersionVector, Lamport)>;
 
 /// Adds a member's report. Drops reports from before the latest fold, so that they are requested again.
-pub(crate) fn note_answer(
-    answers: &mut Answers,
+pub(crate) fn record_report(
+    reports: &mut VectorReports,
     peer: NodeId,
     held: VersionVector,
     lamport: Lamport,
 ) {
-    answers.insert(peer, (held, lamport));
-    let floor = answers.values().map(|(held, _)| held.floor()).max();
-    answers.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == floor);
+    reports.insert(peer, (held, lamport));
+    let floor = reports.values().map(|(held, _)| held.floor()).max();
+    reports.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == floor);
 }
 
 /// The union of the reported vectors, and the greatest counter.
-pub(crate) fn join(answers: &Answers) -> (VersionVector, Lamport) {
+pub(crate) fn merge_reports(reports: &VectorReports) -> (VersionVector, Lamport) {
     let (mut base, mut lamport) = (VersionVector::default(), Lamport(0));
-    for (held, theirs) in answers.values() {
+    for (held, theirs) in reports.values() {
         base.merge(held);
         lamport = lamport.max(*theirs);
     }
@@ -129,66 +129,69 @@ impl<'a> View<'a> {
     }
 
     /// Whether a live peer has said that it is resyncing.
-    pub(crate) fn fills_itself(self, peer: NodeId) -> bool {
+    pub(crate) fn is_peer_resyncing(self, peer: NodeId) -> bool {
         self.gossip.peers().live(peer).is_some_and(|link| link.awaits_full_copy)
     }
 
     pub(crate) fn votes(self, node: NodeId) -> bool {
-        self.standing.ledger.voter_of(node).is_some()
+        self.hard_state.ledger.voter_of(node).is_some()
     }
 
     /// Whether this node has links to a majority of the voters.
     pub(crate) fn has_quorum(self) -> bool {
-        self.log.has_quorum(self.state, self.gossip.peers(), self.standing)
+        self.log.has_quorum(self.state, self.gossip.peers(), self.hard_state)
     }
 
     /// The voters of the next slot, and each later set that this voter knows of.
     #[cfg(feature = "cli")]
     pub(crate) fn deciding_voters(self) -> Vec<Vec<NodeId>> {
-        let Self { log, standing, .. } = self;
-        let orders = log.group().into_iter().flat_map(|it| it.orders(standing.ledger.slot));
-        orders.map(|all| all.iter().filter_map(|it| standing.node_of(*it)).collect()).collect()
+        let Self { log, hard_state, .. } = self;
+        let configurations =
+            log.group().into_iter().flat_map(|it| it.configurations(hard_state.ledger.slot));
+        configurations
+            .map(|all| all.iter().filter_map(|it| hard_state.node_of(*it)).collect())
+            .collect()
     }
 
     /// Whether this member was the only voter, as far as it knows, and can no longer vote.
     pub(crate) fn has_lost_only_vote(self) -> bool {
-        self.standing.has_lost_only_vote(self.state.config().node)
+        self.hard_state.has_lost_only_vote(self.state.config().node)
     }
 
     /// This node's voter id, if it has lost that voter's records.
     pub(crate) fn lost_vote(self) -> Option<Voter> {
-        let voter_id = self.standing.ledger.voter_of(self.state.config().node);
-        voter_id.filter(|voter_id| Some(*voter_id) != self.standing.voter)
+        let voter_id = self.hard_state.ledger.voter_of(self.state.config().node);
+        voter_id.filter(|voter_id| Some(*voter_id) != self.hard_state.voter)
     }
 
     /// Whether this member has promised to write nothing more in the present epoch.
     pub(crate) fn is_fenced(self) -> bool {
-        self.standing.fenced > self.state.epoch()
+        self.hard_state.fenced > self.state.epoch()
     }
 
     /// Whether a recovery is still merging the survivors' data.
     pub(crate) fn is_recovering(self) -> bool {
-        self.standing.lineage.merging.is_some()
+        self.hard_state.lineage.merging.is_some()
     }
 
     /// How many times this cluster was recovered or restored into a new directory.
     pub(crate) fn generation(self) -> u32 {
-        self.standing.lineage.generation.number
+        self.hard_state.lineage.generation.number
     }
 
     /// The last epoch in which strong mode began.
     pub(crate) fn last_strong_epoch(self) -> Option<Epoch> {
-        self.standing.ledger.opened.as_ref().map(|opened| opened.epoch)
+        self.hard_state.ledger.opened.as_ref().map(|opened| opened.epoch)
     }
 }
 
 impl Context<'_> {
     pub(crate) fn view(&self) -> View<'_> {
-        let Self { state, gossip, roster, startup, standing, log, .. } = self;
-        View { state, gossip, roster, startup: *startup, standing, log }
+        let Self { state, gossip, roster, startup, hard_state, log, .. } = self;
+        View { state, gossip, roster, startup: *startup, hard_state, log }
     }
 
-    pub(super) fn then(&mut self, next: Next) {
+    pub(super) fn defer(&mut self, next: FollowUp) {
         self.next.push(next);
     }
 
@@ -196,31 +199,31 @@ impl Context<'_> {
         self.effects.push(effect);
     }
 
-    pub(crate) fn record_standing(&mut self) {
-        self.state.record_hard_state(self.standing, self.output);
+    pub(crate) fn record_hard_state(&mut self) {
+        self.state.record_hard_state(self.hard_state, self.output);
     }
 
     /// Sends a message to a peer at once.
-    pub(crate) fn say(&mut self, to: NodeId, message: StrongMessage) {
-        self.log.say(self.state, to, message, self.output);
+    pub(crate) fn send(&mut self, to: NodeId, message: StrongMessage) {
+        self.log.send_message(self.state, to, message, self.output);
     }
 
     /// Gives up this node's voter id for good, and emits `why`.
     pub(crate) fn forget_voter(&mut self, why: StrongEvent) {
-        self.requests.reopen_question();
-        self.log.forget_voter(self.state, self.standing, why, self.output);
+        self.requests.requeue_reads();
+        self.log.forget_voter(self.state, self.hard_state, why, self.output);
     }
 
     /// Stops this member's own writes until `epoch` has begun.
-    pub(crate) fn be_fenced(&mut self, epoch: Epoch, members: &[NodeId]) {
-        if self.standing.fenced != epoch || self.standing.fenced_with != members {
-            self.standing.fence(epoch, members);
+    pub(crate) fn fence(&mut self, epoch: Epoch, members: &[NodeId]) {
+        if self.hard_state.fenced != epoch || self.hard_state.fenced_with != members {
+            self.hard_state.fence(epoch, members);
             // The next base includes everything that the fenced members hold, so no write here is late any more.
-            self.standing.withhold(false);
+            self.hard_state.withhold(false);
             self.state.store_mut().set_late(None);
             // A repair would change cells after this member has reported them.
             self.gossip.give_up_repair();
-            self.record_standing();
+            self.record_hard_state();
             self.output.tell_strong(StrongEvent::Fenced { epoch });
         }
     }
@@ -249,7 +252,7 @@ pub(crate) mod fixture {
 
     pub(crate) struct Parts {
         pub(crate) now: Time,
-        pub(crate) standing: Standing,
+        pub(crate) hard_state: Standing,
         pub(crate) output: Output,
         state: Replicated,
         gossip: Gossip,
@@ -265,7 +268,7 @@ pub(crate) mod fixture {
             let state = Replicated::empty(Config::new(OWN, Origin(1), 7));
             Self {
                 now: Time::START,
-                standing: Standing::default(),
+                hard_state: Standing::default(),
                 output: Output::default(),
                 roster: Roster::load(state.config(), state.store()),
                 state,
@@ -281,7 +284,7 @@ pub(crate) mod fixture {
         }
 
         pub(crate) fn context(&mut self) -> Context<'_> {
-            let Self { now, standing, output, state, gossip, roster, log, requests, effects } =
+            let Self { now, hard_state, output, state, gossip, roster, log, requests, effects } =
                 self;
             effects.clear();
             Context {
@@ -290,7 +293,7 @@ pub(crate) mod fixture {
                 gossip,
                 roster,
                 startup: None,
-                standing,
+                hard_state,
                 log,
                 requests,
                 output,

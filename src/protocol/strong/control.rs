@@ -2,7 +2,7 @@
 
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::context::{Context, FollowUp, View};
 use crate::protocol::strong::generation::Generations;
 use crate::protocol::strong::late::LateWrites;
 use crate::protocol::strong::log::Log;
@@ -24,13 +24,13 @@ pub(crate) struct Control {
 
 impl Control {
     /// Whether a switch, a bootstrap or a recovery needs polling.
-    pub(crate) fn waits(&self, view: View<'_>) -> bool {
+    pub(crate) fn needs_poll(&self, view: View<'_>) -> bool {
         self.voters.is_bootstrapping()
             || self.voters.primary.is_pending()
             || view.has_lost_only_vote()
             || view.is_recovering()
-            || view.standing.has_late_writes
-            || self.switch.waits(view)
+            || view.hard_state.has_late_writes
+            || self.switch.needs_poll(view)
     }
 
     /// Handles a message about the voter set or a switch.
@@ -45,8 +45,8 @@ impl Control {
             StrongMessage::Seat { voter } => voters.receive_candidate(cx, peer, voter),
             StrongMessage::Succeed(proposal) => voters::receive_voter_recovery(cx, peer, proposal),
             StrongMessage::Consent { number, held: Digest(held), lamport } => {
-                let counts = voters.receive_consent(peer, number, held, lamport);
-                if counts {
+                let is_accepted = voters.receive_consent(peer, number, held, lamport);
+                if is_accepted {
                     cx.log.poll_now(cx.now);
                 }
             }
@@ -82,18 +82,18 @@ impl Control {
             }
             Entry::Prepare { epoch, members, by, without } => {
                 let phase = Phase::Preparing { members, by, without };
-                if cx.log.prepare(cx.standing, epoch, phase)
-                    && switch.prepare_begins(cx.standing, cx.gossip.peers(), cx.now)
+                if cx.log.prepare(cx.hard_state, epoch, phase)
+                    && switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now)
                 {
                     cx.log.poll_now(cx.now);
                 }
             }
             Entry::Abort { epoch } => {
-                let Some(next) = Log::epoch_after_abort(cx.standing, epoch) else { return };
-                switch.blame(switch.waits_for(cx.view(), voters));
-                (cx.standing.ledger.epoch, cx.standing.ledger.phase) = (next, Phase::Settled);
+                let Some(next) = Log::epoch_after_abort(cx.hard_state, epoch) else { return };
+                switch.record_blockers(switch.waits_for(cx.view(), voters));
+                (cx.hard_state.ledger.epoch, cx.hard_state.ledger.phase) = (next, Phase::Settled);
                 cx.output.tell_strong(StrongEvent::Aborted { epoch: next });
-                cx.then(Next::EnterEpoch);
+                cx.defer(FollowUp::EnterEpoch);
             }
             _ => {}
         }
@@ -101,7 +101,7 @@ impl Control {
 
     /// Forgets the voter set and the log at the start of a recovery. `wanted` is the target number of voters.
     pub(crate) fn reset(&mut self, cx: &mut Context<'_>, wanted: u32) {
-        if cx.standing.voter.is_some() {
+        if cx.hard_state.voter.is_some() {
             cx.forget_voter(StrongEvent::Unseated);
         }
         // A flag that was changed earlier must not undo the mode chosen now.
@@ -113,7 +113,7 @@ impl Control {
 
     /// Ends a recovery once the new log exists. The caller records the hard state.
     pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
-        if cx.standing.end_merging() {
+        if cx.hard_state.end_merging() {
             // The operator has chosen the mode; `--consistency` does not bootstrap another.
             self.switch.forget_start();
             let number = cx.view().generation();

@@ -10,7 +10,7 @@ use crate::protocol::model::cell::Stamped;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::event::Distrust;
@@ -43,7 +43,7 @@ pub(crate) enum StrongInput<'a> {
     /// A task that the shard does not answer locally.
     Task(Submission<'a>),
     /// An encoded operation.
-    Call(Asker, Call),
+    Call(Requester, Call),
     /// An operator asks for a mode.
     Switch(Token, &'a SwitchOrder),
 
@@ -176,6 +176,6 @@ pub(crate) enum Disk {
     #[default]
     Writable,
     /// The disk is low on space, and accepts only writes that add no data.
-    Short,
+    LowSpace,
     Unwritable,
 }

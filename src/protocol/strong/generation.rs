@@ -46,7 +46,7 @@ pub(crate) struct BackupSource {
 /// The peers' generations, according to their latest handshakes.
 #[derive(Debug, Default)]
 pub(crate) struct Generations {
-    peers: BTreeMap<NodeId, Seen>,
+    peers: BTreeMap<NodeId, PeerGeneration>,
     /// Since when this process has been merging the survivors' data.
     merging_since: Option<Time>,
     /// The last warning that was logged.
@@ -54,7 +54,7 @@ pub(crate) struct Generations {
 }
 
 #[derive(Debug)]
-struct Seen {
+struct PeerGeneration {
     relation: Relation,
     /// The peer's name, which the roster may lack.
     name: Option<String>,
@@ -83,10 +83,10 @@ impl BackupSource {
         }
         let has_old_roster = kind == Kind::Restored;
         let lineage = Lineage { has_old_roster, ..Lineage::new(generation, None) };
-        let mut standing = Standing { lineage, ..Standing::default() };
-        standing.begin_at(epoch);
+        let mut hard_state = Standing { lineage, ..Standing::default() };
+        hard_state.begin_at(epoch);
         append.begin(crate::protocol::wire::record::Begin { incarnation: 0 });
-        append.standing(&standing);
+        append.standing(&hard_state);
     }
 }
 
@@ -103,17 +103,20 @@ impl Generations {
     }
 
     /// The linked peers that serve as another cluster, with their names.
-    pub(crate) fn separate(&self, view: View<'_>) -> Vec<(NodeId, Option<String>)> {
+    pub(crate) fn separate_peers(&self, view: View<'_>) -> Vec<(NodeId, Option<String>)> {
         let foreign = view.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
-        let seen = foreign.filter_map(|peer| Some((peer, self.peers.get(&peer)?)));
-        seen.filter(|(_, it)| !it.is_superseded).map(|(peer, it)| (peer, it.name.clone())).collect()
+        let peer_state = foreign.filter_map(|peer| Some((peer, self.peers.get(&peer)?)));
+        peer_state
+            .filter(|(_, it)| !it.is_superseded)
+            .map(|(peer, it)| (peer, it.name.clone()))
+            .collect()
     }
 
     /// Returns a warning that tells the operator what to do about nodes of different generations.
     pub(crate) fn generation_warning(&self, view: View<'_>) -> Option<String> {
         const REJOIN: &str = "move its data directory aside and start it empty";
         let ours = view.generation();
-        if let Some(theirs) = view.standing.lineage.superseded_by {
+        if let Some(theirs) = view.hard_state.lineage.superseded_by {
             return Some(format!(
                 "the cluster was recovered as generation {theirs} without this node, which keeps its \
                  data (`quorumor backup` copies it) but serves no clients. To rejoin, stop this node, \
@@ -140,9 +143,9 @@ impl Generations {
 
     /// Returns the state that a backup records about this node.
     pub(crate) fn backup_source(&self, view: View<'_>, service: ServiceState) -> BackupSource {
-        let needs_quorum = view.standing.has_group() && service != ServiceState::Local;
+        let needs_quorum = view.hard_state.has_group() && service != ServiceState::Local;
         BackupSource {
-            generation: view.standing.lineage.generation.clone(),
+            generation: view.hard_state.lineage.generation.clone(),
             epoch: view.state.epoch(),
             is_switching: view.is_fenced() || needs_quorum,
             has_lost_quorum: needs_quorum && !self.has_working_majority(view),
@@ -151,20 +154,20 @@ impl Generations {
 
     /// Whether a consensus message that a peer sent in `epoch` belongs to this generation.
     pub(crate) fn shares_generation(&self, view: View<'_>, peer: NodeId, epoch: Epoch) -> bool {
-        let generation = &view.standing.lineage.generation;
+        let generation = &view.hard_state.lineage.generation;
         match self.peers.get(&peer) {
-            Some(seen) => seen.relation == Relation::Same && epoch >= generation.epoch,
+            Some(peer_state) => peer_state.relation == Relation::Same && epoch >= generation.epoch,
             None => generation.kind == Kind::Original || peer == view.state.config().node,
         }
     }
 
-    fn remember(&mut self, cx: &mut Context<'_>, peer: NodeId, seen: Seen) {
-        let may_warn = seen.relation == Relation::Foreign || cx.standing.is_superseded();
+    fn remember(&mut self, cx: &mut Context<'_>, peer: NodeId, peer_state: PeerGeneration) {
+        let may_warn = peer_state.relation == Relation::Foreign || cx.hard_state.is_superseded();
         let peers = &mut self.peers;
         if peers.len() >= MEMBERS_MAX {
             peers.retain(|peer, _| cx.gossip.peers().live(*peer).is_some());
         }
-        peers.insert(peer, seen);
+        peers.insert(peer, peer_state);
         if may_warn
             && let Some(warning) = self.generation_warning(cx.view())
             && self.warned.as_ref() != Some(&warning)
@@ -180,7 +183,7 @@ impl Generations {
     }
 
     /// Records the generation that a peer has announced in its handshake.
-    pub(crate) fn note_handshake(
+    pub(crate) fn on_handshake(
         &mut self,
         cx: &mut Context<'_>,
         peer: NodeId,
@@ -188,29 +191,31 @@ impl Generations {
         handshake: &Handshake,
         relation: Relation,
     ) {
-        let knows = handshake.knows.as_deref();
+        let strong_state = handshake.knows.as_deref();
         let is_same = relation == Relation::Same;
-        let seen = Seen {
+        let peer_state = PeerGeneration {
             relation,
             name: handshake.entry.as_ref().filter(|_| !is_same).and_then(entry_name),
-            is_superseded: knows.is_some_and(|knows| knows.lineage.superseded_by.is_some()),
-            number: knows
-                .map_or(Generation::default().number, |knows| knows.lineage.generation.number),
+            is_superseded: strong_state
+                .is_some_and(|strong_state| strong_state.lineage.superseded_by.is_some()),
+            number: strong_state.map_or(Generation::default().number, |strong_state| {
+                strong_state.lineage.generation.number
+            }),
             epoch,
-            lost_vote: knows.and_then(|knows| knows.lost_vote),
+            lost_vote: strong_state.and_then(|strong_state| strong_state.lost_vote),
             held: (is_same && cx.view().is_recovering()).then(|| handshake.digest.0.clone()),
         };
-        self.remember(cx, peer, seen);
+        self.remember(cx, peer, peer_state);
     }
 
     /// Moves this node to another generation. Every link needs a new handshake.
     pub(crate) fn join(&mut self, cx: &mut Context<'_>, lineage: Lineage) {
         cx.state.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
-        cx.standing.join_generation(lineage);
-        for seen in self.peers.values_mut() {
-            seen.held = None;
-            if seen.relation == Relation::Same {
-                seen.relation = Relation::Pending;
+        cx.hard_state.join_generation(lineage);
+        for peer_state in self.peers.values_mut() {
+            peer_state.held = None;
+            if peer_state.relation == Relation::Same {
+                peer_state.relation = Relation::Pending;
             }
         }
         cx.gossip.close_all(cx.state, cx.output);

@@ -1,7 +1,7 @@
 //! Wraps the consensus library `quepaxa`.
 //!
 //! Like the shard, the library does no I/O. It outputs records to persist, messages to send, and decided entries in log
-//! order. It calls the primary its *leader*. Other code calls a [`Group`] and carries out the resulting [`Done`] values.
+//! order. It calls the primary its *leader*. Other code calls a [`Group`] and carries out the resulting [`GroupOutput`] values.
 //!
 //! Invariants:
 //! - The library's records and messages pass through unchanged, and only the library counts votes.
@@ -23,7 +23,7 @@ use super::log::parts;
 use crate::protocol::model::time::Time;
 use crate::protocol::transfer::LARGE_BYTES;
 use crate::protocol::wire::ledger::{ENTRY_BYTES_MAX, InitialConfig, Voter};
-use format::{are_decisions, entries_of, mark_of, orders, unabridge};
+use format::{are_decisions, entries_of, parse_configurations, recorded_end_of, unabridge};
 
 pub(crate) use format::{Head, Purpose, batches_in, entries_in};
 pub(crate) use timing::Timing;
@@ -41,7 +41,7 @@ const EARLY_MAX: usize = 64;
 
 /// An action that the caller must carry out for the library.
 #[derive(Debug)]
-pub(crate) enum Done {
+pub(crate) enum GroupOutput {
     /// Send to another voter, now.
     Send(Packet),
     /// Make durable; [`Group::persisted`] follows.
@@ -56,7 +56,7 @@ pub(crate) enum Done {
     /// A proposal of this voter is decided, in this slot or in one that a state transfer has skipped before it.
     Committed { proposal: u64, slot: u64 },
     /// The others have truncated slots that this voter lacks, so it needs a state transfer.
-    Lacks,
+    NeedsStateTransfer,
     /// The new voter set.
     Reconfigured(Vec<Voter>),
 }
@@ -100,7 +100,7 @@ struct Unsynced {
     /// The library's id for these records.
     id: PersistId,
     /// The messages to send once they are durable.
-    then: Vec<(Voter, Bytes)>,
+    gated_messages: Vec<(Voter, Bytes)>,
 }
 
 /// One voter's part of the log.
@@ -110,9 +110,9 @@ pub(crate) struct Group {
     pub(crate) timing: Timing,
     /// The current link timing.
     current: Timing,
-    /// The time of the last call. `lead` is how far [`Group::fill`] has advanced the library's clock beyond it.
+    /// The time of the last call. `clock_lead` is how far [`Group::pad_slots`] has advanced the library's clock beyond it.
     now: Time,
-    lead: Duration,
+    clock_lead: Duration,
     /// Until when the voters may be storing a large proposal.
     busy_until: Time,
     /// No timer fires before this.
@@ -129,7 +129,7 @@ pub(crate) struct Group {
     /// The latest requests that arrived too far ahead of this voter's log, by slot.
     early: BTreeMap<u64, Bytes>,
     /// The end of the next truncation, with the library's state at that slot.
-    next_cut: Option<(u64, Bytes)>,
+    next_truncation: Option<(u64, Bytes)>,
     waiting: VecDeque<Unsynced>,
     /// The number of the last record.
     number: u64,
@@ -142,9 +142,9 @@ pub(crate) struct Group {
     /// Slots since the last checkpoint.
     slots: u64,
     /// One past the highest slot that this voter has recorded.
-    mark: u64,
+    recorded_end: u64,
     /// The configurations, each as its first slot and its voters, primary first.
-    orders: Vec<(u64, Vec<Voter>)>,
+    configurations: Vec<(u64, Vec<Voter>)>,
     /// Whether this voter has been in a configuration, and may still be needed for slots that it voted on.
     is_needed: bool,
 }
@@ -178,20 +178,22 @@ impl Group {
         timing.configure(&mut config);
         let records: Vec<_> =
             (0..).zip(&records).map(|(at, it)| unabridge(it, &records[..at])).collect();
-        let (records_bytes, mark) = (records.iter().map(Bytes::len).sum(), mark_of(&records));
+        let (records_bytes, recorded_end) =
+            (records.iter().map(Bytes::len).sum(), recorded_end_of(&records));
         let replica = Replica::new(config, records.clone(), Timestamp(now.as_nanos()));
         let mut replica = replica.map_err(|error| error.to_string())?;
         let mut actions = Vec::new();
         replica.poll_actions(&mut actions);
-        let orders = orders(&replica.core_state()).filter(|orders| !orders.is_empty());
-        let orders = orders.ok_or("its state lists no voters")?;
-        let is_needed = orders.iter().any(|(_, voters)| voters.contains(&voter));
+        let configurations = parse_configurations(&replica.core_state())
+            .filter(|configurations| !configurations.is_empty());
+        let configurations = configurations.ok_or("its state lists no voters")?;
+        let is_needed = configurations.iter().any(|(_, voters)| voters.contains(&voter));
         Ok(Self {
             replica,
             timing,
             current: timing,
             now,
-            lead: Duration::ZERO,
+            clock_lead: Duration::ZERO,
             busy_until: now,
             paused_until: now,
             changing_until: None,
@@ -201,7 +203,7 @@ impl Group {
             voter,
             actions,
             early: BTreeMap::new(),
-            next_cut: None,
+            next_truncation: None,
             waiting: VecDeque::new(),
             number,
             durable: number,
@@ -209,8 +211,8 @@ impl Group {
             records,
             records_bytes,
             slots: 0,
-            mark,
-            orders,
+            recorded_end,
+            configurations,
             is_needed,
         })
     }
@@ -260,38 +262,38 @@ impl Group {
         self.replica.commit_index()
     }
 
-    /// Queues an entry for the log. Returns its number in [`Done::Committed`].
+    /// Queues an entry for the log. Returns its number in [`GroupOutput::Committed`].
     pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<u64, Refused> {
-        let at = self.at(now);
-        self.note_size(entry.len());
+        let at = self.library_time(now);
+        self.extend_busy_time(entry.len());
         let result = self.replica.propose(at, entry).map(|id| id.0).map_err(refused);
         self.drain();
         result
     }
 
     /// One past the highest slot that this voter has recorded.
-    pub(crate) fn mark(&self) -> u64 {
-        self.mark.max(self.replica.commit_index())
+    pub(crate) fn recorded_end(&self) -> u64 {
+        self.recorded_end.max(self.replica.commit_index())
     }
 
     /// The configuration of `slot`, followed by the known later ones.
-    pub(crate) fn orders(&self, slot: u64) -> impl Iterator<Item = &[Voter]> {
-        self.orders[self.holds(slot)..].iter().map(|(_, voters)| &voters[..])
+    pub(crate) fn configurations(&self, slot: u64) -> impl Iterator<Item = &[Voter]> {
+        self.configurations[self.configuration_index(slot)..].iter().map(|(_, voters)| &voters[..])
     }
 
     /// The first of the slots with the same voters as `slot`.
-    pub(crate) fn since(&self, slot: u64) -> u64 {
-        self.orders[self.holds(slot)].0
+    pub(crate) fn configuration_start(&self, slot: u64) -> u64 {
+        self.configurations[self.configuration_index(slot)].0
     }
 
     /// The index of the configuration of `slot`.
-    fn holds(&self, slot: u64) -> usize {
-        self.orders.iter().rposition(|(from, _)| *from <= slot).unwrap_or(0)
+    fn configuration_index(&self, slot: u64) -> usize {
+        self.configurations.iter().rposition(|(from, _)| *from <= slot).unwrap_or(0)
     }
 
     /// Whether this voter is in the configuration of `slot`.
     pub(crate) fn votes_on(&self, slot: u64) -> bool {
-        self.orders(slot).next().is_some_and(|voters| voters.contains(&self.voter))
+        self.configurations(slot).next().is_some_and(|voters| voters.contains(&self.voter))
     }
 
     /// Handles a message from another voter.
@@ -308,7 +310,7 @@ impl Group {
                 .for_each(|it| self.feed(now, Input::Message(it)));
         }
         if let Purpose::Reply(slot) = purpose {
-            self.congestion.note_reply(now, slot);
+            self.congestion.on_reply(now, slot);
         }
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
             && slot >= self.committed() + self.timing.slots_recorded()
@@ -333,9 +335,9 @@ impl Group {
     }
 
     /// Records that a fast-path request for `slot` is being sent.
-    pub(crate) fn note_request(&mut self, now: Time, slot: u64) {
+    pub(crate) fn on_request_sent(&mut self, now: Time, slot: u64) {
         if self.is_pipelined() && self.current.has_waves() {
-            self.waves.note_slot(now, self.committed(), slot);
+            self.waves.record_slot(now, self.committed(), slot);
         }
     }
 
@@ -357,23 +359,27 @@ impl Group {
     }
 
     /// Records that a slow-path request for `slot` is being sent.
-    pub(crate) fn note_slow_request(&mut self, now: Time, slot: u64) {
-        self.congestion.note_request(now, slot);
+    pub(crate) fn on_slow_request_sent(&mut self, now: Time, slot: u64) {
+        self.congestion.on_request(now, slot);
     }
 
     /// Reports that all records up to `number` are durable, and returns the actions that waited for them.
-    pub(crate) fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
-        let mut done = Vec::new();
+    pub(crate) fn persisted(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
+        let mut outputs = Vec::new();
         while self.waiting.front().is_some_and(|first| first.number <= number) {
-            let Some(Unsynced { number, id, then, .. }) = self.waiting.pop_front() else {
+            let Some(Unsynced { number, id, gated_messages, .. }) = self.waiting.pop_front() else {
                 break;
             };
             self.durable = number;
-            done.extend(then.into_iter().map(|(to, bytes)| Done::Send(Packet { to, bytes })));
+            outputs.extend(
+                gated_messages
+                    .into_iter()
+                    .map(|(to, bytes)| GroupOutput::Send(Packet { to, bytes })),
+            );
             self.feed(now, Input::Persisted(id));
-            self.take(&mut done);
+            self.take(&mut outputs);
         }
-        done
+        outputs
     }
 
     /// When the library's next timer is due.
@@ -382,13 +388,13 @@ impl Group {
     /// progress if it always retried a stalled slot first.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let due = Time::START
-            + Duration::from_nanos(self.replica.next_deadline()?.0).saturating_sub(self.lead);
+            + Duration::from_nanos(self.replica.next_deadline()?.0).saturating_sub(self.clock_lead);
         let pause = if self.is_needed {
             Duration::ZERO
         } else {
-            timing::OUTSIDER_PAUSE + 5 * self.current.lag()
+            timing::JOINING_VOTER_DELAY + 5 * self.current.lag()
         };
-        let open = u32::try_from(self.mark() - self.committed())
+        let open = u32::try_from(self.recorded_end() - self.committed())
             .unwrap_or(u32::MAX)
             .min(self.timing.slots_in_flight());
         let backoff = self.retrying.map(|(_, backoff)| backoff).unwrap_or_default();
@@ -398,9 +404,9 @@ impl Group {
         )
     }
 
-    /// Returns when the primary counts as silent, if a request that was sent at `asked` stays unanswered.
-    pub(crate) fn silent_at(&self, asked: Time) -> Time {
-        self.delayed(asked + timing::PRIMARY_PATIENCE)
+    /// Returns when the primary counts as silent, if a request that was sent at `requested_at` stays unanswered.
+    pub(crate) fn silent_at(&self, requested_at: Time) -> Time {
+        self.delayed(requested_at + timing::PRIMARY_TIMEOUT)
     }
 
     /// Delays a deadline that suits a LAN, according to the links, their queues and the size of the proposals.
@@ -426,31 +432,31 @@ impl Group {
     /// The library's hedge timer is how long a backup waits for the primary before it proposes an entry itself. Each
     /// entry gets its own slot if these timers fire one by one. This method fires them at once by advancing the
     /// library's clock, which is safe because safety never depends on timing.
-    pub(crate) fn fill(&mut self, now: Time, entry: &Bytes) -> bool {
+    pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
         let (next, window) = (self.committed(), u64::from(self.timing.slots_in_flight()));
-        let change = orders(&self.core())
+        let change = parse_configurations(&self.core())
             .into_iter()
             .flatten()
             .map(|(from, _)| from)
             .find(|from| *from > next);
         let end = change.unwrap_or(u64::MAX).min(next + window);
-        let count = end.saturating_sub(self.mark());
+        let count = end.saturating_sub(self.recorded_end());
         // Each advance of the clock also brings retransmissions closer, so wait until half a window is free.
         if count == 0 || count < window / 2 && Some(end) != change {
             return false;
         }
         let mut missing = 0;
         for _ in 0..count {
-            self.lead += Duration::from_nanos(1);
+            self.clock_lead += Duration::from_nanos(1);
             missing += u64::from(self.propose(now, entry.clone()).is_ok());
         }
-        let last = self.at(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
+        let last = self.library_time(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
         for _ in 0..count + 2 * EARLY_MAX as u64 {
             let Some(due) = self.replica.next_deadline().filter(|due| missing > 0 && due.0 <= last)
             else {
                 break;
             };
-            self.lead = self.lead.max(Time::from_nanos(due.0).since(self.now));
+            self.clock_lead = self.clock_lead.max(Time::from_nanos(due.0).since(self.now));
             let hedged = self.replica.metrics().hedged;
             self.wake(now);
             // Entries whose timers fire together, such as older overdue ones, share one slot.
@@ -462,10 +468,10 @@ impl Group {
     /// Fires the timers that are due.
     pub(crate) fn wake(&mut self, now: Time) {
         let since = self.retrying.map_or(now, |(since, _)| since);
-        self.retrying =
-            (self.mark() > self.committed()).then(|| (since, timing::backoff(now.since(since))));
+        self.retrying = (self.recorded_end() > self.committed())
+            .then(|| (since, timing::backoff(now.since(since))));
         // The call fails only if earlier actions were not collected, and every call here collects them.
-        let at = self.at(now);
+        let at = self.library_time(now);
         let result = self.replica.handle_timeout(at);
         debug_assert!(result.is_ok(), "{result:?}");
         self.drain();
@@ -474,7 +480,7 @@ impl Group {
     /// Proposes a new voter set, with the first voter as primary.
     pub(crate) fn reconfigure(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
         let voters: Vec<_> = voters.iter().map(|voter| NodeId(voter.0)).collect();
-        let at = self.at(now);
+        let at = self.library_time(now);
         let result = self.replica.propose_reconfiguration(at, voters.clone(), voters);
         self.drain();
         result.map(drop).map_err(refused)
@@ -490,19 +496,21 @@ impl Group {
         self.replica.core_state()
     }
 
-    /// The slot below which [`Self::cut`] truncates: the first undelivered one, unless an earlier call has fixed it.
-    pub(crate) fn plan_cut(&mut self) -> u64 {
+    /// The slot below which [`Self::truncate`] truncates: the first undelivered one, unless an earlier call has fixed it.
+    pub(crate) fn plan_truncation(&mut self) -> u64 {
         let replica = &self.replica;
-        self.next_cut.get_or_insert_with(|| (replica.emitted_index(), replica.core_state())).0
+        self.next_truncation
+            .get_or_insert_with(|| (replica.emitted_index(), replica.core_state()))
+            .0
     }
 
     /// Truncates the planned slots, or `all` that are delivered. Their effects precede the checkpoint in the journal.
-    pub(crate) fn cut(&mut self, now: Time, all: bool) {
-        let planned = self.next_cut.take().filter(|_| !all);
+    pub(crate) fn truncate(&mut self, now: Time, all: bool) {
+        let planned = self.next_truncation.take().filter(|_| !all);
         let (end, core) = planned.unwrap_or_else(|| (self.decided(), self.core()));
         self.slots = self.decided() - end;
         if let Some(through) = end.checked_sub(1) {
-            let at = self.at(now);
+            let at = self.library_time(now);
             let result = self.replica.compact(at, Slot(through), core);
             debug_assert!(result.is_ok(), "{result:?}");
             self.drain();
@@ -513,10 +521,10 @@ impl Group {
     /// to another log.
     pub(crate) fn install(&mut self, now: Time, slot: u64, core: Bytes) -> Result<bool, Refused> {
         let Some(through) = slot.checked_sub(1) else { return Ok(false) };
-        let at = self.at(now);
+        let at = self.library_time(now);
         let result = self.replica.install_snapshot(at, Slot(through), core);
         self.drain();
-        self.learn_orders();
+        self.reload_configurations();
         result.map_err(refused)
     }
 
@@ -524,7 +532,7 @@ impl Group {
     ///
     /// The library has no call for this, so it is parsed from the state, whose format the pinned version fixes.
     pub(crate) fn primary(&self) -> Option<Voter> {
-        orders(&self.core())?
+        parse_configurations(&self.core())?
             .into_iter()
             .rev()
             .find(|(from, _)| *from <= self.decided())?
@@ -535,7 +543,10 @@ impl Group {
 
     /// The voters of the latest configuration, which may not be in effect yet.
     pub(crate) fn members(&self) -> Vec<Voter> {
-        orders(&self.core()).and_then(|mut orders| orders.pop()).unwrap_or_default().1
+        parse_configurations(&self.core())
+            .and_then(|mut configurations| configurations.pop())
+            .unwrap_or_default()
+            .1
     }
 
     /// Whether this voter votes, is about to, or voted on slots whose decision too few current voters know.
@@ -544,13 +555,13 @@ impl Group {
     }
 
     /// Appends records, or replaces all earlier ones. Returns the number of their last part.
-    fn keep(&mut self, records: &[Bytes], replace: bool) -> u64 {
+    fn append_records(&mut self, records: &[Bytes], replace: bool) -> u64 {
         if replace {
             self.records.clear();
             (self.records_bytes, self.largest_record_bytes) = (0, 0);
         }
-        self.mark = self.mark.max(mark_of(records));
-        records.iter().for_each(|record| self.note_size(record.len()));
+        self.recorded_end = self.recorded_end.max(recorded_end_of(records));
+        records.iter().for_each(|record| self.extend_busy_time(record.len()));
         self.records_bytes += records.iter().map(Bytes::len).sum::<usize>();
         self.largest_record_bytes =
             records.iter().map(Bytes::len).fold(self.largest_record_bytes, usize::max);
@@ -560,27 +571,27 @@ impl Group {
     }
 
     /// Converts `now` to the library's clock.
-    fn at(&mut self, now: Time) -> Timestamp {
+    fn library_time(&mut self, now: Time) -> Timestamp {
         self.now = self.now.max(now);
-        Timestamp((self.now + self.lead).as_nanos())
+        Timestamp((self.now + self.clock_lead).as_nanos())
     }
 
-    fn note_size(&mut self, bytes: usize) {
+    fn extend_busy_time(&mut self, bytes: usize) {
         if bytes > LARGE_BYTES {
             self.busy_until = self.busy_until.max(self.now + self.current.busy_time(bytes));
         }
     }
 
-    fn learn_orders(&mut self) {
+    fn reload_configurations(&mut self) {
         // `new` has checked that the state is readable and has a configuration.
-        if let Some(orders) = orders(&self.core()) {
-            self.is_needed |= orders.iter().any(|(_, voters)| voters.contains(&self.voter));
-            self.orders = orders;
+        if let Some(configurations) = parse_configurations(&self.core()) {
+            self.is_needed |= configurations.iter().any(|(_, voters)| voters.contains(&self.voter));
+            self.configurations = configurations;
         }
     }
 
     fn feed(&mut self, now: Time, input: Input) {
-        let at = self.at(now);
+        let at = self.library_time(now);
         let result = self.replica.handle(at, input);
         debug_assert!(result.is_ok(), "{result:?}");
         self.drain();
@@ -591,42 +602,49 @@ impl Group {
         self.replica.poll_actions(&mut self.actions);
     }
 
-    /// Moves the pending actions to `done`.
-    pub(crate) fn take(&mut self, done: &mut Vec<Done>) {
+    /// Moves the pending actions to `outputs`.
+    pub(crate) fn take(&mut self, outputs: &mut Vec<GroupOutput>) {
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
             match action {
-                Action::Send(out) => {
-                    done.push(Done::Send(Packet { to: Voter(out.to.0), bytes: out.bytes }))
-                }
-                Action::Persist { id, records, then, replace } => {
-                    let awaited = replace || !then.is_empty() || !are_decisions(&records);
-                    let then = then.into_iter().map(|out| (Voter(out.to.0), out.bytes)).collect();
-                    let number = self.keep(&records, replace);
+                Action::Send(out) => outputs
+                    .push(GroupOutput::Send(Packet { to: Voter(out.to.0), bytes: out.bytes })),
+                Action::Persist { id, records, then: gated_messages, replace } => {
+                    let awaited = replace || !gated_messages.is_empty() || !are_decisions(&records);
+                    let gated_messages = gated_messages
+                        .into_iter()
+                        .map(|out| (Voter(out.to.0), out.bytes))
+                        .collect();
+                    let number = self.append_records(&records, replace);
                     let bytes = records.iter().map(Bytes::len).sum();
-                    self.waiting.push_back(Unsynced { number, bytes, id, then });
-                    done.push(Done::Persist(RecordBatch { number, replace, awaited, records }));
+                    self.waiting.push_back(Unsynced { number, bytes, id, gated_messages });
+                    outputs.push(GroupOutput::Persist(RecordBatch {
+                        number,
+                        replace,
+                        awaited,
+                        records,
+                    }));
                 }
                 Action::Commit { slot, entries } => {
                     self.slots += 1;
                     self.retrying = None;
                     let is_changing =
-                        self.is_pipelined() && self.orders(slot.0 + 1).nth(1).is_some();
+                        self.is_pipelined() && self.configurations(slot.0 + 1).nth(1).is_some();
                     self.changing_until =
                         is_changing.then(|| self.now + timing::CHANGE_PAUSE + self.current.lag());
                     let entries = entries.into_iter().map(|entry| entry.payload).collect();
-                    done.push(Done::Commit { slot: slot.0, entries });
+                    outputs.push(GroupOutput::Commit { slot: slot.0, entries });
                 }
-                Action::SnapshotNeeded { .. } => done.push(Done::Lacks),
+                Action::SnapshotNeeded { .. } => outputs.push(GroupOutput::NeedsStateTransfer),
                 Action::Reconfigured { members, .. } => {
-                    self.learn_orders();
-                    done.push(Done::Reconfigured(
+                    self.reload_configurations();
+                    outputs.push(GroupOutput::Reconfigured(
                         members.into_iter().map(|it| Voter(it.0)).collect(),
                     ));
                 }
                 Action::Retired { .. } => self.is_needed = false,
                 Action::Committed { id, slot } => {
-                    done.push(Done::Committed { proposal: id.0, slot: slot.0 })
+                    outputs.push(GroupOutput::Committed { proposal: id.0, slot: slot.0 })
                 }
                 _ => {}
             }
@@ -648,7 +666,7 @@ mod tests {
 
     /// A single voter decides its proposals, and recovers all of them from its records after a restart.
     #[test]
-    fn a_group_of_one_decides_and_comes_back() {
+    fn a_single_voter_decides_and_recovers() {
         let voters = BTreeMap::from([(Voter(9), Node(1))]);
         let initial_config = InitialConfig { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() };
         let mut disk: (u64, Vec<Bytes>) = (0, Vec::new());
@@ -663,10 +681,10 @@ mod tests {
             )
             .unwrap();
             let mut decided = Vec::new();
-            group_settles(&mut group, &mut disk, &mut decided);
+            run_actions(&mut group, &mut disk, &mut decided);
             assert_eq!(decided.len(), usize::from(incarnation) - 1);
             group.propose(Time::START, Bytes::from(vec![incarnation])).unwrap();
-            group_settles(&mut group, &mut disk, &mut decided);
+            run_actions(&mut group, &mut disk, &mut decided);
             let all: Vec<_> =
                 (1..=incarnation).map(|incarnation| Bytes::from(vec![incarnation])).collect();
             assert_eq!(decided, all);
@@ -679,16 +697,16 @@ mod tests {
     /// A slot that a voter has recorded counts even if the voter does not know that it is decided, also after a
     /// restart. The slot may be decided, so a read must not miss it.
     #[test]
-    fn a_mark_is_past_what_is_not_decided() {
+    fn the_recorded_end_includes_undecided_slots() {
         let mut disks = [const { (0, Vec::new()) }; 2];
-        let mut primary = begin(1, &mut disks[0]);
-        let mut backup = begin(2, &mut disks[1]);
-        assert_eq!((primary.mark(), backup.mark()), (0, 0));
+        let mut primary = start_voter(1, &mut disks[0]);
+        let mut backup = start_voter(2, &mut disks[1]);
+        assert_eq!((primary.recorded_end(), backup.recorded_end()), (0, 0));
         primary.propose(Time::START, Bytes::from("entry")).unwrap();
-        tell(&mut primary, &mut disks[0], &mut backup);
+        deliver(&mut primary, &mut disks[0], &mut backup);
         settle(&mut backup, &mut disks[1]);
-        assert_eq!((backup.decided(), backup.committed(), backup.mark()), (0, 0, 1));
-        assert_eq!(begin(2, &mut disks[1]).mark(), 1);
+        assert_eq!((backup.decided(), backup.committed(), backup.recorded_end()), (0, 0, 1));
+        assert_eq!(start_voter(2, &mut disks[1]).recorded_end(), 1);
         assert_eq!(backup.latest_slots(8), [(0, vec![b"entry".as_slice()])].into());
     }
 
@@ -696,13 +714,14 @@ mod tests {
     #[test]
     fn purposes_follow_the_librarys_messages() {
         let [mut disk, mut other_disk] = [const { (0, Vec::new()) }; 2];
-        let (mut primary, mut backup) = (begin(1, &mut disk), begin(2, &mut other_disk));
+        let (mut primary, mut backup) =
+            (start_voter(1, &mut disk), start_voter(2, &mut other_disk));
         for slot in 0..12 {
             backup.propose(Time::START, Bytes::from("entry")).unwrap();
             let mut purposes = Vec::new();
             for _ in 0..2 {
-                purposes.extend(tell(&mut backup, &mut other_disk, &mut primary));
-                purposes.extend(tell(&mut primary, &mut disk, &mut backup));
+                purposes.extend(deliver(&mut backup, &mut other_disk, &mut primary));
+                purposes.extend(deliver(&mut primary, &mut disk, &mut backup));
             }
             use Purpose::{Decision, Forward, Reply, Request};
             assert_eq!(purposes, [Forward, Request(slot), Reply(slot), Decision(slot)]);
@@ -713,33 +732,35 @@ mod tests {
     #[test]
     fn abridged_decisions_are_still_read() {
         let mut disks = [const { (0, Vec::new()) }; 2];
-        let [mut primary, mut backup] = [0, 1].map(|at| begin(at as u32 + 1, &mut disks[at]));
+        let [mut primary, mut backup] = [0, 1].map(|at| start_voter(at as u32 + 1, &mut disks[at]));
         let entry = Bytes::from(vec![7; 1_000]);
         primary.propose(Time::START, entry.clone()).unwrap();
-        tell(&mut primary, &mut disks[0], &mut backup);
-        tell(&mut backup, &mut disks[1], &mut primary);
-        tell(&mut primary, &mut disks[0], &mut backup);
+        deliver(&mut primary, &mut disks[0], &mut backup);
+        deliver(&mut backup, &mut disks[1], &mut primary);
+        deliver(&mut primary, &mut disks[0], &mut backup);
         settle(&mut backup, &mut disks[1]);
         for (voter, mut disk) in (1..).zip(disks) {
             let decision = disk.1.iter_mut().find(|it| are_decisions(std::slice::from_ref(it)));
             *decision.unwrap() = Bytes::from(b"QR\x01\xff\0\0\0\0\0\0\0\0".as_slice());
-            let mut done = Vec::new();
-            rise(voter, &disk).unwrap().take(&mut done);
-            assert!(matches!(&done[0], Done::Commit { entries, .. } if *entries == [&entry]));
+            let mut outputs = Vec::new();
+            load_voter(voter, &disk).unwrap().take(&mut outputs);
+            assert!(
+                matches!(&outputs[0], GroupOutput::Commit { entries, .. } if *entries == [&entry])
+            );
             disk.1.retain(|record| record.len() < entry.len());
-            assert!(rise(voter, &disk).is_err());
+            assert!(load_voter(voter, &disk).is_err());
         }
     }
 
     /// Starts one of three voters from its disk, and carries out its first actions.
-    fn begin(voter: u32, disk: &mut (u64, Vec<Bytes>)) -> Group {
-        let mut group = rise(voter, disk).unwrap();
+    fn start_voter(voter: u32, disk: &mut (u64, Vec<Bytes>)) -> Group {
+        let mut group = load_voter(voter, disk).unwrap();
         settle(&mut group, disk);
         group
     }
 
     /// Loads one of three voters from its disk, without carrying out any action.
-    fn rise(voter: u32, disk: &(u64, Vec<Bytes>)) -> Result<Group, String> {
+    fn load_voter(voter: u32, disk: &(u64, Vec<Bytes>)) -> Result<Group, String> {
         let voters: BTreeMap<_, _> = (1..=3).map(|it| (Voter(it), Node(it.into()))).collect();
         let initial_config = InitialConfig { id: [1; 16], voters, wanted: 3, succeeds: Vec::new() };
         let seed = [voter as u8 + disk.0 as u8; 32];
@@ -754,35 +775,35 @@ mod tests {
     }
 
     /// Delivers the pending messages of `from` that are addressed to `to`, and returns their purposes.
-    fn tell(from: &mut Group, disk: &mut (u64, Vec<Bytes>), to: &mut Group) -> Vec<Purpose> {
-        let mut said = settle(from, disk);
-        said.retain(|(voter, _)| *voter == to.voter());
-        for (_, bytes) in &said {
+    fn deliver(from: &mut Group, disk: &mut (u64, Vec<Bytes>), to: &mut Group) -> Vec<Purpose> {
+        let mut messages = settle(from, disk);
+        messages.retain(|(voter, _)| *voter == to.voter());
+        for (_, bytes) in &messages {
             let mut entries = 0;
             batches_in(bytes, |batch| entries += entries_in(batch).count()).unwrap();
             assert_eq!(entries, usize::from(!matches!(Purpose::of(bytes), Purpose::Reply(_))));
             to.receive(Time::START, bytes.clone());
         }
-        said.iter().map(|(_, bytes)| Purpose::of(bytes)).collect()
+        messages.iter().map(|(_, bytes)| Purpose::of(bytes)).collect()
     }
 
     /// Carries out the group's pending actions, and returns the messages to send.
     fn settle(group: &mut Group, disk: &mut (u64, Vec<Bytes>)) -> Vec<(Voter, Bytes)> {
-        group_settles(group, disk, &mut Vec::new())
+        run_actions(group, disk, &mut Vec::new())
     }
 
     /// Persists the group's records to `disk`, appends its decisions to `decided`, and returns the messages to send.
-    fn group_settles(
+    fn run_actions(
         group: &mut Group,
         disk: &mut (u64, Vec<Bytes>),
         decided: &mut Vec<Bytes>,
     ) -> Vec<(Voter, Bytes)> {
-        let (mut todo, mut said) = (Vec::new(), Vec::new());
+        let (mut todo, mut messages) = (Vec::new(), Vec::new());
         group.take(&mut todo);
         while !todo.is_empty() {
-            for done in std::mem::take(&mut todo) {
-                match done {
-                    Done::Persist(RecordBatch { number, replace, records, .. }) => {
+            for output in std::mem::take(&mut todo) {
+                match output {
+                    GroupOutput::Persist(RecordBatch { number, replace, records, .. }) => {
                         if replace {
                             disk.1.clear();
                         }
@@ -790,12 +811,12 @@ mod tests {
                         disk.1.extend(records);
                         todo.extend(group.persisted(Time::START, number));
                     }
-                    Done::Commit { entries, .. } => decided.extend(entries),
-                    Done::Send(Packet { to, bytes }) => said.push((to, bytes)),
+                    GroupOutput::Commit { entries, .. } => decided.extend(entries),
+                    GroupOutput::Send(Packet { to, bytes }) => messages.push((to, bytes)),
                     _ => {}
                 }
             }
         }
-        said
+        messages
     }
 }

@@ -46,33 +46,33 @@ pub(crate) enum Relation {
 
 /// How a member reacts to a peer with a different voter group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum GroupAction {
     Keep,
     Adopt,
     /// Adopt the group that this member's sole voter has begun.
-    Succeeded,
+    AdoptSuccessor,
     /// Stay separate, because each group has a history that the other lacks.
-    Part,
+    StaySeparate,
 }
 
 impl<'a> History<'a> {
     /// This replica's history, and that of the peer that sent a handshake.
     pub(crate) fn pair(view: View<'a>, peer: NodeId, handshake: &'a Handshake) -> (Self, Self) {
         static ORIGINAL: LazyLock<Lineage> = LazyLock::new(Lineage::default);
-        let (knows, held) = (handshake.knows.as_deref(), &handshake.digest.0);
+        let (strong_state, held) = (handshake.knows.as_deref(), &handshake.digest.0);
         let ours = Self {
             node: view.state.config().node,
-            lineage: &view.standing.lineage,
-            group: view.standing.initial_config.as_ref(),
-            ledger: view.standing.has_group().then_some(&view.standing.ledger),
+            lineage: &view.hard_state.lineage,
+            group: view.hard_state.initial_config.as_ref(),
+            ledger: view.hard_state.has_group().then_some(&view.hard_state.ledger),
             held: view.state.vector(),
             has_folded_other: view.state.fold().is_some_and(|it| it.is_successor_of(held)),
         };
         let theirs = Self {
             node: peer,
-            lineage: knows.map_or(&ORIGINAL, |it| &it.lineage),
-            group: knows.and_then(|it| it.initial_config.as_ref()),
-            ledger: knows.and_then(|it| it.ledger.as_ref()),
+            lineage: strong_state.map_or(&ORIGINAL, |it| &it.lineage),
+            group: strong_state.and_then(|it| it.initial_config.as_ref()),
+            ledger: strong_state.and_then(|it| it.ledger.as_ref()),
             held,
             has_folded_other: handshake.rank.members == Rank::SUCCESSOR,
         };
@@ -99,18 +99,18 @@ impl<'a> History<'a> {
     }
 
     /// Compares the voter groups within one generation; `None` unless there are two. `epoch` is this replica's.
-    pub(crate) fn relate_groups(&self, other: &Self, epoch: Epoch) -> Option<Verdict> {
+    pub(crate) fn relate_groups(&self, other: &Self, epoch: Epoch) -> Option<GroupAction> {
         let (ours, theirs, their_ledger) = (self.group?, other.group?, other.ledger?);
         if ours.succeeds.contains(&theirs.id) {
-            return Some(Verdict::Keep);
+            return Some(GroupAction::Keep);
         }
         let ledger = self.ledger.filter(|_| ours.id != theirs.id)?;
         // If the new group's initiator was the only known voter, the old group cannot have continued without it.
         let initiator = theirs.voters.values().next();
         let was_alone = ledger.voter_set.values().all(|node| Some(node) == initiator);
         Some(match theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
-            true => Verdict::Succeeded,
-            false => judge((ours.id, ledger), (theirs.id, their_ledger)),
+            true => GroupAction::AdoptSuccessor,
+            false => compare_groups((ours.id, ledger), (theirs.id, their_ledger)),
         })
     }
 
@@ -187,7 +187,7 @@ impl<'a> History<'a> {
 }
 
 /// Decides which of two voter groups survives. Both sides reach matching results.
-fn judge(ours: Side<'_>, theirs: Side<'_>) -> Verdict {
+fn compare_groups(ours: Side<'_>, theirs: Side<'_>) -> GroupAction {
     let fork = forked_in(ours, theirs);
     let was_used = |(_, ledger): Side<'_>| {
         ledger.opened.as_ref().is_some_and(|opened| Some(opened.epoch) > fork)
@@ -195,13 +195,13 @@ fn judge(ours: Side<'_>, theirs: Side<'_>) -> Verdict {
     let rank = |side @ (id, ledger): Side<'_>| {
         (was_used(side), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
     };
-    let (verdict, winner, loser) = match rank(ours) > rank(theirs) {
-        true => (Verdict::Keep, ours, theirs),
-        false => (Verdict::Adopt, theirs, ours),
+    let (action, winner, loser) = match rank(ours) > rank(theirs) {
+        true => (GroupAction::Keep, ours, theirs),
+        false => (GroupAction::Adopt, theirs, ours),
     };
     // Epochs never go back.
     let is_ahead = fork.is_some() && loser.1.epoch > winner.1.epoch;
-    if was_used(loser) || is_ahead { Verdict::Part } else { verdict }
+    if was_used(loser) || is_ahead { GroupAction::StaySeparate } else { action }
 }
 
 /// Returns the epoch in which two related groups forked.

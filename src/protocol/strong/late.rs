@@ -18,7 +18,7 @@ mod expired;
 
 use std::time::Duration;
 
-use super::context::{Context, Next};
+use super::context::{Context, FollowUp};
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_6;
@@ -34,7 +34,7 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::standing::Standing;
 pub(crate) use batch::LateBatch;
 use batch::{BATCH_BYTES, TEARS_STREAM, is_late, tears_stream};
-pub(crate) use expired::end_expired;
+pub(crate) use expired::delete_expired;
 
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -62,34 +62,39 @@ pub(crate) struct LateWrites {
 
 /// Checks this replica's data against the base of a strong epoch that is new to it. Records in the hard state whether
 /// the replica has late writes or needs a resync.
-pub(crate) fn find(state: &Replicated, standing: &mut Standing) {
-    let ledger = &standing.ledger;
+pub(crate) fn find(state: &Replicated, hard_state: &mut Standing) {
+    let ledger = &hard_state.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|it| it.epoch > state.epoch()) else { return };
     // A collected tombstone leaves no cell to merge.
-    let has_forgotten = standing.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
+    let has_collected_late_deletes =
+        hard_state.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
     // Another member may have had the same writes, and 0.4.0 wrote them again under new dots.
     let has_missed_legacy =
         Some(state.epoch()) < opened.extension.legacy && state.store().has_data();
-    if standing.left_out || has_forgotten || has_missed_legacy || holds_orphans(state, ledger) {
-        return standing.leave_out();
+    if hard_state.left_out
+        || has_collected_late_deletes
+        || has_missed_legacy
+        || holds_orphans(state, ledger)
+    {
+        return hard_state.leave_out();
     }
     let dots = beyond_base(state, ledger);
     let has_any =
         state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell));
-    standing.withhold(has_any);
+    hard_state.withhold(has_any);
 }
 
 /// Requests a resync if the last switch left out this replica's fold, or cells that cannot merge.
 pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
-    if !cx.standing.left_out
-        && let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.standing.ledger.opened)
+    if !cx.hard_state.left_out
+        && let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.hard_state.ledger.opened)
         && fold.parameters.epoch < opened.epoch
         && opened.base.0.floor() <= fold.floor().0
         && !opened.base.0.contains(fold.parameters.marker)
     {
         resync(cx);
     }
-    if cx.standing.left_out {
+    if cx.hard_state.left_out {
         cx.emit(Effect::Resync(Distrust::LeftOut, None));
     }
 }
@@ -114,20 +119,20 @@ pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector 
 
 impl LateWrites {
     /// Starts catching up (step 2 above), if the hard state says that there are late writes.
-    pub(crate) fn track(&mut self, state: &mut Replicated, standing: &Standing) {
-        let late = standing.has_late_writes.then(|| beyond_base(state, &standing.ledger));
+    pub(crate) fn track(&mut self, state: &mut Replicated, hard_state: &Standing) {
+        let late = hard_state.has_late_writes.then(|| beyond_base(state, &hard_state.ledger));
         state.store_mut().set_late(late);
         *self = Self { sent: self.sent.take(), ..Self::default() };
     }
 
     /// Like `track`, after a join, which has already set aside the writes that would delete only part of a stream.
-    pub(crate) fn track_joined(&mut self, state: &mut Replicated, standing: &Standing) {
-        self.track(state, standing);
+    pub(crate) fn track_joined(&mut self, state: &mut Replicated, hard_state: &Standing) {
+        self.track(state, hard_state);
         self.has_checked_streams = true;
     }
 
     /// Handles the handshake of a peer with the same epoch and fold.
-    pub(crate) fn note_handshake(
+    pub(crate) fn on_handshake(
         &mut self,
         cx: &mut Context<'_>,
         peer: NodeId,
@@ -135,25 +140,29 @@ impl LateWrites {
     ) {
         let theirs = &handshake.digest.0;
         if handshake.gives()
-            && !cx.standing.has_late_writes
+            && !cx.hard_state.has_late_writes
             && has_unlogged_writes(cx, peer, theirs)
         {
-            cx.standing.withhold(true);
-            self.track(cx.state, cx.standing);
+            cx.hard_state.withhold(true);
+            self.track(cx.state, cx.hard_state);
             cx.gossip.stop_sending();
-            cx.record_standing();
+            cx.record_hard_state();
         }
-        if cx.standing.has_late_writes && needs_our_copy(cx, peer, theirs) {
+        if cx.hard_state.has_late_writes && needs_our_copy(cx, peer, theirs) {
             return resync(cx);
         }
-        if !cx.standing.has_late_writes || !handshake.gives() {
+        if !cx.hard_state.has_late_writes || !handshake.gives() {
             return;
         }
         cx.state.store_mut().remove_late(theirs);
         let knows_us = handshake.standing_of(cx.state.config().origin) == Some(Clearance::Active);
-        if self.target.is_none() && knows_us && has_base(cx, theirs) && takes_from(cx, peer) {
+        if self.target.is_none()
+            && knows_us
+            && has_base(cx, theirs)
+            && accepts_writes_from(cx, peer)
+        {
             self.target = Some((peer, theirs.clone()));
-            cx.then(Next::Fetch(vec![peer]));
+            cx.defer(FollowUp::Fetch(vec![peer]));
         }
     }
 
@@ -169,7 +178,7 @@ impl LateWrites {
         if !self.has_caught_up(cx) || self.sent.is_some() || cx.now < self.retry_at {
             return None;
         }
-        let (store, ledger) = (cx.state.store(), &cx.standing.ledger);
+        let (store, ledger) = (cx.state.store(), &cx.hard_state.ledger);
         if !std::mem::replace(&mut self.has_checked_streams, true) {
             let tears = |(stamp, cell)| {
                 is_late(ledger, stamp, &cell) && tears_stream(store, WallTime(0), stamp, &cell)
@@ -185,7 +194,7 @@ impl LateWrites {
             _ => self.bytes_max / 2,
         };
         self.bytes_max = bytes_max.clamp(FIRST_BATCH_BYTES, BATCH_BYTES);
-        if cx.standing.has_log()
+        if cx.hard_state.has_log()
             && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger, self.bytes_max)
         {
             (self.sent, self.sent_at) = (Some(dots), cx.now);
@@ -201,14 +210,14 @@ impl LateWrites {
     }
 
     fn has_caught_up(&mut self, cx: &Context<'_>) -> bool {
-        self.target.take_if(|(peer, _)| !takes_from(cx, *peer));
+        self.target.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
         let has_target = || self.target.as_ref().is_some_and(|(_, it)| cx.state.has_all(it));
-        let is_joining = cx.standing.left_out
+        let is_joining = cx.hard_state.left_out
             || cx.state.integrity().is_resyncing()
             || cx.gossip.source().is_some();
         !is_joining
-            && cx.standing.ledger.is_ready(cx.state.vector())
-            && (!cx.standing.has_log() || has_target())
+            && cx.hard_state.ledger.is_ready(cx.state.vector())
+            && (!cx.hard_state.has_log() || has_target())
     }
 
     fn release(&mut self, cx: &mut Context<'_>) {
@@ -216,12 +225,12 @@ impl LateWrites {
         let last =
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
         self.released = origins.filter_map(last).collect();
-        cx.standing.withhold(false);
-        match cx.standing.has_log() {
+        cx.hard_state.withhold(false);
+        match cx.hard_state.has_log() {
             true => cx.state.store_mut().set_late(None),
             false => cx.state.store_mut().release_late(),
         }
-        cx.record_standing();
+        cx.record_hard_state();
         cx.state.notify(Notice::Info("merged the writes that missed a mode switch".to_owned()));
         cx.emit(Effect::HandshakeAll);
     }
@@ -230,13 +239,13 @@ impl LateWrites {
 /// Whether gossip has brought late writes that the voter `peer` lacks, although it is not behind in the log. This member
 /// may know of the slot that merged them only from the ledger.
 fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
-    let ledger = &cx.standing.ledger;
+    let ledger = &cx.hard_state.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {
         return false;
     };
     let dots = beyond_base(cx.state, ledger).without(theirs);
-    cx.standing.has_log()
-        && !cx.standing.following
+    cx.hard_state.has_log()
+        && !cx.hard_state.following
         && cx.view().votes(peer)
         && cx.state.vector().without(theirs).origin(opened.origin).is_none()
         && theirs.origin(opened.origin).map_or(0, |it| it.last()) >= opened.count
@@ -246,8 +255,8 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
 /// Whether the voter `peer` lacks deletes that this member has collected. It would wait for a full copy, which a member
 /// with late writes does not give. A resync of this member turns those deletes into late writes instead.
 fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
-    cx.standing.has_log()
-        && !cx.standing.left_out
+    cx.hard_state.has_log()
+        && !cx.hard_state.left_out
         && cx.view().votes(peer)
         && has_base(cx, theirs)
         && theirs.fold_order() == cx.state.vector().fold_order()
@@ -256,14 +265,14 @@ fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> boo
 
 /// Whether a peer holds all that the last strong epoch began with.
 fn has_base(cx: &Context<'_>, theirs: &VersionVector) -> bool {
-    cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.covers_across_folds(&it.base.0))
+    cx.hard_state.ledger.opened.as_ref().is_some_and(|it| theirs.covers_across_folds(&it.base.0))
 }
 
-fn takes_from(cx: &Context<'_>, peer: NodeId) -> bool {
+fn accepts_writes_from(cx: &Context<'_>, peer: NodeId) -> bool {
     cx.gossip.peers().live(peer).is_some_and(|link| link.accepts_writes)
 }
 
 fn resync(cx: &mut Context<'_>) {
-    cx.standing.leave_out();
-    cx.record_standing();
+    cx.hard_state.leave_out();
+    cx.record_hard_state();
 }

@@ -91,12 +91,12 @@ pub use InitialConfig as Charter;
 pub use StrongMessage as Word;
 
 /// The poll interval for pending work: a fraction of the delay that a client would notice.
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The log and the mode at one member. [`Strong::handle`] changes it, and `status` answers questions about it.
 #[derive(Debug)]
 pub(crate) struct Strong {
-    standing: Standing,
+    hard_state: Standing,
     log: log::Log,
     requests: Requests,
     orphans: Orphans,
@@ -108,18 +108,18 @@ impl Strong {
     /// and the records.
     pub(crate) fn new(
         state: &mut Replicated,
-        standing: Standing,
+        hard_state: Standing,
         records: (u64, Vec<Bytes>),
         orphans: Orphans,
     ) -> Self {
         let mut control =
             Control { switch: mode::Switch::new(state.config()), ..Control::default() };
-        control.late.track(state, &standing);
+        control.late.track(state, &hard_state);
         let mut requests = Requests::default();
-        if standing.has_log() && standing.voter.is_some() {
-            requests.terms.note_restart();
+        if hard_state.has_log() && hard_state.voter.is_some() {
+            requests.terms.record_restart();
         }
-        Self { standing, log: log::Log::of(records), requests, orphans, control }
+        Self { hard_state, log: log::Log::of(records), requests, orphans, control }
     }
 
     /// The outcomes that the shard's caller has yet to take.
@@ -134,8 +134,8 @@ impl Strong {
         is_unsynced: bool,
         output: &mut Output,
     ) {
-        if self.standing.set_unsynced(is_unsynced) {
-            state.record_hard_state(&self.standing, output);
+        if self.hard_state.set_unsynced(is_unsynced) {
+            state.record_hard_state(&self.hard_state, output);
         }
     }
 

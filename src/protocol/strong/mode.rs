@@ -22,8 +22,8 @@ use start::Starting;
 use switch::{Drive, Fencing};
 
 pub(crate) use flag::{
-    LEAVE_OUT_AFTER, Obstacle, cancel_requests, flag_declaration, inherit_flag, is_flag_pending,
-    is_switching, split_caution,
+    LEAVE_OUT_AFTER, SwitchBlocker, cancel_requests, flag_declaration, inherit_flag,
+    is_flag_pending, is_switching, split_warning,
 };
 pub(crate) use requests::conclude;
 pub(crate) use switch::receive_fence;
@@ -35,12 +35,12 @@ pub(crate) struct Switch {
     fencing: Fencing,
     requests: SwitchRequests,
     starting: Starting,
-    knowledge: Knowledge,
+    knowledge: ModeKnowledge,
 }
 
 /// Whether a node that has just started knows the mode. The cluster may have switched while it was off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Knowledge {
+enum ModeKnowledge {
     #[default]
     Known,
     /// The node waits this long for a peer, counted from its first input.
@@ -51,24 +51,24 @@ enum Knowledge {
 impl Switch {
     pub(super) fn new(config: &Config) -> Self {
         Self {
-            knowledge: config.hesitates.map_or(Knowledge::Known, Knowledge::Unknown),
+            knowledge: config.hesitates.map_or(ModeKnowledge::Known, ModeKnowledge::Unknown),
             ..Self::default()
         }
     }
 
     pub(super) fn is_mode_unknown(&self) -> bool {
-        self.knowledge != Knowledge::Known
+        self.knowledge != ModeKnowledge::Known
     }
 
     /// Ends the wait for the mode, because a peer serves in eventual mode.
     pub(super) fn confirm_mode(&mut self) {
-        self.knowledge = Knowledge::Known;
+        self.knowledge = ModeKnowledge::Known;
     }
 
     /// Starts or ends the timer of the wait for the mode.
     pub(super) fn tick(&mut self, now: Time) {
-        if let Knowledge::Unknown(pause) = self.knowledge {
-            self.knowledge = Knowledge::UnknownUntil(now + pause);
+        if let ModeKnowledge::Unknown(pause) = self.knowledge {
+            self.knowledge = ModeKnowledge::UnknownUntil(now + pause);
         }
         if self.deadline().is_some_and(|at| at <= now) {
             self.confirm_mode();
@@ -76,14 +76,14 @@ impl Switch {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        if let Knowledge::UnknownUntil(at) = self.knowledge { Some(at) } else { None }
+        if let ModeKnowledge::UnknownUntil(at) = self.knowledge { Some(at) } else { None }
     }
 
     /// Whether a switch or a request for one needs the poll timer.
-    pub(crate) fn waits(&self, view: View<'_>) -> bool {
+    pub(crate) fn needs_poll(&self, view: View<'_>) -> bool {
         self.drive.is_some()
-            || self.requests.waits()
-            || self.fencing.waits()
+            || self.requests.has_pending()
+            || self.fencing.is_draining()
             || is_flag_pending(view)
             || self.awaits_strong(view)
     }
@@ -96,7 +96,7 @@ mod tests {
     use crate::protocol::model::id::NodeId;
     use crate::protocol::model::stamp::{Epoch, Lamport};
     use crate::protocol::model::version::VersionVector;
-    use crate::protocol::strong::context::Next;
+    use crate::protocol::strong::context::FollowUp;
     use crate::protocol::strong::context::fixture::{OWN, Parts};
     use crate::protocol::strong::voters::Voters;
     use crate::protocol::wire::boundary::Reply;
@@ -110,9 +110,9 @@ mod tests {
     fn preparing() -> Parts {
         let mut parts = Parts::new();
         parts.link(PEER);
-        parts.standing.voter = Some(Voter(1));
-        parts.standing.ledger.voter_set = [(Voter(1), OWN)].into();
-        parts.standing.ledger.phase =
+        parts.hard_state.voter = Some(Voter(1));
+        parts.hard_state.ledger.voter_set = [(Voter(1), OWN)].into();
+        parts.hard_state.ledger.phase =
             Phase::Preparing { members: vec![OWN, PEER], by: Voter(1), without: Vec::new() };
         parts
     }
@@ -122,27 +122,27 @@ mod tests {
     fn draining_waits_for_all_fences() {
         let (mut parts, mut switch) = (preparing(), Switch::default());
         let mut cx = parts.context();
-        assert!(switch.prepare_begins(cx.standing, cx.gossip.peers(), cx.now));
+        assert!(switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now));
         switch.receive_fenced(&mut cx, OWN, Epoch(1), VersionVector::default(), Lamport(0));
         switch.receive_fenced(&mut cx, PEER, Epoch(3), VersionVector::default(), Lamport(0));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [PEER]);
         assert!(cx.next.is_empty());
         switch.receive_fenced(&mut cx, PEER, Epoch(1), VersionVector::default(), Lamport(0));
-        assert!(matches!(cx.next[..], [Next::Say(OWN, StrongMessage::Drain { .. })]));
+        assert!(matches!(cx.next[..], [FollowUp::Send(OWN, StrongMessage::Drain { .. })]));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [OWN]);
     }
 
     /// The client of an aborted switch learns which members blocked it.
     #[test]
-    fn an_aborted_switch_names_the_members_in_the_way() {
+    fn an_aborted_switch_names_the_blocking_members() {
         let (mut parts, mut switch) = (preparing(), Switch::default());
         let mut cx = parts.context();
         switch.request(&mut cx, Token(4), &SwitchOrder::to(Mode::Strong));
-        assert!(switch.prepare_begins(cx.standing, cx.gossip.peers(), cx.now));
-        switch.blame(vec![PEER]);
-        (cx.standing.ledger.epoch, cx.standing.ledger.phase) = (Epoch(2), Phase::Settled);
+        assert!(switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now));
+        switch.record_blockers(vec![PEER]);
+        (cx.hard_state.ledger.epoch, cx.hard_state.ledger.phase) = (Epoch(2), Phase::Settled);
         switch.end_epoch(&mut cx);
-        assert!(!switch.waits(cx.view()));
+        assert!(!switch.needs_poll(cx.view()));
         let [(Token(4), Reply::Switched(outcome))] = &parts.output.reply[..] else {
             panic!("{:?}", parts.output.reply)
         };

@@ -35,11 +35,11 @@ const DOT_MAX: Dot = Dot { origin: Origin(u64::MAX), seq: u64::MAX };
 /// The orphans that this member keeps.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
-    kept: BTreeMap<Dot, Orphan>,
+    by_dot: BTreeMap<Dot, Orphan>,
     /// The size of the orphans' journal records.
     bytes: usize,
     /// An index by key of the orphans that have not been applied.
-    aside: BTreeSet<(Key, Dot)>,
+    unapplied_by_key: BTreeSet<(Key, Dot)>,
 }
 
 /// Converts one key's orphans into the argument of the step that applies them, for wire level `level`.
@@ -67,24 +67,25 @@ impl Orphans {
     /// Inserts an orphan, replacing any with the same dot.
     pub(crate) fn keep(&mut self, orphan: Orphan) {
         self.remove(orphan.dot);
-        self.aside.extend((!orphan.adopted).then(|| (orphan.cell.key.clone(), orphan.dot)));
+        self.unapplied_by_key
+            .extend((!orphan.adopted).then(|| (orphan.cell.key.clone(), orphan.dot)));
         self.bytes += orphan.bytes();
-        self.kept.insert(orphan.dot, orphan);
+        self.by_dot.insert(orphan.dot, orphan);
     }
 
     pub(crate) fn remove(&mut self, dot: Dot) {
-        let Some(orphan) = self.kept.remove(&dot) else { return };
+        let Some(orphan) = self.by_dot.remove(&dot) else { return };
         self.bytes -= orphan.bytes();
-        self.aside.remove(&(orphan.cell.key, dot));
+        self.unapplied_by_key.remove(&(orphan.cell.key, dot));
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.kept.len()
+        self.by_dot.len()
     }
 
     /// Returns the number of orphans that have not been applied.
     pub(crate) fn unapplied(&self) -> usize {
-        self.aside.len()
+        self.unapplied_by_key.len()
     }
 
     /// The first key after `after` with unapplied orphans, and those orphans.
@@ -93,18 +94,21 @@ impl Orphans {
         after: Option<&Key>,
     ) -> Option<(&'a Key, impl Iterator<Item = &'a Orphan> + Clone + use<'a>)> {
         let from = after.map_or(Bound::Unbounded, |key| Bound::Excluded((key.clone(), DOT_MAX)));
-        let (key, _) = self.aside.range((from, Bound::Unbounded)).next()?;
-        Some((key, self.aside.range(all_of(key)).filter_map(|(_, dot)| self.kept.get(dot))))
+        let (key, _) = self.unapplied_by_key.range((from, Bound::Unbounded)).next()?;
+        Some((
+            key,
+            self.unapplied_by_key.range(key_range(key)).filter_map(|(_, dot)| self.by_dot.get(dot)),
+        ))
     }
 
     /// The orphans that this member keeps, in the order of their dots.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Orphan> {
-        self.kept.values()
+        self.by_dot.values()
     }
 
     /// The orphans in dot order, starting at `from`.
     pub(crate) fn iter_from(&self, from: Dot) -> impl Iterator<Item = &Orphan> {
-        self.kept.range(from..).map(|(_, orphan)| orphan)
+        self.by_dot.range(from..).map(|(_, orphan)| orphan)
     }
 
     /// About how many bytes the orphans take in a snapshot.
@@ -114,7 +118,7 @@ impl Orphans {
 
     /// Estimates the memory that the orphans take.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes + ORPHAN_MEMORY_EXTRA * self.kept.len()
+        self.bytes + ORPHAN_MEMORY_EXTRA * self.by_dot.len()
     }
 
     /// Sets new orphans aside.
@@ -147,7 +151,7 @@ impl Orphans {
 
     /// Records that an operator has applied the orphan at `dot`.
     pub(crate) fn mark_adopted(&mut self, state: &mut Replicated, dot: Dot, output: &mut Output) {
-        if let Some(orphan) = self.kept.get(&dot).filter(|it| !it.adopted) {
+        if let Some(orphan) = self.by_dot.get(&dot).filter(|it| !it.adopted) {
             self.record(state, Orphan { adopted: true, ..orphan.clone() }, output);
         }
     }
@@ -176,6 +180,6 @@ impl Orphans {
 }
 
 /// The range of one key in a list of orphans.
-fn all_of(key: &Key) -> RangeInclusive<(Key, Dot)> {
+fn key_range(key: &Key) -> RangeInclusive<(Key, Dot)> {
     (key.clone(), DOT_MIN)..=(key.clone(), DOT_MAX)
 }

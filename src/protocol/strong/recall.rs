@@ -94,12 +94,13 @@ impl Recall {
     }
 
     /// Asks for the outcomes of this voter's open entries, if it does not follow.
-    pub(super) fn ask(requests: &Requests, cx: &mut RequestContext<'_>) {
-        let is_due = !cx.standing.following && !requests.is_answered();
+    pub(super) fn request(requests: &Requests, cx: &mut RequestContext<'_>) {
+        let is_due = !cx.hard_state.following && !requests.has_no_proposals();
         let Some(by) = cx.log.incarnation().filter(|_| is_due) else { return };
         if cx.state.level().get() >= LEVEL_0_7 {
-            let (ask, standing) = (Self::Ask { by, numbers: requests.open_entries() }, cx.standing);
-            standing.ledger.voter_set.values().for_each(|node| ask.send(cx, *node));
+            let (request, hard_state) =
+                (Self::Ask { by, numbers: requests.open_entries() }, cx.hard_state);
+            hard_state.ledger.voter_set.values().for_each(|node| request.send(cx, *node));
         }
     }
 
@@ -118,8 +119,8 @@ impl Recall {
             }
             Self::Answer { by, entries } if Some(by) == cx.log.incarnation() => {
                 for (number, outcomes) in entries {
-                    let (askers, lease) = requests.decided(number);
-                    for (asker, outcome) in askers.into_iter().zip(outcomes) {
+                    let (requesters, lease) = requests.decided(number);
+                    for (requester, outcome) in requesters.into_iter().zip(outcomes) {
                         let outcome = outcome.open(cx.state.config().shard);
                         // The client's next write may run locally, and needs a later stamp.
                         if let Some((stamp, _)) = outcome.last_write()
@@ -129,7 +130,7 @@ impl Recall {
                         }
                         // An outcome does not tell whether its write has set a TTL.
                         let lease = lease.filter(|_| outcome.may_have_written());
-                        requests.answer_applied(cx.state.now(), asker, outcome, lease);
+                        requests.answer_applied(cx.state.now(), requester, outcome, lease);
                     }
                 }
             }
@@ -139,21 +140,21 @@ impl Recall {
 
     fn send(&self, cx: &mut RequestContext<'_>, node: NodeId) {
         if cx.peers.live(node).is_some() {
-            cx.log.say_aside(cx.state, cx.standing, node, (PREFIX, self), cx.output);
+            cx.log.send_side_message(cx.state, cx.hard_state, node, (PREFIX, self), cx.output);
         }
     }
 }
 
 /// Estimates the memory that the outcomes take.
 fn size(outcomes: &[Outcome]) -> usize {
-    let one = |it: &Outcome| {
+    let size_of_one = |it: &Outcome| {
         let published = it.effects.iter().flat_map(|effects| &effects.published);
         let published = published.map(|(channel, message, _)| channel.len() + message.len());
         size_of::<Outcome>()
             + it.answer.as_ref().map_or(0, |it| it.bytes())
             + published.sum::<usize>()
     };
-    outcomes.iter().map(one).sum()
+    outcomes.iter().map(size_of_one).sum()
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Client requests that wait for the log, for a voter, or for the replica to serve again.
 //!
-//! A write reaches the primary in up to two hops. A non-voter forwards it to any voter ([`Requests::send_elsewhere`]).
+//! A write reaches the primary in up to two hops. A non-voter forwards it to any voter ([`Requests::forward_or_return`]).
 //! The voter proposes it (`proposing`), and unless it is the primary itself, the consensus library forwards it there.
 //!
 //! Requests that share an output are batched. One log entry carries the writes, and one query to a majority serves the
-//! reads (`reads` has the exceptions). A non-voter forwards requests to a voter (`passing`,
+//! reads (`reads` has the exceptions). A non-voter forwards requests to a voter (`to_forward`,
 //! `in_flight`, `replies`). The queues are bounded in count, bytes and time.
 //!
 //! Small requests pass other clients' large ones (`queue`), and a large entry travels before it is proposed
@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::LOOK_INTERVAL;
+use super::POLL_INTERVAL;
 use super::event::Disk;
 use super::log::Log;
 #[cfg(test)]
@@ -46,9 +46,9 @@ use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 use crate::protocol::wire::standing::Standing;
 pub(crate) use leases::Lease;
 use log_wait::LogDelay;
-use proposing::{Draft, Proposed};
+use proposing::{EntryDraft, Proposed};
 use queue::Queue;
-use reads::Question;
+use reads::ReadQuery;
 use staging::{Staging, Stragglers};
 pub(crate) use terms::CutoffRequest;
 
@@ -69,13 +69,13 @@ mod tests;
 
 /// The timeout after which a request fails with an unknown outcome or no quorum. It outlasts any minority failure.
 /// A client's write in doubt is answered sooner (`model::doubt`).
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The round trips added to timeouts on slow links: for forwarding, a takeover and a contested slot.
 pub(crate) const ROUND_TRIPS_MAX: u32 = 10;
 
 /// How long a request waits for the end of a switch.
-pub(crate) const HELD_PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const HELD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The most requests that wait at one member.
 pub(crate) const WAITING_MAX: usize = 262_144;
@@ -88,7 +88,7 @@ const GAPS_MAX: usize = 1_024;
 
 /// The recipient of a request's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     /// A client of this node or of a router, and when the request reached that node.
     Client(Token, Time),
     /// This member's late writes: see [`Requests::take_late`].
@@ -96,23 +96,23 @@ pub(crate) enum Asker {
     /// The member that forwarded the request, its request number, and when the request reached it.
     Peer(NodeId, u64, Time),
     /// An internal request, such as a clock tick or an eviction.
-    Nobody,
+    Internal,
     /// A client that was told `UNKNOWN`, while others still wait for the same entry. Its call is never proposed again.
     GivenUp,
 }
 
-impl Asker {
-    fn asked_at(self) -> Option<Time> {
+impl Requester {
+    fn arrived_at(self) -> Option<Time> {
         match self {
             Self::Client(_, at) | Self::Peer(.., at) => Some(at),
-            Self::Late | Self::Nobody | Self::GivenUp => None,
+            Self::Late | Self::Internal | Self::GivenUp => None,
         }
     }
 
     /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`.
     fn doubt_deadline(self, sent: Time) -> Option<Time> {
-        let Self::Client(_, asked) = self else { return None };
-        doubt::deadline(asked, sent)
+        let Self::Client(_, arrived_at) = self else { return None };
+        doubt::deadline(arrived_at, sent)
     }
 }
 
@@ -120,14 +120,14 @@ impl Asker {
 pub(crate) struct RequestContext<'a> {
     pub(crate) state: &'a mut Replicated,
     pub(crate) peers: &'a Peers,
-    pub(crate) standing: &'a Standing,
+    pub(crate) hard_state: &'a Standing,
     pub(crate) log: &'a mut Log,
     pub(crate) now: Time,
     pub(crate) output: &'a mut Output,
 }
 
 /// A batch of waiting requests, each with the recipient of its outcome.
-pub(crate) type Waiting = Vec<(Asker, Call)>;
+pub(crate) type Waiting = Vec<(Requester, Call)>;
 
 /// The pending requests at one member.
 #[derive(Debug, Default)]
@@ -139,27 +139,27 @@ pub(crate) struct Requests {
     run: u64,
     logs_run: bool,
     /// Requests that wait to be forwarded to a voter.
-    passing: Queue,
-    held: VecDeque<(Time, Asker, Call)>,
+    to_forward: Queue,
+    held: VecDeque<(Time, Requester, Call)>,
     /// When the transfer that the held requests wait for last made progress, which extends their deadline.
-    held_excused: Option<Time>,
+    held_progress_at: Option<Time>,
     /// Entries of this voter that are not decided.
     proposed: BTreeMap<u64, Proposed>,
     /// The large entries among `proposed` that are still being transferred to the voters.
-    staged: BTreeMap<u64, (Staging, Draft)>,
+    staged: BTreeMap<u64, (Staging, EntryDraft)>,
     stragglers: Stragglers,
     /// The read query that is in flight to a majority.
-    question: Option<Question>,
+    read_query: Option<ReadQuery>,
     pub(super) terms: terms::Terms,
     /// Whether a queued write may use a relative TTL, and since when the queue has waited for the voters' clocks.
     has_ttls: bool,
     awaits_clocks: Option<Time>,
     unconfirmed: leases::Unconfirmed,
     /// Forwarded requests that await a reply.
-    passed: in_flight::InFlight,
+    forwarded: in_flight::InFlight,
     pub(super) replies: replies::Replies,
     /// Requests that voters returned unexecuted, and when each was sent.
-    returned: BTreeMap<u64, (Time, (Asker, Call))>,
+    returned: BTreeMap<u64, (Time, (Requester, Call))>,
     /// The voters that return all requests unexecuted until they get a message with the `anew` flag.
     returned_by: BTreeSet<NodeId>,
     /// Since when voters have returned every request.
@@ -170,7 +170,7 @@ pub(crate) struct Requests {
     reported: Time,
     answered: Answered,
     /// Each member's recently forwarded requests, to drop duplicates.
-    taken: BTreeMap<NodeId, (Origin, Taken)>,
+    received: BTreeMap<NodeId, (Origin, ReceivedNumbers)>,
     disk: Disk,
     next_entry: u64,
     /// The slot after the last one that was applied whole.
@@ -181,20 +181,20 @@ pub(crate) struct Requests {
     /// When `waiting` and `waiting_bytes` were last recounted.
     counted: Option<Time>,
     #[cfg(test)]
-    pub(crate) counts: usize,
+    pub(crate) recounts: usize,
 }
 
 /// The numbers of the requests that one member has forwarded.
 #[derive(Debug, Default)]
-struct Taken {
+struct ReceivedNumbers {
     numbers: Intervals,
     /// Whether the member's requests are returned until it acknowledges the first return.
     returns: bool,
 }
 
-impl Taken {
+impl ReceivedNumbers {
     /// Records a request number, and returns whether it is new.
-    fn take(&mut self, number: u64) -> bool {
+    fn insert(&mut self, number: u64) -> bool {
         if let [_, (second, _), rest @ ..] = self.numbers.ranges()
             && rest.len() >= GAPS_MAX
         {
@@ -209,12 +209,12 @@ impl Requests {
     pub(crate) fn is_idle(&self) -> bool {
         self.writes.is_empty()
             && self.reads.is_empty()
-            && self.passing.is_empty()
+            && self.to_forward.is_empty()
             && self.returned.is_empty()
             && self.outcomes.is_empty()
     }
 
-    pub(crate) fn writes_gathered(&self) -> usize {
+    pub(crate) fn writes_queued(&self) -> usize {
         self.writes.len()
     }
 
@@ -222,38 +222,44 @@ impl Requests {
     pub(crate) fn end_run(&mut self) {
         (self.run, self.logs_run) = (self.run + 1, false);
         self.writes.end_run();
-        self.passing.end_run();
+        self.to_forward.end_run();
     }
 
     /// Whether any request needs the poll timer.
-    pub(crate) fn waits(&self) -> bool {
+    pub(crate) fn needs_poll(&self) -> bool {
         !self.writes.is_empty()
             || !self.reads.is_empty()
             || !self.held.is_empty()
             || !self.proposed.is_empty()
             || !self.unconfirmed.is_empty()
-            || self.question.is_some()
-            || !self.passed.is_empty()
+            || self.read_query.is_some()
+            || !self.forwarded.is_empty()
             || !self.returned.is_empty()
     }
 
     /// Records a forwarded request. Returns false for a duplicate.
-    pub(crate) fn takes(&mut self, peer: NodeId, incarnation: Origin, number: u64) -> bool {
-        let (of, taken) = self.taken.entry(peer).or_insert((incarnation, Taken::default()));
-        if *of != incarnation {
-            (*of, *taken) = (incarnation, Taken::default());
+    pub(crate) fn record_forwarded(
+        &mut self,
+        peer: NodeId,
+        incarnation: Origin,
+        number: u64,
+    ) -> bool {
+        let (known_incarnation, received) =
+            self.received.entry(peer).or_insert((incarnation, ReceivedNumbers::default()));
+        if *known_incarnation != incarnation {
+            (*known_incarnation, *received) = (incarnation, ReceivedNumbers::default());
         }
-        taken.take(number)
+        received.insert(number)
     }
 
     /// Whether this member currently returns the requests of `peer`.
     fn returns(&self, peer: NodeId) -> bool {
-        self.taken.get(&peer).is_some_and(|(_, taken)| taken.returns)
+        self.received.get(&peer).is_some_and(|(_, received)| received.returns)
     }
 
     /// Requeues the waiting reads, because replies to a former voter id no longer count.
-    pub(crate) fn reopen_question(&mut self) {
-        self.reads.extend(self.question.take().into_iter().flat_map(|it| it.reads));
+    pub(crate) fn requeue_reads(&mut self) {
+        self.reads.extend(self.read_query.take().into_iter().flat_map(|it| it.reads));
     }
 
     /// Sets the disk's state. Forwarded writes that the disk cannot accept are returned, so that another voter handles
@@ -263,27 +269,27 @@ impl Requests {
     }
 
     /// Counts a call as waiting. Returns `None` if it is refused or sent back.
-    pub(crate) fn admit(&mut self, now: Time, asker: Asker, call: Call) -> Option<Call> {
-        if let Asker::Peer(peer, ..) = asker
+    pub(crate) fn admit(&mut self, now: Time, requester: Requester, call: Call) -> Option<Call> {
+        if let Requester::Peer(peer, ..) = requester
             && (self.returns(peer)
                 || self.disk == Disk::Unwritable && writes(&call)
-                || self.disk == Disk::Short && Task::needs_space(&call.operation))
+                || self.disk == Disk::LowSpace && Task::needs_space(&call.operation))
         {
-            self.send_elsewhere(asker, call);
+            self.forward_or_return(requester, call);
             return None;
         }
-        let (most, most_bytes) = (WAITING_MAX, WAITING_BYTES_MAX);
+        let (count_max, bytes_max) = (WAITING_MAX, WAITING_BYTES_MAX);
         if call.operation.len() > CALL_BYTES_MAX {
-            self.answer(asker, Outcome::failed(Refusal::TooLarge));
+            self.answer(requester, Outcome::failed(Refusal::TooLarge));
             return None;
         }
-        if self.waiting >= most || self.waiting_bytes >= most_bytes {
+        if self.waiting >= count_max || self.waiting_bytes >= bytes_max {
             // Recounting for every refusal would be too slow with full queues.
-            if self.counted.is_none_or(|at| now.since(at) >= LOOK_INTERVAL) {
+            if self.counted.is_none_or(|at| now.since(at) >= POLL_INTERVAL) {
                 self.count_waiting(now);
             }
-            if self.waiting >= most || self.waiting_bytes >= most_bytes {
-                self.answer(asker, Outcome::failed(Refusal::Busy));
+            if self.waiting >= count_max || self.waiting_bytes >= bytes_max {
+                self.answer(requester, Outcome::failed(Refusal::Busy));
                 return None;
             }
         }
@@ -298,7 +304,7 @@ impl Requests {
         cx: &mut RequestContext<'_>,
 
         service: ServiceState,
-        asker: Asker,
+        requester: Requester,
         call: Call,
     ) -> Option<Call> {
         match service {
@@ -306,41 +312,43 @@ impl Requests {
             ServiceState::Local | ServiceState::Propose
                 if call.ticket.is_some_and(|it| it.epoch != cx.state.epoch()) =>
             {
-                self.send_elsewhere(asker, call)
+                self.forward_or_return(requester, call)
             }
             ServiceState::Local => return Some(call),
             ServiceState::Wait(wait @ Wait::Superseded) => {
-                self.answer(asker, Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)));
+                self.answer(requester, Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)));
             }
-            ServiceState::Halted => self.answer(asker, Outcome::failed(Refusal::NoQuorum)),
+            ServiceState::Halted => self.answer(requester, Outcome::failed(Refusal::NoQuorum)),
             // Only this member's own clients wait for its late writes.
             ServiceState::Wait(Wait::LateWrites)
-                if cx.standing.has_log() && matches!(asker, Asker::Peer(..) | Asker::Late) =>
+                if cx.hard_state.has_log()
+                    && matches!(requester, Requester::Peer(..) | Requester::Late) =>
             {
-                self.send_elsewhere(asker, call)
+                self.forward_or_return(requester, call)
             }
             // The sender may be the missing voter, and can vote only after its late writes have merged.
             ServiceState::Wait(Wait::MoreVoters)
-                if cx.log.follows(cx.standing) && LateBatch::decode(&call.operation).is_some() =>
+                if cx.log.follows(cx.hard_state)
+                    && LateBatch::decode(&call.operation).is_some() =>
             {
-                self.writes.push((asker, call))
+                self.writes.push((requester, call))
             }
-            ServiceState::Wait(_) if matches!(asker, Asker::Late) => {
-                self.answer(asker, Outcome::failed(Refusal::Switching))
+            ServiceState::Wait(_) if matches!(requester, Requester::Late) => {
+                self.answer(requester, Outcome::failed(Refusal::Switching))
             }
             ServiceState::Wait(_) => {
-                self.held.push_back((cx.now, asker, call));
+                self.held.push_back((cx.now, requester, call));
             }
-            _ if matches!(asker, Asker::Client(..) | Asker::Late)
+            _ if matches!(requester, Requester::Client(..) | Requester::Late)
                 && cx.awaits_handshakes(service) =>
             {
-                self.held.push_back((cx.now, asker, call));
+                self.held.push_back((cx.now, requester, call));
             }
-            ServiceState::Forward => self.send_elsewhere(asker, call),
-            ServiceState::Propose if !cx.log.has_quorum(cx.state, cx.peers, cx.standing) => {
-                self.answer(asker, Outcome::failed(Refusal::NoQuorum));
+            ServiceState::Forward => self.forward_or_return(requester, call),
+            ServiceState::Propose if !cx.log.has_quorum(cx.state, cx.peers, cx.hard_state) => {
+                self.answer(requester, Outcome::failed(Refusal::NoQuorum));
             }
-            ServiceState::Propose => self.queue_at_voter(cx, asker, call),
+            ServiceState::Propose => self.queue_at_voter(cx, requester, call),
         }
         None
     }
@@ -350,32 +358,34 @@ impl Requests {
         self.counted = Some(now);
         #[cfg(test)]
         {
-            self.counts += 1;
+            self.recounts += 1;
         }
-        let proposed: usize = self.proposed.values().map(|entry| entry.askers.len()).sum();
-        let asked = self.question.as_ref().map_or(&[][..], |question| &question.reads);
-        let gathered = self.writes.len() + self.reads.len() + self.passing.len();
+        let proposed: usize = self.proposed.values().map(|entry| entry.requesters.len()).sum();
+        let queried = self.read_query.as_ref().map_or(&[][..], |read_query| &read_query.reads);
+        let gathered = self.writes.len() + self.reads.len() + self.to_forward.len();
         let gathered = gathered + self.returned.len() + self.unconfirmed.len();
-        self.waiting = proposed + asked.len() + gathered + self.held.len() + self.passed.size().0;
-        let queued = self.writes.iter().chain(&self.reads).chain(self.passing.iter()).chain(asked);
+        self.waiting =
+            proposed + queried.len() + gathered + self.held.len() + self.forwarded.size().0;
+        let queued =
+            self.writes.iter().chain(&self.reads).chain(self.to_forward.iter()).chain(queried);
         let held: usize = self.held.iter().map(|(.., call)| call.operation.len()).sum();
         let returned: usize =
             self.returned.values().map(|(_, (_, call))| call.operation.len()).sum();
         self.waiting_bytes = queued.map(|(_, call)| call.operation.len()).sum::<usize>()
             + returned
             + held
-            + self.passed.size().1;
+            + self.forwarded.size().1;
     }
 
     /// Delivers an outcome to its asker.
-    pub(crate) fn answer(&mut self, asker: Asker, outcome: Outcome) {
-        match asker {
-            Asker::Client(token, _) => self.answered.push((token, outcome)),
-            Asker::Late => self.late = Some(outcome),
-            Asker::Peer(peer, number, _) => {
+    pub(crate) fn answer(&mut self, requester: Requester, outcome: Outcome) {
+        match requester {
+            Requester::Client(token, _) => self.answered.push((token, outcome)),
+            Requester::Late => self.late = Some(outcome),
+            Requester::Peer(peer, number, _) => {
                 self.outcomes.entry(peer).or_default().push((number, outcome.into()));
             }
-            Asker::Nobody | Asker::GivenUp => {}
+            Requester::Internal | Requester::GivenUp => {}
         }
     }
 
@@ -393,10 +403,10 @@ impl Requests {
     fn answer_early(
         &mut self,
         state: &Replicated,
-        askers: Vec<Asker>,
+        requesters: Vec<Requester>,
         calls: &[Call],
-    ) -> Vec<Asker> {
-        for (asker, call) in askers.into_iter().zip(calls) {
+    ) -> Vec<Requester> {
+        for (requester, call) in requesters.into_iter().zip(calls) {
             let task = Task::decode(&call.operation).expect("it was encoded here");
             let origin = state.config().origin;
             let (store, mode) = (state.store(), operation::Mode::Strong);
@@ -404,67 +414,68 @@ impl Requests {
             let (epoch, lamport) = (state.epoch(), state.lamport());
             let written = state.write_id(Stamp { epoch, lamport, origin }, Dot { origin, seq: 1 });
             let written = (!executed.cells.is_empty()).then_some(written);
-            self.answer(asker, Outcome::answered(executed.answer).with(written));
+            self.answer(requester, Outcome::answered(executed.answer).with(written));
         }
         Vec::new()
     }
 
     fn refuse_all(&mut self, calls: Waiting, refusal: Refusal) {
-        for (asker, _) in calls {
-            self.answer(asker, Outcome::failed(refusal));
+        for (requester, _) in calls {
+            self.answer(requester, Outcome::failed(refusal));
         }
     }
 
     /// Fails the requests that have timed out. `is_awaited`: strong mode is pending, and no switch has begun.
-    pub(crate) fn give_up(
+    pub(crate) fn fail_overdue(
         &mut self,
         cx: &mut RequestContext<'_>,
 
         service: ServiceState,
         is_awaited: bool,
     ) {
-        let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.standing);
-        let is_switching = cx.standing.ledger.phase != Phase::Settled;
+        let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
+        let is_switching = cx.hard_state.ledger.phase != Phase::Settled;
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
-        let mut refused: Vec<(Asker, Refusal)> = Vec::new();
+        let mut refused: Vec<(Requester, Refusal)> = Vec::new();
         let lacks_clocks =
-            self.awaits_clocks.take_if(|it| cx.now.since(*it) > PATIENCE + slack).is_some();
+            self.awaits_clocks.take_if(|it| cx.now.since(*it) > REQUEST_TIMEOUT + slack).is_some();
         if !has_quorum && !cx.is_linking() || lacks_clocks {
             self.awaits_clocks = None;
             let gathered = self.writes.take_all().into_iter().chain(self.reads.drain(..));
-            refused.extend(gathered.map(|(asker, _)| (asker, Refusal::NoQuorum)));
+            refused.extend(gathered.map(|(requester, _)| (requester, Refusal::NoQuorum)));
         }
         // The long timeout needs a quorum or a running switch. Otherwise the wait may never end.
-        let (patience, refusal) = match (is_awaited, has_quorum || is_switching) {
-            (false, true) if cx.standing.has_late_writes => (PATIENCE, Refusal::Switching),
-            (false, true) => (HELD_PATIENCE, Refusal::Switching),
-            (false, false) => (PATIENCE, Refusal::NoQuorum),
-            (true, _) => (PATIENCE, Refusal::NotBegun),
+        let (timeout, refusal) = match (is_awaited, has_quorum || is_switching) {
+            (false, true) if cx.hard_state.has_late_writes => (REQUEST_TIMEOUT, Refusal::Switching),
+            (false, true) => (HELD_TIMEOUT, Refusal::Switching),
+            (false, false) => (REQUEST_TIMEOUT, Refusal::NoQuorum),
+            (true, _) => (REQUEST_TIMEOUT, Refusal::NotBegun),
         };
         let transfers = cx.state.transfers();
-        self.held_excused = self.held_excused.max(match service {
+        self.held_progress_at = self.held_progress_at.max(match service {
             // No node takes writes meanwhile, so all of the shard's bytes are needed.
             ServiceState::Wait(Wait::Switch | Wait::MoreVoters) => transfers.moved_at(),
-            ServiceState::Wait(_) => transfers.fetched_at().max(self.passed.late_pending_at(cx)),
+            ServiceState::Wait(_) => transfers.fetched_at().max(self.forwarded.late_pending_at(cx)),
             _ => None,
         });
-        let late = self.held.partition_point(|(since, ..)| {
-            transfers.is_overdue(*since + patience + slack, self.held_excused, cx.now)
+        let overdue = self.held.partition_point(|(since, ..)| {
+            transfers.is_overdue(*since + timeout + slack, self.held_progress_at, cx.now)
         });
         let failure = match service {
             ServiceState::Wait(wait) => Failure::Waited(refusal, wait),
             _ => refusal.into(),
         };
-        for (_, asker, _) in Vec::from_iter(self.held.drain(..late)) {
-            self.answer(asker, Outcome::failed(failure.clone()));
+        for (_, requester, _) in Vec::from_iter(self.held.drain(..overdue)) {
+            self.answer(requester, Outcome::failed(failure.clone()));
         }
         let delay = LogDelay::of(cx);
         self.give_up_entries(cx, &delay, &mut refused);
-        let question = self.question.take_if(|question| question.wait.is_over(cx, &delay));
-        let reads = question.into_iter().flat_map(|question| question.reads);
-        refused.extend(reads.map(|(asker, _)| (asker, Refusal::NoQuorum)));
-        for (asker, refusal) in refused {
-            self.answer(asker, Outcome::failed(refusal));
+        let read_query =
+            self.read_query.take_if(|read_query| read_query.wait.has_timed_out(cx, &delay));
+        let reads = read_query.into_iter().flat_map(|read_query| read_query.reads);
+        refused.extend(reads.map(|(requester, _)| (requester, Refusal::NoQuorum)));
+        for (requester, refusal) in refused {
+            self.answer(requester, Outcome::failed(refusal));
         }
         self.confirm_leases(cx);
         self.fail_over(cx);
@@ -487,7 +498,7 @@ impl Requests {
     }
 
     /// Takes the held requests, in their order.
-    pub(crate) fn release_held(&mut self, now: Time) -> VecDeque<(Time, Asker, Call)> {
+    pub(crate) fn release_held(&mut self, now: Time) -> VecDeque<(Time, Requester, Call)> {
         let held = std::mem::take(&mut self.held);
         // Dispatching will count them again.
         self.count_waiting(now);

@@ -33,19 +33,19 @@ impl From<ServiceState> for Posture {
 
 /// Whether requests run here, are proposed, are forwarded or wait.
 pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
-    let View { standing, log, .. } = view;
-    let ledger = &standing.ledger;
+    let View { hard_state, log, .. } = view;
+    let ledger = &hard_state.ledger;
     let wait = if log.halted().is_some() {
         return ServiceState::Halted;
-    } else if standing.is_superseded() {
+    } else if hard_state.is_superseded() {
         Wait::Superseded
-    } else if switch.is_mode_unknown() && !standing.has_log() && !switch.awaits_strong(view) {
+    } else if switch.is_mode_unknown() && !hard_state.has_log() && !switch.awaits_strong(view) {
         Wait::UnknownMode
-    } else if standing.fenced > ledger.epoch || ledger.phase != Phase::Settled {
+    } else if hard_state.fenced > ledger.epoch || ledger.phase != Phase::Settled {
         Wait::Switch
-    } else if standing.has_late_writes {
+    } else if hard_state.has_late_writes {
         Wait::LateWrites
-    } else if standing.has_log() {
+    } else if hard_state.has_log() {
         return in_strong_mode(view);
     } else {
         return in_eventual_mode(view, switch);
@@ -53,13 +53,13 @@ pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
     ServiceState::Wait(wait)
 }
 
-fn in_strong_mode(View { standing, log, .. }: View<'_>) -> ServiceState {
-    let is_voter = standing.is_voter_in(&standing.ledger);
-    let is_only_voter = is_voter && standing.ledger.voter_set.len() == 1;
-    let has_restarted = log.group().is_none() && standing.is_confirmed && standing.following;
-    if is_voter && log.lacks_voters(standing) {
+fn in_strong_mode(View { hard_state, log, .. }: View<'_>) -> ServiceState {
+    let is_voter = hard_state.is_voter_in(&hard_state.ledger);
+    let is_only_voter = is_voter && hard_state.ledger.voter_set.len() == 1;
+    let has_restarted = log.group().is_none() && hard_state.is_confirmed && hard_state.following;
+    if is_voter && log.lacks_voters(hard_state) {
         ServiceState::Wait(Wait::MoreVoters)
-    } else if standing.following && log.hears_what_it_puts(standing) {
+    } else if hard_state.following && log.learns_own_outcomes(hard_state) {
         ServiceState::Propose
     } else if is_only_voter || has_restarted {
         ServiceState::Wait(Wait::OwnVote)
@@ -69,17 +69,17 @@ fn in_strong_mode(View { standing, log, .. }: View<'_>) -> ServiceState {
 }
 
 fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
-    let View { state, standing, log, .. } = view;
+    let View { state, hard_state, log, .. } = view;
     // The deletes that finish a flush are among the log's last writes, and could undo a new write.
-    if !standing.ledger.is_ready(state.vector()) || state.store().is_flushing() {
+    if !hard_state.ledger.is_ready(state.vector()) || state.store().is_flushing() {
         ServiceState::Wait(Wait::StrongWrites)
     } else if state.integrity().is_damaged()
-        && standing.initial_config.is_some()
-        && !log.follows(standing)
+        && hard_state.initial_config.is_some()
+        && !log.follows(hard_state)
     {
         // The lost part of the journal may have recorded a switch.
         ServiceState::Wait(Wait::Repair)
-    } else if log.is_in_past_epoch(view.gossip.peers(), standing) {
+    } else if log.is_in_past_epoch(view.gossip.peers(), hard_state) {
         // This voter is replaying a past eventual epoch, and the cluster may be in strong mode again.
         ServiceState::Wait(Wait::Switch)
     } else if switch.awaits_strong(view) {

@@ -24,11 +24,11 @@ impl Strong {
         roster: &'a Roster,
         startup: Option<&'a Startup>,
     ) -> View<'a> {
-        View { state, gossip, roster, startup, standing: &self.standing, log: &self.log }
+        View { state, gossip, roster, startup, hard_state: &self.hard_state, log: &self.log }
     }
 
-    pub(crate) fn standing(&self) -> &Standing {
-        &self.standing
+    pub(crate) fn hard_state(&self) -> &Standing {
+        &self.hard_state
     }
 
     pub(crate) fn log(&self) -> &Log {
@@ -57,7 +57,7 @@ impl Strong {
 
     /// The mode in which the next request will run.
     pub(crate) fn mode(&self, view: View<'_>) -> Mode {
-        if self.switch().awaits_strong(view) { Mode::Strong } else { self.standing.ledger.mode() }
+        if self.switch().awaits_strong(view) { Mode::Strong } else { self.hard_state.ledger.mode() }
     }
 
     pub(crate) fn reaches_voters(&self, view: View<'_>) -> bool {
@@ -80,9 +80,9 @@ impl Strong {
 
     /// The status of the log and the mode at this member.
     pub(crate) fn status(&self, view: View<'_>) -> StrongStatus {
-        let (standing, switch, voters) = (&self.standing, self.switch(), self.voters());
-        let ledger = &standing.ledger;
-        let (written, held) = Log::cell_counts(view.state, standing);
+        let (hard_state, switch, voters) = (&self.hard_state, self.switch(), self.voters());
+        let ledger = &hard_state.ledger;
+        let (written, held) = Log::cell_counts(view.state, hard_state);
         StrongStatus {
             mode: self.mode(view),
             epoch: ledger.epoch.0,
@@ -91,12 +91,12 @@ impl Strong {
             waiting_for: switch.waits_for(view, voters),
             is_awaited: switch.is_awaited(view, voters),
             missing_to_start: switch.missing_to_start(view, voters),
-            primary: self.log.primary_node(standing),
-            voters: self.log.voter_statuses(view.state, view.gossip.peers(), standing),
-            voter: standing.voter,
-            following: standing.following,
-            applied: self.log.follows(standing).then_some(ledger.slot),
-            committed: self.log.committed(standing),
+            primary: self.log.primary_node(hard_state),
+            voters: self.log.voter_statuses(view.state, view.gossip.peers(), hard_state),
+            voter: hard_state.voter,
+            following: hard_state.following,
+            applied: self.log.follows(hard_state).then_some(ledger.slot),
+            committed: self.log.committed(hard_state),
             written,
             held,
             orphans: self.orphans.count(),
@@ -107,11 +107,11 @@ impl Strong {
 /// Whether the links suffice to serve requests. A member that forwards needs only one voter.
 pub(super) fn reaches_voters(view: View<'_>, service: ServiceState, requests: &Requests) -> bool {
     match service {
-        _ if view.standing.is_superseded() || view.is_recovering() => false,
+        _ if view.hard_state.is_superseded() || view.is_recovering() => false,
         ServiceState::Local => true,
         ServiceState::Forward => !requests
-            .ranked_voters(view.state, view.gossip.peers(), view.standing, view.log)
+            .ranked_voters(view.state, view.gossip.peers(), view.hard_state, view.log)
             .is_empty(),
-        _ => !view.standing.has_group() || view.has_quorum(),
+        _ => !view.hard_state.has_group() || view.has_quorum(),
     }
 }

@@ -55,7 +55,7 @@ use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Token;
-use cluster_tests::{Cluster, Passing, by_rounds, plain, strong, strong_with};
+use cluster_tests::{Cluster, TestDelivery, by_rounds, plain, strong, strong_with};
 
 /// A cluster can start in strong mode, and every member then reads every other member's writes.
 #[test]
@@ -72,7 +72,7 @@ fn a_cluster_starts_strong() {
 
 /// A non-voter forwards its clients' requests to a voter, and converges to the same data.
 #[test]
-fn a_member_that_does_not_vote_answers_too() {
+fn a_non_voter_serves_clients() {
     let mut cluster = Cluster::new(5, |config| {
         config.voters = 3;
     });
@@ -91,8 +91,8 @@ fn a_member_that_does_not_vote_answers_too() {
     assert!(written > 0 && cluster.status().iter().all(|it| it.held == written));
     // A voter that is removed from the voter set must not report lost records.
     let order = SwitchOrder { voters: Some(1), ..SwitchOrder::to(Mode::Strong) };
-    cluster.ask(0, Request::Switch(&order));
-    cluster.until("one voter", |cluster| {
+    cluster.request(0, Request::Switch(&order));
+    cluster.run_until("one voter", |cluster| {
         let removals = cluster.events.iter().filter(|(_, it)| *it == StrongEvent::Unseated);
         removals.count() == 2
     });
@@ -139,7 +139,7 @@ fn a_minority_may_fail() {
 
 /// A member that was left out of a switch brings its writes back, and counts those that conflict.
 #[test]
-fn what_was_left_out_merges_late() {
+fn a_left_out_members_writes_merge_late() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.write(3, "a", "old");
     cluster.write(3, "b", "old");
@@ -162,14 +162,14 @@ fn what_was_left_out_merges_late() {
 
 /// A voter that has lost its disk rejoins under a new voter id, and recovers all data.
 #[test]
-fn a_voter_without_its_disk_is_a_new_one() {
+fn a_voter_that_lost_its_disk_rejoins_under_a_new_id() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "a", "1");
     cluster.stop(1);
     cluster.disks[1].clear();
     cluster.write(0, "a", "2");
     cluster.start(1);
-    cluster.pass(Duration::from_secs(10));
+    cluster.advance(Duration::from_secs(10));
     let voters = &cluster.status()[1];
     assert!(voters.following, "{:#?}", cluster.status());
     assert_eq!(voters.voters.len(), 3);
@@ -196,12 +196,12 @@ fn a_reply_means_that_every_replica_shows_it() {
 #[test]
 fn the_same_log_gives_the_same_state() {
     let mut cluster = Cluster::new(3, strong);
-    let mut random = fastrand::Rng::with_seed(11);
+    let mut rng = fastrand::Rng::with_seed(11);
     for number in 0..200u64 {
-        let (at, key) = (random.usize(..3), [b'a' + random.u8(..4)]);
+        let (at, key) = (rng.usize(..3), [b'a' + rng.u8(..4)]);
         let value = number.to_string();
         let (key, value) = (Argument(&key), Argument(value.as_bytes()));
-        let operation = match random.usize(..8) {
+        let operation = match rng.usize(..8) {
             0 => Operation::Text(Text::Append { key, value }),
             1 => Operation::Text(Text::Add { key, by: 3 }),
             2 => Operation::Keys(Keys::Delete(vec![key])),
@@ -210,17 +210,17 @@ fn the_same_log_gives_the_same_state() {
             4 => Operation::Sets(Sets::Add(Argument(b"set"), vec![key, value])),
             // This operation depends on the clock.
             5 => {
-                let (ends, only) = (Ends::After(i64::from(random.u8(..))), Only::Always);
-                Operation::Keys(Keys::Expire { key, ends, only })
+                let (expires, only) = (Ends::After(i64::from(rng.u8(..))), Only::Always);
+                Operation::Keys(Keys::Expire { key, ends: expires, only })
             }
             _ => Operation::set(key, value, Expiry::None),
         };
         cluster.operate(at, &operation);
-        if random.usize(..10) == 0 {
-            cluster.pass(Duration::from_millis(3));
+        if rng.usize(..10) == 0 {
+            cluster.advance(Duration::from_millis(3));
         }
     }
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     cluster.assert_same_log_point();
 }
 
@@ -235,7 +235,7 @@ fn the_log_brings_a_replica_back_that_was_away() {
         cluster.stop(2);
         for number in 0..500 {
             cluster.set(round, "note", &number.to_string().repeat(bytes / 3));
-            cluster.pass(Duration::from_millis(2));
+            cluster.advance(Duration::from_millis(2));
         }
         cluster.write(round, "note", &format!("after {bytes}"));
         cluster.start(2);
@@ -248,7 +248,7 @@ fn the_log_brings_a_replica_back_that_was_away() {
 /// "2f+1 replicas survive f failures", with f = 2, for every ordered pair of nodes in turn.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn five_survive_any_two() {
+fn five_voters_survive_any_two_failures() {
     let mut cluster = Cluster::new(5, strong_with::<5>);
     cluster.write(0, "note", "before");
     let pairs = (0..5usize).flat_map(|one| (0..5).map(move |other| (one, other)));
@@ -270,7 +270,7 @@ impl crate::protocol::shard::Shard {
         self.strong().view(self.state(), self.gossip(), self.roster(), None)
     }
 
-    pub(crate) fn standing_mut(&mut self) -> &mut Standing {
-        &mut self.strong_mut().standing
+    pub(crate) fn hard_state_mut(&mut self) -> &mut Standing {
+        &mut self.strong_mut().hard_state
     }
 }

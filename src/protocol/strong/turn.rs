@@ -17,13 +17,13 @@ use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::state::waiters::Waiters;
 use crate::protocol::strong::applier::Applier;
-use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::context::{Context, FollowUp, View};
 use crate::protocol::strong::control::Control;
 use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::event::{Effect, Env, RecoveryStep, StrongInput};
 use crate::protocol::strong::log::Log;
 use crate::protocol::strong::orphans::Orphans;
-use crate::protocol::strong::requests::{Asker, RequestContext, Requests};
+use crate::protocol::strong::requests::{RequestContext, Requester, Requests};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::{Outcome, Refusal};
@@ -32,8 +32,8 @@ use crate::protocol::wire::switch::Switched;
 use crate::protocol::write::WritePath;
 
 /// The parts of [`Strong`] and of its [`Env`], borrowed for one input.
-struct Turn<'a> {
-    standing: &'a mut Standing,
+struct InputHandler<'a> {
+    hard_state: &'a mut Standing,
     log: &'a mut Log,
     requests: &'a mut Requests,
     control: &'a mut Control,
@@ -56,11 +56,11 @@ impl Strong {
     /// Handles one input. Records, messages and replies go to the output. Returns the effects that the shard must carry
     /// out.
     pub(crate) fn handle(&mut self, env: Env<'_>, input: StrongInput<'_>) -> Vec<Effect> {
-        let Self { standing, log, requests, control, orphans } = self;
+        let Self { hard_state, log, requests, control, orphans } = self;
         let Env { now, writer, startup, output } = env;
         let WritePath { state, gossip, roster, expiry, collection, waiters } = writer;
-        let mut turn = Turn {
-            standing,
+        let mut handler = InputHandler {
+            hard_state,
             log,
             requests,
             control,
@@ -76,34 +76,34 @@ impl Strong {
             output,
             effects: Vec::new(),
         };
-        turn.handle(input);
-        if turn.effects.contains(&Effect::HandshakeAll) {
+        handler.handle(input);
+        if handler.effects.contains(&Effect::HandshakeAll) {
             // Voters learn of a new ledger only from the log, and refuse writes of an epoch that they do not know.
-            turn.log.tell_decisions(turn.state, now, turn.output);
-            turn.effects.dedup();
+            handler.log.send_decisions(handler.state, now, handler.output);
+            handler.effects.dedup();
         }
-        turn.effects
+        handler.effects
     }
 }
 
-impl Turn<'_> {
+impl InputHandler<'_> {
     fn handle(&mut self, input: StrongInput<'_>) {
         use StrongInput as In;
         match input {
             In::Task(Submission { token, task, moment, in_order, ticket, author, age, .. }) => {
-                let (asker, is_full) =
-                    (Asker::Client(token, self.now.before(age)), self.state.is_full());
+                let (requester, is_full) =
+                    (Requester::Client(token, self.now.before(age)), self.state.is_full());
                 if is_full && task.step.may_grow() {
-                    return self.requests.answer(asker, Outcome::failed(Refusal::OutOfMemory));
+                    return self.requests.answer(requester, Outcome::failed(Refusal::OutOfMemory));
                 }
                 let operation = task.encode_at(self.state.level().get(), is_full);
                 let in_order = in_order && !task.step.is_write();
                 self.dispatch(
-                    asker,
+                    requester,
                     Call { in_order, ticket, author, ..Call::new(operation, moment) },
                 );
             }
-            In::Call(asker, call) => self.dispatch(asker, call),
+            In::Call(requester, call) => self.dispatch(requester, call),
             In::Switch(token, order) => {
                 if order.voters.is_some() && !order.dry_run {
                     self.roster.fix_voters();
@@ -113,58 +113,60 @@ impl Turn<'_> {
             }
 
             In::Message(from, message) => self.receive(from, message),
-            In::PeerGeneration(from, handshake) => self.meet_generation(from, handshake),
-            In::PeerLedger(from, handshake) => self.meet_ledger(from, handshake),
+            In::PeerGeneration(from, handshake) => self.on_peer_generation(from, handshake),
+            In::PeerLedger(from, handshake) => self.on_peer_ledger(from, handshake),
             In::PeerData(from, handshake) => {
-                self.step(|it, cx| it.late.note_handshake(cx, from.peer, handshake))
+                self.step(|it, cx| it.late.on_handshake(cx, from.peer, handshake))
             }
-            In::PeerAhead => self.log.hear_of_slots(self.standing, self.standing.ledger.slot + 1),
+            In::PeerAhead => {
+                self.log.record_peer_slots(self.hard_state, self.hard_state.ledger.slot + 1)
+            }
             In::PeerBehind(peer) => {
-                self.log.skip_delta(self.state, self.standing, self.now, peer, self.output)
+                self.log.skip_delta(self.state, self.hard_state, self.now, peer, self.output)
             }
             In::LinkUp(peer) => {
                 self.requests.terms.link_up(peer);
                 self.control.voters.primary.link_changed();
-                self.log.retime(self.state, self.gossip.peers(), self.standing, self.now);
+                self.log.retime(self.state, self.gossip.peers(), self.hard_state, self.now);
             }
             In::LinkDown(peer) => {
-                self.log.end_readings(self.standing, peer);
+                self.log.invalidate_reading(self.hard_state, peer);
                 self.control.voters.primary.link_down(peer);
-                self.with_requests(|requests, cx| requests.lost_peer(cx, peer));
+                self.with_requests(|requests, cx| requests.on_link_down(cx, peer));
                 self.handle(In::PollSoon);
             }
 
             In::Settle => self.settle(),
             In::Poll => self.poll(),
-            In::PollSoon if self.standing.has_group() => self.log.poll_now(self.now),
+            In::PollSoon if self.hard_state.has_group() => self.log.poll_now(self.now),
             In::PollSoon => {}
             In::Flush => self.propose_all(),
-            In::SendDecisions => self.log.tell_decisions(self.state, self.now, self.output),
-            In::Durable(token) => self.note_durable(token),
+            In::SendDecisions => self.log.send_decisions(self.state, self.now, self.output),
+            In::Durable(token) => self.on_durable(token),
             In::Disk(disk) => self.requests.set_disk(disk),
             #[cfg(test)]
             In::Decided(slot, entries) => self.apply_slot(slot, entries),
-            In::ClockSet => self.log.note_clock_set(self.now),
+            In::ClockSet => self.log.on_clock_set(self.now),
 
             In::Launched => self.step(|it, cx| it.switch.store_flag(cx)),
             In::Replaces(member) => self.step(|_, cx| mode::inherit_flag(cx, member)),
-            In::StopFollowing => self.log.stop_following(self.state, self.standing, self.output),
+            In::StopFollowing => self.log.stop_following(self.state, self.hard_state, self.output),
             In::Joined(orphans) => {
                 self.orphans.keep_all(self.state, orphans, self.output);
-                if self.standing.rejoin() {
-                    self.state.record_hard_state(self.standing, self.output);
+                if self.hard_state.rejoin() {
+                    self.state.record_hard_state(self.hard_state, self.output);
                 }
-                self.control.late.track_joined(self.state, self.standing);
+                self.control.late.track_joined(self.state, self.hard_state);
             }
             In::OrphansApplied(dots) => {
                 dots.iter().for_each(|dot| self.orphans.mark_adopted(self.state, *dot, self.output))
             }
             In::DismissOrphans => self.orphans.dismiss_all(self.state, self.output),
             In::RosterRenewed => {
-                self.standing.renew_roster();
-                self.state.record_hard_state(self.standing, self.output);
+                self.hard_state.renew_roster();
+                self.state.record_hard_state(self.hard_state, self.output);
             }
-            In::RequireVoters(count) => self.log.require_voters(self.standing, count),
+            In::RequireVoters(count) => self.log.require_voters(self.hard_state, count),
             In::Prefer(replicas) => self.control.voters.primary.prefer(replicas),
 
             In::Recover(plan) => {
@@ -177,8 +179,8 @@ impl Turn<'_> {
     }
 
     fn view(&self) -> View<'_> {
-        let Self { state, gossip, roster, startup, standing, log, .. } = self;
-        View { state, gossip, roster, startup: *startup, standing, log }
+        let Self { state, gossip, roster, startup, hard_state, log, .. } = self;
+        View { state, gossip, roster, startup: *startup, hard_state, log }
     }
 
     fn service(&self) -> ServiceState {
@@ -189,7 +191,7 @@ impl Turn<'_> {
     fn step<T>(&mut self, step: impl FnOnce(&mut Control, &mut Context<'_>) -> T) -> T {
         let (now, startup, next) = (self.now, self.startup, Vec::new());
         let Self {
-            state, gossip, roster, standing, log, requests, control, output, effects, ..
+            state, gossip, roster, hard_state, log, requests, control, output, effects, ..
         } = self;
         let mut cx = Context {
             now,
@@ -197,7 +199,7 @@ impl Turn<'_> {
             gossip,
             roster,
             startup,
-            standing,
+            hard_state,
             log,
             requests,
             output,
@@ -211,17 +213,19 @@ impl Turn<'_> {
         result
     }
 
-    fn follow_up(&mut self, next: Next) {
+    fn follow_up(&mut self, next: FollowUp) {
         match next {
-            Next::SayDurably(to, message) if self.state.keeps_records() => {
-                self.log.say_durably(self.state, to, message, self.output)
+            FollowUp::SendDurably(to, message) if self.state.keeps_records() => {
+                self.log.send_durably(self.state, to, message, self.output)
             }
-            Next::Say(to, message) | Next::SayDurably(to, message) => self.send(to, message),
-            Next::Fetch(members) => self.step(|_, cx| cx.fetch_from(members)),
-            Next::EnterEpoch => self.enter(),
-            Next::RecordStanding => self.state.record_hard_state(self.standing, self.output),
-            Next::AdvanceSwitch => self.poll_switch(),
-            Next::FailSwitch(nodes) => {
+            FollowUp::Send(to, message) | FollowUp::SendDurably(to, message) => {
+                self.send(to, message)
+            }
+            FollowUp::Fetch(members) => self.step(|_, cx| cx.fetch_from(members)),
+            FollowUp::EnterEpoch => self.enter_epoch(),
+            FollowUp::RecordHardState => self.state.record_hard_state(self.hard_state, self.output),
+            FollowUp::AdvanceSwitch => self.poll_switch(),
+            FollowUp::FailSwitch(nodes) => {
                 self.step(|it, cx| it.switch.answer_requests(cx, Switched::Unreachable { nodes }))
             }
         }
@@ -231,10 +235,17 @@ impl Turn<'_> {
         &mut self,
         run: impl FnOnce(&mut Requests, &mut RequestContext<'_>) -> T,
     ) -> T {
-        let Self { requests, state, gossip, standing, log, now, output, .. } = self;
+        let Self { requests, state, gossip, hard_state, log, now, output, .. } = self;
         run(
             requests,
-            &mut RequestContext { state, peers: gossip.peers(), standing, log, now: *now, output },
+            &mut RequestContext {
+                state,
+                peers: gossip.peers(),
+                hard_state,
+                log,
+                now: *now,
+                output,
+            },
         )
     }
 
@@ -249,7 +260,7 @@ impl Turn<'_> {
         };
         Applier {
             writer,
-            standing: self.standing,
+            hard_state: self.hard_state,
             log: self.log,
             requests: self.requests,
             now: self.now,

@@ -29,14 +29,15 @@ use bootstrap::Bootstrap;
 use voter_recovery::VoterRecovery;
 
 #[cfg(test)]
-pub(crate) use handshake::votes_alone;
-pub(crate) use handshake::{knows, reach_epoch};
+pub(crate) use handshake::settled_voters;
+pub(crate) use handshake::{adopt_epoch, group_info};
 pub(crate) use primary::CostReport;
 pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
 pub(crate) use seniority::{choose_voters, fault_tolerance};
 pub(crate) use voter_recovery::{begin_recovered_log, receive_voter_recovery};
 pub(crate) use voter_set::{
-    has_two_voters, has_vote, is_short_of_voters, links_most_voters, voters_missed, votes_of_gone,
+    absent_voters_needed, has_two_voters, has_vote, is_short_of_voters, reaches_voter_majority,
+    unremovable_voters,
 };
 
 /// One member's in-memory state about the voter set.
@@ -46,21 +47,21 @@ pub(crate) struct Voters {
     bootstrap: Option<Bootstrap>,
     voter_recovery: Option<VoterRecovery>,
     /// The members that a voter recovery was last reported to wait for.
-    lacking: Vec<NodeId>,
+    reported_blockers: Vec<NodeId>,
     /// When this member last checked the voter set, and asked to be added if there was a vacancy.
-    asked_to_vote: Option<Time>,
+    checked_at: Option<Time>,
     /// When this member began to leave a vacancy to senior members.
     yields_since: Option<Time>,
     /// Since when the voters have lacked a quorum although all members are reachable.
-    lost_since: Option<Time>,
+    quorum_lost_since: Option<Time>,
     /// The voters that cannot be reached, and since when.
-    away: BTreeMap<NodeId, Time>,
+    unreachable_since: BTreeMap<NodeId, Time>,
     /// When a voter was last removed without a replacement.
     removed_at: Option<Time>,
     /// The slot of the last change of the voter set, or 0 if there was none since this node started.
     reconfigured_at: u64,
     /// The voters in effect in the consensus library, according to the last handshake from a voter.
-    voting: BTreeSet<Voter>,
+    effective_voters: BTreeSet<Voter>,
 }
 
 impl Voters {
@@ -71,13 +72,13 @@ impl Voters {
 
     /// Returns the members that a bootstrap or a voter recovery waits for.
     pub(crate) fn waits_for(&self, view: View<'_>) -> Vec<NodeId> {
-        self.bootstrap.as_ref().map_or_else(|| self.bereft_waits_for(view), Bootstrap::waits_for)
+        self.bootstrap.as_ref().map_or_else(|| self.recovery_waits_for(view), Bootstrap::waits_for)
     }
 
     /// Clears the state of the old log when a new one replaces it.
     pub(crate) fn reset(&mut self) {
         (self.bootstrap, self.voter_recovery, self.reconfigured_at) = (None, None, 0);
-        self.voting.clear();
+        self.effective_voters.clear();
     }
 }
 
@@ -85,7 +86,7 @@ impl Voters {
 mod tests {
     use super::*;
     use crate::protocol::command::operation::Mode;
-    use crate::protocol::strong::context::Next;
+    use crate::protocol::strong::context::FollowUp;
     use crate::protocol::strong::context::fixture::{OWN, Parts};
     use crate::protocol::strong::event::Effect;
     use crate::protocol::wire::ledger::InitialConfig;
@@ -108,14 +109,14 @@ mod tests {
     fn a_single_node_bootstraps_at_once() {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
         let mut cx = parts.context();
-        voters.found(&mut cx, &SwitchOrder::to(Mode::Strong));
+        voters.start_bootstrap(&mut cx, &SwitchOrder::to(Mode::Strong));
         assert!(matches!(
             (&cx.next[..], &cx.effects[..]),
-            ([Next::AdvanceSwitch], [Effect::HandshakeAll])
+            ([FollowUp::AdvanceSwitch], [Effect::HandshakeAll])
         ));
         assert!(!voters.is_bootstrapping());
-        assert_eq!(cx.standing.ledger.voter_set.len(), 1);
-        assert_eq!(cx.standing.ledger.voter_of(OWN), cx.standing.voter);
+        assert_eq!(cx.hard_state.ledger.voter_set.len(), 1);
+        assert_eq!(cx.hard_state.ledger.voter_of(OWN), cx.hard_state.voter);
     }
 
     /// A member consents to a second voter set only after the first has been withdrawn.
@@ -127,7 +128,7 @@ mod tests {
             voters.receive_bootstrap_cancel(&mut cx, [withdrawn; 16]);
             voters.receive_bootstrap(&mut cx, PEER, initial_config(id));
             match cx.next[..] {
-                [Next::SayDurably(PEER, StrongMessage::Founded { id })] => id[0],
+                [FollowUp::SendDurably(PEER, StrongMessage::Founded { id })] => id[0],
                 _ => panic!("{:?}", cx.next),
             }
         };
@@ -140,12 +141,12 @@ mod tests {
     #[test]
     fn a_stale_change_is_ignored() {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
-        parts.standing.ledger.voter_set = [(Voter(1), OWN)].into();
-        parts.standing.ledger.wanted = 3;
+        parts.hard_state.ledger.voter_set = [(Voter(1), OWN)].into();
+        parts.hard_state.ledger.wanted = 3;
         let mut cx = parts.context();
         voters.apply_voter_changes(&mut cx, &[(Voter(2), Some(PEER))], 0);
         voters.apply_voter_changes(&mut cx, &[(Voter(3), Some(NodeId(3)))], 0);
-        assert_eq!(cx.standing.ledger.voter_set, [(Voter(1), OWN), (Voter(2), PEER)].into());
+        assert_eq!(cx.hard_state.ledger.voter_set, [(Voter(1), OWN), (Voter(2), PEER)].into());
         assert!(matches!(cx.effects[..], [Effect::HandshakeAll]));
     }
 }

@@ -5,7 +5,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::shard::Shard;
-use crate::protocol::strong::mode::Obstacle;
+use crate::protocol::strong::mode::SwitchBlocker;
 
 const RECOVER: Step = Step::Other("Run `quorumor recover --dry-run`");
 
@@ -94,7 +94,7 @@ fn held(shard: &Shard, members: &Members, wait: Wait) -> Finding {
 fn flag(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
     let (to, obstacle): (Mode, _) = shard.flag_blocker()?;
     let finding = match obstacle {
-        Obstacle::Contact => {
+        SwitchBlocker::Contact => {
             let (all, up) = (members.up.len() + members.absent.len(), members.up.len());
             let few = Finding::too_few("member", all, majority_of(all), members.absent.clone());
             (up < majority_of(all)).then(|| Finding {
@@ -102,10 +102,10 @@ fn flag(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
                 ..few
             })?
         }
-        Obstacle::Restarts { asking, missing, others } => {
+        SwitchBlocker::Restarts { requesting: asking, missing, others } => {
             Finding::restarts(to, asking, missing, others)
         }
-        Obstacle::Members(nodes) => {
+        SwitchBlocker::Members(nodes) => {
             let absent = members.absent_among(nodes);
             let (who, verb) = (members.listed(&absent, "and"), is_or_are(absent.len()));
             let step = Step::start(absent.len(), absent)?;
@@ -114,7 +114,7 @@ fn flag(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
                 Some(step),
             )
         }
-        Obstacle::Quorum => quorum(shard, members)?,
+        SwitchBlocker::Quorum => quorum(shard, members)?,
     };
     Some(Finding { service, ..finding })
 }

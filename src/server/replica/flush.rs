@@ -27,7 +27,7 @@ impl Replica {
         let wait_for = self.append(&mut output.append);
         let disk = match &self.durable {
             Some(durable) if !durable.is_open() => Disk::Unwritable,
-            Some(durable) if durable.is_short() => Disk::Short,
+            Some(durable) if durable.is_short() => Disk::LowSpace,
             _ => Disk::Writable,
         };
         shard.feed(now, StrongInput::Disk(disk), output);

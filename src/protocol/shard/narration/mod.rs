@@ -57,10 +57,10 @@ pub(crate) struct Slot {
 
 impl Position {
     pub(crate) fn of(shard: &Shard) -> Self {
-        let (mode, hard_state) = (shard.mode(), shard.strong.standing());
+        let (mode, hard_state) = (shard.mode(), shard.strong.hard_state());
         if mode == Mode::Strong {
             let log = shard.strong.log().group().map(|group| LogPosition {
-                recorded: group.mark(),
+                recorded: group.recorded_end(),
                 committed: group.committed(),
                 applied: hard_state.ledger.slot,
                 is_primary: group.primary() == Some(group.voter()),

@@ -17,13 +17,13 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Epoch;
-use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::context::{Context, FollowUp, View};
 use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::lineage::{Lineage, Merging};
 
 /// How long the coordinator waits for a survivor that does not answer: long enough for a restart.
-const SURVIVOR_PATIENCE: Duration = Duration::from_secs(10);
+const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The parameters of a quorum-loss recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,26 +75,27 @@ impl Generations {
     ) -> Result<RecoveryPlan, RecoveryRefused> {
         let survivors: Vec<_> =
             [view.state.config().node].into_iter().chain(self.peers(view)).collect();
-        let merging = view.standing.lineage.merging.as_ref();
-        let is_unmet = |peer| !self.peers.contains_key(&peer);
+        let merging = view.hard_state.lineage.merging.as_ref();
+        let lacks_handshake = |peer| !self.peers.contains_key(&peer);
         let is_successor = |peer| {
             self.is_foreign(peer) && self.peers.get(&peer).is_some_and(|it| !it.is_superseded)
         };
-        let is_donor = |peer| view.state.integrity().is_resyncing() && !view.fills_itself(peer);
+        let is_donor =
+            |peer| view.state.integrity().is_resyncing() && !view.is_peer_resyncing(peer);
         if view.roster.is_leaving() {
             return Err(RecoveryRefused::Leaving);
-        } else if view.standing.is_superseded() && view.gossip.peers().ids().any(is_successor) {
+        } else if view.hard_state.is_superseded() && view.gossip.peers().ids().any(is_successor) {
             return Err(RecoveryRefused::Superseded);
         } else if merging.is_some_and(|it| survivors.contains(&it.coordinator)) {
             return Err(RecoveryRefused::Underway);
-        } else if self.peers(view).any(|peer| is_unmet(peer) || is_donor(peer)) {
+        } else if self.peers(view).any(|peer| lacks_handshake(peer) || is_donor(peer)) {
             return Err(RecoveryRefused::Syncing);
         } else if merging.is_none() && !is_forced && self.has_working_majority(view) {
             return Err(RecoveryRefused::HasQuorum);
         }
         let mut lost = view.members_without(&survivors);
         lost.extend(
-            view.standing.ledger.voter_set.values().filter(|node| !survivors.contains(node)),
+            view.hard_state.ledger.voter_set.values().filter(|node| !survivors.contains(node)),
         );
         lost.sort_unstable();
         lost.dedup();
@@ -107,35 +108,36 @@ impl Generations {
         let is_up = |node: NodeId| {
             node == view.state.config().node || self.peers(view).any(|it| it == node)
         };
-        if !view.standing.has_group() {
-            return view.tally(is_up).missing() == 0 && !view.standing.is_superseded();
+        if !view.hard_state.has_group() {
+            return view.tally(is_up).missing() == 0 && !view.hard_state.is_superseded();
         }
         let votes = |(voter, node): &(&Voter, &NodeId)| {
-            let seen = self.peers.get(node);
-            let lost = [view.lost_vote(), seen.and_then(|seen| seen.lost_vote)];
+            let peer_state = self.peers.get(node);
+            let lost = [view.lost_vote(), peer_state.and_then(|peer_state| peer_state.lost_vote)];
             is_up(**node) && !lost.contains(&Some(**voter))
         };
-        let ledger = &view.standing.ledger;
+        let ledger = &view.hard_state.ledger;
         view.has_quorum() && ledger.voter_set.iter().filter(votes).count() >= ledger.majority()
     }
 
     /// Whether this node or a peer has lost the consensus state of a present voter.
     pub(crate) fn knows_lost_votes(&self, view: View<'_>) -> bool {
         let mut lost = self.peers.values().filter_map(|it| it.lost_vote).chain(view.lost_vote());
-        lost.any(|voter| view.standing.ledger.voter_set.contains_key(&voter))
+        lost.any(|voter| view.hard_state.ledger.voter_set.contains_key(&voter))
     }
 
     /// The new generation that carries out a plan.
     pub(crate) fn fork(&self, cx: &mut Context<'_>, plan: &RecoveryPlan) -> Lineage {
-        let seen = plan.survivors.iter().filter_map(|it| self.peers.get(it));
-        let latest = seen.map(|seen| seen.epoch).fold(cx.state.epoch(), Epoch::max);
-        let wanted = match cx.standing.ledger.wanted {
+        let peer_state = plan.survivors.iter().filter_map(|it| self.peers.get(it));
+        let latest =
+            peer_state.map(|peer_state| peer_state.epoch).fold(cx.state.epoch(), Epoch::max);
+        let wanted = match cx.hard_state.ledger.wanted {
             0 => u32::try_from(cx.state.config().voters).unwrap_or(u32::MAX),
             wanted => wanted,
         };
         let (coordinator, survivors) = (cx.state.config().node, plan.survivors.clone());
         let merging = Merging { coordinator, survivors, mode: plan.mode, wanted };
-        let old = &cx.standing.lineage.generation;
+        let old = &cx.hard_state.lineage.generation;
         let generation =
             old.recovered(cx.state.rng().u64(..), epoch_after(latest), cx.state.vector());
         Lineage::new(generation, Some(merging))
@@ -145,22 +147,22 @@ impl Generations {
     pub(crate) fn reset_ledger(&mut self, cx: &mut Context<'_>, wanted: u32) {
         self.merging_since = None;
         cx.log.poll_now(cx.now);
-        let epoch = cx.standing.begin_generation(wanted);
+        let epoch = cx.hard_state.begin_generation(wanted);
         cx.state.begin_epoch(epoch);
     }
 
     /// Step 2, at the coordinator. Returns the mode to continue in, once this node has all of the survivors' writes.
     pub(crate) fn merge_survivors(&mut self, cx: &mut Context<'_>) -> Option<Mode> {
-        let merging = cx.standing.lineage.merging.clone();
+        let merging = cx.hard_state.lineage.merging.clone();
         let merging = merging.filter(|it| it.coordinator == cx.state.config().node)?;
         let since = *self.merging_since.get_or_insert(cx.now);
         let (mut silent, mut ahead) = (Vec::new(), Vec::new());
         for node in merging.survivors.iter().copied().filter(|node| *node != cx.state.config().node)
         {
-            let seen = cx.gossip.peers().live(node).and(self.peers.get(&node));
-            match seen.and_then(|seen| seen.held.as_ref()) {
+            let peer_state = cx.gossip.peers().live(node).and(self.peers.get(&node));
+            match peer_state.and_then(|peer_state| peer_state.held.as_ref()) {
                 None => silent.push(node),
-                Some(held) if cx.view().fills_itself(node) || cx.state.has_all(held) => {}
+                Some(held) if cx.view().is_peer_resyncing(node) || cx.state.has_all(held) => {}
                 Some(_) => ahead.push(node),
             }
         }
@@ -169,8 +171,8 @@ impl Generations {
             return None;
         }
         let is_done =
-            ahead.is_empty() && (silent.is_empty() || cx.now.since(since) >= SURVIVOR_PATIENCE);
-        cx.then(Next::Fetch(ahead));
+            ahead.is_empty() && (silent.is_empty() || cx.now.since(since) >= SURVIVOR_TIMEOUT);
+        cx.defer(FollowUp::Fetch(ahead));
         is_done.then_some(merging.mode)
     }
 
@@ -178,8 +180,8 @@ impl Generations {
     pub(crate) fn left_behind(&self, view: View<'_>) -> Vec<NodeId> {
         let mut members = view.members_without(&[view.state.config().node]);
         members.retain(|node| {
-            let seen = view.gossip.peers().live(*node).and(self.peers.get(node));
-            seen.is_none_or(|seen| seen.relation != Relation::Same)
+            let peer_state = view.gossip.peers().live(*node).and(self.peers.get(node));
+            peer_state.is_none_or(|peer_state| peer_state.relation != Relation::Same)
         });
         members
     }

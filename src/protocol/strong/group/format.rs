@@ -103,7 +103,7 @@ pub(super) fn are_decisions(records: &[Bytes]) -> bool {
 }
 
 /// One past the highest slot in these records.
-pub(super) fn mark_of(records: &[Bytes]) -> u64 {
+pub(super) fn recorded_end_of(records: &[Bytes]) -> u64 {
     let slot = |record: &Bytes| slot_of(record, DECIDED).or_else(|| slot_of(record, RECORDED));
     records.iter().filter_map(slot).max().map_or(0, |slot| slot.saturating_add(1))
 }
@@ -114,15 +114,16 @@ fn slot_of(record: &[u8], kind: &[u8]) -> Option<u64> {
 }
 
 /// Concatenates the parts into a record, and appends its checksum.
-fn sealed(parts: &[&[u8]]) -> Bytes {
+fn with_checksum(parts: &[&[u8]]) -> Bytes {
     let checksum = parts.iter().fold(0, |sum, part| crc32c::crc32c_append(sum, part));
     [parts, &[&checksum.to_le_bytes()]].concat().concat().into()
 }
 
 /// Expands an [`AS_RECORDED`] record into a full decision. On failure the library gets it unchanged, and rejects it.
 pub(super) fn unabridge(record: &Bytes, before: &[Bytes]) -> Bytes {
-    let whole =
-        |slot: u64| Some(sealed(&[DECIDED, &slot.to_le_bytes(), proposal_recorded(slot, before)?]));
+    let whole = |slot: u64| {
+        Some(with_checksum(&[DECIDED, &slot.to_le_bytes(), proposal_recorded(slot, before)?]))
+    };
     slot_of(record, AS_RECORDED).and_then(whole).unwrap_or_else(|| record.clone())
 }
 
@@ -135,7 +136,7 @@ fn proposal_recorded(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
 }
 
 /// The configurations in an encoded state, each with its first slot.
-pub(super) fn orders(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
+pub(super) fn parse_configurations(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
     let mut rest = core;
     let mut skip = |count: usize| -> Option<&[u8]> {
         let (taken, after) = rest.split_at_checked(count)?;
@@ -150,15 +151,15 @@ pub(super) fn orders(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
     let settled = number(skip(4)?)?;
     skip(20 * settled as usize)?;
     skip(4 + 8)?;
-    let mut orders = Vec::new();
+    let mut configurations = Vec::new();
     for _ in 0..number(skip(4)?)? {
         let from = u64::from_le_bytes(skip(8)?.try_into().ok()?);
         let members = number(skip(4)?)?;
-        let order = skip(4 * members as usize)?;
-        let voters = order.chunks_exact(4).filter_map(number).map(Voter);
-        orders.push((from, voters.collect()));
+        let voter_bytes = skip(4 * members as usize)?;
+        let voters = voter_bytes.chunks_exact(4).filter_map(number).map(Voter);
+        configurations.push((from, voters.collect()));
     }
-    Some(orders)
+    Some(configurations)
 }
 
 /// The slot that a record is about, and the entries that were proposed or decided for it.

@@ -20,7 +20,7 @@ pub(super) const HEDGE_MAX: Duration = Duration::from_millis(200);
 
 /// The extra delay of a joining voter on a LAN. At most 4 of 9 voters are down, and each waits one hedge longer than
 /// the previous one, so by then a voter has retried a stalled slot.
-pub(super) const OUTSIDER_PAUSE: Duration = HEDGE_MAX.saturating_mul(5);
+pub(super) const JOINING_VOTER_DELAY: Duration = HEDGE_MAX.saturating_mul(5);
 
 /// From this round trip on, slots are pipelined. On a wired LAN that is no faster and takes a third more CPU.
 const PIPELINE_FROM: Duration = Duration::from_millis(2);
@@ -38,7 +38,7 @@ const PIPELINE_SLOTS_MIN: u32 = 32;
 const PIPELINE_SLOTS: u32 = 64;
 
 /// How long a primary may leave a request unanswered before it is replaced, on a LAN.
-pub(super) const PRIMARY_PATIENCE: Duration = Duration::from_millis(150);
+pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// How long the timers pause after each slot while the primary advances a pipelined log to a new voter set. Otherwise
 /// the library would have every voter contest a whole window of those slots, which floods a slow link.
@@ -76,22 +76,25 @@ const CONGESTION_TIME: Duration = Duration::from_secs(2);
 pub(super) struct Congestion {
     /// The slot after the last one that was requested.
     next_slot: u64,
-    asked: Option<(u64, Time)>,
+    pending: Option<(u64, Time)>,
     lag: Duration,
     until: Time,
 }
 
 impl Congestion {
-    pub(super) fn note_request(&mut self, now: Time, slot: u64) {
+    pub(super) fn on_request(&mut self, now: Time, slot: u64) {
         if slot >= self.next_slot {
-            (self.next_slot, self.asked) = (slot.saturating_add(1), Some((slot, now)));
+            (self.next_slot, self.pending) = (slot.saturating_add(1), Some((slot, now)));
         }
     }
 
-    pub(super) fn note_reply(&mut self, now: Time, slot: u64) {
-        if let Some((_, asked)) = self.asked.take_if(|(of, _)| *of == slot) {
-            self.lag = (4 * now.since(asked).saturating_sub(HEDGE_MIN)).min(CONGESTION_LAG_MAX);
-            self.until = asked + CONGESTION_TIME;
+    pub(super) fn on_reply(&mut self, now: Time, slot: u64) {
+        if let Some((_, requested_at)) =
+            self.pending.take_if(|(requested_slot, _)| *requested_slot == slot)
+        {
+            self.lag =
+                (4 * now.since(requested_at).saturating_sub(HEDGE_MIN)).min(CONGESTION_LAG_MAX);
+            self.until = requested_at + CONGESTION_TIME;
         }
     }
 
@@ -110,7 +113,7 @@ pub(crate) struct Timing {
 
 impl Timing {
     /// Uses the median round trip to the other voters, the upper one of two.
-    pub(crate) fn of(mut round_trips: Vec<Duration>) -> Self {
+    pub(crate) fn from_round_trips(mut round_trips: Vec<Duration>) -> Self {
         round_trips.sort_unstable();
         Self {
             round_trip: round_trips.get(round_trips.len() / 2).copied().unwrap_or_default(),

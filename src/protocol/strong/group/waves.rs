@@ -21,7 +21,7 @@ const WAITING_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The prefix of a bundle. The library's messages begin with `QP`.
-const MARK: &[u8] = b"QB";
+const BUNDLE_PREFIX: &[u8] = b"QB";
 
 /// A bundle ends at this size, at which a few more bytes of headers do not matter.
 const BUNDLE_BYTES_MAX: usize = 8 << 10;
@@ -46,7 +46,7 @@ impl Waves {
     }
 
     /// Records that the primary has started a slot, or has repeated its request.
-    pub(super) fn note_slot(&mut self, now: Time, committed: u64, slot: u64) {
+    pub(super) fn record_slot(&mut self, now: Time, committed: u64, slot: u64) {
         if slot >= self.end && !self.is_open(now, committed) {
             (self.began, self.end) = (now, slot + 1);
         }
@@ -70,9 +70,9 @@ impl Bundle {
     /// Bundles `next` with `earlier`, which is a message or a bundle. Returns `None` if the bundle is full, or if a
     /// message is large enough that transfers could shorten it.
     pub(crate) fn join(earlier: &[u8], next: &[u8]) -> Option<Bytes> {
-        let (mut bundle, added) = match earlier.starts_with(MARK) {
+        let (mut bundle, added) = match earlier.starts_with(BUNDLE_PREFIX) {
             true => (earlier.to_vec(), &[next][..]),
-            false => (MARK.to_vec(), &[earlier, next][..]),
+            false => (BUNDLE_PREFIX.to_vec(), &[earlier, next][..]),
         };
         for message in added {
             if Cutter::suits_entries(message.len()) || bundle.len() >= BUNDLE_BYTES_MAX {
@@ -87,8 +87,8 @@ impl Bundle {
     /// Iterates over the messages of a bundle, or yields `bytes` itself if it is not a bundle. A truncated message is
     /// dropped.
     pub(crate) fn split(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
-        let whole = (!bytes.starts_with(MARK)).then(|| std::mem::take(&mut bytes));
-        let mut at = MARK.len();
+        let whole = (!bytes.starts_with(BUNDLE_PREFIX)).then(|| std::mem::take(&mut bytes));
+        let mut at = BUNDLE_PREFIX.len();
         whole.into_iter().chain(std::iter::from_fn(move || {
             let (length, rest) = bytes.get(at..)?.split_first_chunk()?;
             let message = rest.get(..usize::from(u16::from_le_bytes(*length)))?;
@@ -103,14 +103,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wave_ends_with_its_slots_or_in_time_however_often_they_are_repeated() {
+    fn a_wave_ends_when_decided_or_timed_out_despite_retransmissions() {
         let (mut waves, at) = (Waves::default(), |ms| Time::START + Duration::from_millis(ms));
-        (4..7).for_each(|slot| waves.note_slot(at(10), 4, slot));
-        waves.note_slot(at(11), 4, 7);
+        (4..7).for_each(|slot| waves.record_slot(at(10), 4, slot));
+        waves.record_slot(at(11), 4, 7);
         let open = [(10, 4), (11, 4), (11, 6), (11, 7)].map(|it| waves.is_open(at(it.0), it.1));
         assert_eq!(open, [false, true, true, false]);
         for now in (10..5_000).step_by(250).map(at) {
-            waves.note_slot(now, 4, 4);
+            waves.record_slot(now, 4, 4);
             assert_eq!(waves.is_open(now + Duration::from_millis(1), 4), now < at(1_010));
         }
     }

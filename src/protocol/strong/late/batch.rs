@@ -71,23 +71,25 @@ impl LateBatch {
         };
         let mut origins: Vec<_> = late.iter().map(of_origin).collect();
         let mut batch = Self { seen: state.vector().to_send(), ..Self::default() };
-        let (mut settled, mut ends, mut bytes) = (VersionVector::default(), BTreeSet::new(), 0);
+        let (mut settled, mut sent_end_markers, mut bytes) =
+            (VersionVector::default(), BTreeSet::new(), 0);
         loop {
             let heads = origins.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
             let next = heads.min_by_key(|(stamp, _)| *stamp).and_then(|(_, cells)| cells.next());
             let Some((stamp, dot, cell)) = next else {
-                batch.end(state, ledger);
+                batch.finish(state, ledger);
                 break;
             };
-            let room = |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { bytes_max };
+            let size_limit =
+                |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { bytes_max };
             bytes += cell.bytes();
-            if batch.writes.last().is_some_and(|last| bytes > room(last)) {
+            if batch.writes.last().is_some_and(|last| bytes > size_limit(last)) {
                 break;
             }
             // An expired cell is sent with the cell that marks its expiry, as in a delta.
             if let Some(end) = store
                 .covering_end_marker(dot)
-                .filter(|end| late.contains(*end) && ends.insert(*end))
+                .filter(|end| late.contains(*end) && sent_end_markers.insert(*end))
                 && let Some((stamp, cell)) =
                     store.cell(end).filter(|(of, it)| is_late(ledger, *of, it))
             {
@@ -110,7 +112,7 @@ impl LateBatch {
 
     /// Completes the last batch, as a delta's last chunk does: adds the dots beyond the base that no longer have a
     /// cell.
-    fn end(&mut self, state: &Replicated, ledger: &Ledger) {
+    fn finish(&mut self, state: &Replicated, ledger: &Ledger) {
         let (dots, mut stored) = (beyond_base(state, ledger), VersionVector::default());
         let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
         for (stamp, dot, cell) in cells {
@@ -119,11 +121,11 @@ impl LateBatch {
                 self.reserved.push(Write::new(stamp, dot.seq, [cell]));
             }
         }
-        let gone = dots.without(&stored);
-        let mut vector = gone.clone();
+        let superseded = dots.without(&stored);
+        let mut vector = superseded.clone();
         if let Some(fold) = state.fold() {
             vector.insert(fold.parameters.marker);
-            gone.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
+            superseded.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
         }
         self.superseded = Some(Captured { vector: vector.to_send(), ..state.capture(false) });
     }

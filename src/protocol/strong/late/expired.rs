@@ -21,7 +21,7 @@ use crate::protocol::write::WritePath;
 ///
 /// Dots that the peer has `seen` do not count as late: another member may have delivered the key, and the cluster may
 /// have extended its TTL.
-pub(crate) fn end_expired(
+pub(crate) fn delete_expired(
     writer: &mut WritePath<'_>,
     ledger: &Ledger,
     seen: Context<'_>,
@@ -32,8 +32,11 @@ pub(crate) fn end_expired(
     let expired = store.expiring_from((0, Slot(0)), state.wall());
     let mut keys: Vec<_> = expired.filter_map(|(_, slot)| store.key_at(slot)).collect();
     keys.sort_unstable();
-    let ends = keys.into_iter().filter_map(|key| end_of(state, ledger, &late, seen, key)).collect();
-    for (stamp, dot, cell) in backdate(state, ends) {
+    let end_markers = keys
+        .into_iter()
+        .filter_map(|key| end_marker_for(state, ledger, &late, seen, key))
+        .collect();
+    for (stamp, dot, cell) in backdate(state, end_markers) {
         writer.state.raise_lamport(stamp.lamport);
         writer.merge(Write::new(stamp, dot.seq, [cell]), output);
         late.insert(dot);
@@ -42,7 +45,7 @@ pub(crate) fn end_expired(
 }
 
 /// Returns the stamp of an expired key's last write and its end marker, if all its live cells are late.
-fn end_of(
+fn end_marker_for(
     state: &Replicated,
     ledger: &Ledger,
     late: &VersionVector,
@@ -54,10 +57,12 @@ fn end_of(
         return None;
     }
     let last = store.dots_at(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;
-    let field =
-        role::end_marker_field(store.reader().read_key(&key, now, |shown| shown.end_marker_time()));
+    let field = role::end_marker_field(
+        store.reader().read_key(&key, now, |visible| visible.end_marker_time()),
+    );
     let content = Content::Tombstone;
     let (key, seen) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
-    let end = CellWrite { key, field, content, seen };
-    (super::is_late(ledger, last, &end) && ledger.can_merge(last, &end)).then_some((last, end))
+    let marker = CellWrite { key, field, content, seen };
+    (super::is_late(ledger, last, &marker) && ledger.can_merge(last, &marker))
+        .then_some((last, marker))
 }

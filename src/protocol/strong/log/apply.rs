@@ -43,7 +43,7 @@ const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
 
 /// Whether a voter holds the *base*, the fenced members' writes, when a strong epoch opens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Base {
+pub(crate) enum BaseStatus {
     Held,
     Missing,
     /// The same dots as the other voters, but other cells.
@@ -59,7 +59,7 @@ pub(crate) enum Action<'a> {
 
 impl Action<'_> {
     /// The call with its script code restored, so that it is valid outside its entry.
-    pub(crate) fn alone(&self, call: CallRef<'_>) -> Call {
+    pub(crate) fn standalone_call(&self, call: CallRef<'_>) -> Call {
         match self {
             Self::Operate(task) if task.step.has_script() => {
                 CallRef { operation: &task.encode(task.context.is_full), ..call }.into()
@@ -86,18 +86,18 @@ impl Log {
     /// Takes a decided slot. Returns its entries if it is to be applied now.
     pub(crate) fn commit(
         &mut self,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         slot: u64,
         entries: Vec<Bytes>,
     ) -> Option<Vec<Bytes>> {
-        self.batching.decide(now, slot);
-        let next = standing.ledger.slot;
+        self.batching.on_decided(now, slot);
+        let next = hard_state.ledger.slot;
         if slot < next && self.applier.pending.is_empty() {
             // After a restart, the library delivers applied slots again.
             return None;
         }
-        if !self.follows(standing) || slot != next {
+        if !self.follows(hard_state) || slot != next {
             let bytes: usize = entries.iter().map(Bytes::len).sum();
             if self.applier.pending.is_empty() {
                 self.applier.pending_bytes = 0;
@@ -120,18 +120,18 @@ impl Log {
     pub(crate) fn next_pending(
         &mut self,
         state: &Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         output: &mut Output,
     ) -> Option<(u64, Vec<Bytes>)> {
-        while self.follows(standing) {
-            let next = standing.ledger.slot;
+        while self.follows(hard_state) {
+            let next = hard_state.ledger.slot;
             match self.applier.pending.pop_front() {
                 None => break,
                 Some((slot, _)) if slot < next => {}
                 Some((slot, entries)) if slot == next => return Some((slot, entries)),
                 Some(gap) => {
                     self.applier.pending.push_front(gap);
-                    self.stop_following(state, standing, output);
+                    self.stop_following(state, hard_state, output);
                 }
             }
         }
@@ -167,25 +167,25 @@ impl Log {
     pub(crate) fn next_write(
         &mut self,
         state: &mut Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         cells: &mut Peekable<impl Iterator<Item = CellWrite>>,
     ) -> Option<Write> {
-        let epoch = standing.ledger.epoch;
+        let epoch = hard_state.ledger.epoch;
         cells.peek()?;
-        let (mut some, mut bytes) = (Cells::with_capacity(cells.size_hint().0), 0);
+        let (mut chunk, mut bytes) = (Cells::with_capacity(cells.size_hint().0), 0);
         while let Some(cell) =
             cells.next_if(|cell| bytes == 0 || bytes + cell.bytes() <= VALUE_BYTES_MAX)
         {
             bytes += cell.bytes();
-            some.push(cell);
+            chunk.push(cell);
         }
         self.applier.slot_bytes += bytes;
-        let opened = standing.ledger.opened.as_mut()?;
+        let opened = hard_state.ledger.opened.as_mut()?;
         let seq = opened.count + 1;
-        opened.count += some.len() as u64;
+        opened.count += chunk.len() as u64;
         let lamport = Lamport(opened.lamport.0.saturating_add(opened.count));
         let stamp = Stamp { epoch, lamport, origin: opened.origin };
-        let write = Write::new(stamp, seq, some);
+        let write = Write::new(stamp, seq, chunk);
         debug_assert!(write.is_well_formed(), "a write of the log is not well formed");
         state.raise_lamport(lamport);
         state.counters_mut().writes_log += 1;
@@ -193,8 +193,13 @@ impl Log {
     }
 
     /// Applies [`Entry::Prepare`]. Returns whether a switch has begun.
-    pub(crate) fn prepare(&mut self, standing: &mut Standing, epoch: Epoch, phase: Phase) -> bool {
-        let ledger = &mut standing.ledger;
+    pub(crate) fn prepare(
+        &mut self,
+        hard_state: &mut Standing,
+        epoch: Epoch,
+        phase: Phase,
+    ) -> bool {
+        let ledger = &mut hard_state.ledger;
         let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
         if ledger.mode() != Mode::Eventual || !follows || ledger.phase != Phase::Settled {
             return false;
@@ -209,41 +214,41 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         roster: &Roster,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         entry: Entry<'_>,
-    ) -> Option<(Base, Vec<(NodeId, u64)>)> {
+    ) -> Option<(BaseStatus, Vec<(NodeId, u64)>)> {
         let Entry::Open { epoch, base, lamport, fingerprint, level } = entry else { return None };
-        let ledger = &standing.ledger;
+        let ledger = &hard_state.ledger;
         let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
         let (Phase::Preparing { without, .. }, true) = (&ledger.phase, follows) else {
             return None;
         };
         let without = without.clone();
-        let Some(initial_config) = &standing.initial_config else { return None };
+        let Some(initial_config) = &hard_state.initial_config else { return None };
         let origin = log_origin(&initial_config.id, epoch);
-        let holds = state.vector().covers(&base.0) && state.may(Duty::Consensus);
+        let has_base = state.vector().covers(&base.0) && state.may(Duty::Consensus);
         let extension = Extension::new(level, ledger);
         let opened = Opened { epoch, base, lamport, origin, count: 0, extension };
-        let held = match holds {
-            false => Base::Missing,
-            true if state.store().clients_fingerprint() != fingerprint => Base::Differs,
-            true => Base::Held,
+        let held = match has_base {
+            false => BaseStatus::Missing,
+            true if state.store().clients_fingerprint() != fingerprint => BaseStatus::Differs,
+            true => BaseStatus::Held,
         };
         state.raise_lamport(lamport);
-        let ledger = &mut standing.ledger;
+        let ledger = &mut hard_state.ledger;
         (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
         ledger.opened = Some(opened);
         // Keys that may have been purged must count as expired in the log too. The time of the last strong epoch does
         // not carry over, because the clocks may have been set back.
-        standing.ledger.wall = roster.purgeable_until(state);
+        hard_state.ledger.wall = roster.purgeable_until(state);
         self.log_time = LogTime::default();
         Some((held, without))
     }
 
     /// Returns the eventual epoch that begins if the switch to `epoch` is aborted, or `None` if that switch is not in
     /// progress.
-    pub(crate) fn epoch_after_abort(standing: &Standing, epoch: Epoch) -> Option<Epoch> {
-        let ledger = &standing.ledger;
+    pub(crate) fn epoch_after_abort(hard_state: &Standing, epoch: Epoch) -> Option<Epoch> {
+        let ledger = &hard_state.ledger;
         let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
         if !matches!(ledger.phase, Phase::Preparing { .. }) || !follows {
             return None;
@@ -252,37 +257,37 @@ impl Log {
     }
 
     /// Whether [`Entry::Relax`] begins this eventual epoch.
-    pub(crate) fn relaxes(standing: &Standing, epoch: Epoch) -> bool {
-        let ledger = &standing.ledger;
+    pub(crate) fn relaxes(hard_state: &Standing, epoch: Epoch) -> bool {
+        let ledger = &hard_state.ledger;
         ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
 
     /// Whether the orphan of an [`Entry::Adopt`] is to be written. Outside a strong epoch it never is.
     pub(crate) fn adopts(
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         stamp: Stamp,
         dot: Dot,
         cell: &CellWrite,
     ) -> bool {
-        let ledger = &standing.ledger;
+        let ledger = &hard_state.ledger;
         let (Mode::Strong, Some(opened)) = (ledger.mode(), &ledger.opened) else { return false };
         let is_whole = cell.field.is_whole_key() && !cell.key.is_reserved();
         let is_orphan = is_whole && !ledger.admits(stamp, dot) && stamp.epoch < opened.epoch;
         let live = state.store().live_dots(&cell.key);
-        let knew = |there: &Dot| {
-            there.origin == dot.origin && there.seq < dot.seq || cell.seen.contains(*there)
+        let was_seen = |live_dot: &Dot| {
+            live_dot.origin == dot.origin && live_dot.seq < dot.seq || cell.seen.contains(*live_dot)
         };
         // Voters purge expired keys at different times.
-        let shows = state.store().reader().contains(&cell.key, ledger.wall);
-        is_orphan && shows && live.iter().all(knew)
+        let exists = state.store().reader().contains(&cell.key, ledger.wall);
+        is_orphan && exists && live.iter().all(was_seen)
     }
 
     /// Decodes a slot and begins to apply it. Halts if any of it is unreadable.
     pub(crate) fn begin_slot<'a>(
         &mut self,
         state: &mut Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         slot: u64,
         entries: &'a [Bytes],
         output: &mut Output,
@@ -297,7 +302,7 @@ impl Log {
         output.append.hold();
         self.applier.slot_bytes = 0;
 
-        standing.ledger.slot = slot + 1;
+        hard_state.ledger.slot = slot + 1;
         Some(entries)
     }
 
@@ -305,17 +310,17 @@ impl Log {
     pub(crate) fn end_slot(
         &mut self,
         state: &Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         slot: u64,
         output: &mut Output,
     ) {
-        if !self.follows(standing) {
+        if !self.follows(hard_state) {
             // The slot could not be applied, so this voter needs a state transfer.
-            standing.ledger.slot = slot;
+            hard_state.ledger.slot = slot;
         }
         match std::mem::take(&mut self.applier.changed) {
-            true => state.record_hard_state(standing, output),
-            false => Self::record_applied(state, standing, output),
+            true => state.record_hard_state(hard_state, output),
+            false => Self::record_applied(state, hard_state, output),
         }
         output.append.release();
     }
@@ -331,8 +336,8 @@ impl Log {
     }
 
     /// Gives calls the log's time if they were timed before a rewind.
-    pub(crate) fn follow_rewinds(standing: &Standing, rewinds: u32, calls: &mut [CallRef<'_>]) {
-        let ledger = &standing.ledger;
+    pub(crate) fn follow_rewinds(hard_state: &Standing, rewinds: u32, calls: &mut [CallRef<'_>]) {
+        let ledger = &hard_state.ledger;
         if rewinds != ledger.rewinds {
             calls.iter_mut().for_each(|call| call.moment.wall = ledger.wall);
         }
@@ -342,12 +347,12 @@ impl Log {
     pub(crate) fn begin_call(
         &mut self,
         state: &Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         moment: Moment,
     ) -> Option<(Origin, Moment)> {
-        let origin = Self::origin(standing)?;
-        self.advance_log_time(standing, state.now(), moment.wall);
-        Some((origin, Moment { wall: standing.ledger.wall, ..moment }))
+        let origin = Self::origin(hard_state)?;
+        self.advance_log_time(hard_state, state.now(), moment.wall);
+        Some((origin, Moment { wall: hard_state.ledger.wall, ..moment }))
     }
 }
 

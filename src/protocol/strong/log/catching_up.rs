@@ -29,7 +29,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::event::Remote;
-use crate::protocol::strong::{LOOK_INTERVAL, StrongEvent, StrongMessage};
+use crate::protocol::strong::{POLL_INTERVAL, StrongEvent, StrongMessage};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::ledger::Ledger;
@@ -41,7 +41,7 @@ use crate::protocol::wire::strong_message::Install;
 const REST_BYTES_MAX: usize = 4 << 20;
 
 /// How long a voter waits for a state transfer before it tries its own state.
-const STATE_PATIENCE: Duration = Duration::from_secs(2);
+const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a state transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,39 +56,42 @@ pub(crate) enum Installed {
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
     /// When this voter last requested a state transfer.
-    pub(super) asked_state: Option<Time>,
+    pub(super) requested_at: Option<Time>,
     /// Since when this voter has needed a state transfer.
     pub(super) lags_since: Option<Time>,
 }
 
 impl Log {
     /// The log's origin in the current or last strong epoch.
-    pub(super) fn origin(standing: &Standing) -> Option<Origin> {
-        standing.ledger.opened.as_ref().map(|opened| opened.origin)
+    pub(super) fn origin(hard_state: &Standing) -> Option<Origin> {
+        hard_state.ledger.opened.as_ref().map(|opened| opened.origin)
     }
 
     /// Stops applying the log until a state transfer.
     pub(crate) fn stop_following(
         &mut self,
         state: &Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         output: &mut Output,
     ) {
-        if !standing.stop_following() {
+        if !hard_state.stop_following() {
             return;
         }
         self.applier.changed = true;
-        state.record_hard_state(standing, output);
+        state.record_hard_state(hard_state, output);
         output.tell_strong(StrongEvent::Lagging);
     }
 
     /// Removes the writes that this replica must not accept by gossip, and returns their dots. A voter accepts the
     /// log's writes and late writes only from the log. Below wire level 24, no member accepts late writes in strong
     /// mode.
-    pub(crate) fn sift(standing: &Standing, writes: &mut Vec<Write>) -> VersionVector {
-        let (ledger, mut refused) = (&standing.ledger, VersionVector::default());
-        let log = Self::origin(standing).filter(|_| Self::is_bound(standing));
-        let refuses_late = standing.has_log() && (log.is_some() || !ledger.merges_late_writes());
+    pub(crate) fn filter_gossiped_writes(
+        hard_state: &Standing,
+        writes: &mut Vec<Write>,
+    ) -> VersionVector {
+        let (ledger, mut refused) = (&hard_state.ledger, VersionVector::default());
+        let log = Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state));
+        let refuses_late = hard_state.has_log() && (log.is_some() || !ledger.merges_late_writes());
         let is_late = |write: &Write| {
             !ledger.admits(write.stamp, write.last_dot())
                 && write.cells.iter().any(|cell| !cell.key.is_reserved())
@@ -106,11 +109,13 @@ impl Log {
     /// The log's dots in a peer's vector, if this voter has yet to apply some of them.
     pub(crate) fn missing_writes(
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         theirs: &VersionVector,
     ) -> VersionVector {
         let mut missing = VersionVector::default();
-        if let Some(log) = Self::origin(standing).filter(|_| Self::is_bound(standing)) {
+        if let Some(log) =
+            Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state))
+        {
             let last = |vector: &VersionVector| vector.origin(log).map_or(0, |it| it.last());
             if last(theirs) > last(state.vector()) {
                 missing.insert_all(log, 1, last(theirs));
@@ -124,33 +129,34 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         now: Time,
         output: &mut Output,
     ) -> bool {
-        let holds_more = standing.left_out || !state.may(Duty::Consensus);
+        let needs_resync = hard_state.left_out || !state.may(Duty::Consensus);
         // A removed voter gets no more slots, and would wrongly consider itself current.
-        let is_voter_in = standing.is_voter_in(&standing.ledger);
-        let holds_its_slot = !standing.following && self.holds_its_slot(state, standing);
+        let is_voter_in = hard_state.is_voter_in(&hard_state.ledger);
+        let matches_ledger_slot =
+            !hard_state.following && self.matches_ledger_slot(state, hard_state);
         let Some(Voting { catch_up, .. }) = self.role.voting_mut() else { return false };
-        if standing.following || holds_more || !is_voter_in {
+        if hard_state.following || needs_resync || !is_voter_in {
             catch_up.lags_since = None;
             return false;
         }
-        if standing.ledger.opened.is_none()
-            && standing.ledger.slot == 0
-            && is_alone_in_group(state, standing)
+        if hard_state.ledger.opened.is_none()
+            && hard_state.ledger.slot == 0
+            && is_alone_in_group(state, hard_state)
         {
             return false;
         }
         let since = *catch_up.lags_since.get_or_insert(now);
-        let patience = STATE_PATIENCE + gossip.peers().slack.times(2, now);
-        if now.since(since) >= patience && holds_its_slot {
+        let timeout = STATE_TRANSFER_TIMEOUT + gossip.peers().slack.times(2, now);
+        if now.since(since) >= timeout && matches_ledger_slot {
             catch_up.lags_since = None;
-            self.follow_again(state, standing, output);
+            self.follow_again(state, hard_state, output);
             return true;
         }
-        let others = standing.ledger.voter_set.values().copied();
+        let others = hard_state.ledger.voter_set.values().copied();
         let others: Vec<_> = others
             .filter(|node| *node != state.config().node)
             .filter(|node| {
@@ -159,28 +165,28 @@ impl Log {
             .collect();
         let Some(donor) = state.rng().choice(others) else { return false };
         let round_trip = gossip.peers().live(donor).map(|it| it.round_trip).unwrap_or_default();
-        let pause = LOOK_INTERVAL.max(4 * round_trip);
-        if catch_up.asked_state.is_some_and(|at| now.since(at) < pause)
+        let pause = POLL_INTERVAL.max(4 * round_trip);
+        if catch_up.requested_at.is_some_and(|at| now.since(at) < pause)
             || state.transfers().is_receiving(&[Kind::Delta], now)
         {
             return false;
         }
-        catch_up.asked_state = Some(now);
+        catch_up.requested_at = Some(now);
         if !gossip.is_receiving_from(donor) {
             gossip.open_round(state, now, donor, output);
         }
         // Delay the request while gossip rounds are fetching the same cells.
-        let is_fetching = gossip.progress().is_some() || now.since(since) < patience / 2;
+        let is_fetching = gossip.progress().is_some() || now.since(since) < timeout / 2;
         if !is_fetching || gossip.missing_dots(state) == 0 {
             let held = Digest(state.vector().to_send());
-            self.say(state, donor, StrongMessage::Catch { held }, output);
+            self.send_message(state, donor, StrongMessage::Catch { held }, output);
         }
         false
     }
 
     /// Whether the cells exactly match the log at the ledger's slot, and no later slot has been missed.
-    fn holds_its_slot(&self, state: &Replicated, standing: &Standing) -> bool {
-        let Ledger { opened, slot, .. } = &standing.ledger;
+    fn matches_ledger_slot(&self, state: &Replicated, hard_state: &Standing) -> bool {
+        let Ledger { opened, slot, .. } = &hard_state.ledger;
         let is_exact = opened.as_ref().is_none_or(|opened| {
             let log = state.vector().origin(opened.origin);
             let held = log.map_or((0, 0), |log| (log.dense(), log.last()));
@@ -193,39 +199,39 @@ impl Log {
         // A joining voter has its ledger from a handshake. Its log may know none of the current voters, and would
         // ignore them.
         let has_log = self.group().is_some_and(|it| it.is_needed() || it.decided() >= *slot);
-        is_exact && has_log && self.can_go_on_at(*slot)
+        is_exact && has_log && self.can_resume_at(*slot)
     }
 
     /// Whether `slot` is buffered, or has yet to be delivered.
-    fn can_go_on_at(&self, slot: u64) -> bool {
+    fn can_resume_at(&self, slot: u64) -> bool {
         let decided = self.group().map(|group| group.decided());
         let next = self.applier.pending.iter().map(|(slot, _)| *slot).find(|it| *it >= slot);
         decided.is_some_and(|decided| decided <= slot) || next == Some(slot)
     }
 
     /// Resumes following the log at the ledger's slot.
-    fn follow_again(&mut self, state: &Replicated, standing: &mut Standing, output: &mut Output) {
-        standing.follow();
+    fn follow_again(&mut self, state: &Replicated, hard_state: &mut Standing, output: &mut Output) {
+        hard_state.follow();
 
-        state.record_hard_state(standing, output);
-        let slot = standing.ledger.slot;
+        state.record_hard_state(hard_state, output);
+        let slot = hard_state.ledger.slot;
         output.tell_strong(StrongEvent::CaughtUp { slot });
     }
 
     /// Answers a request for a state transfer, if this voter is up to date and the missing cells fit into one message.
-    pub(crate) fn receive_catch(
+    pub(crate) fn receive_state_request(
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         Remote { peer, epoch, .. }: Remote,
         held: &VersionVector,
         output: &mut Output,
     ) {
-        let gives = peers.live(peer).is_some_and(|link| link.sends_writes);
-        let ledger = &standing.ledger;
-        if !self.follows(standing)
-            || !gives
+        let may_send = peers.live(peer).is_some_and(|link| link.sends_writes);
+        let ledger = &hard_state.ledger;
+        if !self.follows(hard_state)
+            || !may_send
             || epoch != ledger.epoch
             || !self.applier.pending.is_empty()
         {
@@ -236,7 +242,7 @@ impl Log {
             return;
         }
         let count_of = |vector: &VersionVector| {
-            let log = Self::origin(standing);
+            let log = Self::origin(hard_state);
             log.and_then(|log| vector.origin(log)).map_or(0, |log| log.last())
         };
         if count_of(held) > count_of(state.vector()) {
@@ -258,28 +264,29 @@ impl Log {
         };
         // If the gap needs several chunks, gossip rounds narrow it first.
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
-        let fingerprint = self.point(state, standing).map(|(_, _, fingerprint)| fingerprint);
+        let fingerprint =
+            self.applied_state(state, hard_state).map(|(_, _, fingerprint)| fingerprint);
         let install = Install { ledger: ledger.clone(), core: group.core(), chunk, fingerprint };
-        self.say(state, peer, StrongMessage::Install(Box::new(install)), output);
+        self.send_message(state, peer, StrongMessage::Install(Box::new(install)), output);
     }
 
     /// Whether this voter can resume from the state that `ledger` describes.
     pub(crate) fn accepts_install(
         &self,
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         epoch: Epoch,
         ledger: &Ledger,
         theirs: &VersionVector,
     ) -> bool {
         if self.group().is_none()
-            || standing.following
-            || standing.left_out
+            || hard_state.following
+            || hard_state.left_out
             || !state.may(Duty::Consensus)
-            || epoch != standing.ledger.epoch
+            || epoch != hard_state.ledger.epoch
             || ledger.epoch != epoch
-            || ledger.slot < standing.ledger.slot
-            || !standing.is_voter_in(ledger)
+            || ledger.slot < hard_state.ledger.slot
+            || !hard_state.is_voter_in(ledger)
         {
             return false;
         }
@@ -288,37 +295,37 @@ impl Log {
         });
         // Gossip may have brought late writes of a later slot.
         let extra = state.vector().without(theirs);
-        let has_extra = standing.has_log()
+        let has_extra = hard_state.has_log()
             && state.store().cells_among(&extra).any(|(_, cell)| !cell.key.is_reserved());
-        !ahead && !has_extra && self.can_go_on_at(ledger.slot)
+        !ahead && !has_extra && self.can_resume_at(ledger.slot)
     }
 
     /// Takes over another voter's ledger and consensus state, once its cells have been merged.
     pub(crate) fn install(
         &mut self,
         state: &Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         now: Time,
         Install { ledger, core, fingerprint, .. }: Install,
         output: &mut Output,
     ) -> Installed {
-        let holds = state.store().clients_fingerprint_at(ledger.wall);
-        if fingerprint.is_some_and(|theirs| theirs != holds) {
+        let own_fingerprint = state.store().clients_fingerprint_at(ledger.wall);
+        if fingerprint.is_some_and(|theirs| theirs != own_fingerprint) {
             // The two voters have diverged. Restart the timeout, so that this one does not resume from suspect data.
             if let Some(voting) = self.role.voting_mut() {
                 voting.catch_up.lags_since = None;
             }
             return Installed::Differs;
         }
-        let whole = ledger.opened.as_ref().is_none_or(|log| {
+        let is_complete = ledger.opened.as_ref().is_none_or(|log| {
             state.vector().origin(log.origin).map_or(0, |held| held.dense()) == log.count
         });
-        let group = self.role.group_mut().filter(|_| whole);
+        let group = self.role.group_mut().filter(|_| is_complete);
         if group.is_none_or(|group| group.install(now, ledger.slot, core).is_err()) {
             return Installed::Refused;
         }
-        standing.ledger = ledger;
-        self.follow_again(state, standing, output);
+        hard_state.ledger = ledger;
+        self.follow_again(state, hard_state, output);
         Installed::Follows
     }
 
@@ -326,10 +333,10 @@ impl Log {
     pub(crate) fn enter(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         output: &mut Output,
     ) {
-        let (epoch, mode) = (standing.ledger.epoch, standing.ledger.mode());
+        let (epoch, mode) = (hard_state.ledger.epoch, hard_state.ledger.mode());
         self.applier.changed = true;
         state.begin_epoch(epoch);
 
@@ -337,6 +344,6 @@ impl Log {
     }
 }
 
-fn is_alone_in_group(state: &Replicated, standing: &Standing) -> bool {
-    standing.ledger.voter_set.values().all(|node| *node == state.config().node)
+fn is_alone_in_group(state: &Replicated, hard_state: &Standing) -> bool {
+    hard_state.ledger.voter_set.values().all(|node| *node == state.config().node)
 }

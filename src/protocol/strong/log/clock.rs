@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::Log;
-use super::progress::HEARD_MAX;
+use super::progress::TRACKED_VOTERS_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
@@ -29,14 +29,14 @@ pub(super) struct Clocks(BTreeMap<NodeId, (WallTime, Time)>);
 
 impl Clocks {
     /// Stores a member's clock reading. Zero means unknown.
-    pub(super) fn hear(&mut self, now: Time, node: NodeId, wall: WallTime) {
-        if wall > WallTime(0) && (self.0.len() < HEARD_MAX || self.0.contains_key(&node)) {
+    pub(super) fn record(&mut self, now: Time, node: NodeId, wall: WallTime) {
+        if wall > WallTime(0) && (self.0.len() < TRACKED_VOTERS_MAX || self.0.contains_key(&node)) {
             self.0.insert(node, (wall, now));
         }
     }
 
     /// A member's clock, extrapolated to `now`.
-    fn show(&self, now: Time, node: NodeId) -> Option<WallTime> {
+    fn estimate(&self, now: Time, node: NodeId) -> Option<WallTime> {
         self.0.get(&node).map(|reading| extrapolate(*reading, now))
     }
 
@@ -50,31 +50,31 @@ impl Clocks {
 
 impl Log {
     /// Handles a member's report of its wall clock.
-    pub(crate) fn hear_clock(
+    pub(crate) fn on_clock_report(
         &mut self,
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         peer: NodeId,
         wall: WallTime,
     ) {
-        self.clocks.hear(state.now(), peer, wall);
+        self.clocks.record(state.now(), peer, wall);
         let has_clocks = wall.min(state.wall()) > WallTime(0);
-        if has_clocks && standing.votes() && standing.ledger.voter_of(peer).is_some() {
+        if has_clocks && hard_state.votes() && hard_state.ledger.voter_of(peer).is_some() {
             self.readings.compare(state, peer, wall);
         }
     }
 
     /// A member's clock, extrapolated to `now`.
     pub(crate) fn clock_of(&self, now: Time, node: NodeId) -> Option<WallTime> {
-        self.clocks.show(now, node)
+        self.clocks.estimate(now, node)
     }
 
     /// The known clocks of the voters, latest first.
-    fn voters_clocks(&self, state: &Replicated, standing: &Standing, now: Time) -> Vec<WallTime> {
-        let ledger = &standing.ledger;
+    fn voters_clocks(&self, state: &Replicated, hard_state: &Standing, now: Time) -> Vec<WallTime> {
+        let ledger = &hard_state.ledger;
         let clock = |node: &NodeId| match *node == state.config().node {
             true => Some(state.wall()).filter(|wall| *wall > WallTime(0)),
-            false => self.clocks.show(now, *node),
+            false => self.clocks.estimate(now, *node),
         };
         let mut clocks: Vec<WallTime> = ledger.voter_set.values().filter_map(clock).collect();
         clocks.sort_unstable_by(|one, other| other.cmp(one));
@@ -82,32 +82,37 @@ impl Log {
     }
 
     /// The latest time that a majority of the voters' clocks is known to have reached.
-    fn voters_time(&self, state: &Replicated, standing: &Standing, now: Time) -> Option<WallTime> {
-        self.voters_clocks(state, standing, now).get(standing.ledger.majority() - 1).copied()
+    fn voters_time(
+        &self,
+        state: &Replicated,
+        hard_state: &Standing,
+        now: Time,
+    ) -> Option<WallTime> {
+        self.voters_clocks(state, hard_state, now).get(hard_state.ledger.majority() - 1).copied()
     }
 
     /// The clocks' time, if this node's clock and a majority's are well behind the log's time.
     pub(crate) fn clocks_behind_log(
         &self,
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
     ) -> Option<WallTime> {
-        let limit = WallTime(self.wall(standing)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
+        let limit = WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
         let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
-        let most = self
-            .voters_clocks(state, standing, now)
+        let majority_time = self
+            .voters_clocks(state, hard_state, now)
             .into_iter()
-            .nth_back(standing.ledger.majority() - 1)?;
-        (most < limit).then_some(most.max(own))
+            .nth_back(hard_state.ledger.majority() - 1)?;
+        (majority_time < limit).then_some(majority_time.max(own))
     }
 
     /// Handles a step of this node's clock: schedules a report to the voters and a reading of their clocks, even if the
     /// log is idle.
-    pub(crate) fn note_clock_set(&mut self, now: Time) {
-        self.progress.told = (u64::MAX, None);
+    pub(crate) fn on_clock_set(&mut self, now: Time) {
+        self.progress.last_sent = (u64::MAX, None);
         if self.group().is_some() {
-            self.readings.doubt(now);
+            self.readings.schedule_recheck(now);
         }
     }
 
@@ -115,11 +120,13 @@ impl Log {
     pub(crate) fn proposal_time(
         &self,
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
     ) -> Option<WallTime> {
-        let most = self.voters_time(state, standing, now)?;
-        let limit = standing.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
-        Some(self.log_time.running(now).filter(|_| most.0 < limit).unwrap_or(most))
+        let majority_time = self.voters_time(state, hard_state, now)?;
+        let limit = hard_state.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
+        Some(
+            self.log_time.running(now).filter(|_| majority_time.0 < limit).unwrap_or(majority_time),
+        )
     }
 }

@@ -11,8 +11,8 @@ use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::InjectedBug;
 use crate::protocol::state::Replicated;
-use crate::protocol::strong::LOOK_INTERVAL;
-use crate::protocol::strong::group::{Done, Group, RecordBatch, Timing};
+use crate::protocol::strong::POLL_INTERVAL;
+use crate::protocol::strong::group::{Group, GroupOutput, RecordBatch, Timing};
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::standing::Standing;
@@ -24,16 +24,16 @@ pub(super) struct Syncs {
     /// Tokens of records that are being made durable, with the record's number.
     pub(super) persisting: VecDeque<(u64, u64)>,
     /// Whether the latest records still need a sync to be requested.
-    pub(super) unhurried: bool,
+    pub(super) needs_sync: bool,
     /// Messages to send after the sync with their token.
     pub(super) gated: VecDeque<(u64, NodeId, StrongMessage)>,
 }
 
 impl Log {
     /// The timing that suits the links to the other voters now.
-    pub(super) fn link_timing(peers: &Peers, standing: &Standing) -> Timing {
-        let links = standing.ledger.voter_set.values().filter_map(|node| peers.live(*node));
-        Timing::of(links.map(|link| link.round_trip).collect())
+    pub(super) fn link_timing(peers: &Peers, hard_state: &Standing) -> Timing {
+        let links = hard_state.ledger.voter_set.values().filter_map(|node| peers.live(*node));
+        Timing::from_round_trips(links.map(|link| link.round_trip).collect())
     }
 
     /// Adapts the log's timers to the links to the other voters.
@@ -41,11 +41,11 @@ impl Log {
         &mut self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
     ) {
         let Some(group) = self.role.group_mut() else { return };
-        let (timing, transfers) = (Self::link_timing(peers, standing), state.transfers());
+        let (timing, transfers) = (Self::link_timing(peers, hard_state), state.transfers());
         group.retime(if state.uses_transfers() {
             timing.with_transfers(transfers.delay(now))
         } else {
@@ -53,15 +53,15 @@ impl Log {
         });
         // This voter can do nothing about a slot until its entries have arrived.
         if transfers.is_receiving(&[Kind::Log], now) {
-            group.pause_until(now + LOOK_INTERVAL);
+            group.pause_until(now + POLL_INTERVAL);
         }
     }
 
     /// The most small entries in flight, if the log is pipelined. It is 1 if the links only seemed slow at the
     /// handshake, so that writes are still batched.
-    pub(crate) fn pipeline_depth(&self, peers: &Peers, standing: &Standing) -> Option<usize> {
+    pub(crate) fn pipeline_depth(&self, peers: &Peers, hard_state: &Standing) -> Option<usize> {
         let is_pipelined = self.group()?.is_pipelined();
-        is_pipelined.then(|| Self::link_timing(peers, standing).entries_in_flight() as usize)
+        is_pipelined.then(|| Self::link_timing(peers, hard_state).entries_in_flight() as usize)
     }
 
     /// Proposes the backups' entries that have waited for the primary's last slots. Returns whether there were any.
@@ -70,14 +70,14 @@ impl Log {
     }
 
     /// Makes the next poll sync the log's writes that arrived by gossip, just as it syncs a voter's decisions.
-    pub(crate) fn note_gossiped(&mut self, standing: &Standing, output: &Output) {
+    pub(crate) fn on_gossiped_writes(&mut self, hard_state: &Standing, output: &Output) {
         let is_unsynced = !output.append.records.is_empty() && !output.append.urgent;
-        self.syncs.unhurried |= is_unsynced && standing.has_log() && !standing.following;
+        self.syncs.needs_sync |= is_unsynced && hard_state.has_log() && !hard_state.following;
     }
 
     /// Requests a sync for records that were appended without one.
-    pub(crate) fn hurry(&mut self, state: &mut Replicated, output: &mut Output) {
-        if std::mem::take(&mut self.syncs.unhurried) {
+    pub(crate) fn request_sync(&mut self, state: &mut Replicated, output: &mut Output) {
+        if std::mem::take(&mut self.syncs.needs_sync) {
             output.append.urgent = true;
             // The caller skips an output without records unless it asks for a durability notification.
             state.request_sync_token(output);
@@ -89,7 +89,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         output: &mut Output,
     ) {
@@ -97,21 +97,21 @@ impl Log {
         if !self.group().is_some_and(is_due) {
             return;
         }
-        self.retime(state, peers, standing, now);
+        self.retime(state, peers, hard_state, now);
         if let Some(group) = self.role.group_mut().filter(|it| is_due(it)) {
             group.wake(now);
             // This voter may be about to take over, and its messages would wait for unsynced records.
-            self.hurry(state, output);
+            self.request_sync(state, output);
         }
     }
 
     /// Takes the library's pending actions.
-    pub(crate) fn take_work(&mut self) -> Vec<Done> {
-        let mut done = Vec::new();
+    pub(crate) fn take_work(&mut self) -> Vec<GroupOutput> {
+        let mut outputs = Vec::new();
         if let Some(group) = self.role.group_mut() {
-            group.take(&mut done);
+            group.take(&mut outputs);
         }
-        done
+        outputs
     }
 
     /// Appends consensus records. Without a journal they count as durable at once; returns the actions that this frees.
@@ -121,7 +121,7 @@ impl Log {
         now: Time,
         RecordBatch { number, replace, awaited, records }: RecordBatch,
         output: &mut Output,
-    ) -> Vec<Done> {
+    ) -> Vec<GroupOutput> {
         if !state.keeps_records() {
             return self.persisted(now, number);
         }
@@ -133,37 +133,45 @@ impl Log {
         // A decision does not force a sync. The next poll requests one at the latest, because `recover` keeps only
         // synced decisions.
         output.append.urgent |= awaited;
-        self.syncs.unhurried = !output.append.urgent;
+        self.syncs.needs_sync = !output.append.urgent;
         let token = state.request_sync_token(output);
         self.syncs.persisting.push_back((token, number));
         Vec::new()
     }
 
-    fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
+    fn persisted(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
         self.role.group_mut().map(|group| group.persisted(now, number)).unwrap_or_default()
     }
 
     /// Takes the next message that waited for the sync with this token.
     pub(crate) fn take_gated(&mut self, token: u64) -> Option<(NodeId, StrongMessage)> {
-        let (waits, ..) = self.syncs.gated.front()?;
-        if *waits > token {
+        let (awaited_token, ..) = self.syncs.gated.front()?;
+        if *awaited_token > token {
             return None;
         }
         self.syncs.gated.pop_front().map(|(_, to, message)| (to, message))
     }
 
     /// Handles the sync of the records up to `token`, and returns the actions that waited for them.
-    pub(crate) fn note_durable(&mut self, now: Time, token: u64) -> Vec<Done> {
+    pub(crate) fn on_durable(&mut self, now: Time, token: u64) -> Vec<GroupOutput> {
         let mut last = None;
-        while self.syncs.persisting.front().is_some_and(|(waits, _)| *waits <= token) {
+        while self
+            .syncs
+            .persisting
+            .front()
+            .is_some_and(|(awaited_token, _)| *awaited_token <= token)
+        {
             last = self.syncs.persisting.pop_front().map(|(_, number)| number);
         }
         last.map(|number| self.persisted(now, number)).unwrap_or_default()
     }
 
     /// Whether this voter is the primary, and a change of the voters waits for slots to pass.
-    pub(crate) fn awaits_reconfiguration(&self, standing: &Standing) -> bool {
-        let waits = |group: &Group| group.orders(standing.ledger.slot).nth(1).is_some();
-        self.group().is_some_and(waits) && self.follows(standing) && self.is_primary(standing)
+    pub(crate) fn awaits_reconfiguration(&self, hard_state: &Standing) -> bool {
+        let is_changing =
+            |group: &Group| group.configurations(hard_state.ledger.slot).nth(1).is_some();
+        self.group().is_some_and(is_changing)
+            && self.follows(hard_state)
+            && self.is_primary(hard_state)
     }
 }

@@ -38,9 +38,9 @@ const LEAD_MILLISECONDS_MAX: u64 = 60_000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MajorityTime {
     /// The earliest time that a majority does not exceed, counting the estimates for missing readings.
-    /// `without_stand_ins` counts only real readings.
+    /// `without_estimates` counts only real readings.
     wall: WallTime,
-    without_stand_ins: WallTime,
+    without_estimates: WallTime,
     earliest: WallTime,
     /// Whether a further reading may still outvote a fast clock.
     pub(crate) expects_more: bool,
@@ -68,17 +68,17 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         since: Time,
         output: &mut Output,
     ) -> bool {
         let is_known = self
-            .majority_time(state, peers, standing, since, |_, it| it.upper_bound(state, peers))
+            .majority_time(state, peers, hard_state, since, |_, it| it.upper_bound(state, peers))
             .is_some_and(|it| {
                 !it.expects_more || it.wall.0 - it.earliest.0 <= SKEW_MILLISECONDS_MAX
             });
         let interval = if is_known { REFRESH_INTERVAL } else { RETRY_INTERVAL };
-        self.request_readings(state, peers, standing, interval, output);
+        self.request_readings(state, peers, hard_state, interval, output);
         is_known
     }
 
@@ -87,19 +87,19 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
     ) -> Option<WallTime> {
         #[cfg(test)]
         if state.has_injected_bug(crate::protocol::state::InjectedBug::StartsTtlsEarly) {
             return None;
         }
         let bound = |_, it: &Reading| it.upper_bound(state, peers);
-        let time = self.majority_time(state, peers, standing, state.now(), bound)?;
+        let time = self.majority_time(state, peers, hard_state, state.now(), bound)?;
         // An estimate may have drifted by the allowed skew, so it outvotes only a clock that is further ahead than
         // that.
-        let is_outvoted = time.without_stand_ins.0 - time.wall.0 > SKEW_MILLISECONDS_MAX;
-        let latest = if is_outvoted { time.wall } else { time.without_stand_ins };
-        let limit = self.start_max(state, standing)?;
+        let is_outvoted = time.without_estimates.0 - time.wall.0 > SKEW_MILLISECONDS_MAX;
+        let latest = if is_outvoted { time.wall } else { time.without_estimates };
+        let limit = self.start_max(state, hard_state)?;
         if !std::mem::replace(&mut self.has_warned_of_clocks, latest > limit) && latest > limit {
             state.notify(Notice::Warning(
                 "the voters' clocks differ by over 60 s, and too few are known to tell which is right. If one is slow, \
@@ -115,19 +115,19 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         (proposed, applied): (Time, Time),
     ) -> Option<MajorityTime> {
         let (now, delay) = (state.now(), state.transfers().delay(state.now()));
         let bound = |node, reading: &Reading| {
             let round_trip = peers.live(node).map(|it| it.round_trip).unwrap_or_default();
             // A reply that took unusually long could hide a pause, so a second reading is required then.
-            let counts = reading.asked_at >= applied
-                || reading.asked_at >= proposed && reading.keeps_offset(round_trip + delay);
-            counts.then(|| reading.lower_bound(now))
+            let is_usable = reading.requested_at >= applied
+                || reading.requested_at >= proposed && reading.keeps_offset(round_trip + delay);
+            is_usable.then(|| reading.lower_bound(now))
         };
-        let time = self.majority_time(state, peers, standing, applied, bound)?;
-        let limit = self.start_max(state, standing).unwrap_or(time.wall);
+        let time = self.majority_time(state, peers, hard_state, applied, bound)?;
+        let limit = self.start_max(state, hard_state).unwrap_or(time.wall);
         Some(MajorityTime { wall: time.wall.min(limit), ..time })
     }
 
@@ -136,17 +136,18 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         applied: Time,
         output: &mut Output,
     ) {
-        let has_asked = self.readings.asked_at >= Some(applied);
-        let interval = if has_asked { RETRY_INTERVAL } else { Duration::ZERO };
-        self.request_readings(state, peers, standing, interval, output);
+        let has_requested = self.readings.requested_at >= Some(applied);
+        let interval = if has_requested { RETRY_INTERVAL } else { Duration::ZERO };
+        self.request_readings(state, peers, hard_state, interval, output);
     }
 
-    fn start_max(&self, state: &Replicated, standing: &Standing) -> Option<WallTime> {
-        let expiry = self.proposal_time(state, standing, state.now())?.max(standing.ledger.wall);
+    fn start_max(&self, state: &Replicated, hard_state: &Standing) -> Option<WallTime> {
+        let expiry =
+            self.proposal_time(state, hard_state, state.now())?.max(hard_state.ledger.wall);
         Some(WallTime(expiry.0.saturating_add(LEAD_MILLISECONDS_MAX)))
     }
 
@@ -156,29 +157,29 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         since: Time,
         bound: impl Fn(NodeId, &Reading) -> Option<WallTime>,
     ) -> Option<MajorityTime> {
-        let (now, own, ledger) = (state.now(), state.wall(), &standing.ledger);
+        let (now, own, ledger) = (state.now(), state.wall(), &hard_state.ledger);
         let bound = |node: NodeId| match node == state.config().node {
             true => Some(own),
             false => bound(node, self.readings.of(node)?),
         };
-        let [mut clocks, mut stand_ins]: [SmallVec<[WallTime; VOTERS_MAX]>; 2] = Default::default();
+        let [mut clocks, mut estimates]: [SmallVec<[WallTime; VOTERS_MAX]>; 2] = Default::default();
         for node in ledger.voter_set.values() {
             match bound(*node) {
                 Some(wall) => clocks.push(wall),
-                None => stand_ins.extend(self.readings.stand_in(*node, own)),
+                None => estimates.extend(self.readings.estimate(*node, own)),
             }
         }
-        let expects_more = clocks.len() <= linked_voters(peers, standing).count()
+        let expects_more = clocks.len() <= linked_voters(peers, hard_state).count()
             && now.since(since) < STRAGGLER_TIME + peers.slack.times(1, now);
         clocks.sort_unstable();
-        let without_stand_ins = *clocks.get(ledger.majority() - 1)?;
-        clocks.append(&mut stand_ins);
+        let without_estimates = *clocks.get(ledger.majority() - 1)?;
+        clocks.append(&mut estimates);
         clocks.sort_unstable();
         let (earliest, wall) = (*clocks.first()?, *clocks.get(ledger.majority() - 1)?);
-        Some(MajorityTime { wall, without_stand_ins, earliest, expects_more })
+        Some(MajorityTime { wall, without_estimates, earliest, expects_more })
     }
 }

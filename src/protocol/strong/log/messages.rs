@@ -20,22 +20,22 @@ const GATED_MAX: usize = 1_024;
 
 impl Log {
     /// Sends a message to a member, after the clock probes and decisions that were delayed for it.
-    pub(crate) fn say(
+    pub(crate) fn send_message(
         &mut self,
         state: &mut Replicated,
         to: NodeId,
-        word: StrongMessage,
+        strong_message: StrongMessage,
         output: &mut Output,
     ) {
-        let probes = self.take_probes(state, to, &word);
+        let probes = self.take_probes(state, to, &strong_message);
         let bundles = probes.iter().any(Option::is_some)
             || state.level().get() >= LEVEL_0_7 && self.group().is_some_and(Group::is_pipelined);
         let delayed = probes.into_iter().flatten().chain(self.batching.take_decisions(to));
-        for word in delayed.chain([word]) {
-            if bundles && bundle(state, to, &word, output).is_some() {
+        for strong_message in delayed.chain([strong_message]) {
+            if bundles && bundle(state, to, &strong_message, output).is_some() {
                 continue;
             }
-            let message = Message::Strong(Box::new(word));
+            let message = Message::Strong(Box::new(strong_message));
             let lane = match message.bytes() > PUSH_BYTES_MAX {
                 true => Lane::Exchange { round: RoundId(state.rng().u64(..)), last: true },
                 false => Lane::Vote,
@@ -53,58 +53,64 @@ impl Log {
     ) -> [Option<StrongMessage>; 2] {
         let &StrongMessage::Core { to, from, applied, .. } = next else { return [None, None] };
         self.readings.take_waiting(state, self.incarnation(), node).map(|probe| {
-            Some(StrongMessage::Core { to, from, applied, bytes: aside(readings::PREFIX, &probe?) })
+            Some(StrongMessage::Core {
+                to,
+                from,
+                applied,
+                bytes: encode_side_message(readings::PREFIX, &probe?),
+            })
         })
     }
 
     /// Sends a voter one of this crate's own messages inside a consensus envelope. `prefix` distinguishes it from the
     /// library's messages.
-    pub(crate) fn say_aside(
+    pub(crate) fn send_side_message(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         node: NodeId,
         (prefix, message): (&[u8], &impl serde::Serialize),
         output: &mut Output,
     ) {
-        let Some((to, from)) = standing.ledger.voter_of(node).zip(self.signature(node)) else {
+        let Some((to, from)) = hard_state.ledger.voter_of(node).zip(self.sender_info(node)) else {
             return;
         };
-        let (bytes, applied) = (aside(prefix, message), self.slots_applied(standing));
-        self.say(state, node, StrongMessage::Core { to, from, applied, bytes }, output);
+        let (bytes, applied) =
+            (encode_side_message(prefix, message), self.slots_applied(hard_state));
+        self.send_message(state, node, StrongMessage::Core { to, from, applied, bytes }, output);
     }
 
     /// Sends a message once all records so far are durable.
-    pub(crate) fn say_durably(
+    pub(crate) fn send_durably(
         &mut self,
         state: &mut Replicated,
         to: NodeId,
-        word: StrongMessage,
+        strong_message: StrongMessage,
         output: &mut Output,
     ) {
         if !state.keeps_records() {
-            return self.say(state, to, word, output);
+            return self.send_message(state, to, strong_message, output);
         }
         if self.syncs.gated.len() >= GATED_MAX {
             return;
         }
         output.append.urgent = true;
         let token = state.request_sync_token(output);
-        self.syncs.gated.push_back((token, to, word));
+        self.syncs.gated.push_back((token, to, strong_message));
     }
 
     /// Records the progress of a consensus message's sender. Returns false if the sender's voter id does not match the
     /// message or the link.
-    pub(crate) fn hear_sender(
+    pub(crate) fn check_sender(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         peer: NodeId,
         (from, records): (Voter, u64),
         applied: u64,
         bytes: &[u8],
     ) -> bool {
-        let node = standing.node_of(from);
+        let node = hard_state.node_of(from);
         if Head::of(bytes).is_some_and(|it| it.from != from)
             || node.is_some_and(|node| node != peer)
         {
@@ -113,7 +119,7 @@ impl Log {
         }
         // An unknown sender may be a new voter, which a later slot will announce.
         if node.is_some() {
-            self.hear_of(standing, from, records, applied);
+            self.record_progress(hard_state, from, records, applied);
         }
         true
     }
@@ -122,20 +128,20 @@ impl Log {
     pub(crate) fn receive(
         &mut self,
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         peer: NodeId,
         to: Voter,
         bytes: Bytes,
     ) {
         let purpose = Purpose::of(&bytes);
-        self.batching.hear(now, peer, purpose);
+        self.batching.on_message(now, peer, purpose);
         if matches!(purpose, Purpose::SlowRequest(_))
-            && standing.ledger.voter_of(peer).is_some_and(|it| it < to)
+            && hard_state.ledger.voter_of(peer).is_some_and(|it| it < to)
         {
             self.defer_takeover(now);
         }
-        let is_overfull = !self.follows(standing) && self.is_overfull(state);
+        let is_overfull = !self.follows(hard_state) && self.is_overfull(state);
         match self.role.group_mut() {
             // Dropped, as if by the network: the others wait for this voter or continue without it.
             Some(_) if is_overfull => {}
@@ -143,7 +149,9 @@ impl Log {
             Some(group)
                 if purpose == Purpose::Forward
                     && Head::of(&bytes).is_some_and(|head| {
-                        group.orders(standing.ledger.slot).all(|it| !it.contains(&head.from))
+                        group
+                            .configurations(hard_state.ledger.slot)
+                            .all(|it| !it.contains(&head.from))
                     }) => {}
             Some(group) if group.voter() == to => group.receive(now, bytes),
             _ => {}
@@ -152,39 +160,39 @@ impl Log {
 
     /// Sends all delayed decisions, and delays none for a while. Used when a client waits for copies of a write, the
     /// ledger has changed, or this node is stopping.
-    pub(crate) fn tell_decisions(
+    pub(crate) fn send_decisions(
         &mut self,
         state: &mut Replicated,
         now: Time,
         output: &mut Output,
     ) {
-        self.batching.attend_all(now);
-        self.settle_batching(state, now, output);
+        self.batching.mark_all_awaited(now);
+        self.send_due_messages(state, now, output);
     }
 
     /// Sends a message of the log to a voter: now, or later if that can wait.
     pub(crate) fn send(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         Packet { to, bytes }: Packet,
         output: &mut Output,
     ) {
-        let Some(node) = standing.node_of(to) else { return };
-        let Some(from) = self.signature(node) else { return };
+        let Some(node) = hard_state.node_of(to) else { return };
+        let Some(from) = self.sender_info(node) else { return };
         let purpose = Purpose::of(&bytes);
         // Drop the request if the slots are already arriving, or they would be sent twice.
         if purpose == Purpose::CatchUp
             && (state.transfers().is_receiving(&[Kind::Log], now)
-                || !self.admits_catch_up(standing, now, node, &bytes))
+                || !self.admits_catch_up(hard_state, now, node, &bytes))
         {
             return;
         }
         if let Purpose::SlowRequest(slot) = purpose
             && let Some(voting) = self.role.voting_mut()
         {
-            voting.group.note_slow_request(now, slot);
+            voting.group.on_slow_request_sent(now, slot);
             if self.progress.primary == Some(to) {
                 voting.unanswered.get_or_insert((to, now, voting.group.committed()));
                 self.poll_later(now);
@@ -193,31 +201,37 @@ impl Log {
         if let Purpose::Request(slot) = purpose
             && let Some(group) = self.role.group_mut()
         {
-            group.note_request(now, slot);
+            group.on_request_sent(now, slot);
         }
-        let word = StrongMessage::Core { to, from, applied: self.slots_applied(standing), bytes };
-        let words = match purpose {
-            Purpose::Request(slot) => self.batching.request(now, node, slot, word),
-            Purpose::Decision(slot) => [self.batching.decision(now, node, slot, word), None],
-            _ => [Some(word), None],
+        let strong_message =
+            StrongMessage::Core { to, from, applied: self.slots_applied(hard_state), bytes };
+        let due_messages = match purpose {
+            Purpose::Request(slot) => self.batching.request(now, node, slot, strong_message),
+            Purpose::Decision(slot) => {
+                [self.batching.decision(now, node, slot, strong_message), None]
+            }
+            _ => [Some(strong_message), None],
         };
-        words.into_iter().flatten().for_each(|word| self.say(state, node, word, output));
+        due_messages
+            .into_iter()
+            .flatten()
+            .for_each(|strong_message| self.send_message(state, node, strong_message, output));
     }
 
     /// Sends the delayed messages that are due.
-    pub(crate) fn settle_batching(
+    pub(crate) fn send_due_messages(
         &mut self,
         state: &mut Replicated,
         now: Time,
         output: &mut Output,
     ) {
-        for (to, word) in self.batching.release(now) {
-            self.say(state, to, word, output);
+        for (to, strong_message) in self.batching.release(now) {
+            self.send_message(state, to, strong_message, output);
         }
     }
 
     /// Replies to a read query with this voter's *mark*: one past the highest slot that it has recorded.
-    pub(crate) fn tell_mark(
+    pub(crate) fn send_mark(
         &mut self,
         state: &mut Replicated,
         now: Time,
@@ -227,14 +241,14 @@ impl Log {
         output: &mut Output,
     ) {
         if let Some(group) = self.group().filter(|group| group.voter() == to) {
-            let mark = group.mark();
-            self.batching.attend(now, peer);
-            self.say(state, peer, StrongMessage::Mark { from: to, number, mark }, output);
+            let mark = group.recorded_end();
+            self.batching.mark_awaited(now, peer);
+            self.send_message(state, peer, StrongMessage::Mark { from: to, number, mark }, output);
         }
     }
 }
 
-fn aside(prefix: &[u8], message: &impl serde::Serialize) -> Bytes {
+fn encode_side_message(prefix: &[u8], message: &impl serde::Serialize) -> Bytes {
     let mut bytes = prefix.to_vec();
     crate::msgpack::append(&mut bytes, message);
     bytes.into()

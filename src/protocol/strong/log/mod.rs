@@ -29,7 +29,7 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use apply::{Action, Base};
+pub(crate) use apply::{Action, BaseStatus};
 pub(crate) use catching_up::Installed;
 pub(crate) use clock::STEP_MILLISECONDS_MIN;
 pub(crate) use readings::{ClockProbe, linked_voters};
@@ -37,14 +37,14 @@ pub use recording::LogRecords;
 pub(super) use recording::parts;
 pub use status::{StrongStatus, VoterStatus};
 #[cfg(test)]
-pub(super) use tail::{CUT_BYTES, RECORDS_BYTES_MAX};
+pub(super) use tail::{LONG_TAIL_BYTES, RECORDS_BYTES_MAX};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::LOOK_INTERVAL;
+use super::POLL_INTERVAL;
 use super::batching::Batching;
 use super::group::{Group, Refused};
 use super::recall::Outcomes;
@@ -72,11 +72,11 @@ pub(crate) struct Log {
     role: Role,
 
     /// The voters that have sent a handshake since the start. A handshake reveals whether this voter has lost records.
-    peer_hello: BTreeSet<NodeId>,
+    handshaken_voters: BTreeSet<NodeId>,
     /// The voters whose handshake was missing when this one resumed voting, each with the last record at that time.
     unchecked: BTreeMap<NodeId, u64>,
     /// When the next poll is due.
-    next: Option<Time>,
+    next_poll_at: Option<Time>,
     progress: Progress,
     replay: Option<Replay>,
     syncs: Syncs,
@@ -120,7 +120,7 @@ impl Log {
 
     /// Returns this voter's id and last durable record number, for a message to `to`. Until that peer's handshake it
     /// reports the number from the restart, so that new records cannot hide a loss that the handshake would reveal.
-    pub(crate) fn signature(&self, to: NodeId) -> Option<(Voter, u64)> {
+    pub(crate) fn sender_info(&self, to: NodeId) -> Option<(Voter, u64)> {
         let group = self.group()?;
         Some((group.voter(), self.unchecked.get(&to).copied().unwrap_or_else(|| group.durable())))
     }
@@ -133,22 +133,23 @@ impl Log {
     }
 
     /// Whether this voter applies what the log decides.
-    pub(crate) fn follows(&self, standing: &Standing) -> bool {
-        self.group().is_some() && standing.following
+    pub(crate) fn follows(&self, hard_state: &Standing) -> bool {
+        self.group().is_some() && hard_state.following
     }
 
     /// Whether this voter will learn the outcome of a proposal made now. A joining or leaving voter may not.
-    pub(crate) fn hears_what_it_puts(&self, standing: &Standing) -> bool {
-        let votes = |group: &Group| group.votes_on(standing.ledger.slot);
-        self.group().is_some_and(votes) && standing.is_voter_in(&standing.ledger)
+    pub(crate) fn learns_own_outcomes(&self, hard_state: &Standing) -> bool {
+        let votes = |group: &Group| group.votes_on(hard_state.ledger.slot);
+        self.group().is_some_and(votes) && hard_state.is_voter_in(&hard_state.ledger)
     }
 
     /// The ledger's voters, and the library's, which can differ during a reconfiguration.
-    pub(crate) fn voter_sets(&self, standing: &Standing) -> impl Iterator<Item = Vec<NodeId>> {
-        let orders = self.group().into_iter().flat_map(|group| group.orders(standing.ledger.slot));
-        let known =
-            orders.filter_map(|voters| voters.iter().map(|it| standing.node_of(*it)).collect());
-        [standing.ledger.voter_set.values().copied().collect()].into_iter().chain(known)
+    pub(crate) fn voter_sets(&self, hard_state: &Standing) -> impl Iterator<Item = Vec<NodeId>> {
+        let configurations =
+            self.group().into_iter().flat_map(|group| group.configurations(hard_state.ledger.slot));
+        let known = configurations
+            .filter_map(|voters| voters.iter().map(|it| hard_state.node_of(*it)).collect());
+        [hard_state.ledger.voter_set.values().copied().collect()].into_iter().chain(known)
     }
 
     /// Whether this node has links to a majority of the voters.
@@ -156,27 +157,28 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
     ) -> bool {
-        let ledger = &standing.ledger;
-        let here = |node: NodeId| node == state.config().node || peers.live(node).is_some();
-        let up = ledger.voter_set.values().filter(|node| here(**node)).count();
+        let ledger = &hard_state.ledger;
+        let is_up = |node: NodeId| node == state.config().node || peers.live(node).is_some();
+        let up = ledger.voter_set.values().filter(|node| is_up(**node)).count();
         // During a reconfiguration, the ledger's voter set and the library's can differ.
-        let may_vote = |voter: &&Voter| standing.node_of(**voter).is_none_or(here);
+        let may_vote = |voter: &&Voter| hard_state.node_of(**voter).is_none_or(is_up);
         let decides =
             |voters: &[Voter]| voters.iter().filter(may_vote).count() >= majority_of(voters.len());
-        let mut orders = self.group().into_iter().flat_map(|group| group.orders(ledger.slot));
+        let mut configurations =
+            self.group().into_iter().flat_map(|group| group.configurations(ledger.slot));
         up >= ledger.majority()
-            && orders.all(decides)
-            && !standing.has_lost_only_vote(state.config().node)
-            && !standing.is_superseded()
+            && configurations.all(decides)
+            && !hard_state.has_lost_only_vote(state.config().node)
+            && !hard_state.is_superseded()
     }
 
-    pub(crate) fn require_voters(&mut self, standing: &Standing, voters_min: usize) {
+    pub(crate) fn require_voters(&mut self, hard_state: &Standing, voters_min: usize) {
         // The ledger has a removal before the library does.
         let present =
-            self.fewest_voters(standing).map(|it| it.min(standing.ledger.voter_set.len()));
-        let present = present.filter(|_| standing.has_log() && self.voters_min > 0);
+            self.fewest_voters(hard_state).map(|it| it.min(hard_state.ledger.voter_set.len()));
+        let present = present.filter(|_| hard_state.has_log() && self.voters_min > 0);
         self.voters_to_serve =
             present.map_or(voters_min, |it| it.max(self.voters_to_serve).min(voters_min));
         self.voters_min = voters_min;
@@ -190,28 +192,28 @@ impl Log {
     }
 
     /// The size of the smallest voter set that has slots to decide.
-    fn fewest_voters(&self, standing: &Standing) -> Option<usize> {
-        self.group()?.orders(standing.ledger.slot).map(<[_]>::len).min()
+    fn fewest_voters(&self, hard_state: &Standing) -> Option<usize> {
+        self.group()?.configurations(hard_state.ledger.slot).map(<[_]>::len).min()
     }
 
-    pub(crate) fn lacks_voters(&self, standing: &Standing) -> bool {
+    pub(crate) fn lacks_voters(&self, hard_state: &Standing) -> bool {
         self.voters_to_serve > 1
-            && self.fewest_voters(standing).is_some_and(|it| it < self.voters_to_serve)
+            && self.fewest_voters(hard_state).is_some_and(|it| it < self.voters_to_serve)
     }
 
     /// Records that a voter of this group has completed a handshake.
-    pub(crate) fn note_hello(&mut self, peer: NodeId) {
-        self.peer_hello.insert(peer);
+    pub(crate) fn on_handshake(&mut self, peer: NodeId) {
+        self.handshaken_voters.insert(peer);
     }
 
     /// Marks the hard state as changed, so that all of it is recorded at the end of the slot.
-    pub(crate) fn note_changed(&mut self) {
+    pub(crate) fn mark_hard_state_changed(&mut self) {
         self.applier.changed = true;
     }
 
     /// Makes the poll timer due now.
     pub(crate) fn poll_now(&mut self, now: Time) {
-        self.next = Some(now);
+        self.next_poll_at = Some(now);
     }
 
     /// Proposes an entry that no request waits for. Returns whether the library accepted it.
@@ -235,11 +237,11 @@ impl Log {
     pub(crate) fn forget_voter(
         &mut self,
         state: &Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         why: StrongEvent,
         output: &mut Output,
     ) {
-        standing.forget_voter();
+        hard_state.forget_voter();
         let number = self.last_record();
         self.role.stop((number + 1, Vec::new()));
         self.applier.pending.clear();
@@ -247,41 +249,41 @@ impl Log {
         if state.keeps_records() {
             output.append.group(number + 1, true, &[]);
         }
-        state.record_hard_state(standing, output);
+        state.record_hard_state(hard_state, output);
         output.tell_strong(why);
     }
 
     /// Forgets the other voters and all messages for them, as a recovery replaces the group.
     pub(crate) fn reset(&mut self) {
         (self.progress.primary, self.progress.ahead, self.progress.stuck) = (None, 0, None);
-        self.progress.heard.clear();
+        self.progress.reported.clear();
         self.progress.followers.clear();
         self.replay = None;
-        self.peer_hello.clear();
+        self.handshaken_voters.clear();
         self.syncs.gated.clear();
         self.batching = Default::default();
     }
 
     /// Whether this voter refuses the log's writes from gossip, as it does even while it waits to vote again.
-    fn is_bound(standing: &Standing) -> bool {
-        standing.voter.is_some() && standing.following
+    fn takes_writes_from_log_only(hard_state: &Standing) -> bool {
+        hard_state.voter.is_some() && hard_state.following
     }
 
     /// A deliberate bug for tests: an isolated voter makes itself the only voter.
     #[cfg(test)]
-    pub(crate) fn go_on_alone(
+    pub(crate) fn become_sole_voter(
         &mut self,
         state: &Replicated,
         peers: &Peers,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         now: Time,
     ) {
-        let ledger = &mut standing.ledger;
+        let ledger = &mut hard_state.ledger;
         let others = ledger.voter_set.values().filter(|node| **node != state.config().node);
         let is_alone =
             others.clone().count() > 0 && others.clone().all(|node| peers.live(*node).is_none());
         let (Some(voter), Some(initial_config), true) =
-            (standing.voter, &mut standing.initial_config, is_alone)
+            (hard_state.voter, &mut hard_state.initial_config, is_alone)
         else {
             return;
         };
@@ -296,7 +298,7 @@ impl Log {
             [7; 32],
             nothing,
             now,
-            Self::link_timing(peers, standing),
+            Self::link_timing(peers, hard_state),
         );
         self.role = Role::vote(group.expect("it has no records"), self.incarnation().unwrap_or(0));
     }
@@ -306,26 +308,26 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         entropy: [u8; 32],
     ) {
         let (Role::Idle(records), Some(initial_config), Some(voter)) =
-            (&self.role, &standing.initial_config, standing.voter)
+            (&self.role, &hard_state.initial_config, hard_state.voter)
         else {
             return;
         };
         // A restarted voter waits for a majority's handshakes, which would reveal lost records.
-        let speaks_again = records.0 > 0;
-        if speaks_again && self.peer_hello.len() + 1 < standing.ledger.majority() {
+        let is_restart = records.0 > 0;
+        if is_restart && self.handshaken_voters.len() + 1 < hard_state.ledger.majority() {
             return;
         }
-        let unmet = standing
+        let without_handshake = hard_state
             .ledger
             .voter_set
             .values()
-            .filter(|it| speaks_again && !self.peer_hello.contains(it));
-        self.unchecked = unmet.map(|node| (*node, records.0)).collect();
+            .filter(|it| is_restart && !self.handshaken_voters.contains(it));
+        self.unchecked = without_handshake.map(|node| (*node, records.0)).collect();
         let mut seed = [0; 32];
         state.rng().fill(&mut seed);
         // The library's priorities must be unpredictable, and the shard's generator is not.
@@ -336,7 +338,7 @@ impl Log {
             seed,
             records.clone(),
             now,
-            Self::link_timing(peers, standing),
+            Self::link_timing(peers, hard_state),
         ) {
             Ok(group) => self.role = Role::vote(group, state.rng().u64(..)),
             Err(error) => {
@@ -346,48 +348,48 @@ impl Log {
     }
 
     /// The peers that get the log's writes by push: members that do not vote.
-    pub(crate) fn learners(peers: &Peers, standing: &Standing) -> Arc<[NodeId]> {
-        let voter_set = &standing.ledger.voter_set;
+    pub(crate) fn learners(peers: &Peers, hard_state: &Standing) -> Arc<[NodeId]> {
+        let voter_set = &hard_state.ledger.voter_set;
         let votes = |peer: &NodeId| voter_set.values().any(|node| node == peer);
         peers.receivers().filter(|peer| !votes(peer)).collect()
     }
 
     /// Whether anything in the log needs polling.
-    pub(crate) fn waits(&self, state: &Replicated, standing: &Standing) -> bool {
-        standing.votes() && (!standing.following || standing.ledger.phase != Phase::Settled)
-            || !standing.ledger.is_ready(state.vector())
-            || standing.ledger.voter_of(state.config().node) != standing.voter
-            || self.is_behind(standing)
+    pub(crate) fn needs_poll(&self, state: &Replicated, hard_state: &Standing) -> bool {
+        hard_state.votes() && (!hard_state.following || hard_state.ledger.phase != Phase::Settled)
+            || !hard_state.ledger.is_ready(state.vector())
+            || hard_state.ledger.voter_of(state.config().node) != hard_state.voter
+            || self.is_behind(hard_state)
             || self.log_time.is_ahead()
-            || self.readings.is_in_doubt()
-            || self.syncs.unhurried
+            || self.readings.needs_recheck()
+            || self.syncs.needs_sync
             || self.is_aging(state.now())
-            || self.group().is_some() && self.progress.told.0 != standing.ledger.slot
+            || self.group().is_some() && self.progress.last_sent.0 != hard_state.ledger.slot
     }
 
     /// When the next poll is due.
     pub(crate) fn next_poll(&self) -> Option<Time> {
-        self.next
+        self.next_poll_at
     }
 
     /// Schedules a poll, unless one is scheduled.
     pub(crate) fn poll_later(&mut self, now: Time) {
-        self.next.get_or_insert(now + LOOK_INTERVAL);
+        self.next_poll_at.get_or_insert(now + POLL_INTERVAL);
     }
 
     /// Schedules a poll for `at` or earlier.
     pub(crate) fn poll_by(&mut self, now: Time, at: Time) {
         self.poll_later(now);
-        self.next = self.next.min(Some(at));
+        self.next_poll_at = self.next_poll_at.min(Some(at));
     }
 
     pub(crate) fn cancel_poll(&mut self) {
-        self.next = None;
+        self.next_poll_at = None;
     }
 
     /// When a consensus timer, a held-back message or a poll is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        [self.group().and_then(Group::deadline), self.batching.deadline(), self.next]
+        [self.group().and_then(Group::deadline), self.batching.deadline(), self.next_poll_at]
             .into_iter()
             .flatten()
             .min()

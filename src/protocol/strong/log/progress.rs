@@ -19,16 +19,16 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::standing::Standing;
 
 /// The interval of progress reports, for the status and for voters that missed the last slots.
-const TELL_INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a lagging voter waits without progress before it proposes an empty entry.
 const STUCK_MAX: Duration = Duration::from_millis(100);
 
 /// How long rounds skip a lagging voter that has stopped reporting. It may have left the log unnoticed.
-const SKIP_MAX: Duration = TELL_INTERVAL.saturating_mul(2);
+const SKIP_MAX: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// The most voters whose reports are kept: far more than any voter set has.
-pub(super) const HEARD_MAX: usize = 256;
+pub(super) const TRACKED_VOTERS_MAX: usize = 256;
 
 /// The voters' known progress.
 #[derive(Debug, Default)]
@@ -36,12 +36,12 @@ pub(super) struct Progress {
     /// The latest epoch that a peer is known to be in.
     latest: Option<(Epoch, NodeId)>,
     /// Each voter's last record number and count of applied slots.
-    pub(super) heard: BTreeMap<Voter, (u64, u64)>,
+    pub(super) reported: BTreeMap<Voter, (u64, u64)>,
     /// The voters that followed the log at their last report. Each maps to the time at which a gossip round first
     /// skipped it after that report.
     pub(super) followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
-    pub(super) told: (u64, Option<Time>),
+    pub(super) last_sent: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
     /// How many slots others are known to have applied.
     pub(super) ahead: u64,
@@ -51,14 +51,14 @@ pub(super) struct Progress {
 
 impl Log {
     /// Returns a voter's last record number and its count of applied slots, as last reported.
-    pub(crate) fn heard(&self, voter: Voter) -> Option<(u64, u64)> {
-        self.progress.heard.get(&voter).copied()
+    pub(crate) fn progress_of(&self, voter: Voter) -> Option<(u64, u64)> {
+        self.progress.reported.get(&voter).copied()
     }
 
     /// Overwrites how many slots a voter is known to have applied.
     #[cfg(test)]
     pub(crate) fn set_applied(&mut self, voter: Voter, applied: u64) {
-        self.progress.heard.get_mut(&voter).expect("it was heard of").1 = applied;
+        self.progress.reported.get_mut(&voter).expect("it was heard of").1 = applied;
     }
 
     /// The primary, as of the last poll or report.
@@ -67,40 +67,41 @@ impl Log {
     }
 
     /// Whether other voters have applied more slots than this one.
-    pub(crate) fn is_behind(&self, standing: &Standing) -> bool {
-        self.progress.ahead > standing.ledger.slot
+    pub(crate) fn is_behind(&self, hard_state: &Standing) -> bool {
+        self.progress.ahead > hard_state.ledger.slot
     }
 
     /// Records the primary that a voter reports. A non-voter has no other source.
-    pub(crate) fn hear_of_primary(&mut self, primary: Option<Voter>) {
+    pub(crate) fn record_primary(&mut self, primary: Option<Voter>) {
         if self.group().is_none() {
             self.progress.primary = primary.or(self.progress.primary);
         }
     }
 
     /// Records the epoch in which a peer has sent a message.
-    pub(crate) fn hear_of_epoch(&mut self, peer: NodeId, epoch: Epoch) {
+    pub(crate) fn record_peer_epoch(&mut self, peer: NodeId, epoch: Epoch) {
         self.progress.latest.take_if(|(latest, _)| *latest <= epoch);
         self.progress.latest.get_or_insert((epoch, peer));
     }
 
     /// Whether this voter is replaying an epoch that a linked peer has left.
-    pub(crate) fn is_in_past_epoch(&self, peers: &Peers, standing: &Standing) -> bool {
-        let is_later = |(epoch, peer)| epoch > standing.ledger.epoch && peers.live(peer).is_some();
-        standing.following && self.progress.latest.is_some_and(is_later)
+    pub(crate) fn is_in_past_epoch(&self, peers: &Peers, hard_state: &Standing) -> bool {
+        let is_later =
+            |(epoch, peer)| epoch > hard_state.ledger.epoch && peers.live(peer).is_some();
+        hard_state.following && self.progress.latest.is_some_and(is_later)
     }
 
     /// Records that another voter has applied `slots` slots.
-    pub(crate) fn hear_of_slots(&mut self, standing: &Standing, slots: u64) {
-        if self.follows(standing) {
+    pub(crate) fn record_peer_slots(&mut self, hard_state: &Standing, slots: u64) {
+        if self.follows(hard_state) {
             self.progress.ahead = self.progress.ahead.max(slots);
         }
     }
 
     /// Records another voter's last record number and its count of applied slots.
-    pub(crate) fn hear_of(
+    pub(crate) fn record_progress(
         &mut self,
-        standing: &Standing,
+        hard_state: &Standing,
         voter: Voter,
         records: u64,
         applied: u64,
@@ -108,94 +109,94 @@ impl Log {
         if let Some(voting) = self.role.voting_mut() {
             voting.unanswered.take_if(|(primary, ..)| *primary == voter);
         }
-        let heard = &mut self.progress.heard;
-        if heard.len() >= HEARD_MAX && !heard.contains_key(&voter) {
+        let reported = &mut self.progress.reported;
+        if reported.len() >= TRACKED_VOTERS_MAX && !reported.contains_key(&voter) {
             // Forget former voters.
-            heard.retain(|voter, _| standing.ledger.voter_set.contains_key(voter));
+            reported.retain(|voter, _| hard_state.ledger.voter_set.contains_key(voter));
         }
-        if heard.len() < HEARD_MAX || heard.contains_key(&voter) {
-            let heard = heard.entry(voter).or_default();
-            *heard = (records.max(heard.0), applied.max(heard.1));
+        if reported.len() < TRACKED_VOTERS_MAX || reported.contains_key(&voter) {
+            let reported = reported.entry(voter).or_default();
+            *reported = (records.max(reported.0), applied.max(reported.1));
         }
         let followers = &mut self.progress.followers;
         if applied == 0 {
             followers.remove(&voter);
         } else if followers.insert(voter, None).is_none() {
-            followers.retain(|voter, _| standing.ledger.voter_set.contains_key(voter));
+            followers.retain(|voter, _| hard_state.ledger.voter_set.contains_key(voter));
         }
-        self.hear_of_slots(standing, applied);
+        self.record_peer_slots(hard_state, applied);
     }
 
     /// Whether `peer` will get all its missing writes from the log, so that it would discard a delta (see
-    /// [`Self::sift`]).
+    /// [`Self::filter_gossiped_writes`]).
     pub(crate) fn supplies(
         &self,
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         peer: NodeId,
         theirs: &VersionVector,
     ) -> bool {
         let skipped =
-            standing.ledger.voter_of(peer).and_then(|it| self.progress.followers.get(&it));
-        standing.has_log()
+            hard_state.ledger.voter_of(peer).and_then(|it| self.progress.followers.get(&it));
+        hard_state.has_log()
             && skipped.is_some_and(|since| since.is_none_or(|it| now.since(it) < SKIP_MAX))
-            && matches!(state.vector().minus(theirs)[..], [(origin, _)] if Some(origin) == Self::origin(standing))
+            && matches!(state.vector().minus(theirs)[..], [(origin, _)] if Some(origin) == Self::origin(hard_state))
     }
 
     /// Sends a lagging voter a progress report in place of a delta.
     pub(crate) fn skip_delta(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         peer: NodeId,
         output: &mut Output,
     ) {
-        let voter = standing.ledger.voter_of(peer);
+        let voter = hard_state.ledger.voter_of(peer);
         if let Some(since) = voter.and_then(|it| self.progress.followers.get_mut(&it)) {
             since.get_or_insert(now);
         }
-        self.report_to(state, standing, peer, output);
+        self.report_to(state, hard_state, peer, output);
     }
 
     /// Sends a member this voter's progress.
     fn report_to(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         node: NodeId,
         output: &mut Output,
     ) {
-        let Some((group, from)) = self.group().zip(self.signature(node)) else { return };
+        let Some((group, from)) = self.group().zip(self.sender_info(node)) else { return };
         let report = StrongMessage::Applied {
             from,
-            slot: self.slots_applied(standing),
+            slot: self.slots_applied(hard_state),
             wall: state.wall(),
             primary: group.primary(),
         };
-        self.say(state, node, report, output);
+        self.send_message(state, node, report, output);
     }
 
-    /// Returns true, once, if this voter lags and has made no progress for a while. `is_answered` must be true if it
+    /// Returns true, once, if this voter lags and has made no progress for a while. `has_no_proposals` must be true if it
     /// has no proposal in flight.
     pub(crate) fn is_stuck(
         &mut self,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
-        is_answered: bool,
+        has_no_proposals: bool,
     ) -> bool {
-        if !self.is_behind(standing) {
+        if !self.is_behind(hard_state) {
             self.progress.stuck = None;
             return false;
         }
-        let slot = standing.ledger.slot;
+        let slot = hard_state.ledger.slot;
         match self.progress.stuck {
             Some((at, since)) if at == slot => {
                 // A proposal in flight would already bring the missing slots.
                 let stuck_max = STUCK_MAX + peers.slack.times(1, now);
-                if now.since(since) >= stuck_max && is_answered {
+                if now.since(since) >= stuck_max && has_no_proposals {
                     (self.progress.ahead, self.progress.stuck) = (0, None);
                     return true;
                 }
@@ -206,41 +207,42 @@ impl Log {
     }
 
     /// The number of applied slots, or 0 while this voter does not follow.
-    pub(super) fn slots_applied(&self, standing: &Standing) -> u64 {
-        if self.follows(standing) { standing.ledger.slot } else { 0 }
+    pub(super) fn slots_applied(&self, hard_state: &Standing) -> u64 {
+        if self.follows(hard_state) { hard_state.ledger.slot } else { 0 }
     }
 
     /// Reports this voter's progress, if it has changed.
-    pub(crate) fn tell_applied(
+    pub(crate) fn report_progress(
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         output: &mut Output,
     ) {
-        let slot = self.slots_applied(standing);
+        let slot = self.slots_applied(hard_state);
         let Some(group) = self.group() else { return };
-        let (told, at) = self.progress.told;
+        let (last_sent, at) = self.progress.last_sent;
         // A joining voter repeats its report: the voter that adds it needs one, and may have restarted.
         let awaits_vote =
-            standing.is_voter_in(&standing.ledger) && !group.votes_on(standing.ledger.slot);
-        if told == slot && !awaits_vote || at.is_some_and(|at| now.since(at) < TELL_INTERVAL) {
+            hard_state.is_voter_in(&hard_state.ledger) && !group.votes_on(hard_state.ledger.slot);
+        if last_sent == slot && !awaits_vote || at.is_some_and(|at| now.since(at) < REPORT_INTERVAL)
+        {
             return;
         }
-        self.progress.told = (slot, Some(now));
-        let voter_set = standing.ledger.voter_set.values().copied();
+        self.progress.last_sent = (slot, Some(now));
+        let voter_set = hard_state.ledger.voter_set.values().copied();
         let voters = voter_set.filter(|node| *node != state.config().node);
         let others: Vec<_> =
-            voters.chain(Self::learners(peers, standing).iter().copied()).collect();
+            voters.chain(Self::learners(peers, hard_state).iter().copied()).collect();
         for node in others {
-            self.report_to(state, standing, node, output);
+            self.report_to(state, hard_state, node, output);
         }
     }
 
     /// Whether this voter is the primary, as far as it knows.
-    pub(crate) fn is_primary(&self, standing: &Standing) -> bool {
-        self.progress.primary.is_some() && self.progress.primary == standing.voter
+    pub(crate) fn is_primary(&self, hard_state: &Standing) -> bool {
+        self.progress.primary.is_some() && self.progress.primary == hard_state.voter
     }
 
     /// Caches the library's current primary.

@@ -41,8 +41,8 @@ pub(crate) struct ClockProbe {
     /// The requesting voter's incarnation. The next two fields are its monotonic and wall clocks at the time of the
     /// request.
     by: u64,
-    asked_at: Duration,
-    asker_wall: WallTime,
+    requested_at: Duration,
+    requester_wall: WallTime,
     reading: Option<WallTime>,
     /// Present if the reply may wait for a consensus message. In the reply, how long it has waited. Level 29.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,8 +52,8 @@ pub(crate) struct ClockProbe {
 /// A voter's last reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
-    pub(super) asked_at: Time,
-    asker_wall: WallTime,
+    pub(super) requested_at: Time,
+    requester_wall: WallTime,
     wall: WallTime,
     round_trip: Duration,
     /// By how many milliseconds the voter's clock has been ahead of this node's, to within the skew.
@@ -68,9 +68,9 @@ pub(super) struct Readings {
     /// When a change of an offset was last seen.
     steady_since: Option<Time>,
     /// When all voters were last asked.
-    pub(super) asked_at: Option<Time>,
+    pub(super) requested_at: Option<Time>,
     /// Since when all clocks need a new reading, even if no command needs one.
-    doubted_at: Option<Time>,
+    recheck_since: Option<Time>,
     /// The requests that wait to be piggybacked on a consensus message. `waiting_replies` has the replies, each with
     /// the time of its reading.
     waiting_requests: BTreeSet<NodeId>,
@@ -83,8 +83,8 @@ impl ClockProbe {
     }
 
     fn request(by: u64, state: &Replicated, held: Option<Duration>) -> Self {
-        let (asked_at, asker_wall) = (state.now().since(Time::START), state.wall());
-        Self { by, asked_at, asker_wall, reading: None, held }
+        let (requested_at, requester_wall) = (state.now().since(Time::START), state.wall());
+        Self { by, requested_at, requester_wall, reading: None, held }
     }
 }
 
@@ -93,21 +93,21 @@ impl Reading {
     /// node's clock was set since.
     pub(super) fn upper_bound(&self, state: &Replicated, peers: &Peers) -> Option<WallTime> {
         let (now, own) = (state.now(), state.wall());
-        let run_on = |wall| extrapolate((wall, self.asked_at), now);
+        let extrapolated = |wall| extrapolate((wall, self.requested_at), now);
         let is_valid = self.is_current
-            && now.since(self.asked_at) <= READING_TIME + peers.slack.times(1, now)
-            && own.0.abs_diff(run_on(self.asker_wall).0) <= SKEW_MILLISECONDS_MAX;
-        is_valid.then(|| if self.agrees() { own } else { run_on(self.wall) })
+            && now.since(self.requested_at) <= READING_TIME + peers.slack.times(1, now)
+            && own.0.abs_diff(extrapolated(self.requester_wall).0) <= SKEW_MILLISECONDS_MAX;
+        is_valid.then(|| if self.agrees() { own } else { extrapolated(self.wall) })
     }
 
     /// Returns the earliest time that the voter's clock can show now.
     pub(super) fn lower_bound(&self, now: Time) -> WallTime {
-        extrapolate((self.wall, self.asked_at + self.round_trip), now)
+        extrapolate((self.wall, self.requested_at + self.round_trip), now)
     }
 
     /// Whether the reply rules out that the offset has grown by more than the skew and `delay`.
     pub(super) fn keeps_offset(&self, delay: Duration) -> bool {
-        let growth = difference(self.wall, self.asker_wall).saturating_sub(self.offset);
+        let growth = difference(self.wall, self.requester_wall).saturating_sub(self.offset);
         growth <= SKEW_MILLISECONDS_MAX as i64 + delay.as_millis() as i64
     }
 
@@ -115,7 +115,7 @@ impl Reading {
     /// their own clocks, and none reports a longer TTL than was set.
     fn agrees(&self) -> bool {
         let resolution = (self.round_trip.as_millis() as u64 + 2).min(SKEW_MILLISECONDS_MAX);
-        self.wall.0.abs_diff(self.asker_wall.0) <= resolution
+        self.wall.0.abs_diff(self.requester_wall.0) <= resolution
     }
 }
 
@@ -126,9 +126,9 @@ impl Readings {
 
     /// Estimates the latest time that a voter's clock can show, assuming that it has kept its offset as the reachable
     /// clocks have.
-    pub(super) fn stand_in(&self, node: NodeId, own: WallTime) -> Option<WallTime> {
-        let reading = self.of(node).filter(|it| Some(it.asked_at) >= self.steady_since)?;
-        let offset = difference(reading.wall, reading.asker_wall);
+    pub(super) fn estimate(&self, node: NodeId, own: WallTime) -> Option<WallTime> {
+        let reading = self.of(node).filter(|it| Some(it.requested_at) >= self.steady_since)?;
+        let offset = difference(reading.wall, reading.requester_wall);
         Some(if reading.agrees() { own } else { WallTime(own.0.saturating_add_signed(offset)) })
     }
 
@@ -139,19 +139,19 @@ impl Readings {
         let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
         let is_off = difference(wall, state.wall()).abs_diff(offset)
             > STEP_MILLISECONDS_MIN + delay.as_millis() as u64;
-        let is_outdated = reading.map(|it| it.asked_at) < self.steady_since;
+        let is_outdated = reading.map(|it| it.requested_at) < self.steady_since;
         if is_off || is_outdated {
-            self.doubt(state.now());
+            self.schedule_recheck(state.now());
         }
     }
 
     /// Schedules a new reading of all clocks.
-    pub(super) fn doubt(&mut self, now: Time) {
-        self.doubted_at.get_or_insert(now);
+    pub(super) fn schedule_recheck(&mut self, now: Time) {
+        self.recheck_since.get_or_insert(now);
     }
 
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.doubted_at.is_some()
+    pub(super) fn needs_recheck(&self) -> bool {
+        self.recheck_since.is_some()
     }
 
     /// Takes the probes that go along with a consensus message.
@@ -171,18 +171,21 @@ impl Readings {
 
     fn insert(&mut self, now: Time, node: NodeId, mut reading: Reading) {
         let last = self.of(node);
-        if last.is_some_and(|it| it.asked_at > reading.asked_at) {
+        if last.is_some_and(|it| it.requested_at > reading.requested_at) {
             return;
         }
-        let (known, most) =
-            (last.map_or(0, |it| it.offset), difference(reading.wall, reading.asker_wall));
-        let nearest = known.clamp(most.saturating_sub(reading.round_trip.as_millis() as i64), most);
+        let (known, offset_max) =
+            (last.map_or(0, |it| it.offset), difference(reading.wall, reading.requester_wall));
+        let nearest = known
+            .clamp(offset_max.saturating_sub(reading.round_trip.as_millis() as i64), offset_max);
         reading.offset = known;
         if nearest.abs_diff(known) > SKEW_MILLISECONDS_MAX {
             // It may be this node's clocks that stood still, which makes the earlier readings too low.
-            let earlier = self.by_voter.values_mut().filter(|it| it.asked_at < reading.asked_at);
+            let earlier =
+                self.by_voter.values_mut().filter(|it| it.requested_at < reading.requested_at);
             earlier.for_each(|it| it.is_current = false);
-            (reading.offset, self.steady_since, self.doubted_at) = (nearest, Some(now), Some(now));
+            (reading.offset, self.steady_since, self.recheck_since) =
+                (nearest, Some(now), Some(now));
         }
         self.by_voter.insert(node, reading);
     }
@@ -194,41 +197,41 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         interval: Duration,
         output: &mut Output,
     ) {
-        if self.readings.asked_at.is_none_or(|at| state.now().since(at) >= interval) {
-            self.readings.asked_at = Some(state.now());
-            for node in linked_voters(peers, standing) {
-                self.request_reading(state, standing, node, output);
+        if self.readings.requested_at.is_none_or(|at| state.now().since(at) >= interval) {
+            self.readings.requested_at = Some(state.now());
+            for node in linked_voters(peers, hard_state) {
+                self.request_reading(state, hard_state, node, output);
             }
         }
     }
 
     /// Requests readings together with the entry that is being proposed, so that a majority of them arrives no later
     /// than its decision.
-    pub(crate) fn request_readings_beside(
+    pub(crate) fn piggyback_reading_requests(
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         output: &mut Output,
     ) {
-        self.readings.waiting_requests.extend(linked_voters(peers, standing));
-        let lacking = standing.ledger.majority().saturating_sub(2);
-        if lacking == 0 || self.is_primary(standing) {
+        self.readings.waiting_requests.extend(linked_voters(peers, hard_state));
+        let lacking = hard_state.ledger.majority().saturating_sub(2);
+        if lacking == 0 || self.is_primary(hard_state) {
             return;
         }
         // A backup exchanges consensus messages only with the primary, so it also queries the voters with the most
         // recent and fastest replies.
-        let primary = self.primary().and_then(|it| standing.node_of(it));
+        let primary = self.primary().and_then(|it| hard_state.node_of(it));
         let mut others: SmallVec<[NodeId; 8]> =
-            linked_voters(peers, standing).filter(|it| Some(*it) != primary).collect();
-        let rank = |it: &Reading| (state.now().since(it.asked_at), it.round_trip);
+            linked_voters(peers, hard_state).filter(|it| Some(*it) != primary).collect();
+        let rank = |it: &Reading| (state.now().since(it.requested_at), it.round_trip);
         others.sort_by_key(|it| self.readings.of(*it).map_or((Duration::MAX, Duration::MAX), rank));
         for node in others.into_iter().take(lacking) {
-            self.request_reading(state, standing, node, output);
+            self.request_reading(state, hard_state, node, output);
         }
     }
 
@@ -237,28 +240,28 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         output: &mut Output,
     ) {
-        let Some(since) = self.readings.doubted_at else { return };
-        let is_read = |node| self.readings.of(node).is_some_and(|it| it.asked_at >= since);
-        if !standing.has_log()
-            || !standing.votes()
+        let Some(since) = self.readings.recheck_since else { return };
+        let is_read = |node| self.readings.of(node).is_some_and(|it| it.requested_at >= since);
+        if !hard_state.has_log()
+            || !hard_state.votes()
             || state.level().get() < LEVEL_0_9
             || state.now().since(since) > READING_TIME
-            || linked_voters(peers, standing).all(is_read)
+            || linked_voters(peers, hard_state).all(is_read)
         {
-            self.readings.doubted_at = None;
+            self.readings.recheck_since = None;
         } else {
             let interval = RETRY_INTERVAL + peers.slack.times(1, state.now());
-            self.request_readings(state, peers, standing, interval, output);
+            self.request_readings(state, peers, hard_state, interval, output);
         }
     }
 
     pub(crate) fn receive_probe(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         peer: NodeId,
         probe: ClockProbe,
         output: &mut Output,
@@ -268,33 +271,33 @@ impl Log {
             let reply = ClockProbe { reading: Some(state.wall()), ..probe };
             return match probe.held {
                 Some(_) => _ = self.readings.waiting_replies.insert(peer, (reply, now)),
-                None => self.say_aside(state, standing, peer, (PREFIX, &reply), output),
+                None => self.send_side_message(state, hard_state, peer, (PREFIX, &reply), output),
             };
         };
-        let since = now.since(Time::START).checked_sub(probe.asked_at);
+        let since = now.since(Time::START).checked_sub(probe.requested_at);
         if let Some(since) = since
             && Some(probe.by) == self.incarnation()
             && wall > WallTime(0)
         {
             let reading = Reading {
-                asked_at: Time::START + probe.asked_at,
-                asker_wall: probe.asker_wall,
+                requested_at: Time::START + probe.requested_at,
+                requester_wall: probe.requester_wall,
                 wall,
                 round_trip: since.saturating_sub(probe.held.unwrap_or_default()),
                 offset: 0,
                 is_current: true,
             };
-            self.clocks.hear(now, peer, reading.lower_bound(now));
+            self.clocks.record(now, peer, reading.lower_bound(now));
             self.readings.insert(now, peer, reading);
         }
     }
 
     /// Invalidates the reading of a peer whose link has ended. The cause may be that this machine was paused, with all
     /// its clocks.
-    pub(crate) fn end_readings(&mut self, standing: &Standing, peer: NodeId) {
+    pub(crate) fn invalidate_reading(&mut self, hard_state: &Standing, peer: NodeId) {
         let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
         by_voter.entry(peer).and_modify(|it| it.is_current = false);
-        by_voter.retain(|node, _| standing.ledger.voter_of(*node).is_some());
+        by_voter.retain(|node, _| hard_state.ledger.voter_of(*node).is_some());
         waiting_requests.remove(&peer);
         waiting_replies.remove(&peer);
     }
@@ -302,20 +305,20 @@ impl Log {
     fn request_reading(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
         node: NodeId,
         output: &mut Output,
     ) {
         let Some(by) = self.incarnation() else { return };
         self.readings.waiting_requests.remove(&node);
         let request = ClockProbe::request(by, state, None);
-        self.say_aside(state, standing, node, (PREFIX, &request), output);
+        self.send_side_message(state, hard_state, node, (PREFIX, &request), output);
     }
 }
 
 /// The other voters that have a link.
-pub(crate) fn linked_voters(peers: &Peers, standing: &Standing) -> impl Iterator<Item = NodeId> {
-    standing.ledger.voter_set.values().copied().filter(|it| peers.live(*it).is_some())
+pub(crate) fn linked_voters(peers: &Peers, hard_state: &Standing) -> impl Iterator<Item = NodeId> {
+    hard_state.ledger.voter_set.values().copied().filter(|it| peers.live(*it).is_some())
 }
 
 /// By how many milliseconds `one` is later than `other`.

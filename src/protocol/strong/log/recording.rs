@@ -60,9 +60,9 @@ pub(crate) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
 
 impl Log {
     /// Records the applied marker.
-    pub(super) fn record_applied(state: &Replicated, standing: &Standing, output: &mut Output) {
+    pub(super) fn record_applied(state: &Replicated, hard_state: &Standing, output: &mut Output) {
         if state.keeps_records() {
-            output.append.applied(standing.applied());
+            output.append.applied(hard_state.applied());
         }
     }
 
@@ -80,8 +80,8 @@ impl Log {
     }
 
     /// Writes the hard state to a snapshot, without orphans. Returns the current consensus records, to be added later.
-    pub(crate) fn export(&self, standing: &Standing, append: &mut Append) -> LogRecords {
-        append.standing(standing);
+    pub(crate) fn export(&self, hard_state: &Standing, append: &mut Append) -> LogRecords {
+        append.standing(hard_state);
         let (number, records) = self.role.records();
         LogRecords { number, records: records.to_vec() }
     }

@@ -20,7 +20,7 @@ use crate::protocol::wire::standing::Standing;
 const BEHIND_MIN: u64 = 128;
 
 /// How long a replay relies on one voter, on a LAN. That voter may have failed.
-const PATIENCE: Duration = Duration::from_millis(500);
+const SOURCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A fetch of many missed slots.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct Replay {
     /// The peers that are known to be far ahead.
     sources: BTreeSet<NodeId>,
     /// The last request that was sent, and its receiver.
-    asked: Option<(NodeId, Bytes)>,
+    last_request: Option<(NodeId, Bytes)>,
 }
 
 impl Log {
@@ -39,49 +39,59 @@ impl Log {
     pub(crate) fn plan_replay(
         &mut self,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         peer: NodeId,
         theirs: &Ledger,
     ) {
-        let ours = &standing.ledger;
+        let ours = &hard_state.ledger;
         // An unfinished replay stays, so that further handshakes do not extend its deadline.
         self.replay.take_if(|it| it.target <= ours.slot && it.deadline <= now);
         let cells = |ledger: &Ledger| ledger.opened.as_ref().map_or(0, |it| it.count);
         let is_far = theirs.slot.saturating_sub(ours.slot) >= BEHIND_MIN
             || cells(theirs).saturating_sub(cells(ours)) >= BEHIND_MIN;
-        if is_far && Self::is_bound(standing) && standing.has_log() && theirs.epoch == ours.epoch {
-            let deadline = now + PATIENCE + peers.slack.times(6, now);
-            let replay =
-                Replay { target: theirs.slot, deadline, sources: BTreeSet::new(), asked: None };
+        if is_far
+            && Self::takes_writes_from_log_only(hard_state)
+            && hard_state.has_log()
+            && theirs.epoch == ours.epoch
+        {
+            let deadline = now + SOURCE_TIMEOUT + peers.slack.times(6, now);
+            let replay = Replay {
+                target: theirs.slot,
+                deadline,
+                sources: BTreeSet::new(),
+                last_request: None,
+            };
             self.replay.get_or_insert(replay).sources.insert(peer);
         }
     }
 
     /// Whether this voter waits for the slots of a replay.
-    pub(crate) fn is_replaying(&self, standing: &Standing, now: Time) -> bool {
+    pub(crate) fn is_replaying(&self, hard_state: &Standing, now: Time) -> bool {
         self.replay.as_ref().is_some_and(|it| {
-            Self::is_bound(standing) && standing.ledger.slot < it.target && now < it.deadline
+            Self::takes_writes_from_log_only(hard_state)
+                && hard_state.ledger.slot < it.target
+                && now < it.deadline
         })
     }
 
     /// Whether to send the library's request for missing slots.
     pub(super) fn admits_catch_up(
         &mut self,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
         to: NodeId,
         request: &Bytes,
     ) -> bool {
-        let is_over = !self.is_replaying(standing, now);
+        let is_over = !self.is_replaying(hard_state, now);
         let Some(replay) = self.replay.as_mut().filter(|it| now < it.deadline) else { return true };
-        let admits = match &replay.asked {
+        let admits = match &replay.last_request {
             Some((source, last)) if *source == to => last != request,
             Some(_) => is_over,
             None => is_over || replay.sources.contains(&to),
         };
         if admits && !is_over {
-            replay.asked = Some((to, request.clone()));
+            replay.last_request = Some((to, request.clone()));
         }
         admits
     }

@@ -60,8 +60,13 @@ impl LogTime {
 
 impl Log {
     /// Moves the log's time forward to `wall`, if that is later.
-    pub(super) fn advance_log_time(&mut self, standing: &mut Standing, now: Time, wall: WallTime) {
-        let (ledger, time) = (&mut standing.ledger, &mut self.log_time);
+    pub(super) fn advance_log_time(
+        &mut self,
+        hard_state: &mut Standing,
+        now: Time,
+        wall: WallTime,
+    ) {
+        let (ledger, time) = (&mut hard_state.ledger, &mut self.log_time);
         if wall <= ledger.wall && time.anchor.is_some() {
             return;
         }
@@ -85,18 +90,18 @@ impl Log {
         &mut self,
         state: &Replicated,
         roster: &Roster,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         now: Time,
         service: ServiceState,
     ) -> Option<WallTime> {
         let Some(to) = self
-            .clocks_behind_log(state, standing, now)
+            .clocks_behind_log(state, hard_state, now)
             .filter(|_| service == ServiceState::Propose)
         else {
             self.log_time.ahead_since = None;
             return None;
         };
-        self.advance_log_time(standing, now, to);
+        self.advance_log_time(hard_state, now, to);
         let time = &self.log_time;
         let (Some(ahead_since), Some(from)) = (time.ahead_since, time.running(now)) else {
             self.log_time.ahead_since = Some(now);
@@ -106,7 +111,7 @@ impl Log {
         let steady_for = time.steady_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
         let confirmation = steady_for.clamp(CONFIRMATION, CONFIRMATION_MAX);
         if now.since(ahead_since) >= confirmation && roster.purgeable_until(state) <= to {
-            let ledger = &standing.ledger;
+            let ledger = &hard_state.ledger;
             let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
             self.log_time.ahead_since = Some(now);
             self.log_time.steady_at = None;
@@ -119,11 +124,11 @@ impl Log {
     pub(crate) fn rewind(
         &mut self,
         state: &Replicated,
-        standing: &mut Standing,
+        hard_state: &mut Standing,
         now: Time,
         rewind: Rewind,
     ) -> Option<(Vec<CellWrite>, Notice)> {
-        let ledger = &mut standing.ledger;
+        let ledger = &mut hard_state.ledger;
         if (ledger.mode(), ledger.epoch, ledger.rewinds)
             != (Mode::Strong, rewind.epoch, rewind.rewinds)
         {

@@ -68,41 +68,42 @@ pub struct StrongStatus {
 impl Log {
     /// This voter's strong epoch, applied slot count and fingerprint of unexpired client data. All voters have the same
     /// fingerprint at the same slot.
-    pub(crate) fn point(
+    pub(crate) fn applied_state(
         &self,
         state: &Replicated,
-        standing: &Standing,
+        hard_state: &Standing,
     ) -> Option<(Epoch, u64, Fingerprint)> {
-        let ledger = &standing.ledger;
-        let counts = self.follows(standing) && ledger.mode() == Mode::Strong;
+        let ledger = &hard_state.ledger;
+        let is_comparable = self.follows(hard_state) && ledger.mode() == Mode::Strong;
         let fingerprint = || state.store().clients_fingerprint_at(ledger.wall);
-        counts.then(|| (ledger.epoch, ledger.slot, fingerprint()))
+        is_comparable.then(|| (ledger.epoch, ledger.slot, fingerprint()))
     }
 
     /// The log's time, at a following voter in strong mode.
-    pub(crate) fn wall(&self, standing: &Standing) -> Option<WallTime> {
-        (standing.has_log() && self.follows(standing)).then_some(standing.ledger.wall)
+    pub(crate) fn wall(&self, hard_state: &Standing) -> Option<WallTime> {
+        (hard_state.has_log() && self.follows(hard_state)).then_some(hard_state.ledger.wall)
     }
 
     /// Whether `count` voters with different cells prove that this member is the damaged one. A majority always
     /// suffices. If this voter awaits a state transfer, all other voters suffice too, or all reachable ones once its
     /// log is full.
-    pub(crate) fn are_against(
+    pub(crate) fn is_outvoted(
         &self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         count: usize,
     ) -> bool {
-        let voter_set = &standing.ledger.voter_set;
+        let voter_set = &hard_state.ledger.voter_set;
         if count >= majority_of(voter_set.len()) {
             return true;
         }
         let is_full = self.is_overfull(state);
-        let counts = |node: &&NodeId| !is_full || peers.live(**node).is_some();
-        let others = voter_set.values().filter(|node| **node != state.config().node).filter(counts);
-        standing.ledger.voter_of(state.config().node).is_some()
-            && !self.follows(standing)
+        let is_counted = |node: &&NodeId| !is_full || peers.live(**node).is_some();
+        let others =
+            voter_set.values().filter(|node| **node != state.config().node).filter(is_counted);
+        hard_state.ledger.voter_of(state.config().node).is_some()
+            && !self.follows(hard_state)
             && count >= others.count()
     }
 
@@ -111,42 +112,43 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
     ) -> Vec<VoterStatus> {
-        let ledger = &standing.ledger;
+        let ledger = &hard_state.ledger;
         let votes = |group: &Group, voter| {
-            group.orders(ledger.slot).next().is_some_and(|voters| voters.contains(voter))
+            group.configurations(ledger.slot).next().is_some_and(|voters| voters.contains(voter))
         };
         let voters = ledger.voter_set.iter().map(|(voter, node)| VoterStatus {
             voter: *voter,
             node: *node,
             up: *node == state.config().node || peers.live(*node).is_some(),
             joins: self.group().is_some_and(|group| !votes(group, voter)),
-            applied: match Some(*voter) == standing.voter {
+            applied: match Some(*voter) == hard_state.voter {
                 true => Some(ledger.slot),
-                false => self.heard(*voter).map(|(_, applied)| applied),
+                false => self.progress_of(*voter).map(|(_, applied)| applied),
             },
         });
         voters.collect()
     }
 
     /// The node of the primary, as far as this member knows.
-    pub(crate) fn primary_node(&self, standing: &Standing) -> Option<NodeId> {
-        let voter_set = &standing.ledger.voter_set;
+    pub(crate) fn primary_node(&self, hard_state: &Standing) -> Option<NodeId> {
+        let voter_set = &hard_state.ledger.voter_set;
         let only = || voter_set.keys().next().copied().filter(|_| voter_set.len() == 1);
-        standing
+        hard_state
             .node_of(self.group().and_then(Group::primary).or(self.progress.primary).or_else(only)?)
     }
 
     /// How many slots this member knows to be decided.
-    pub(crate) fn committed(&self, standing: &Standing) -> u64 {
-        let heard = self.progress.heard.values().map(|(_, applied)| *applied).max().unwrap_or(0);
-        self.group().map_or(heard.max(standing.ledger.slot), Group::committed)
+    pub(crate) fn committed(&self, hard_state: &Standing) -> u64 {
+        let reported =
+            self.progress.reported.values().map(|(_, applied)| *applied).max().unwrap_or(0);
+        self.group().map_or(reported.max(hard_state.ledger.slot), Group::committed)
     }
 
     /// How many cells the log has written, and how many of them are held here without a gap.
-    pub(crate) fn cell_counts(state: &Replicated, standing: &Standing) -> (u64, u64) {
-        let Some(opened) = &standing.ledger.opened else { return (0, 0) };
+    pub(crate) fn cell_counts(state: &Replicated, hard_state: &Standing) -> (u64, u64) {
+        let Some(opened) = &hard_state.ledger.opened else { return (0, 0) };
         let cells = state.vector().origin(opened.origin);
         let (last, held) = cells.map_or((0, 0), |cells| (cells.last(), cells.dense()));
         // A non-voter receives the writes before it learns their count.

@@ -17,26 +17,26 @@ use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
 
 /// The slots of a long tail, and so the most that a voter can miss without a state transfer.
-const CUT_SLOTS: u64 = 4_096;
+const LONG_TAIL_SLOTS: u64 = 4_096;
 
 /// The bytes of records of a long tail.
-pub(crate) const CUT_BYTES: usize = 16 << 20;
+pub(crate) const LONG_TAIL_BYTES: usize = 16 << 20;
 
 /// The slots and the bytes of a full tail.
-const KEPT_SLOTS_MAX: u64 = 2 * CUT_SLOTS;
-const KEPT_BYTES_MAX: usize = 4 * CUT_BYTES;
+const FULL_TAIL_SLOTS: u64 = 2 * LONG_TAIL_SLOTS;
+const FULL_TAIL_BYTES: usize = 4 * LONG_TAIL_BYTES;
 
 /// The most bytes of records at a voter that does not follow, and so cannot truncate. Beyond this, it stops
 /// participating until it follows again. Twice the limit of a following voter.
-pub(crate) const RECORDS_BYTES_MAX: usize = 2 * KEPT_BYTES_MAX;
+pub(crate) const RECORDS_BYTES_MAX: usize = 2 * FULL_TAIL_BYTES;
 
 /// Under a memory limit, the bytes of all tails when they are long, and when they are full. The consensus library holds
 /// about as much again.
-const CUT_SHARE: Share = Share { divisor: 32, bytes_min: 1 << 20 };
-const KEPT_SHARE: Share = Share { divisor: 8, bytes_min: 4 << 20 };
+const LONG_TAIL_SHARE: Share = Share { divisor: 32, bytes_min: 1 << 20 };
+const FULL_TAIL_SHARE: Share = Share { divisor: 8, bytes_min: 4 << 20 };
 
 /// One of many shards is not truncated below this size: each truncation costs a sync.
-const CUT_BYTES_MIN: usize = 16 << 10;
+const LONG_TAIL_BYTES_MIN: usize = 16 << 10;
 
 /// The share makes room for this many records of the largest present size. A slot has two.
 const KEPT_RECORDS_MIN: usize = 8;
@@ -55,17 +55,17 @@ impl Log {
     }
 
     /// Truncates the log if that is due. Returns whether it did.
-    pub(crate) fn cut(
+    pub(crate) fn truncate(
         &mut self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
     ) -> bool {
-        let follows = self.follows(standing) && self.applier.pending.is_empty();
+        let follows = self.follows(hard_state) && self.applier.pending.is_empty();
         let is_large = self.tail_bytes() >= AGED_BYTES_MIN;
         self.ages_at = is_large.then(|| self.ages_at.unwrap_or(now + AGE_MAX));
-        let (slot, voter_set) = (standing.ledger.slot, &standing.ledger.voter_set);
+        let (slot, voter_set) = (hard_state.ledger.slot, &hard_state.ledger.voter_set);
         let is_up = |node: &NodeId| *node == state.config().node || peers.live(*node).is_some();
         let bytes_max = long_bytes(state).min(match self.ages_at {
             Some(at) if at <= now && voter_set.values().all(is_up) => AGED_BYTES_MIN,
@@ -73,21 +73,22 @@ impl Log {
             _ => usize::MAX,
         });
         let Some(group) = self.role.group_mut() else { return false };
-        if !follows || !group.is_long(CUT_SLOTS, bytes_max) || group.decided() != slot {
+        if !follows || !group.is_long(LONG_TAIL_SLOTS, bytes_max) || group.decided() != slot {
             return false;
         }
-        let end = group.plan_cut();
+        let end = group.plan_truncation();
         let lacks = |(voter, node): (&Voter, &NodeId)| {
             peers.live(*node).is_some()
-                && self.progress.heard.get(voter).is_some_and(|(_, applied)| *applied < end)
+                && self.progress.reported.get(voter).is_some_and(|(_, applied)| *applied < end)
         };
-        let is_full = group.is_long(KEPT_SLOTS_MAX, KEPT_BYTES_MAX) || shares(state, group) >= 1;
+        let is_full = group.is_long(FULL_TAIL_SLOTS, FULL_TAIL_BYTES) || shares(state, group) >= 1;
         // A truncation writes the remaining slots to the journal again, which would add to a slow disk's queue.
-        let disk_lags = || group.unsynced_bytes() >= CUT_SHARE.of(state.config().memory_bytes_max);
+        let disk_lags =
+            || group.unsynced_bytes() >= LONG_TAIL_SHARE.of(state.config().memory_bytes_max);
         if !is_full && (voter_set.iter().any(lacks) || disk_lags()) {
             return false;
         }
-        group.cut(now, is_full);
+        group.truncate(now, is_full);
         self.ages_at = None;
         true
     }
@@ -107,13 +108,14 @@ impl Log {
 
 /// Returns the size in bytes at which this replica's tail counts as long.
 fn long_bytes(state: &Replicated) -> usize {
-    let Some(limit) = state.config().memory_bytes_max else { return CUT_BYTES };
-    (CUT_SHARE.of(Some(limit)) / (1 + state.other_logs().count)).clamp(CUT_BYTES_MIN, CUT_BYTES)
+    let Some(limit) = state.config().memory_bytes_max else { return LONG_TAIL_BYTES };
+    (LONG_TAIL_SHARE.of(Some(limit)) / (1 + state.other_logs().count))
+        .clamp(LONG_TAIL_BYTES_MIN, LONG_TAIL_BYTES)
 }
 
 /// How many times the node's tails fill their share of the memory limit.
 fn shares(state: &Replicated, group: &Group) -> usize {
-    let share = KEPT_SHARE.of(state.config().memory_bytes_max);
+    let share = FULL_TAIL_SHARE.of(state.config().memory_bytes_max);
     (group.records_bytes() + state.other_logs().bytes)
         / share.max(KEPT_RECORDS_MIN * group.largest_record_bytes())
 }

@@ -63,27 +63,29 @@ impl Log {
         &mut self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         now: Time,
     ) -> bool {
         self.refresh_primary();
         let is_silent = self.is_primary_silent(now);
-        let (own, ledger) = (state.config().node, &standing.ledger);
+        let (own, ledger) = (state.config().node, &hard_state.ledger);
         let is_up = |node: &NodeId| *node == own || peers.live(*node).is_some();
-        let mut orders = self.group().into_iter().flat_map(|group| group.orders(ledger.slot));
-        let (voting, is_changing) = (orders.next().unwrap_or_default(), orders.next().is_some());
-        drop(orders);
+        let mut configurations =
+            self.group().into_iter().flat_map(|group| group.configurations(ledger.slot));
+        let (voting, is_changing) =
+            (configurations.next().unwrap_or_default(), configurations.next().is_some());
+        drop(configurations);
         // A joining voter cannot propose.
         let first_up =
             ledger.voter_set.iter().find(|(voter, node)| voting.contains(voter) && is_up(node));
-        let is_due = (standing.has_log() || is_changing)
-            && self.primary_node(standing).is_some_and(|primary| match is_up(&primary) {
+        let is_due = (hard_state.has_log() || is_changing)
+            && self.primary_node(hard_state).is_some_and(|primary| match is_up(&primary) {
                 true => is_silent,
                 false => first_up.is_some_and(|(_, node)| *node == own),
             })
-            && self.follows(standing)
-            && self.hears_what_it_puts(standing)
-            && self.has_quorum(state, peers, standing);
+            && self.follows(hard_state)
+            && self.learns_own_outcomes(hard_state)
+            && self.has_quorum(state, peers, hard_state);
         let Some(voting) = self.role.voting_mut() else { return false };
         if !is_due {
             voting.takeover = None;
@@ -100,6 +102,6 @@ impl Log {
         // The inverted incarnation keeps this entry from matching a waiting request.
         let (by, epoch, rewinds) = (!voting.incarnation, ledger.epoch, ledger.rewinds);
         let entry = Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds, header: None };
-        voting.group.fill(now, &entry.encode().into())
+        voting.group.pad_slots(now, &entry.encode().into())
     }
 }

@@ -3,34 +3,36 @@
 use super::*;
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::Origin;
-use crate::protocol::strong::group::Done;
+use crate::protocol::strong::group::GroupOutput;
 use crate::protocol::wire::ledger::InitialConfig;
 
 const NOW: Time = Time::START;
 
 fn only_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, Standing) {
     let mut state = Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
-    let mut standing = Standing { voter: Some(Voter(9)), following: true, ..Standing::default() };
-    standing.ledger.voter_set.insert(Voter(9), NodeId(1));
-    let voters = standing.ledger.voter_set.clone();
-    standing.initial_config =
+    let mut hard_state = Standing { voter: Some(Voter(9)), following: true, ..Standing::default() };
+    hard_state.ledger.voter_set.insert(Voter(9), NodeId(1));
+    let voters = hard_state.ledger.voter_set.clone();
+    hard_state.initial_config =
         Some(InitialConfig { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() });
     let mut log = Log::of(records);
-    log.begin_voting(&mut state, &Peers::default(), &standing, NOW, [0; 32]);
-    (log, state, standing)
+    log.begin_voting(&mut state, &Peers::default(), &hard_state, NOW, [0; 32]);
+    (log, state, hard_state)
 }
 
 #[test]
 fn a_proposed_entry_is_committed() {
-    let (mut log, mut state, standing) = only_voter((0, Vec::new()));
+    let (mut log, mut state, hard_state) = only_voter((0, Vec::new()));
     log.propose(NOW, b"entry".to_vec()).unwrap();
     let (mut work, mut committed) = (log.take_work(), None);
-    while let Some(done) = work.pop() {
-        match done {
-            Done::Persist(batch) => {
+    while let Some(action) = work.pop() {
+        match action {
+            GroupOutput::Persist(batch) => {
                 work.extend(log.persist(&mut state, NOW, batch, &mut Output::default()));
             }
-            Done::Commit { slot, entries } => committed = log.commit(&standing, NOW, slot, entries),
+            GroupOutput::Commit { slot, entries } => {
+                committed = log.commit(&hard_state, NOW, slot, entries)
+            }
             _ => {}
         }
         work.extend(log.take_work());
@@ -40,26 +42,26 @@ fn a_proposed_entry_is_committed() {
 
 #[test]
 fn slots_wait_for_a_lagging_voter_and_a_gap_ends_following() {
-    let (mut log, state, mut standing) = only_voter((0, Vec::new()));
+    let (mut log, state, mut hard_state) = only_voter((0, Vec::new()));
     let mut output = Output::default();
-    standing.following = false;
+    hard_state.following = false;
     for slot in [0, 2] {
-        assert_eq!(log.commit(&standing, NOW, slot, Vec::new()), None);
+        assert_eq!(log.commit(&hard_state, NOW, slot, Vec::new()), None);
     }
-    assert_eq!(log.next_pending(&state, &mut standing, &mut output), None);
-    standing.following = true;
-    assert_eq!(log.next_pending(&state, &mut standing, &mut output), Some((0, Vec::new())));
-    standing.ledger.slot = 1;
-    assert_eq!(log.next_pending(&state, &mut standing, &mut output), None);
-    assert!(!standing.following);
+    assert_eq!(log.next_pending(&state, &mut hard_state, &mut output), None);
+    hard_state.following = true;
+    assert_eq!(log.next_pending(&state, &mut hard_state, &mut output), Some((0, Vec::new())));
+    hard_state.ledger.slot = 1;
+    assert_eq!(log.next_pending(&state, &mut hard_state, &mut output), None);
+    assert!(!hard_state.following);
 }
 
 #[test]
 fn unreadable_records_halt_the_log_for_good() {
     let records = (1, vec![Bytes::from("unreadable")]);
-    let (mut log, state, mut standing) = only_voter(records.clone());
+    let (mut log, state, mut hard_state) = only_voter(records.clone());
     assert_eq!(log.records(), records);
     assert_eq!(log.propose(NOW, Vec::new()), Err(Refused::Stopped));
-    log.forget_voter(&state, &mut standing, StrongEvent::Unseated, &mut Output::default());
+    log.forget_voter(&state, &mut hard_state, StrongEvent::Unseated, &mut Output::default());
     assert!(log.halted().is_some());
 }

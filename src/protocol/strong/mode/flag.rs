@@ -29,11 +29,11 @@ pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
 
 /// The condition that blocks a requested switch.
 #[derive(Debug)]
-pub(crate) enum Obstacle {
+pub(crate) enum SwitchBlocker {
     Contact,
-    /// `asking` members have a changed flag, and `missing` of the `others` must also restart with one.
+    /// `requesting` members have a changed flag, and `missing` of the `others` must also restart with one.
     Restarts {
-        asking: usize,
+        requesting: usize,
         missing: usize,
         others: Vec<NodeId>,
     },
@@ -43,7 +43,7 @@ pub(crate) enum Obstacle {
 
 impl Switch {
     /// The mode that a changed flag requests, and what that switch waits for.
-    pub(crate) fn flag_obstacle(&self, view: View<'_>) -> Option<(Mode, Obstacle)> {
+    pub(crate) fn flag_blocker(&self, view: View<'_>) -> Option<(Mode, SwitchBlocker)> {
         let (to, members) = (other_mode(view), view.members_without(&[]));
         let is_first = self.awaits_first_strong(view);
         if is_first && members.len() == 1
@@ -51,32 +51,32 @@ impl Switch {
         {
             return None;
         }
-        match self.obstacle(view)? {
+        match self.blocker(view)? {
             // A single node's flag is enough for the first strong epoch.
-            Obstacle::Restarts { .. }
+            SwitchBlocker::Restarts { .. }
                 if is_first && members.iter().all(|it| view.is_open_to(*it)) =>
             {
                 None
             }
-            obstacle => Some((to, obstacle)),
+            blocker => Some((to, blocker)),
         }
     }
 
-    /// Describes the result of `flag_obstacle` as the text of `strong.waits` in `/status`.
+    /// Describes the result of `flag_blocker` as the text of `strong.waits` in `/status`.
     pub(crate) fn flag_waits_for(&self, view: View<'_>) -> Option<String> {
-        let (mode, (to, obstacle)) = (view.standing.ledger.mode(), self.flag_obstacle(view)?);
-        let (what, remedy) = match obstacle {
-            Obstacle::Contact => {
+        let (mode, (to, blocker)) = (view.hard_state.ledger.mode(), self.flag_blocker(view)?);
+        let (what, remedy) = match blocker {
+            SwitchBlocker::Contact => {
                 ("contact with a majority of the members".to_owned(), "start the others".to_owned())
             }
-            Obstacle::Restarts { missing, .. } => (
+            SwitchBlocker::Restarts { missing, .. } => (
                 format!(
                     "{} to restart with a changed `--consistency {to}`",
                     counted(missing, "more member")
                 ),
                 format!("`quorumor mode {to}` switches now"),
             ),
-            Obstacle::Members(nodes) => {
+            SwitchBlocker::Members(nodes) => {
                 let names: Vec<_> = nodes.iter().map(|node| view.roster.label(*node)).collect();
                 let remedy = match may_leave_out(view, &nodes) {
                     true => format!("a member that is away for {LEAVE_OUT_AFTER:?} is left out"),
@@ -84,7 +84,7 @@ impl Switch {
                 };
                 (format!("{} to come up", names.join(", ")), remedy)
             }
-            Obstacle::Quorum => (
+            SwitchBlocker::Quorum => (
                 "a majority of the voters".to_owned(),
                 "start them, or run `quorumor recover` if they are lost".to_owned(),
             ),
@@ -96,7 +96,7 @@ impl Switch {
 
     /// Warns of a flag that disagrees with the cluster and will not switch it.
     pub(crate) fn flag_warning(&self, view: View<'_>) -> Option<String> {
-        let (flag, mode) = (flag(view)?, view.standing.ledger.mode());
+        let (flag, mode) = (flag(view)?, view.hard_state.ledger.mode());
         let is_ignored = flag != mode && !has_changed_to(view, flag) && !self.awaits_strong(view);
         (is_ignored && self.knows_mode(view)).then(|| {
             format!(
@@ -109,7 +109,7 @@ impl Switch {
     /// Compares the flag of this start with the stored one, and stores it.
     pub(crate) fn store_flag(&mut self, cx: &mut Context<'_>) {
         let flag = flag(cx.view());
-        let stored = match cx.standing.flag.clone() {
+        let stored = match cx.hard_state.flag.clone() {
             Some(stored) if flag == stored.mode => stored,
             Some(stored) if flag.is_none() => {
                 StoredFlag { mode: None, change: FlagChange::Settled, ..stored }
@@ -117,7 +117,7 @@ impl Switch {
             Some(stored) => StoredFlag { mode: flag, change: FlagChange::Changed, ..stored },
             None => {
                 // A directory with data and no stored flag counts as unchanged.
-                let is_new = cx.state.vector().is_empty() && !cx.standing.has_group();
+                let is_new = cx.state.vector().is_empty() && !cx.hard_state.has_group();
                 let change = if is_new { FlagChange::Unknown } else { FlagChange::Settled };
                 StoredFlag { mode: flag, change, cancelled: Vec::new(), declined: false }
             }
@@ -129,7 +129,7 @@ impl Switch {
     /// Whether a switch is in progress, or the flags request one and nothing blocks it.
     pub(crate) fn is_switch_due(&self, view: View<'_>, voters: &Voters) -> bool {
         is_switching(view, voters)
-            || self.obstacle(view).is_none()
+            || self.blocker(view).is_none()
             || self.is_awaited(view, voters)
                 && self.missing_to_start(view, voters) == 0
                 && self.start_waits_for(view, voters).is_empty()
@@ -143,30 +143,34 @@ impl Switch {
 
     /// Whether the mode known here is the cluster's, rather than that from before the restart.
     fn knows_mode(&self, view: View<'_>) -> bool {
-        let are_most_open = || view.tally(|node| view.is_open_to(node)).missing() == 0;
-        let is_with_most = || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
+        let is_majority_open = || view.tally(|node| view.is_open_to(node)).missing() == 0;
+        let is_in_majority = || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
         match view.members_without(&[]).len() {
-            1 => view.standing.has_group() || self.starting.is_declined,
-            _ => view.has_joined() && (are_most_open() || is_with_most()),
+            1 => view.hard_state.has_group() || self.starting.is_declined,
+            _ => view.has_joined() && (is_majority_open() || is_in_majority()),
         }
     }
 
-    fn obstacle(&self, view: View<'_>) -> Option<Obstacle> {
+    fn blocker(&self, view: View<'_>) -> Option<SwitchBlocker> {
         let mut members = view.members_without(&[]);
-        let asking = requesters(view);
-        let tally = view.tally(|node| asking.contains(&node));
+        let requesting = requesters(view);
+        let tally = view.tally(|node| requesting.contains(&node));
         members.retain(|node| !view.is_open_to(*node));
         if !self.knows_mode(view) {
-            Some(Obstacle::Contact)
+            Some(SwitchBlocker::Contact)
         } else if !tally.switches_mode() {
-            let others = view.members_without(&asking);
-            Some(Obstacle::Restarts { asking: asking.len(), missing: tally.missing(), others })
-        } else if !view.standing.has_log() && !members.is_empty() {
-            Some(Obstacle::Members(members))
+            let others = view.members_without(&requesting);
+            Some(SwitchBlocker::Restarts {
+                requesting: requesting.len(),
+                missing: tally.missing(),
+                others,
+            })
+        } else if !view.hard_state.has_log() && !members.is_empty() {
+            Some(SwitchBlocker::Members(members))
         } else {
             let lacks_quorum =
-                view.standing.has_group() && needs_quorum(view) && !view.has_quorum();
-            lacks_quorum.then_some(Obstacle::Quorum)
+                view.hard_state.has_group() && needs_quorum(view) && !view.has_quorum();
+            lacks_quorum.then_some(SwitchBlocker::Quorum)
         }
     }
 
@@ -174,14 +178,14 @@ impl Switch {
     pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));
-        let awaits_restarts = matches!(self.obstacle(view), Some(Obstacle::Restarts { .. }));
+        let awaits_restarts = matches!(self.blocker(view), Some(SwitchBlocker::Restarts { .. }));
         flag_awaits_strong(view)
             && is_flag_pending(view)
             && view.has_joined()
             && !(absent.is_empty() || awaits_restarts && may_leave_out(view, &absent))
     }
 
-    fn note_ignored_flag(&mut self, cx: &mut Context<'_>) {
+    fn report_ignored_flag(&mut self, cx: &mut Context<'_>) {
         let advice = self.flag_warning(cx.view());
         if let Some(advice) = advice.filter(|advice| *advice != self.starting.advice) {
             self.starting.advice.clone_from(&advice);
@@ -214,7 +218,7 @@ impl Switch {
             }
             // A node that began strong mode on its own has no predecessor.
             (FlagChange::Unknown, _)
-                if cx.standing.has_group() && cx.roster.members().next().is_none() =>
+                if cx.hard_state.has_group() && cx.roster.members().next().is_none() =>
             {
                 FlagChange::Settled
             }
@@ -226,21 +230,21 @@ impl Switch {
 
     /// Asks for the switch if this node has the smallest id among the linked requesters.
     pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
-        self.note_ignored_flag(cx);
+        self.report_ignored_flag(cx);
         let started = *self.starting.polled_since.get_or_insert(cx.now);
         let first =
             requesters(cx.view()).into_iter().find(|node| cx.gossip.is_linked(cx.state, *node));
         if first != Some(cx.state.config().node) {
             return;
         }
-        let patience = LEAVE_OUT_AFTER + cx.gossip.peers().slack.times(3, cx.now);
+        let timeout = LEAVE_OUT_AFTER + cx.gossip.peers().slack.times(3, cx.now);
         let stays_away = |node: &NodeId| {
             let since = cx.roster.away_since(*node).unwrap_or(started);
-            !cx.gossip.is_linked(cx.state, *node) && cx.now.since(since) >= patience
+            !cx.gossip.is_linked(cx.state, *node) && cx.now.since(since) >= timeout
         };
-        let without = match self.obstacle(cx.view()) {
+        let without = match self.blocker(cx.view()) {
             None => Vec::new(),
-            Some(Obstacle::Members(nodes))
+            Some(SwitchBlocker::Members(nodes))
                 if nodes.iter().all(stays_away) && may_leave_out(cx.view(), &nodes) =>
             {
                 nodes
@@ -256,25 +260,25 @@ impl Switch {
 /// The other side does not count members that have announced a clean stop, so it could see a majority too. A majority
 /// that depends on such members therefore suffices only if the absent members are too few to switch.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
-    let here = view.members_without(absent).len();
+    let reachable = view.members_without(absent).len();
     match view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
-        true => here > absent.len() || here >= RUNNING_MIN,
-        false => here > absent.len() && absent.len() < RUNNING_MIN,
+        true => reachable > absent.len() || reachable >= RUNNING_MIN,
+        false => reachable > absent.len() && absent.len() < RUNNING_MIN,
     }
 }
 
 /// Returns a warning if an operator could begin strong mode on this side while the absent members do the same on
 /// theirs. A running log needs its majority, so strong mode and the control shard cannot split this way.
-pub(crate) fn split_caution(view: View<'_>) -> Option<&'static str> {
-    let (here, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
+pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
+    let (reachable, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
         .partition(|node| view.gossip.is_linked(view.state, *node));
     let is_minority = match absent.is_empty() {
         // A few nodes may be a minority that has retired the rest of its cluster. A larger group is assumed to have
         // retired only short-lived members.
-        true => here.len() < RUNNING_MIN && view.roster.backlogged().len() > here.len(),
+        true => reachable.len() < RUNNING_MIN && view.roster.backlogged().len() > reachable.len(),
         false => !may_leave_out(view, &absent),
     };
-    (is_minority && !view.standing.has_log()).then_some(
+    (is_minority && !view.hard_state.has_log()).then_some(
         "Without a majority of the members, strong mode here makes a separate cluster: if the \
          others switch too, or already have, the two never merge",
     )
@@ -298,7 +302,7 @@ pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
 
 /// Returns the flag's part of the declaration in this node's roster entry.
 pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
-    let Some(stored) = &view.standing.flag else { return Declaration::default() };
+    let Some(stored) = &view.hard_state.flag else { return Declaration::default() };
     let (flag, cancelled) = (stored.mode, stored.cancelled.clone());
     Declaration { flag, request: own_request(view), cancelled, ..Declaration::default() }
 }
@@ -307,7 +311,7 @@ pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
 pub(super) fn flag_awaits_strong(view: View<'_>) -> bool {
     flag(view) == Some(Mode::Strong)
         && flag_change(view) != FlagChange::Settled
-        && !view.standing.has_log()
+        && !view.hard_state.has_log()
 }
 
 /// Whether [`Switch::update_request`] has work to do.
@@ -329,7 +333,7 @@ fn flag(view: View<'_>) -> Option<Mode> {
 }
 
 fn flag_change(view: View<'_>) -> FlagChange {
-    view.standing.flag.as_ref().map_or(FlagChange::Settled, |stored| stored.change)
+    view.hard_state.flag.as_ref().map_or(FlagChange::Settled, |stored| stored.change)
 }
 
 fn has_changed_to(view: View<'_>, mode: Mode) -> bool {
@@ -345,7 +349,7 @@ fn own_request(view: View<'_>) -> Option<ModeRequest> {
 }
 
 fn other_mode(view: View<'_>) -> Mode {
-    if view.standing.has_log() { Mode::Eventual } else { Mode::Strong }
+    if view.hard_state.has_log() { Mode::Eventual } else { Mode::Strong }
 }
 
 fn is_current(view: View<'_>, request: &ModeRequest) -> bool {
@@ -369,24 +373,24 @@ fn requesters(view: View<'_>) -> Vec<NodeId> {
 }
 
 fn update_flag(cx: &mut Context<'_>, update: impl FnOnce(&mut StoredFlag)) {
-    if let Some(mut stored) = cx.standing.flag.clone() {
+    if let Some(mut stored) = cx.hard_state.flag.clone() {
         update(&mut stored);
         record_flag(cx, stored);
     }
 }
 
 fn record_flag(cx: &mut Context<'_>, stored: StoredFlag) {
-    if cx.standing.flag.as_ref() != Some(&stored) {
-        cx.standing.store_flag(stored);
-        cx.record_standing();
+    if cx.hard_state.flag.as_ref() != Some(&stored) {
+        cx.hard_state.store_flag(stored);
+        cx.record_hard_state();
         cx.output.append.urgent = true;
     }
 }
 
 /// Whether a switch is in progress.
 pub(crate) fn is_switching(view: View<'_>, voters: &Voters) -> bool {
-    let ledger = &view.standing.ledger;
+    let ledger = &view.hard_state.ledger;
     ledger.phase != Phase::Settled
-        || view.standing.fenced > ledger.epoch
+        || view.hard_state.fenced > ledger.epoch
         || voters.is_bootstrapping()
 }

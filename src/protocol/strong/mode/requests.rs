@@ -11,7 +11,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::context::{Context, FollowUp, View};
 use crate::protocol::strong::voters::{Voters, choose_voters, is_growing, is_replaceable};
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::ledger::{Entry, Phase};
@@ -20,16 +20,16 @@ use crate::protocol::wire::strong_message::StrongMessage;
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
 
 /// How long a request waits for the outcome of its switch.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The round trips added to that on slow links. The first switch also bootstraps the log.
 const REQUEST_ROUND_TRIPS: u32 = 14;
 
 /// How long a request waits for the handshakes of newly linked members.
-const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a switch waits for a replacement group to reach its full size.
-const GROWTH_PATIENCE: Duration = Duration::from_secs(10);
+const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a request is forwarded again after a voter answers `Underway`: about half a second in all.
 const REFUSED_MAX: u32 = 10;
@@ -39,7 +39,7 @@ const REQUESTS_MAX: usize = 64;
 
 /// The source of a switch request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Requester {
+enum SwitchRequester {
     Client(Token),
     Peer(NodeId, u64),
     /// This node's own `--consistency`.
@@ -49,27 +49,27 @@ enum Requester {
 /// A request for a switch.
 #[derive(Debug)]
 pub(crate) struct SwitchRequest {
-    by: Requester,
+    by: SwitchRequester,
     pub(super) order: SwitchOrder,
     deadline: Time,
     /// The member that the request was forwarded to, and the id of that message.
-    passed: Option<(NodeId, u64)>,
+    forwarded_to: Option<(NodeId, u64)>,
     /// How often a voter has answered `Underway`.
     refused: u32,
     pub(super) begun: bool,
     /// The outcome that a voter has reported, kept until this node enters the new epoch.
-    heard: Option<Switched>,
+    reported: Option<Switched>,
     /// The progress of the check that the requested mode is already active.
-    claim: Claim,
+    mode_check: ModeCheck,
 }
 
 /// A check through the log that strong mode is still active, since a member's own ledger may be stale.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Claim {
+enum ModeCheck {
     #[default]
-    Unasked,
+    NotProposed,
     /// A no-op entry with this number has been proposed.
-    Asked(u32),
+    Proposed(u32),
     Confirmed,
 }
 
@@ -80,20 +80,29 @@ pub(super) struct SwitchRequests {
 }
 
 impl SwitchRequest {
-    fn new(by: Requester, order: SwitchOrder, deadline: Time) -> Self {
-        let claim = Claim::default();
-        Self { by, order, deadline, passed: None, refused: 0, begun: false, heard: None, claim }
+    fn new(by: SwitchRequester, order: SwitchOrder, deadline: Time) -> Self {
+        let mode_check = ModeCheck::default();
+        Self {
+            by,
+            order,
+            deadline,
+            forwarded_to: None,
+            refused: 0,
+            begun: false,
+            reported: None,
+            mode_check,
+        }
     }
 
     fn forward(&mut self, cx: &mut Context<'_>, to: NodeId, order: SwitchOrder) {
         let id = cx.state.rng().u64(..);
-        self.passed = Some((to, id));
-        cx.say(to, StrongMessage::Switch { id, order });
+        self.forwarded_to = Some((to, id));
+        cx.send(to, StrongMessage::Switch { id, order });
     }
 }
 
 impl SwitchRequests {
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn has_pending(&self) -> bool {
         !self.waiting.is_empty()
     }
 }
@@ -101,7 +110,7 @@ impl SwitchRequests {
 impl Switch {
     /// Queues a client's switch request. The answer comes later.
     pub(crate) fn request(&mut self, cx: &mut Context<'_>, token: Token, order: &SwitchOrder) {
-        self.add_request(cx, Requester::Client(token), order.clone());
+        self.add_request(cx, SwitchRequester::Client(token), order.clone());
     }
 
     pub(crate) fn receive_switch(
@@ -111,19 +120,19 @@ impl Switch {
         id: u64,
         order: SwitchOrder,
     ) {
-        let by = Requester::Peer(peer, id);
+        let by = SwitchRequester::Peer(peer, id);
         if self.requests.waiting.iter().all(|request| request.by != by) {
             self.add_request(cx, by, order);
         }
     }
 
-    fn add_request(&mut self, cx: &mut Context<'_>, by: Requester, order: SwitchOrder) {
+    fn add_request(&mut self, cx: &mut Context<'_>, by: SwitchRequester, order: SwitchOrder) {
         if self.requests.waiting.len() >= REQUESTS_MAX {
             return answer_requester(cx, by, Switched::Underway);
         }
-        let deadline = cx.now + REQUEST_PATIENCE;
+        let deadline = cx.now + REQUEST_TIMEOUT;
         self.requests.waiting.push(SwitchRequest::new(by, order, deadline));
-        cx.then(Next::AdvanceSwitch);
+        cx.defer(FollowUp::AdvanceSwitch);
     }
 
     /// Answers all pending requests with the same outcome.
@@ -140,44 +149,45 @@ impl Switch {
         id: u64,
         outcome: Switched,
     ) {
-        let epoch = cx.standing.ledger.epoch;
+        let epoch = cx.hard_state.ledger.epoch;
         let waiting = &mut self.requests.waiting;
-        let Some(at) = waiting.iter().position(|request| request.passed == Some((peer, id))) else {
+        let Some(at) = waiting.iter().position(|request| request.forwarded_to == Some((peer, id)))
+        else {
             return;
         };
         let request = waiting.swap_remove(at);
         if outcome == Switched::Underway && request.refused < REFUSED_MAX {
             // The voter set may be changing. The next poll forwards the request again.
             return waiting.push(SwitchRequest {
-                passed: None,
+                forwarded_to: None,
                 refused: request.refused + 1,
                 ..request
             });
         }
         if outcome.epoch() > Some(epoch) {
             // Delay the answer until this node is in the new epoch, so that the client then sees the new mode.
-            return waiting.push(SwitchRequest { heard: Some(outcome), ..request });
+            return waiting.push(SwitchRequest { reported: Some(outcome), ..request });
         }
         answer_requester(cx, request.by, outcome);
     }
 
     /// Answers the requests that the new epoch completes, and leaves the others to be evaluated again. If the switch
-    /// was aborted, `in_the_way` names the members that blocked it.
-    pub(super) fn requests_end(&mut self, cx: &mut Context<'_>, in_the_way: &[NodeId]) {
-        let (epoch, mode) = (cx.standing.ledger.epoch, cx.standing.ledger.mode());
-        let is_over = |request: &mut SwitchRequest| match &request.heard {
-            Some(heard) => heard.epoch() <= Some(epoch),
+    /// was aborted, `blockers` names the members that blocked it.
+    pub(super) fn finish_requests(&mut self, cx: &mut Context<'_>, blockers: &[NodeId]) {
+        let (epoch, mode) = (cx.hard_state.ledger.epoch, cx.hard_state.ledger.mode());
+        let is_over = |request: &mut SwitchRequest| match &request.reported {
+            Some(reported) => reported.epoch() <= Some(epoch),
             None => request.begun,
         };
         let over = self.requests.waiting.extract_if(.., is_over);
         for request in over.collect::<Vec<_>>() {
-            let outcome = request.heard.unwrap_or(match request.order.to == mode {
+            let outcome = request.reported.unwrap_or(match request.order.to == mode {
                 true => Switched::Done { epoch },
-                false => Switched::Aborted { epoch, nodes: in_the_way.to_vec() },
+                false => Switched::Aborted { epoch, nodes: blockers.to_vec() },
             });
             answer_requester(cx, request.by, outcome);
         }
-        self.ask_again();
+        self.reset_mode_checks();
     }
 
     /// Handles a request for the mode that is already active.
@@ -188,7 +198,7 @@ impl Switch {
         order: &SwitchOrder,
         reaches_voters: bool,
     ) -> Switched {
-        let epoch = cx.standing.ledger.epoch;
+        let epoch = cx.hard_state.ledger.epoch;
         if order.to == Mode::Strong && !reaches_voters {
             return Switched::NoQuorum;
         }
@@ -209,7 +219,7 @@ impl Switch {
     }
 
     /// Advances a request by one step. Returns its outcome if that is already known.
-    pub(crate) fn consider(
+    pub(crate) fn advance_request(
         &mut self,
         cx: &mut Context<'_>,
         voters: &mut Voters,
@@ -217,29 +227,30 @@ impl Switch {
         reaches_voters: bool,
     ) -> Option<Switched> {
         // A forwarded request may be lost when its receiver goes down.
-        request.passed =
-            request.passed.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
-        if self.is_mode_unknown() && matches!(request.by, Requester::Client(_)) {
+        request.forwarded_to =
+            request.forwarded_to.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
+        if self.is_mode_unknown() && matches!(request.by, SwitchRequester::Client(_)) {
             // The cluster may have switched while this node was off, and may already have a log.
             return None;
         }
-        let is_asked =
-            request.begun || request.passed.is_some() || matches!(request.claim, Claim::Asked(_));
-        let is_asked = is_asked || request.heard.is_some();
-        if is_asked || voters.is_bootstrapping() {
+        let is_in_flight = request.begun
+            || request.forwarded_to.is_some()
+            || matches!(request.mode_check, ModeCheck::Proposed(_));
+        let is_in_flight = is_in_flight || request.reported.is_some();
+        if is_in_flight || voters.is_bootstrapping() {
             return None;
         }
-        let ledger = &cx.standing.ledger;
+        let ledger = &cx.hard_state.ledger;
         let (epoch, to) = (ledger.epoch, request.order.to);
         let settled = ledger.phase == Phase::Settled;
-        let differs = |voters: &u32| *voters != ledger.wanted && cx.standing.has_group();
+        let differs = |voters: &u32| *voters != ledger.wanted && cx.hard_state.has_group();
         let wanted = request.order.voters.filter(differs);
-        let holds = ledger.mode() == to && settled && wanted.is_none();
-        let is_claim = holds
+        let is_already_active = ledger.mode() == to && settled && wanted.is_none();
+        let needs_mode_check = is_already_active
             && to == Mode::Strong
-            && cx.standing.has_group()
-            && request.claim != Claim::Confirmed;
-        if holds && !is_claim {
+            && cx.hard_state.has_group()
+            && request.mode_check != ModeCheck::Confirmed;
+        if is_already_active && !needs_mode_check {
             return Some(self.keep_mode(cx, voters, &request.order, reaches_voters));
         }
         if !settled {
@@ -250,14 +261,18 @@ impl Switch {
         let members = cx.view().members_without(&request.order.without);
         if to != ledger.mode()
             && to == Mode::Strong
-            && let Some(refused) = judge_members(cx.view(), &request.order, &members)
+            && let Some(refused) = check_members(cx.view(), &request.order, &members)
         {
-            let patience = HANDSHAKE_PATIENCE + cx.gossip.peers().slack.times(3, cx.now);
-            let is_new = cx.now + REQUEST_PATIENCE < request.deadline + patience;
-            return if is_new && are_in_hello(cx.view(), &refused) { None } else { Some(refused) };
+            let timeout = HANDSHAKE_TIMEOUT + cx.gossip.peers().slack.times(3, cx.now);
+            let is_new = cx.now + REQUEST_TIMEOUT < request.deadline + timeout;
+            return if is_new && are_handshaking(cx.view(), &refused) {
+                None
+            } else {
+                Some(refused)
+            };
         }
         let replaces = to != ledger.mode() && is_replaceable(cx.view());
-        if !cx.standing.has_group() || replaces {
+        if !cx.hard_state.has_group() || replaces {
             let usual = if replaces { ledger.wanted as usize } else { cx.state.config().voters };
             let count = request.order.voters.map_or(usual, |it| it as usize);
             let chosen = choose_voters(cx.view(), &members, count);
@@ -266,7 +281,7 @@ impl Switch {
             }
             // A group's initiator must vote in it, so a member that was not chosen asks the most senior one.
             if !chosen.contains(&cx.state.config().node)
-                && !matches!(request.by, Requester::Peer(..))
+                && !matches!(request.by, SwitchRequester::Peer(..))
                 && let Some(senior) = chosen.first()
             {
                 let order =
@@ -275,27 +290,27 @@ impl Switch {
             } else if replaces {
                 voters.replace_group(cx)
             } else {
-                voters.found(cx, &request.order)
+                voters.start_bootstrap(cx, &request.order)
             }
             return None;
         }
         if !cx.view().has_quorum() {
             return Some(Switched::NoQuorum);
         }
-        if request.order.dry_run && !is_claim {
-            let voters = cx.standing.ledger.voter_set.values().copied();
+        if request.order.dry_run && !needs_mode_check {
+            let voters = cx.hard_state.ledger.voter_set.values().copied();
             let voters = voters.filter(|node| !request.order.without.contains(node)).collect();
             return Some(Switched::Possible { members, voters });
         }
-        if !cx.log.follows(cx.standing) {
-            if cx.log.group().is_none() && cx.standing.is_confirmed {
+        if !cx.log.follows(cx.hard_state) {
+            if cx.log.group().is_none() && cx.hard_state.is_confirmed {
                 // This node is about to vote, and can then handle the request itself.
                 return None;
             }
-            if matches!(request.by, Requester::Peer(..)) {
+            if matches!(request.by, SwitchRequester::Peer(..)) {
                 return Some(Switched::Underway);
             }
-            let voter_set = cx.standing.ledger.voter_set.values().copied();
+            let voter_set = cx.hard_state.ledger.voter_set.values().copied();
             let voter = voter_set
                 .filter(|node| *node != cx.state.config().node)
                 .find(|it| cx.view().is_open_to(*it));
@@ -303,20 +318,21 @@ impl Switch {
             request.forward(cx, voter, request.order.clone());
             return None;
         }
-        if is_claim {
+        if needs_mode_check {
             // The entry is a no-op, because `before` never matches a real number of voters.
             let number = cx.state.rng().u32(1 << 16..);
             let entry = Entry::Voters { wanted: number, before: number };
-            let is_asked = cx.log.propose_entry(cx.now, &entry);
-            request.claim = if is_asked { Claim::Asked(number) } else { Claim::Unasked };
+            let is_in_flight = cx.log.propose_entry(cx.now, &entry);
+            request.mode_check =
+                if is_in_flight { ModeCheck::Proposed(number) } else { ModeCheck::NotProposed };
             return None;
         }
         if let Some(wanted) = wanted {
-            let before = cx.standing.ledger.wanted;
+            let before = cx.hard_state.ledger.wanted;
             request.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
             return None;
         }
-        if is_growing(cx.view()) && cx.now + REQUEST_PATIENCE < request.deadline + GROWTH_PATIENCE {
+        if is_growing(cx.view()) && cx.now + REQUEST_TIMEOUT < request.deadline + GROWTH_TIMEOUT {
             return None;
         }
         let Some(next) = epoch.0.checked_add(1).map(Epoch) else {
@@ -324,7 +340,7 @@ impl Switch {
         };
         let entry = match to {
             Mode::Strong => {
-                let by = cx.standing.voter.unwrap_or_default();
+                let by = cx.hard_state.voter.unwrap_or_default();
                 let instance = |node: &NodeId| {
                     let member = cx.roster.member(*node);
                     (*node, member.map_or(0, |member| member.incarnation))
@@ -350,12 +366,12 @@ impl Switch {
     }
 
     /// Handles a decided `Entry::Voters`. Resumes the requests that waited for this number of voters, or that used the
-    /// entry as their [`Claim`].
+    /// entry as their [`ModeCheck`].
     pub(crate) fn voters_decided(&mut self, wanted: u32) {
         for request in &mut self.requests.waiting {
             request.begun &= request.order.voters != Some(wanted);
-            if request.claim == Claim::Asked(wanted) {
-                request.claim = Claim::Confirmed;
+            if request.mode_check == ModeCheck::Proposed(wanted) {
+                request.mode_check = ModeCheck::Confirmed;
             }
         }
     }
@@ -363,38 +379,41 @@ impl Switch {
     /// Queues a request for the mode that this member was started with.
     pub(super) fn request_start(&mut self, now: Time, order: SwitchOrder) {
         self.requests.waiting.push(SwitchRequest::new(
-            Requester::Start,
+            SwitchRequester::Start,
             order,
-            now + REQUEST_PATIENCE,
+            now + REQUEST_TIMEOUT,
         ));
     }
 
     /// Drops the requests that came from this node's own flag.
     pub(crate) fn forget_start(&mut self) {
-        self.requests.waiting.retain(|request| request.by != Requester::Start);
+        self.requests.waiting.retain(|request| request.by != SwitchRequester::Start);
     }
 
-    /// Makes all requests repeat their [`Claim`].
-    pub(crate) fn ask_again(&mut self) {
-        self.requests.waiting.iter_mut().for_each(|request| request.claim = Claim::Unasked);
+    /// Makes all requests repeat their [`ModeCheck`].
+    pub(crate) fn reset_mode_checks(&mut self) {
+        self.requests
+            .waiting
+            .iter_mut()
+            .for_each(|request| request.mode_check = ModeCheck::NotProposed);
     }
 }
 
-fn answer_requester(cx: &mut Context<'_>, by: Requester, outcome: Switched) {
+fn answer_requester(cx: &mut Context<'_>, by: SwitchRequester, outcome: Switched) {
     match by {
-        Requester::Client(token) => cx.output.reply.push((token, Reply::Switched(outcome))),
-        Requester::Peer(peer, id) => cx.say(peer, StrongMessage::Switched { id, outcome }),
-        Requester::Start => {}
+        SwitchRequester::Client(token) => cx.output.reply.push((token, Reply::Switched(outcome))),
+        SwitchRequester::Peer(peer, id) => cx.send(peer, StrongMessage::Switched { id, outcome }),
+        SwitchRequester::Start => {}
     }
 }
 
 /// Returns the refusal if these members cannot switch now.
-fn judge_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Option<Switched> {
+fn check_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Option<Switched> {
     for node in &order.without {
         // A dead primary may be left out too. The log is idle in eventual mode, so no takeover would ever replace
         // it.
-        let is_here = view.gossip.peers().live(*node).is_some();
-        if *node == view.state.config().node || is_here {
+        let is_linked = view.gossip.peers().live(*node).is_some();
+        if *node == view.state.config().node || is_linked {
             return Some(Switched::CannotLeaveOut { node: *node });
         }
         if view.roster.member(*node).is_none() {
@@ -406,7 +425,7 @@ fn judge_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Opt
 }
 
 /// Whether all the unreachable members are linked and only have yet to finish their handshake.
-fn are_in_hello(view: View<'_>, refused: &Switched) -> bool {
+fn are_handshaking(view: View<'_>, refused: &Switched) -> bool {
     let Switched::Unreachable { nodes } = refused else { return false };
     nodes.iter().all(|node| view.gossip.peers().live(*node).is_some())
 }
@@ -418,10 +437,10 @@ pub(crate) fn conclude(
     outcome: Option<Switched>,
 ) -> Option<SwitchRequest> {
     let deadline = request.deadline + cx.gossip.peers().slack.times(REQUEST_ROUND_TRIPS, cx.now);
-    let (transfers, ledger) = (cx.state.transfers(), &cx.standing.ledger);
-    let is_draining = ledger.phase != Phase::Settled || cx.standing.fenced > ledger.epoch;
-    let excused = if is_draining { transfers.moved_at() } else { transfers.fetched_at() };
-    let is_late = transfers.is_overdue(deadline, excused, cx.now);
+    let (transfers, ledger) = (cx.state.transfers(), &cx.hard_state.ledger);
+    let is_draining = ledger.phase != Phase::Settled || cx.hard_state.fenced > ledger.epoch;
+    let progress_at = if is_draining { transfers.moved_at() } else { transfers.fetched_at() };
+    let is_late = transfers.is_overdue(deadline, progress_at, cx.now);
     let Some(outcome) = outcome.or(is_late.then_some(Switched::Unknown)) else {
         return Some(request);
     };

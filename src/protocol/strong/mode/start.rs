@@ -52,7 +52,7 @@ pub(super) struct Starting {
     /// The time of the last attempt to switch, and the number of retries.
     tried: Option<(Time, u32)>,
     /// The wait that was reported last: how many members are missing, and which are unreachable.
-    told: Option<(usize, Vec<NodeId>)>,
+    last_reported: Option<(usize, Vec<NodeId>)>,
 }
 
 impl Starting {
@@ -70,7 +70,7 @@ impl Switch {
 
     pub(super) fn awaits_first_strong(&self, view: View<'_>) -> bool {
         let is_declined = self.starting.is_declined;
-        view.state.config().starts_strong && !is_declined && view.standing.ledger.opened.is_none()
+        view.state.config().starts_strong && !is_declined && view.hard_state.ledger.opened.is_none()
     }
 
     /// The initial mode that this member announces in handshakes.
@@ -79,7 +79,7 @@ impl Switch {
         let least = if view.state.config().alone_after.is_none() { 2 } else { 1 };
         let voters =
             view.launched().and_then(|it| it.initial_voters).unwrap_or(view.state.config().voters);
-        match view.standing.ledger.opened {
+        match view.hard_state.ledger.opened {
             None if self.starting.is_declined => Start::Eventual,
             None if self.awaits_first_strong(view) => Start::Strong(voters.max(least)),
             _ => Start::Untold,
@@ -109,12 +109,12 @@ impl Switch {
         {
             return;
         }
-        if self.requests.waits() {
+        if self.requests.has_pending() {
             return self.starting.extend_attempt(cx.now);
         }
         let since = *self.starting.since.get_or_insert(cx.now);
-        if self.flag_obstacle(cx.view()).is_none() {
-            self.tell_start(cx, voters);
+        if self.flag_blocker(cx.view()).is_none() {
+            self.report_start_wait(cx, voters);
         }
         let Some((members, starter)) = self.starter(cx.view(), voters) else { return };
         let linked = linked(cx.view()).len();
@@ -138,7 +138,7 @@ impl Switch {
 
     /// Asks for a switch, with growing pauses between attempts.
     pub(super) fn try_switch(&mut self, cx: &mut Context<'_>, order: SwitchOrder) {
-        if self.requests.waits() {
+        if self.requests.has_pending() {
             return self.starting.extend_attempt(cx.now);
         }
         let is_due = self.starting.tried.is_none_or(|(at, times)| {
@@ -152,15 +152,15 @@ impl Switch {
     }
 
     /// Reports the members that this one waits for, if they have changed.
-    fn tell_start(&mut self, cx: &mut Context<'_>, voters: &Voters) {
+    fn report_start_wait(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         let waits_for =
             (self.missing_to_start(cx.view(), voters), self.start_waits_for(cx.view(), voters));
-        let is_new = self.starting.told.as_ref() != Some(&waits_for);
+        let is_new = self.starting.last_reported.as_ref() != Some(&waits_for);
         if is_new && waits_for != (0, Vec::new()) {
             let (missing, nodes) = waits_for.clone();
             cx.output.tell_strong(StrongEvent::Awaits { missing, nodes });
         }
-        self.starting.told = Some(waits_for);
+        self.starting.last_reported = Some(waits_for);
     }
 
     /// Records that an operator chose eventual mode, and tells the peers, which adopt the choice.
@@ -172,8 +172,8 @@ impl Switch {
     }
 
     /// Adopts an operator's choice of eventual mode from a peer's handshake.
-    pub(crate) fn hear_of_start(&mut self, cx: &mut Context<'_>, peer: NodeId, start: Start) {
-        if start == Start::Eventual && cx.standing.ledger.opened.is_none() {
+    pub(crate) fn on_peer_start(&mut self, cx: &mut Context<'_>, peer: NodeId, start: Start) {
+        if start == Start::Eventual && cx.hard_state.ledger.opened.is_none() {
             if self.awaits_first_strong(cx.view()) {
                 cx.output.tell_strong(StrongEvent::StaysEventual { peer });
             }
@@ -207,7 +207,7 @@ impl Switch {
 
 /// Whether the cluster has been in strong mode or is on its way there.
 fn has_begun(view: View<'_>, voters: &Voters) -> bool {
-    let ledger = &view.standing.ledger;
+    let ledger = &view.hard_state.ledger;
     let is_bootstrap = voters.is_bootstrapping();
     ledger.opened.is_some() || ledger.phase != Phase::Settled || is_bootstrap
 }

@@ -35,8 +35,10 @@ use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
-use crate::protocol::strong::LOOK_INTERVAL;
-use crate::protocol::strong::context::{Answers, Context, Next, View, join, note_answer};
+use crate::protocol::strong::POLL_INTERVAL;
+use crate::protocol::strong::context::{
+    Context, FollowUp, VectorReports, View, merge_reports, record_report,
+};
 use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::voters::{Voters, fault_tolerance};
 use crate::protocol::wire::ledger::{Entry, Phase};
@@ -49,7 +51,7 @@ use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 const TAKEOVER: Duration = Duration::from_secs(3);
 
 /// How long a switch may take before it is aborted.
-const PATIENCE: Duration = Duration::from_secs(15);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How many round trips a switch may take on slow links: fence, drain and open, and a takeover.
 const ROUND_TRIPS_MAX: u32 = 10;
@@ -59,7 +61,7 @@ const DRAINED_FROM_MAX: usize = 16;
 
 /// How long an unfenced member may be away before the switch is aborted. Clients wait meanwhile, so this is just
 /// long enough for a broken link to reconnect.
-const AWAY_PATIENCE: Duration = Duration::from_secs(1);
+const AWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A switch that this voter drives, or watches.
 #[derive(Debug)]
@@ -68,18 +70,18 @@ pub(super) struct Drive {
     began: Time,
     /// When this voter starts to drive.
     drives_at: Time,
-    answers: Answers,
+    reports: VectorReports,
     stage: Stage,
     proposed: Option<Time>,
     /// The members that caused the abort, as far as this voter knows.
-    in_the_way: Option<Vec<NodeId>>,
+    blockers: Option<Vec<NodeId>>,
 }
 
 /// A fenced voter's pending drain request, and when it last fetched for it.
 #[derive(Debug, Default)]
 pub(super) struct Fencing {
     drain: Option<(NodeId, Epoch, VersionVector)>,
-    rounds: Option<Time>,
+    fetched_at: Option<Time>,
 }
 
 /// The stage that a switch has reached.
@@ -101,7 +103,7 @@ struct Draining {
 }
 
 impl Fencing {
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn is_draining(&self) -> bool {
         self.drain.is_some()
     }
 }
@@ -109,7 +111,7 @@ impl Fencing {
 impl Switch {
     /// The members that a switch, a bootstrap or a voter recovery is waiting for here.
     pub(crate) fn waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
-        let ledger = &view.standing.ledger;
+        let ledger = &view.hard_state.ledger;
         let (Phase::Preparing { members, .. }, Some(drive)) = (&ledger.phase, &self.drive) else {
             let waits_for = voters.waits_for(view);
             return if waits_for.is_empty() {
@@ -118,11 +120,11 @@ impl Switch {
                 waits_for
             };
         };
-        let fenced = members.iter().filter(|node| !drive.answers.contains_key(node));
+        let unfenced = members.iter().filter(|node| !drive.reports.contains_key(node));
         match &drive.stage {
             // Another voter drives.
-            Stage::Fencing if drive.answers.is_empty() => Vec::new(),
-            Stage::Fencing => fenced.copied().collect(),
+            Stage::Fencing if drive.reports.is_empty() => Vec::new(),
+            Stage::Fencing => unfenced.copied().collect(),
             Stage::Draining(Draining { drained, .. }) => ledger
                 .voter_set
                 .values()
@@ -134,75 +136,75 @@ impl Switch {
 
     /// Requests the missing fences, or aborts the switch. Returns the members if the switch continues.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Option<Vec<NodeId>> {
-        let Phase::Preparing { members, .. } = cx.standing.ledger.phase.clone() else {
+        let Phase::Preparing { members, .. } = cx.hard_state.ledger.phase.clone() else {
             return None;
         };
-        if !cx.log.follows(cx.standing) {
+        if !cx.log.follows(cx.hard_state) {
             return None;
         }
         // After a restart there is no drive yet.
-        if self.drive.is_none() && self.prepare_begins(cx.standing, cx.gossip.peers(), cx.now) {
+        if self.drive.is_none() && self.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now) {
             cx.log.poll_now(cx.now);
         }
         let drive = self.drive.as_ref()?;
         let epoch = drive.epoch;
         let slack = cx.gossip.peers().slack.times(1, cx.now);
-        let waited =
+        let has_recent_proposal =
             drive.proposed.is_some_and(|at| cx.now.since(at) < Duration::from_secs(1) + 3 * slack);
         let (transfers, deadline) =
-            (cx.state.transfers(), drive.began + PATIENCE + ROUND_TRIPS_MAX * slack);
+            (cx.state.transfers(), drive.began + SWITCH_TIMEOUT + ROUND_TRIPS_MAX * slack);
         // Fenced members make no writes, so all of the shard's bytes belong to the base.
         if transfers.is_overdue(deadline, transfers.moved_at(), cx.now) {
-            if !waited {
+            if !has_recent_proposal {
                 self.propose_end(cx, &Entry::Abort { epoch });
             }
             return None;
         }
-        if drive.drives_at > cx.now || waited {
+        if drive.drives_at > cx.now || has_recent_proposal {
             return None;
         }
-        if self.give_up_uncovered(cx) {
+        if self.abort_if_uncovered(cx) {
             return None;
         }
         let drive = self.drive.as_ref()?;
         let lacking: Vec<_> =
-            members.iter().copied().filter(|node| !drive.answers.contains_key(node)).collect();
+            members.iter().copied().filter(|node| !drive.reports.contains_key(node)).collect();
         let is_away = |node: &NodeId| {
             cx.gossip.peers().live(*node).is_none()
                 && cx
                     .roster
                     .away_since(*node)
-                    .is_some_and(|since| cx.now.since(since) >= AWAY_PATIENCE)
+                    .is_some_and(|since| cx.now.since(since) >= AWAY_TIMEOUT)
         };
         let nodes: Vec<_> = lacking.iter().copied().filter(is_away).collect();
         if !nodes.is_empty() {
             cx.output.tell_strong(StrongEvent::Away { nodes: nodes.clone() });
-            self.give_up_switch(cx, nodes);
+            self.abort_switch(cx, nodes);
             return None;
         }
         for node in lacking {
             let fence = StrongMessage::Fence { epoch, members: members.clone() };
-            cx.then(Next::Say(node, fence));
+            cx.defer(FollowUp::Send(node, fence));
         }
         Some(members)
     }
 
     /// Aborts the switch if it does not cover all members, since the base would miss their acknowledged writes.
     /// Returns whether it aborted.
-    fn give_up_uncovered(&mut self, cx: &mut Context<'_>) -> bool {
+    fn abort_if_uncovered(&mut self, cx: &mut Context<'_>) -> bool {
         let nodes = uncovered(cx.view());
         if nodes.is_empty() || self.drive.is_none() {
             return false;
         }
         cx.output.tell_strong(StrongEvent::Joined { nodes: nodes.clone() });
-        self.give_up_switch(cx, nodes);
+        self.abort_switch(cx, nodes);
         true
     }
 
     /// Proposes to abort the switch, because these members block it.
-    fn give_up_switch(&mut self, cx: &mut Context<'_>, nodes: Vec<NodeId>) {
+    fn abort_switch(&mut self, cx: &mut Context<'_>, nodes: Vec<NodeId>) {
         let Some(drive) = &mut self.drive else { return };
-        drive.in_the_way = Some(nodes);
+        drive.blockers = Some(nodes);
         let epoch = drive.epoch;
         self.propose_end(cx, &Entry::Abort { epoch });
     }
@@ -223,7 +225,7 @@ impl Switch {
         held: VersionVector,
         lamport: Lamport,
     ) {
-        let Phase::Preparing { members, .. } = &cx.standing.ledger.phase else { return };
+        let Phase::Preparing { members, .. } = &cx.hard_state.ledger.phase else { return };
         let members = members.clone();
         let Some(drive) = &mut self.drive else { return };
         if drive.epoch != epoch
@@ -232,19 +234,19 @@ impl Switch {
         {
             return;
         }
-        note_answer(&mut drive.answers, peer, held, lamport);
+        record_report(&mut drive.reports, peer, held, lamport);
         self.drain(cx, &members);
     }
 
     /// Asks the voters to drain, once all members are fenced.
     pub(crate) fn drain(&mut self, cx: &mut Context<'_>, members: &[NodeId]) {
-        let voters: Vec<_> = cx.standing.ledger.voter_set.values().copied().collect();
+        let voters: Vec<_> = cx.hard_state.ledger.voter_set.values().copied().collect();
         let Some(drive) = &mut self.drive else { return };
-        if !members.iter().all(|node| drive.answers.contains_key(node)) {
+        if !members.iter().all(|node| drive.reports.contains_key(node)) {
             return;
         }
         if let Stage::Fencing = drive.stage {
-            let (base, lamport) = join(&drive.answers);
+            let (base, lamport) = merge_reports(&drive.reports);
             let (hash, drained) = (DigestHash::of(&base), BTreeMap::new());
             drive.stage = Stage::Draining(Draining { base: Digest(base), hash, lamport, drained });
         }
@@ -256,7 +258,7 @@ impl Switch {
             .collect();
         for node in lacking {
             let drain = StrongMessage::Drain { epoch, base: base.clone() };
-            cx.then(Next::Say(node, drain));
+            cx.defer(FollowUp::Send(node, drain));
         }
     }
 
@@ -268,7 +270,7 @@ impl Switch {
         base: DigestHash,
         fingerprint: Fingerprint,
     ) {
-        let is_voter = cx.standing.ledger.voter_of(peer).is_some();
+        let is_voter = cx.hard_state.ledger.voter_of(peer).is_some();
         let Some(drive) = &mut self.drive else { return };
         let Stage::Draining(Draining { hash, drained, .. }) = &mut drive.stage else { return };
         if drive.epoch != epoch || *hash != base || !is_voter || drive.proposed.is_some() {
@@ -277,7 +279,7 @@ impl Switch {
         drained.insert(peer, fingerprint);
         if drained.values().any(|other| *other != fingerprint) {
             cx.output.tell_strong(StrongEvent::Differing);
-            return self.give_up_switch(cx, Vec::new());
+            return self.abort_switch(cx, Vec::new());
         }
         self.open(cx);
     }
@@ -285,7 +287,7 @@ impl Switch {
     /// Proposes `Open` once a majority has drained. This voter must be among them, so that it knows every member
     /// that a fenced member knew of.
     pub(crate) fn open(&mut self, cx: &mut Context<'_>) {
-        let majority = cx.standing.ledger.majority();
+        let majority = cx.hard_state.ledger.majority();
         let Some(Drive { epoch, stage: Stage::Draining(draining), .. }) = &self.drive else {
             return;
         };
@@ -295,7 +297,7 @@ impl Switch {
             return;
         }
         let (epoch, base, lamport) = (*epoch, base.clone(), *lamport);
-        if !self.give_up_uncovered(cx) {
+        if !self.abort_if_uncovered(cx) {
             let level = cx.state.level().recorded();
             self.propose_end(cx, &Entry::Open { epoch, base, lamport, fingerprint, level });
         }
@@ -308,16 +310,16 @@ impl Switch {
         epoch: Epoch,
         base: VersionVector,
     ) {
-        let standing = &*cx.standing;
-        if standing.fenced != epoch || epoch <= cx.state.epoch() || standing.voter.is_none() {
+        let hard_state = &*cx.hard_state;
+        if hard_state.fenced != epoch || epoch <= cx.state.epoch() || hard_state.voter.is_none() {
             return;
         }
         self.fencing.drain = Some((peer, epoch, base));
-        self.look_at_fence(cx);
+        self.poll_drain(cx);
     }
 
     /// Fetches the base for a pending drain request, and replies once it is complete.
-    pub(crate) fn look_at_fence(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn poll_drain(&mut self, cx: &mut Context<'_>) {
         let Some((peer, epoch, base)) = &self.fencing.drain else { return };
         let (peer, epoch) = (*peer, *epoch);
         if cx.state.may(Duty::Consensus) && cx.state.vector().covers(base) {
@@ -325,14 +327,14 @@ impl Switch {
             self.fencing.drain = None;
             let fingerprint = cx.state.store().clients_fingerprint();
             let drained = StrongMessage::Drained { epoch, base, fingerprint };
-            return cx.then(Next::SayDurably(peer, drained));
+            return cx.defer(FollowUp::SendDurably(peer, drained));
         }
-        let asked = self.fencing.rounds;
-        if asked.is_some_and(|at| cx.now.since(at) < 2 * LOOK_INTERVAL) {
+        let fetched_at = self.fencing.fetched_at;
+        if fetched_at.is_some_and(|at| cx.now.since(at) < 2 * POLL_INTERVAL) {
             return;
         }
-        self.fencing.rounds = Some(cx.now);
-        let members = cx.standing.fenced_with.iter().copied();
+        self.fencing.fetched_at = Some(cx.now);
+        let members = cx.hard_state.fenced_with.iter().copied();
         let members: Vec<_> =
             members.filter(|node| cx.gossip.peers().live(*node).is_some()).collect();
         for node in members.into_iter().take(DRAINED_FROM_MAX) {
@@ -341,11 +343,11 @@ impl Switch {
     }
 
     /// Starts driving or watching the switch that the log has prepared. Returns false if there is none.
-    pub(crate) fn prepare_begins(&mut self, standing: &Standing, peers: &Peers, now: Time) -> bool {
-        let ledger = &standing.ledger;
+    pub(crate) fn on_prepared(&mut self, hard_state: &Standing, peers: &Peers, now: Time) -> bool {
+        let ledger = &hard_state.ledger;
         let Phase::Preparing { by, .. } = &ledger.phase else { return false };
         let Some(epoch) = ledger.epoch.0.checked_add(1).map(Epoch) else { return false };
-        let own = standing.voter;
+        let own = hard_state.voter;
         let rank = ledger.voter_set.keys().position(|voter| Some(*voter) == own).unwrap_or(0);
         let pause = match own == Some(*by) {
             true => Duration::ZERO,
@@ -358,10 +360,10 @@ impl Switch {
             epoch,
             began: now,
             drives_at: now + pause,
-            answers: BTreeMap::new(),
+            reports: BTreeMap::new(),
             stage: Stage::Fencing,
             proposed: None,
-            in_the_way: None,
+            blockers: None,
         });
         for request in &mut self.requests.waiting {
             // Several switches may have been proposed. Only requests that match the decided one have begun.
@@ -371,19 +373,19 @@ impl Switch {
     }
 
     /// Records the members that caused an abort, unless the driver has already named some.
-    pub(crate) fn blame(&mut self, nodes: Vec<NodeId>) {
+    pub(crate) fn record_blockers(&mut self, nodes: Vec<NodeId>) {
         if let Some(drive) = &mut self.drive {
-            drive.in_the_way.get_or_insert(nodes);
+            drive.blockers.get_or_insert(nodes);
         }
     }
 
     /// Ends the switch in progress, because a new epoch has begun.
     pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_>) {
-        let in_the_way = self.drive.take().and_then(|drive| drive.in_the_way).unwrap_or_default();
+        let blockers = self.drive.take().and_then(|drive| drive.blockers).unwrap_or_default();
         self.fencing = Fencing::default();
-        self.requests_end(cx, &in_the_way);
-        if cx.standing.has_log() {
-            let voters = cx.standing.ledger.voter_set.values();
+        self.finish_requests(cx, &blockers);
+        if cx.hard_state.has_log() {
+            let voters = cx.hard_state.ledger.voter_set.values();
             let names: Vec<_> = voters.map(|node| cx.roster.label(*node)).collect();
             let tolerance = fault_tolerance(names.len());
             cx.state.notify(Notice::Info(format!("voters: {}; {tolerance}", names.join(", "))));
@@ -394,7 +396,7 @@ impl Switch {
 /// The active members that are neither fenced nor left out. They joined after `Prepare`, or this node learned of
 /// them only while it drained.
 fn uncovered(view: View<'_>) -> Vec<NodeId> {
-    let Phase::Preparing { members, without, .. } = &view.standing.ledger.phase else {
+    let Phase::Preparing { members, without, .. } = &view.hard_state.ledger.phase else {
         return Vec::new();
     };
     let is_covered =
@@ -415,11 +417,11 @@ pub(crate) fn receive_fence(
         return;
     }
     // Replaced voters, or a competing replacement group, must not open the same epoch.
-    if !cx.standing.ledger.replaced.is_empty() && !cx.view().votes(peer) {
+    if !cx.hard_state.ledger.replaced.is_empty() && !cx.view().votes(peer) {
         return cx.emit(Effect::RequestHandshake(peer));
     }
-    cx.be_fenced(epoch, &members);
+    cx.fence(epoch, &members);
     let held = Digest(cx.state.vector().clone());
     let lamport = cx.state.lamport();
-    cx.then(Next::SayDurably(peer, StrongMessage::Fenced { epoch, held, lamport }));
+    cx.defer(FollowUp::SendDurably(peer, StrongMessage::Fenced { epoch, held, lamport }));
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use smallvec::{SmallVec, smallvec};
 
 use super::queue::size;
-use super::{Asker, PATIENCE, ROUND_TRIPS_MAX, RequestContext, writes};
+use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext, Requester, writes};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_10};
 use crate::protocol::model::silence::{HEDGE_DELAY_MIN, HedgeDelay};
@@ -39,7 +39,7 @@ pub(super) struct InFlight {
 
 #[derive(Debug)]
 pub(super) struct Forwarded {
-    pub(super) asker: Asker,
+    pub(super) requester: Requester,
     call: Call,
     /// Whether the request's author is a router rather than this replica.
     pub(super) is_routed: bool,
@@ -153,7 +153,7 @@ impl InFlight {
     }
 
     /// Restarts the wait for the target.
-    pub(super) fn hear(&mut self, now: Time) {
+    pub(super) fn reset_silence(&mut self, now: Time) {
         self.target.iter_mut().for_each(|(_, since)| *since = now);
     }
 
@@ -164,7 +164,7 @@ impl InFlight {
         now: Time,
         voter: NodeId,
         author: Option<Author>,
-        requests: Vec<(Asker, Call)>,
+        requests: Vec<(Requester, Call)>,
     ) -> Vec<(u64, Call)> {
         let (message, is_large) =
             (self.next_number(state), requests.iter().map(size).sum::<usize>() > LARGE_BYTES);
@@ -179,22 +179,22 @@ impl InFlight {
             &mut self.requests.values().filter_map(|it| it.call.ticket),
         );
         let has_tickets = state.level().get() >= LEVEL_0_5 && state.epoch().is_strong();
-        let numbered = (message..).zip(requests).map(|(number, (asker, mut call))| {
+        let numbered = (message..).zip(requests).map(|(number, (requester, mut call))| {
             let writes = writes(&call);
             // A read between two writes must not run again after the second.
             let needs_ticket =
-                has_tickets && (writes || call.in_order) && !matches!(asker, Asker::Late);
+                has_tickets && (writes || call.in_order) && !matches!(requester, Requester::Late);
             call.ticket = needs_ticket.then(&mut ticket);
             let is_routed = call.author.is_some();
             // Late writes get no author, because they must apply even after this node's term has ended.
-            call.author = call.author.or(author.filter(|_| !matches!(asker, Asker::Late)));
+            call.author = call.author.or(author.filter(|_| !matches!(requester, Requester::Late)));
             self.last_number = number;
             self.bytes += call.operation.len();
             let (sent, attempts) = (now, smallvec![(voter, Attempt::Open)]);
             self.requests.insert(
                 number,
                 Forwarded {
-                    asker,
+                    requester,
                     call: call.clone(),
                     is_routed,
                     writes,
@@ -228,7 +228,7 @@ impl InFlight {
         cx: &RequestContext<'_>,
         voters: &[NodeId],
     ) -> Option<(NodeId, impl Iterator<Item = Vec<(u64, Call)>> + use<>)> {
-        self.hear(cx.now);
+        self.reset_silence(cx.now);
         let voter = self
             .requests
             .values()
@@ -248,8 +248,8 @@ impl InFlight {
             request.attempts.push((voter, Attempt::Open));
             // The voter may answer from its reply cache, and must know how old a TTL in that reply may be when this
             // request arrives.
-            let asked = request.asker.asked_at().filter(|_| has_ages && request.writes);
-            let age = asked.map(|at| cx.now.since(at) + round_trip);
+            let arrived_at = request.requester.arrived_at().filter(|_| has_ages && request.writes);
+            let age = arrived_at.map(|at| cx.now.since(at) + round_trip);
             let call = Call { age, ..request.call.clone() };
             messages.entry(request.message).or_default().push((*number, call));
         }
@@ -265,7 +265,7 @@ impl InFlight {
         voters: &[NodeId],
     ) -> bool {
         self.requests.get_mut(&number).is_some_and(|it| {
-            !it.is_overdue(cx, number, it.sent + PATIENCE / 2)
+            !it.is_overdue(cx, number, it.sent + REQUEST_TIMEOUT / 2)
                 && voters.iter().any(|other| it.is_new_to(*other))
                 && it.end_attempt(voter, Attempt::Refused)
         })
@@ -332,7 +332,7 @@ impl InFlight {
     /// Marks the attempts at `voter` as lost. A small request that this leaves in doubt may be resent to the voters
     /// that refused it, as they may have a quorum by now. It gets a new number, because a voter accepts each number
     /// only once.
-    pub(super) fn lose(&mut self, voter: NodeId) {
+    pub(super) fn on_voter_lost(&mut self, voter: NodeId) {
         let is_in_doubt = |_: &u64, it: &mut Forwarded| {
             it.end_attempt(voter, Attempt::Lost)
                 && !it.is_large
@@ -356,20 +356,20 @@ impl InFlight {
 
     /// When this member's late writes were last known to be on their way into the log.
     pub(super) fn late_pending_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
-        let is_late = |it: &Forwarded| matches!(it.asker, Asker::Late);
+        let is_late = |it: &Forwarded| matches!(it.requester, Requester::Late);
         let (number, late) = self.requests.iter().find(|(_, it)| is_late(it))?;
         late.pending_at(cx, *number)
     }
 
     /// Removes the stranded and overdue requests.
-    pub(super) fn give_up(&mut self, cx: &RequestContext<'_>) -> Vec<Forwarded> {
+    pub(super) fn take_failed(&mut self, cx: &RequestContext<'_>) -> Vec<Forwarded> {
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
-        let hopeless = self.requests.extract_if(.., |number, it| {
+        let failed = self.requests.extract_if(.., |number, it| {
             // A read behind a write is in the same pipeline, whose client waits for all replies.
-            let sooner = it.asker.doubt_deadline(it.sent).filter(|_| !it.is_query());
-            let deadline = sooner.unwrap_or(it.sent + PATIENCE) + slack;
+            let doubt_deadline = it.requester.doubt_deadline(it.sent).filter(|_| !it.is_query());
+            let deadline = doubt_deadline.unwrap_or(it.sent + REQUEST_TIMEOUT) + slack;
             !it.has(Attempt::Open) || it.is_overdue(cx, *number, deadline)
         });
-        hopeless.map(|(_, it)| it).inspect(|it| self.bytes -= it.call.operation.len()).collect()
+        failed.map(|(_, it)| it).inspect(|it| self.bytes -= it.call.operation.len()).collect()
     }
 }

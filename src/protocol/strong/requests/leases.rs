@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Asker, PATIENCE, ROUND_TRIPS_MAX, RequestContext, Requests};
+use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext, Requester, Requests};
 use crate::protocol::model::doubt;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
@@ -29,7 +29,7 @@ pub(super) type Unconfirmed = VecDeque<Reply>;
 
 #[derive(Debug)]
 pub(super) struct Reply {
-    asker: Asker,
+    requester: Requester,
     outcome: Outcome,
     lease: Option<Lease>,
     applied: Time,
@@ -40,60 +40,61 @@ impl Requests {
     pub(crate) fn answer_applied(
         &mut self,
         now: Time,
-        asker: Asker,
+        requester: Requester,
         outcome: Outcome,
         lease: Option<Lease>,
     ) {
         // Published messages keep the order of the log.
         if lease.is_some() || outcome.effects.is_some() && !self.unconfirmed.is_empty() {
-            self.unconfirmed.push_back(Reply { asker, outcome, lease, applied: now });
+            self.unconfirmed.push_back(Reply { requester, outcome, lease, applied: now });
         } else {
-            self.answer(asker, outcome);
+            self.answer(requester, outcome);
         }
     }
 
     /// Delivers the replies that the clocks have confirmed or refuted, and asks for the readings that are missing.
     pub(crate) fn confirm_leases(&mut self, cx: &mut RequestContext<'_>) {
         let now = cx.state.now();
-        let mut known: Option<((Time, Time), _)> = None;
+        let mut cached: Option<((Time, Time), _)> = None;
         while let Some(reply) = self.unconfirmed.pop_front() {
-            let Reply { asker, lease, applied, .. } = reply;
-            let Some((lease, asked)) = lease.zip(asker.asked_at()) else {
-                self.answer(asker, reply.outcome);
+            let Reply { requester, lease, applied, .. } = reply;
+            let Some((lease, arrived_at)) = lease.zip(requester.arrived_at()) else {
+                self.answer(requester, reply.outcome);
                 continue;
             };
             // The calls of one entry share the readings.
             let entry = (lease.proposed, applied);
-            known.take_if(|(of, _)| *of != entry);
-            let (_, time) = *known.get_or_insert_with(|| {
-                (entry, cx.log.time_after(cx.state, cx.peers, cx.standing, entry))
+            cached.take_if(|(cached_entry, _)| *cached_entry != entry);
+            let (_, time) = *cached.get_or_insert_with(|| {
+                (entry, cx.log.time_after(cx.state, cx.peers, cx.hard_state, entry))
             });
             // A first copy's age counts from its proposal. If it counted from its arrival, a wait in the queue would
             // hide most of a pause, and the rest would pass as skew.
             let is_confirmed = time.is_some_and(|it| {
                 if lease.is_repeat {
-                    it.confirms_repeat(lease.start, now.since(asked))
+                    it.confirms_repeat(lease.start, now.since(arrived_at))
                 } else {
                     it.confirms(lease.start, now.since(lease.proposed))
                 }
             });
             if is_confirmed {
-                self.answer(asker, reply.outcome);
+                self.answer(requester, reply.outcome);
                 continue;
             }
-            let deadline = doubt::deadline(asked, applied).unwrap_or(applied + PATIENCE)
+            let deadline = doubt::deadline(arrived_at, applied)
+                .unwrap_or(applied + REQUEST_TIMEOUT)
                 + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
             if time.is_none_or(|it| it.expects_more) && now < deadline {
                 self.unconfirmed.push_front(reply);
                 return cx.log.read_clocks_again(
                     cx.state,
                     cx.peers,
-                    cx.standing,
+                    cx.hard_state,
                     applied,
                     cx.output,
                 );
             }
-            self.answer(asker, Outcome::failed(Refusal::Unknown));
+            self.answer(requester, Outcome::failed(Refusal::Unknown));
         }
     }
 }

@@ -24,15 +24,15 @@ impl RequestContext<'_> {
         if !self.is_linking() {
             return false;
         }
-        let (config, ledger) = (self.state.config(), &self.standing.ledger);
+        let (config, ledger) = (self.state.config(), &self.hard_state.ledger);
         let knows_us = |node: &&NodeId| self.peers.knows(**node, config.origin);
-        let met = ledger.voter_set.values().filter(knows_us).count();
+        let handshaken = ledger.voter_set.values().filter(knows_us).count();
         match service {
             ServiceState::Propose => {
-                met + 1 < ledger.majority()
-                    || !self.log.has_quorum(self.state, self.peers, self.standing)
+                handshaken + 1 < ledger.majority()
+                    || !self.log.has_quorum(self.state, self.peers, self.hard_state)
             }
-            ServiceState::Forward => met == 0,
+            ServiceState::Forward => handshaken == 0,
             _ => false,
         }
     }

@@ -5,7 +5,7 @@
 //! this one.
 
 use super::proposing::LARGE_ENTRIES_MAX;
-use super::{PATIENCE, ROUND_TRIPS_MAX, RequestContext};
+use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext};
 use crate::protocol::model::time::Time;
 
 #[derive(Clone, Copy, Debug)]
@@ -14,7 +14,7 @@ pub(super) struct LogWait {
     /// The slot by which the log must have served the request, unless the request was lost.
     last_slot: u64,
     /// When work that the request waits for last made progress.
-    excused: Option<Time>,
+    progress_at: Option<Time>,
 }
 
 /// The work that currently delays this voter's log.
@@ -27,16 +27,16 @@ pub(super) struct LogDelay {
 
 impl LogDelay {
     pub(super) fn of(cx: &RequestContext<'_>) -> Self {
-        let (transfers, ledger) = (cx.state.transfers(), &cx.standing.ledger);
-        let applied = ledger.voter_set.keys().filter_map(|voter| cx.log.heard(*voter));
+        let (transfers, ledger) = (cx.state.transfers(), &cx.hard_state.ledger);
+        let applied = ledger.voter_set.keys().filter_map(|voter| cx.log.progress_of(*voter));
         let applied = applied.map(|(_, slots)| slots).max().unwrap_or(0);
         let is_stalled_everywhere = applied <= ledger.slot
-            && cx.log.follows(cx.standing)
-            && cx.log.has_quorum(cx.state, cx.peers, cx.standing);
+            && cx.log.follows(cx.hard_state)
+            && cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
         let bytes =
             if is_stalled_everywhere { transfers.moved_at() } else { transfers.fetched_at() };
         let command = ledger.voter_set.values().filter_map(|it| transfers.busy_at(*it)).max();
-        let begun = applied.max(cx.log.group().map_or(ledger.slot, |it| it.mark()));
+        let begun = applied.max(cx.log.group().map_or(ledger.slot, |it| it.recorded_end()));
         let queued = LARGE_ENTRIES_MAX * ledger.voter_set.len();
         Self { end: begun.saturating_add(queued as u64), held_up: bytes.max(command) }
     }
@@ -44,29 +44,29 @@ impl LogDelay {
 
 impl LogWait {
     pub(super) fn new(now: Time) -> Self {
-        Self { began: now, last_slot: 0, excused: None }
+        Self { began: now, last_slot: 0, progress_at: None }
     }
 
     /// Extends the deadline, because the request's own bytes are being transferred.
-    pub(super) fn excuse(&mut self, now: Time) {
-        self.excused = Some(now);
+    pub(super) fn record_progress(&mut self, now: Time) {
+        self.progress_at = Some(now);
     }
 
     /// Whether the request has timed out. Call it at every poll.
-    pub(super) fn is_over(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
-        let timeout = self.began + PATIENCE;
+    pub(super) fn has_timed_out(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
+        let timeout = self.began + REQUEST_TIMEOUT;
         if cx.now < timeout || self.last_slot == 0 {
             self.last_slot = delay.end;
         }
-        if cx.standing.ledger.slot < self.last_slot {
-            self.excused = self.excused.max(delay.held_up);
+        if cx.hard_state.ledger.slot < self.last_slot {
+            self.progress_at = self.progress_at.max(delay.held_up);
         }
         self.has_passed(cx, timeout)
     }
 
-    /// Whether a deadline has passed, with its extensions as of the last [`Self::is_over`].
+    /// Whether a deadline has passed, with its extensions as of the last [`Self::has_timed_out`].
     pub(super) fn has_passed(&self, cx: &RequestContext<'_>, deadline: Time) -> bool {
         let deadline = deadline + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
-        cx.state.transfers().is_overdue(deadline, self.excused, cx.now)
+        cx.state.transfers().is_overdue(deadline, self.progress_at, cx.now)
     }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::in_flight::Forwarded;
 use super::queue::fitting;
 use super::{
-    Asker, Outcome, PATIENCE, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext, Requests, Waiting,
+    Outcome, REQUEST_TIMEOUT, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext, Requester,
+    Requests, Waiting,
 };
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::gossip::Peers;
@@ -26,7 +27,7 @@ use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// How long a voter is avoided after a refusal or silence.
-const REFUSING_TIME: Duration = Duration::from_secs(1);
+const AVOID_TIME: Duration = Duration::from_secs(1);
 
 /// The reason that a client gets for a write that every voter has returned for lack of space.
 const NO_SPACE: &str = "no reachable voter has space for more data; as an exception, deletes work: delete keys, or free the \
@@ -35,36 +36,36 @@ const NO_SPACE: &str = "no reachable voter has space for more data; as an except
 impl Requests {
     /// Forwards a client's request to a voter, or returns a forwarded request to its sender. The sender's later
     /// requests are returned too, until it acknowledges the return.
-    pub(super) fn send_elsewhere(&mut self, asker: Asker, call: Call) {
-        match asker {
+    pub(super) fn forward_or_return(&mut self, requester: Requester, call: Call) {
+        match requester {
             // The ticket is a router's. The router retries without one, unless a lost replica may have applied the
             // write.
-            Asker::Client(token, _) if call.ticket.is_some() => {
+            Requester::Client(token, _) if call.ticket.is_some() => {
                 self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
             }
-            Asker::Client(..) | Asker::Late => self.passing.push((asker, call)),
-            Asker::Peer(peer, number, _) => {
-                if let Some((_, taken)) = self.taken.get_mut(&peer) {
-                    taken.returns = true;
+            Requester::Client(..) | Requester::Late => self.to_forward.push((requester, call)),
+            Requester::Peer(peer, number, _) => {
+                if let Some((_, received)) = self.received.get_mut(&peer) {
+                    received.returns = true;
                 }
                 self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
             }
-            Asker::GivenUp => {}
+            Requester::GivenUp => {}
             // Evictions are forwarded, as a non-voter has a memory limit too. Other internal calls are left to voters.
-            Asker::Nobody => {
+            Requester::Internal => {
                 if Task::decode(&call.operation)
                     .is_ok_and(|it| matches!(it.step, Step::Evict { .. }))
                 {
-                    self.passing.push((asker, call));
+                    self.to_forward.push((requester, call));
                 }
             }
         }
     }
 
     /// Tells a call's author that the log has voided it, and which term is `current`.
-    pub(crate) fn return_void(&mut self, asker: Asker, call: Call, current: Author) {
-        let Asker::Peer(peer, number, _) = asker else {
-            return self.answer(asker, Outcome::failed(Failure::Void(current.term)));
+    pub(crate) fn return_void(&mut self, requester: Requester, call: Call, current: Author) {
+        let Requester::Peer(peer, number, _) = requester else {
+            return self.answer(requester, Outcome::failed(Failure::Void(current.term)));
         };
         let call = Call { ticket: None, author: Some(current), ..call };
         self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
@@ -75,10 +76,10 @@ impl Requests {
     pub(crate) fn settle_expired(
         &mut self,
         cx: &mut RequestContext<'_>,
-        asker: Asker,
+        requester: Requester,
         call: Call,
     ) -> Option<Call> {
-        let ledger = &cx.standing.ledger;
+        let ledger = &cx.hard_state.ledger;
         let ended =
             ledger.opened.as_ref().filter(|it| it.epoch.0.checked_add(1) == Some(ledger.epoch.0));
         let Some((ticket, ended)) =
@@ -86,12 +87,12 @@ impl Requests {
         else {
             return Some(call);
         };
-        match asker {
+        match requester {
             _ if !ended.extension.sessions.is_unused(ticket) => {
-                self.answer(asker, self.replies.recall(ticket).0)
+                self.answer(requester, self.replies.recall(ticket).0)
             }
-            Asker::Peer(..) => self.send_elsewhere(asker, Call { ticket: None, ..call }),
-            _ => self.answer(asker, Outcome::failed(Failure::TicketExpired)),
+            Requester::Peer(..) => self.forward_or_return(requester, Call { ticket: None, ..call }),
+            _ => self.answer(requester, Outcome::failed(Failure::TicketExpired)),
         }
         None
     }
@@ -101,23 +102,23 @@ impl Requests {
         &self,
         state: &Replicated,
         peers: &Peers,
-        standing: &Standing,
+        hard_state: &Standing,
         log: &Log,
     ) -> Vec<NodeId> {
-        let links = standing.ledger.voter_set.values().filter_map(|it| peers.live(*it));
+        let links = hard_state.ledger.voter_set.values().filter_map(|it| peers.live(*it));
         let nearest = links.map(|it| it.round_trip).min().unwrap_or_default();
         let rank = |(voter, node): (&Voter, &NodeId)| {
             let link = peers.live(*node).filter(|link| !link.withholds)?;
             let may_drop = !peers.knows(*node, state.config().origin);
             // A batch of late writes is not resent to a second voter if the first one drops it.
-            if standing.has_late_writes && may_drop {
+            if hard_state.has_late_writes && may_drop {
                 return None;
             }
             let is_avoided = self.avoided.contains(*node, state.now());
             // Requests to another voter could overtake those in flight.
-            let is_other = is_avoided || self.passed.target() != Some(*node);
+            let is_other = is_avoided || self.forwarded.target() != Some(*node);
             // A voter that never reported progress may not follow yet.
-            let is_unheard = log.heard(*voter).is_none();
+            let has_not_reported = log.progress_of(*voter).is_none();
             let is_far = is_clearly_longer(link.round_trip, nearest);
             Some((
                 (
@@ -126,13 +127,13 @@ impl Requests {
                     is_other,
                     !link.accepts_writes,
                     !link.sends_writes,
-                    is_unheard,
+                    has_not_reported,
                     is_far,
                 ),
                 *node,
             ))
         };
-        let mut voters = Vec::from_iter(standing.ledger.voter_set.iter().filter_map(rank));
+        let mut voters = Vec::from_iter(hard_state.ledger.voter_set.iter().filter_map(rank));
         voters.sort_by_key(|(rank, _)| *rank);
         // Spread the members over the equally good voters, with a stable choice for each member.
         let best = voters.iter().take_while(|(rank, _)| *rank == voters[0].0).count();
@@ -142,57 +143,58 @@ impl Requests {
 
     /// Requeues returned requests ahead of newer ones. Returns false if they must wait, because requests are still in
     /// flight or the best voter is being avoided.
-    fn take_back(&mut self, cx: &mut RequestContext<'_>) -> bool {
+    fn requeue_returned(&mut self, cx: &mut RequestContext<'_>) -> bool {
         if self.returned.is_empty() {
-            if self.passed.is_empty() {
+            if self.forwarded.is_empty() {
                 self.returned_since = None;
             }
             return true;
         }
-        let refuses = |to| self.avoided.needs_backoff(to, cx.state.now());
-        if !self.passed.is_empty()
-            || cx.standing.has_log()
+        let is_avoided = |to| self.avoided.needs_backoff(to, cx.state.now());
+        if !self.forwarded.is_empty()
+            || cx.hard_state.has_log()
                 && self
-                    .ranked_voters(cx.state, cx.peers, cx.standing, cx.log)
+                    .ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log)
                     .first()
                     .copied()
-                    .is_some_and(refuses)
+                    .is_some_and(is_avoided)
         {
             return false;
         }
         let returned = std::mem::take(&mut self.returned).into_values();
-        self.passing.put_back(returned.map(|(_, request)| request).collect());
+        self.to_forward.put_back(returned.map(|(_, request)| request).collect());
         true
     }
 
     /// Forwards the queued requests. Returns the requests to dispatch again.
-    pub(crate) fn pass_on(
+    pub(crate) fn forward_queued(
         &mut self,
         cx: &mut RequestContext<'_>,
 
         service: ServiceState,
     ) -> Waiting {
         self.end_run();
-        if !self.take_back(cx) || self.passing.is_empty() {
+        if !self.requeue_returned(cx) || self.to_forward.is_empty() {
             return Vec::new();
         }
-        let sends_late = cx.standing.has_late_writes && cx.standing.has_log();
+        let sends_late = cx.hard_state.has_late_writes && cx.hard_state.has_log();
         let forwards = service == ServiceState::Forward && !cx.awaits_handshakes(service);
-        if self.passed.is_empty() && !forwards && !sends_late {
+        if self.forwarded.is_empty() && !forwards && !sends_late {
             // The service state has changed since these requests were queued.
-            return self.passing.take_all();
+            return self.to_forward.take_all();
         }
-        let Some(to) = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log).first().copied()
+        let Some(to) =
+            self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log).first().copied()
         else {
-            let passing = self.passing.take_all();
-            self.refuse_all(passing, Refusal::NoQuorum);
+            let queued = self.to_forward.take_all();
+            self.refuse_all(queued, Refusal::NoQuorum);
             return Vec::new();
         };
-        let number = self.passed.next_number(cx.state);
-        let mut large = self.passing.take_large(number, |it| self.passed.has_message(it));
-        while let Some(batch) = large.take().or_else(|| self.passing.take_small()) {
+        let number = self.forwarded.next_number(cx.state);
+        let mut large = self.to_forward.take_large(number, |it| self.forwarded.has_message(it));
+        while let Some(batch) = large.take().or_else(|| self.to_forward.take_small()) {
             let author = self.terms.author(cx);
-            let calls = self.passed.send(cx.state, cx.now, to, author, batch);
+            let calls = self.forwarded.send(cx.state, cx.now, to, author, batch);
             self.forward(cx, to, calls);
         }
         Vec::new()
@@ -200,7 +202,7 @@ impl Requests {
 
     fn forward(&mut self, cx: &mut RequestContext<'_>, to: NodeId, calls: Vec<(u64, Call)>) {
         let anew = self.returned_by.remove(&to);
-        cx.log.say(cx.state, to, StrongMessage::Forward { calls, anew }, cx.output);
+        cx.log.send_message(cx.state, to, StrongMessage::Forward { calls, anew }, cx.output);
     }
 
     /// Handles the outcome of a forwarded request. Returns true for the first request that `peer` sends back.
@@ -213,12 +215,12 @@ impl Requests {
         outcome: Relayed,
     ) -> bool {
         if outcome == Relayed::Refused(Refusal::NoQuorum) {
-            let voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
-            if self.passed.redirect(cx, peer, number, &voters) {
+            let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
+            if self.forwarded.redirect(cx, peer, number, &voters) {
                 cx.log.poll_now(cx.now);
             }
         }
-        let settled = self.passed.receive(cx.now, peer, number, &outcome);
+        let settled = self.forwarded.receive(cx.now, peer, number, &outcome);
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
         {
@@ -229,7 +231,7 @@ impl Requests {
             && let Some(current) = call.author.filter(|it| Some(*it) != request.author())
         {
             if request.is_routed {
-                self.answer(request.asker, Outcome::failed(Failure::Void(current.term)));
+                self.answer(request.requester, Outcome::failed(Failure::Void(current.term)));
             } else {
                 self.terms.reach(cx.state, current.term);
                 self.keep_returned(number, request, call.clone());
@@ -237,7 +239,7 @@ impl Requests {
             return false;
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
-        let until = cx.now + REFUSING_TIME + cx.peers.slack.times(1, cx.now);
+        let until = cx.now + AVOID_TIME + cx.peers.slack.times(1, cx.now);
         if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
             self.avoided.record_refusal(peer, until);
         }
@@ -247,27 +249,27 @@ impl Requests {
         let is_first = is_returned && self.returned_by.insert(peer);
         let Some(request) = settled else { return is_first };
         if matches!(&outcome, Relayed::Returned(call) if call.lacks_space) {
-            let voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
+            let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             // The record must last until the write has tried the other voters, however long it takes to send.
             let tour = cx.now.since(request.sent) * voters.len() as u32;
             self.avoided.record_lack_of_space(peer, until + tour);
             if voters.iter().all(|it| self.avoided.lacks_space(*it, cx.now)) {
                 self.returned_since = None;
                 self.answer(
-                    request.asker,
+                    request.requester,
                     Outcome::failed(Failure::Unwritable(NO_SPACE.to_owned())),
                 );
                 return is_first;
             }
         }
-        let patience = PATIENCE + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        let timeout = REQUEST_TIMEOUT + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         match outcome {
             Relayed::Returned(call)
-                if cx.now.since(*self.returned_since.get_or_insert(cx.now)) < patience =>
+                if cx.now.since(*self.returned_since.get_or_insert(cx.now)) < timeout =>
             {
                 self.keep_returned(number, &request, call);
             }
-            outcome => self.answer(request.asker, outcome.open(cx.state.config().shard)),
+            outcome => self.answer(request.requester, outcome.open(cx.state.config().shard)),
         }
         is_first
     }
@@ -276,14 +278,15 @@ impl Requests {
     fn keep_returned(&mut self, number: u64, request: &Forwarded, call: Call) {
         let author = request.author().filter(|_| request.is_routed);
         let call = Call { ticket: None, author, lacks_space: false, ..call };
-        self.returned.insert(number, (request.sent, (request.asker, call)));
+        self.returned.insert(number, (request.sent, (request.requester, call)));
     }
 
     /// Sends the outcomes of forwarded requests to their senders.
     pub(crate) fn send_forwarded(&mut self, cx: &mut RequestContext<'_>) {
         // A logged write is already durable at a majority. A local write still needs this node's sync.
-        let waits = cx.output.append.awaited && cx.state.config().durability == Durability::Always;
-        if self.disk == Disk::Short && cx.state.level().get() >= LEVEL_0_10 {
+        let awaits_sync =
+            cx.output.append.awaited && cx.state.config().durability == Durability::Always;
+        if self.disk == Disk::LowSpace && cx.state.level().get() >= LEVEL_0_10 {
             for (_, outcome) in self.outcomes.values_mut().flatten() {
                 if let Relayed::Returned(call) = outcome {
                     call.lacks_space = Task::needs_space(&call.operation);
@@ -296,9 +299,9 @@ impl Requests {
                 let rest = outcomes.split_off(fitting(sizes));
                 let message =
                     StrongMessage::Forwarded { outcomes: std::mem::replace(&mut outcomes, rest) };
-                match waits {
-                    true => cx.log.say_durably(cx.state, peer, message, cx.output),
-                    false => cx.log.say(cx.state, peer, message, cx.output),
+                match awaits_sync {
+                    true => cx.log.send_durably(cx.state, peer, message, cx.output),
+                    false => cx.log.send_message(cx.state, peer, message, cx.output),
                 }
             }
         }
@@ -310,76 +313,77 @@ impl Requests {
             return;
         }
         self.reported = cx.now;
-        let asked = self.question.iter().flat_map(|it| &it.reads);
-        let queued = self.writes.iter().chain(&self.reads).chain(asked).map(|(asker, _)| asker);
-        let askers = queued
-            .chain(self.proposed.values().flat_map(|it| &it.askers))
-            .chain(self.held.iter().map(|(_, asker, _)| asker));
-        let forwarded = askers.filter_map(|asker| match asker {
-            Asker::Peer(peer, number, _) => Some((*peer, *number)),
+        let queried = self.read_query.iter().flat_map(|it| &it.reads);
+        let queued =
+            self.writes.iter().chain(&self.reads).chain(queried).map(|(requester, _)| requester);
+        let requesters = queued
+            .chain(self.proposed.values().flat_map(|it| &it.requesters))
+            .chain(self.held.iter().map(|(_, requester, _)| requester));
+        let forwarded = requesters.filter_map(|requester| match requester {
+            Requester::Peer(peer, number, _) => Some((*peer, *number)),
             _ => None,
         });
         cx.state.transfers_mut().report_pending(cx.now, forwarded);
     }
 
     /// Handles the end of the link to a member.
-    pub(crate) fn lost_peer(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
+    pub(crate) fn on_link_down(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
         self.terms.link_down(cx, peer);
         self.outcomes.remove(&peer);
         self.avoided.remove(peer);
-        self.passed.lose(peer);
+        self.forwarded.on_voter_lost(peer);
         self.fail_over(cx);
     }
 
     /// Asks another voter if one is silent or lost, and gives up the requests that none has answered in time.
     pub(super) fn fail_over(&mut self, cx: &mut RequestContext<'_>) {
-        if self.passed.is_empty() {
+        if self.forwarded.is_empty() {
             return;
         }
         if cx.state.transfers().is_receiving(&[Kind::Reply], cx.now) {
-            self.passed.hear(cx.now);
+            self.forwarded.reset_silence(cx.now);
         }
-        let is_silent = self.passed.silent_at(cx).is_some_and(|at| at <= cx.now);
-        let silent = self.passed.target().filter(|_| is_silent);
-        let mut is_due = is_silent || self.passed.has_left_behind(cx);
-        while std::mem::take(&mut is_due) || self.passed.has_stranded() {
-            let mut voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
+        let is_silent = self.forwarded.silent_at(cx).is_some_and(|at| at <= cx.now);
+        let silent = self.forwarded.target().filter(|_| is_silent);
+        let mut is_due = is_silent || self.forwarded.has_left_behind(cx);
+        while std::mem::take(&mut is_due) || self.forwarded.has_stranded() {
+            let mut voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             // Each voter is asked once, so one that would drop the request is the last resort.
-            let is_urgent = self.passed.has_stranded();
+            let is_urgent = self.forwarded.has_stranded();
             voters.retain(|voter| is_urgent || cx.peers.knows(*voter, cx.state.config().origin));
             voters.sort_by_key(|voter| Some(*voter) == silent);
-            let Some((to, messages)) = self.passed.resend(cx, &voters) else { break };
+            let Some((to, messages)) = self.forwarded.resend(cx, &voters) else { break };
             if let Some(voter) = silent {
-                self.avoided.record_refusal(voter, cx.now + REFUSING_TIME);
+                self.avoided.record_refusal(voter, cx.now + AVOID_TIME);
             }
             messages.for_each(|calls| self.forward(cx, to, calls));
         }
-        if let Some(at) = self.passed.silent_at(cx) {
+        if let Some(at) = self.forwarded.silent_at(cx) {
             cx.log.poll_by(cx.now, at);
         }
-        let hopeless = self.passed.give_up(cx);
+        let failed = self.forwarded.take_failed(cx);
         // A write in doubt may still be applied, and the rest of its pipeline must not overtake it.
-        let in_doubt = hopeless.iter().filter(|it| it.may_have_written());
+        let in_doubt = failed.iter().filter(|it| it.may_have_written());
         for (message, sent) in BTreeSet::from_iter(in_doubt.map(|it| (it.message, it.sent))) {
             let returned = self.returned.extract_if(.., |_, (at, _)| *at == sent);
             let mut behind: Waiting = returned.map(|(_, (_, request))| request).collect();
-            behind.extend(self.passing.take_overflow(message));
+            behind.extend(self.to_forward.take_overflow(message));
             self.refuse_all(behind, Refusal::Busy);
         }
-        for request in hopeless {
+        for request in failed {
             self.terms.give_up(
                 request.author().filter(|_| request.may_have_written() && !request.is_routed),
             );
             let refusal =
                 if request.may_have_written() { Refusal::Unknown } else { Refusal::NoQuorum };
-            self.answer(request.asker, Outcome::failed(refusal));
+            self.answer(request.requester, Outcome::failed(refusal));
         }
     }
 
     /// Accepts a member's requests again, after it has acknowledged their return.
     pub(crate) fn stop_returning(&mut self, peer: NodeId) {
-        if let Some((_, taken)) = self.taken.get_mut(&peer) {
-            taken.returns = false;
+        if let Some((_, received)) = self.received.get_mut(&peer) {
+            received.returns = false;
         }
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::log_wait::{LogDelay, LogWait};
 use super::queue::BATCH_BYTES;
 use super::staging::Staging;
-use super::{Asker, Lease, RequestContext, Requests, Waiting};
+use super::{Lease, RequestContext, Requester, Requests, Waiting};
 use crate::protocol::command::script::SharedCode;
 use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
 #[cfg(test)]
@@ -36,19 +36,19 @@ pub(super) struct Proposed {
     slot: Option<u64>,
     bytes: usize,
     is_large: bool,
-    pub(super) askers: Vec<Asker>,
+    pub(super) requesters: Vec<Requester>,
     /// The start of its TTLs, if that is to be confirmed.
     lease: Option<Lease>,
     /// The encoded entry, kept while it is certainly undecided: it was proposed, and this voter has applied every slot
     /// since.
-    watched: Option<Bytes>,
+    undecided_entry: Option<Bytes>,
     /// The entry's parts, if it was staged (see `staging`). The majority that has them need not include the primary.
     outline: Option<Outline>,
 }
 
 /// An entry that the log has not seen yet.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct EntryDraft {
     incarnation: Option<u64>,
     entry: Bytes,
     calls: Vec<Call>,
@@ -59,7 +59,7 @@ impl Requests {
     pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>) {
         self.end_run();
         self.propose_cutoffs(cx);
-        if self.knows_time(cx) {
+        if self.has_clock_readings(cx) {
             self.propose_writes(cx);
         }
         #[cfg(test)]
@@ -67,20 +67,20 @@ impl Requests {
             let reads = std::mem::take(&mut self.reads);
             self.answer_reads(cx, reads);
         }
-        self.ask_marks(cx);
+        self.start_read_query(cx);
     }
 
     /// Whether the voters' clocks are known well enough for the queued writes. Asks for readings as needed.
-    fn knows_time(&mut self, cx: &mut RequestContext<'_>) -> bool {
+    fn has_clock_readings(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let needs_readings = !self.writes.is_empty()
             && cx.state.level().get() >= LEVEL_0_9
             && cx.log.group().is_some()
             // A program may drive a shard without giving it a clock.
             && cx.state.wall().0 > 0
-            && (self.has_ttls || cx.log.proposal_time(cx.state, cx.standing, cx.now).is_none());
+            && (self.has_ttls || cx.log.proposal_time(cx.state, cx.hard_state, cx.now).is_none());
         let since = self.awaits_clocks.unwrap_or(cx.now);
         let is_known = !needs_readings
-            || cx.log.read_clocks(cx.state, cx.peers, cx.standing, since, cx.output);
+            || cx.log.read_clocks(cx.state, cx.peers, cx.hard_state, since, cx.output);
         self.awaits_clocks = (!is_known).then_some(since);
         is_known
     }
@@ -100,7 +100,7 @@ impl Requests {
     fn propose_writes(&mut self, cx: &mut RequestContext<'_>) {
         let large = self.proposed.values().filter(|it| it.is_large).count();
         let small_max = match self.small_bytes() {
-            ..BATCH_BYTES => cx.log.pipeline_depth(cx.peers, cx.standing).unwrap_or(ENTRIES_MAX),
+            ..BATCH_BYTES => cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(ENTRIES_MAX),
             _ => LARGE_ENTRIES_MAX,
         };
         if self.proposed.len() - large < small_max
@@ -121,9 +121,9 @@ impl Requests {
     /// Fills half of the pipeline with empty entries until a reconfiguration takes effect. Returns whether it added one.
     pub(crate) fn hasten_reconfiguration(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let before = self.proposed.len();
-        if cx.log.awaits_reconfiguration(cx.standing)
+        if cx.log.awaits_reconfiguration(cx.hard_state)
             && 2 * (before - self.staged.len())
-                < cx.log.pipeline_depth(cx.peers, cx.standing).unwrap_or(1)
+                < cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(1)
         {
             self.propose_batch(cx, Vec::new(), false);
         }
@@ -132,7 +132,7 @@ impl Requests {
 
     /// Proposes an empty entry if other voters are ahead and no more slots arrive. The replies bring the missing slots.
     pub(crate) fn catch_up(&mut self, cx: &mut RequestContext<'_>) {
-        if cx.log.is_stuck(cx.peers, cx.standing, cx.now, self.is_answered()) {
+        if cx.log.is_stuck(cx.peers, cx.hard_state, cx.now, self.has_no_proposals()) {
             self.propose_batch(cx, Vec::new(), false);
         }
     }
@@ -148,7 +148,7 @@ impl Requests {
     }
 
     /// Whether the log has no undecided entry of this voter.
-    pub(crate) fn is_answered(&self) -> bool {
+    pub(crate) fn has_no_proposals(&self) -> bool {
         self.proposed.len() == self.staged.len()
     }
 
@@ -158,12 +158,15 @@ impl Requests {
     }
 
     /// Removes a proposed entry, and returns its requesters and the start of its TTLs.
-    pub(crate) fn decided(&mut self, number: u64) -> (Vec<Asker>, Option<Lease>) {
-        self.proposed.remove(&number).map(|entry| (entry.askers, entry.lease)).unwrap_or_default()
+    pub(crate) fn decided(&mut self, number: u64) -> (Vec<Requester>, Option<Lease>) {
+        self.proposed
+            .remove(&number)
+            .map(|entry| (entry.requesters, entry.lease))
+            .unwrap_or_default()
     }
 
     /// Records the slot of an entry that was decided and not applied.
-    pub(crate) fn note_committed(&mut self, proposal: u64, slot: u64) {
+    pub(crate) fn record_committed(&mut self, proposal: u64, slot: u64) {
         let entries = self.proposed.values_mut().filter(|it| it.proposal == Some(proposal));
         entries.for_each(|it| it.slot = Some(slot));
     }
@@ -171,7 +174,7 @@ impl Requests {
     /// Records the start of a slot. If an earlier slot was skipped, that slot may have decided any open entry.
     pub(crate) fn begin_slot(&mut self, slot: u64) {
         if self.next_slot.take() != Some(slot) {
-            self.proposed.values_mut().for_each(|it| it.watched = None);
+            self.proposed.values_mut().for_each(|it| it.undecided_entry = None);
         }
     }
 
@@ -182,7 +185,7 @@ impl Requests {
 
     /// The entries that were certainly not decided so far, oldest first.
     pub(crate) fn undecided(&self) -> Vec<Bytes> {
-        self.proposed.values().filter_map(|it| it.watched.clone()).collect()
+        self.proposed.values().filter_map(|it| it.undecided_entry.clone()).collect()
     }
 
     /// Fails the entries that have timed out or whose slot was skipped, and the clients whose writes have been in doubt for
@@ -191,33 +194,34 @@ impl Requests {
         &mut self,
         cx: &RequestContext<'_>,
         delay: &LogDelay,
-        refused: &mut Vec<(Asker, Refusal)>,
+        refused: &mut Vec<(Requester, Refusal)>,
     ) {
         for (number, _) in self.staged.iter().filter(|(_, (it, _))| it.is_moving(cx)) {
-            self.proposed.entry(*number).and_modify(|it| it.wait.excuse(cx.now));
+            self.proposed.entry(*number).and_modify(|it| it.wait.record_progress(cx.now));
         }
-        let primary = cx.log.primary().and_then(|it| cx.standing.node_of(it));
+        let primary = cx.log.primary().and_then(|it| cx.hard_state.node_of(it));
         self.proposed.retain(|number, it| {
             if let Some((outline, primary)) = it.outline.as_ref().zip(primary)
                 && cx.state.transfers().is_sending_parts(outline, primary, cx.now)
             {
-                it.wait.excuse(cx.now);
+                it.wait.record_progress(cx.now);
             }
-            let is_over = it.slot.is_some_and(|slot| slot < cx.standing.ledger.slot)
-                || it.wait.is_over(cx, delay);
-            let askers = if is_over { std::mem::take(&mut it.askers) } else { it.take_overdue(cx) };
-            if !is_over && askers.is_empty() {
+            let is_over = it.slot.is_some_and(|slot| slot < cx.hard_state.ledger.slot)
+                || it.wait.has_timed_out(cx, delay);
+            let requesters =
+                if is_over { std::mem::take(&mut it.requesters) } else { it.take_overdue(cx) };
+            if !is_over && requesters.is_empty() {
                 return true;
             }
             let overflow = self.writes.take_overflow(*number);
-            refused.extend(overflow.into_iter().map(|(asker, _)| (asker, Refusal::Busy)));
+            refused.extend(overflow.into_iter().map(|(requester, _)| (requester, Refusal::Busy)));
             let refusal =
                 self.staged.remove(number).map_or(Refusal::Unknown, |_| Refusal::NoQuorum);
-            if refusal == Refusal::Unknown && !askers.is_empty() {
+            if refusal == Refusal::Unknown && !requesters.is_empty() {
                 self.terms.give_up(it.proposer);
             }
-            refused.extend(askers.into_iter().map(|asker| (asker, refusal)));
-            it.askers.iter().any(|asker| *asker != Asker::GivenUp)
+            refused.extend(requesters.into_iter().map(|requester| (requester, refusal)));
+            it.requesters.iter().any(|requester| *requester != Requester::GivenUp)
         });
     }
 
@@ -236,17 +240,17 @@ impl Requests {
         is_large: bool,
         cutoffs: Vec<Author>,
     ) {
-        let (askers, calls): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let (requesters, calls): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         #[cfg(test)]
-        let askers = match cx.state.has_injected_bug(InjectedBug::AnswersEarly) {
-            true => self.answer_early(cx.state, askers, &calls),
-            false => askers,
+        let requesters = match cx.state.has_injected_bug(InjectedBug::AnswersEarly) {
+            true => self.answer_early(cx.state, requesters, &calls),
+            false => requesters,
         };
         let number = self.next_entry;
         self.next_entry += 1;
         let proposer = self.terms.author(cx);
         let header = proposer.map(|proposer| {
-            let start = self.has_ttls.then(|| cx.log.ttl_start(cx.state, cx.peers, cx.standing));
+            let start = self.has_ttls.then(|| cx.log.ttl_start(cx.state, cx.peers, cx.hard_state));
             Header { proposer, cutoffs, ttl_start: start.flatten().unwrap_or_default() }
         });
         let lease = header
@@ -256,9 +260,9 @@ impl Requests {
         #[cfg(test)]
         let lease = lease.filter(|_| !cx.state.has_injected_bug(InjectedBug::TrustsOwnClocks));
         if lease.is_some() {
-            cx.log.request_readings_beside(cx.state, cx.peers, cx.standing, cx.output);
+            cx.log.piggyback_reading_requests(cx.state, cx.peers, cx.hard_state, cx.output);
         }
-        let draft = Draft::new(cx, number, calls, header);
+        let draft = EntryDraft::new(cx, number, calls, header);
         let staging =
             draft.incarnation.and_then(|_| Staging::begin(cx, &draft.entry, self.small_bytes()));
         let proposed = Proposed {
@@ -268,9 +272,9 @@ impl Requests {
             slot: None,
             bytes: draft.entry.len(),
             is_large,
-            askers,
+            requesters,
             lease,
-            watched: None,
+            undecided_entry: None,
             outline: None,
         };
         self.proposed.insert(number, proposed);
@@ -285,7 +289,7 @@ impl Requests {
         &mut self,
         cx: &mut RequestContext<'_>,
         number: u64,
-        Draft { incarnation, entry, calls }: Draft,
+        EntryDraft { incarnation, entry, calls }: EntryDraft,
     ) {
         let result = match incarnation == cx.log.incarnation() {
             true => cx.log.propose(cx.now, entry.clone()),
@@ -293,18 +297,21 @@ impl Requests {
         };
         let Err(why) = result else {
             self.proposed.entry(number).and_modify(|it| {
-                (it.wait, it.proposal, it.watched) =
+                (it.wait, it.proposal, it.undecided_entry) =
                     (LogWait::new(cx.now), result.ok(), Some(entry))
             });
             return;
         };
-        let (askers, _) = self.decided(number);
+        let (requesters, _) = self.decided(number);
         if why == Refused::Stopped {
-            let requests = askers.into_iter().zip(calls).chain(self.writes.take_overflow(number));
-            return requests.for_each(|(asker, call)| self.send_elsewhere(asker, call));
+            let requests =
+                requesters.into_iter().zip(calls).chain(self.writes.take_overflow(number));
+            return requests.for_each(|(requester, call)| self.forward_or_return(requester, call));
         }
         let refusal = if why == Refused::Busy { Refusal::Busy } else { Refusal::TooLarge };
-        askers.into_iter().for_each(|asker| self.answer(asker, Outcome::failed(refusal)));
+        requesters
+            .into_iter()
+            .for_each(|requester| self.answer(requester, Outcome::failed(refusal)));
         // Another voter may still propose the refused calls, and their overflow must not overtake them.
         if calls.iter().any(|call| call.ticket.is_some()) {
             let overflow = self.writes.take_overflow(number);
@@ -316,26 +323,26 @@ impl Requests {
 impl Proposed {
     /// Takes the clients whose writes have been in doubt for too long. A staged entry is not in doubt, because the log
     /// has not seen it.
-    fn take_overdue(&mut self, cx: &RequestContext<'_>) -> Vec<Asker> {
-        let is_overdue = |asker: &&mut Asker| {
-            let deadline = self.proposal.and(asker.doubt_deadline(self.wait.began));
+    fn take_overdue(&mut self, cx: &RequestContext<'_>) -> Vec<Requester> {
+        let is_overdue = |requester: &&mut Requester| {
+            let deadline = self.proposal.and(requester.doubt_deadline(self.wait.began));
             deadline.is_some_and(|it| self.wait.has_passed(cx, it))
         };
-        let overdue = self.askers.iter_mut().filter(is_overdue);
-        overdue.map(|asker| std::mem::replace(asker, Asker::GivenUp)).collect()
+        let overdue = self.requesters.iter_mut().filter(is_overdue);
+        overdue.map(|requester| std::mem::replace(requester, Requester::GivenUp)).collect()
     }
 }
 
-impl Draft {
+impl EntryDraft {
     fn new(
         cx: &RequestContext<'_>,
         number: u64,
         mut calls: Vec<Call>,
         header: Option<Header>,
     ) -> Self {
-        let (incarnation, ledger) = (cx.log.incarnation(), &cx.standing.ledger);
+        let (incarnation, ledger) = (cx.log.incarnation(), &cx.hard_state.ledger);
         // Below level 28, too few clocks may be known. Each call then keeps the time of its client's node.
-        if let Some(wall) = cx.log.proposal_time(cx.state, cx.standing, cx.now) {
+        if let Some(wall) = cx.log.proposal_time(cx.state, cx.hard_state, cx.now) {
             calls.iter_mut().for_each(|call| call.moment.wall = wall);
         }
         let mut code = SharedCode::default();

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Asker, Waiting};
+use super::{Requester, Waiting};
 use crate::protocol::transfer::LARGE_BYTES;
 use crate::protocol::wire::ledger::Call;
 
@@ -19,13 +19,13 @@ pub(super) struct Queue {
     run: Waiting,
     /// Batches of small runs, with their sizes.
     small: VecDeque<(Waiting, usize)>,
-    large: VecDeque<(Asker, Call)>,
+    large: VecDeque<(Requester, Call)>,
     /// The number of the batch whose overflow is waiting in `large`.
-    head: Option<u64>,
+    overflowed_batch: Option<u64>,
 }
 
 /// The approximate encoded size of a request.
-pub(super) fn size((_, call): &(Asker, Call)) -> usize {
+pub(super) fn size((_, call): &(Requester, Call)) -> usize {
     call.operation.len() + if call.ticket.is_some() { 72 } else { 32 }
 }
 
@@ -50,11 +50,11 @@ impl Queue {
             + self.large.len()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(Asker, Call)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(Requester, Call)> {
         self.small.iter().flat_map(|(batch, _)| batch).chain(&self.large).chain(&self.run)
     }
 
-    pub(super) fn push(&mut self, request: (Asker, Call)) {
+    pub(super) fn push(&mut self, request: (Requester, Call)) {
         self.run.push(request);
     }
 
@@ -91,18 +91,19 @@ impl Queue {
         number: u64,
         is_open: impl Fn(u64) -> bool,
     ) -> Option<Waiting> {
-        if self.large.is_empty() || self.head.is_some_and(is_open) {
+        if self.large.is_empty() || self.overflowed_batch.is_some_and(is_open) {
             return None;
         }
         let batch = self.large.drain(..fitting(self.large.iter().map(size))).collect();
-        self.head = (!self.large.is_empty()).then_some(number);
+        self.overflowed_batch = (!self.large.is_empty()).then_some(number);
         Some(batch)
     }
 
     /// Takes the requests that must not overtake batch `number`.
     pub(super) fn take_overflow(&mut self, number: u64) -> Waiting {
-        let head = self.head.take_if(|head| *head == number);
-        head.map(|_| std::mem::take(&mut self.large).into()).unwrap_or_default()
+        let overflowed_batch =
+            self.overflowed_batch.take_if(|overflowed_batch| *overflowed_batch == number);
+        overflowed_batch.map(|_| std::mem::take(&mut self.large).into()).unwrap_or_default()
     }
 
     pub(super) fn take_all(&mut self) -> Waiting {

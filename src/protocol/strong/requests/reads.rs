@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::log_wait::LogWait;
-use super::{Asker, RequestContext, Requests, Waiting};
+use super::{RequestContext, Requester, Requests, Waiting};
 use crate::protocol::command::operation::{Moment, Refused as Declined};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::id::NodeId;
@@ -37,7 +37,7 @@ use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// The retransmission interval of a query: many LAN round trips.
-const ASK_INTERVAL: Duration = Duration::from_millis(250);
+const QUERY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A TTL that expires within this many milliseconds may already have expired in an entry that another voter proposes
 /// now.
@@ -45,18 +45,23 @@ const EXPIRY_MARGIN_MILLISECONDS: u64 = 1_000;
 
 /// A quorum query in flight, and the reads that wait for it.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct ReadQuery {
     number: u64,
     marks: BTreeMap<Voter, u64>,
     /// When the query was last sent.
-    asked: Time,
+    sent_at: Time,
     pub(super) wait: LogWait,
     pub(super) reads: Waiting,
 }
 
 impl Requests {
     /// Queues a call for the log or for the next query.
-    pub(super) fn queue_at_voter(&mut self, cx: &RequestContext<'_>, asker: Asker, mut call: Call) {
+    pub(super) fn queue_at_voter(
+        &mut self,
+        cx: &RequestContext<'_>,
+        requester: Requester,
+        mut call: Call,
+    ) {
         let (is_ordered, is_timed) = match Task::decode(&call.operation) {
             Ok(task) if call.in_order || task.step.is_write() => {
                 self.has_ttls |= task.step.uses_ttl_start();
@@ -73,13 +78,13 @@ impl Requests {
         let is_ordered =
             is_ordered || is_timed && cx.state.has_injected_bug(InjectedBug::SplitsReads);
         if is_ordered {
-            return self.writes.push((asker, call));
+            return self.writes.push((requester, call));
         }
         if !self.terms.await_cutoff(cx, call.author) {
             // If the read goes to the log after all, an old term need not void it.
             call.author = None;
         }
-        self.reads.push((asker, call));
+        self.reads.push((requester, call));
         if is_timed {
             let before = self.reads.iter().rposition(|(_, it)| it.run != self.run);
             let run = self.reads.split_off(before.map_or(0, |at| at + 1));
@@ -90,57 +95,65 @@ impl Requests {
 
     /// Moves reads to the log permanently. If their entry is voided they must not return to a query, which could
     /// reorder them.
-    fn log_reads(&mut self, reads: impl IntoIterator<Item = (Asker, Call)>) {
-        for (asker, call) in reads {
+    fn log_reads(&mut self, reads: impl IntoIterator<Item = (Requester, Call)>) {
+        for (requester, call) in reads {
             match Task::decode(&call.operation) {
                 Ok(task) => {
                     self.has_ttls |= task.step.uses_ttl_start();
-                    self.writes.push((asker, Call { in_order: true, ..call }));
+                    self.writes.push((requester, Call { in_order: true, ..call }));
                 }
-                Err(_) => self.answer(asker, Outcome::answered(Declined::Syntax.into())),
+                Err(_) => self.answer(requester, Outcome::answered(Declined::Syntax.into())),
             }
         }
     }
 
     /// Starts a query for the queued reads. Reads that arrive meanwhile wait for the next query.
-    pub(super) fn ask_marks(&mut self, cx: &mut RequestContext<'_>) {
-        if self.question.is_some() || self.reads.is_empty() {
+    pub(super) fn start_read_query(&mut self, cx: &mut RequestContext<'_>) {
+        if self.read_query.is_some() || self.reads.is_empty() {
             return;
         }
         let reads = std::mem::take(&mut self.reads);
         let Some(group) = cx.log.group() else {
             // This member no longer votes.
-            return reads.into_iter().for_each(|(asker, call)| self.send_elsewhere(asker, call));
+            return reads
+                .into_iter()
+                .for_each(|(requester, call)| self.forward_or_return(requester, call));
         };
-        let marks = BTreeMap::from([(group.voter(), group.mark())]);
+        let marks = BTreeMap::from([(group.voter(), group.recorded_end())]);
         let number = cx.state.rng().u64(..);
-        let question = Question { number, marks, asked: cx.now, wait: LogWait::new(cx.now), reads };
-        self.question = Some(question);
-        self.ask_voters(cx);
-        self.settle_question(cx);
+        let query = ReadQuery { number, marks, sent_at: cx.now, wait: LogWait::new(cx.now), reads };
+        self.read_query = Some(query);
+        self.send_read_query(cx);
+        self.try_finish_read_query(cx);
     }
 
     /// Keeps the log catching up to the received marks, and resends the query to silent voters if that is due.
-    pub(crate) fn ask_marks_again(&mut self, cx: &mut RequestContext<'_>) {
-        let Some(question) = &self.question else { return };
-        question.marks.values().for_each(|mark| cx.log.hear_of_slots(cx.standing, *mark));
-        if cx.now.since(question.asked) >= ASK_INTERVAL + cx.peers.slack.times(1, cx.now) / 2 {
-            self.ask_voters(cx);
+    pub(crate) fn retry_read_query(&mut self, cx: &mut RequestContext<'_>) {
+        let Some(query) = &self.read_query else { return };
+        query.marks.values().for_each(|mark| cx.log.record_peer_slots(cx.hard_state, *mark));
+        if cx.now.since(query.sent_at) >= QUERY_RETRY_INTERVAL + cx.peers.slack.times(1, cx.now) / 2
+        {
+            self.send_read_query(cx);
         }
     }
 
     /// Asks all voters that have not answered.
-    pub(crate) fn ask_voters(&mut self, cx: &mut RequestContext<'_>) {
-        let applied = cx.standing.ledger.slot;
-        let (Some(question), Some(group)) = (&mut self.question, cx.log.group()) else {
+    pub(crate) fn send_read_query(&mut self, cx: &mut RequestContext<'_>) {
+        let applied = cx.hard_state.ledger.slot;
+        let (Some(query), Some(group)) = (&mut self.read_query, cx.log.group()) else {
             return;
         };
-        question.asked = cx.now;
-        let number = question.number;
-        let voters: BTreeSet<Voter> = group.orders(applied).flatten().copied().collect();
-        for voter in voters.into_iter().filter(|it| !question.marks.contains_key(it)) {
-            if let Some(node) = cx.standing.node_of(voter) {
-                cx.log.say(cx.state, node, StrongMessage::Ask { to: voter, number }, cx.output);
+        query.sent_at = cx.now;
+        let number = query.number;
+        let voters: BTreeSet<Voter> = group.configurations(applied).flatten().copied().collect();
+        for voter in voters.into_iter().filter(|it| !query.marks.contains_key(it)) {
+            if let Some(node) = cx.hard_state.node_of(voter) {
+                cx.log.send_message(
+                    cx.state,
+                    node,
+                    StrongMessage::Ask { to: voter, number },
+                    cx.output,
+                );
             }
         }
     }
@@ -153,46 +166,49 @@ impl Requests {
         number: u64,
         mark: u64,
     ) {
-        if cx.standing.node_of(from) != Some(peer) {
+        if cx.hard_state.node_of(from) != Some(peer) {
             cx.state.counters_mut().messages_refused += 1;
             return;
         }
         // The proposer of a slot below the mark may be stuck, so this voter may have to finish it.
-        cx.log.hear_of_slots(cx.standing, mark);
-        let question = self.question.as_mut();
-        if let Some(question) = question.filter(|question| question.number == number) {
-            question.marks.entry(from).or_insert(mark);
-            self.settle_question(cx);
+        cx.log.record_peer_slots(cx.hard_state, mark);
+        let query = self.read_query.as_mut();
+        if let Some(query) = query.filter(|query| query.number == number) {
+            query.marks.entry(from).or_insert(mark);
+            self.try_finish_read_query(cx);
         }
     }
 
     /// Serves the waiting reads once all slots below the marks of a majority are applied.
-    pub(crate) fn settle_question(&mut self, cx: &mut RequestContext<'_>) {
-        let applied = cx.standing.ledger.slot;
-        let (Some(question), Some(group)) = (&self.question, cx.log.group()) else {
+    pub(crate) fn try_finish_read_query(&mut self, cx: &mut RequestContext<'_>) {
+        let applied = cx.hard_state.ledger.slot;
+        let (Some(query), Some(group)) = (&self.read_query, cx.log.group()) else {
             return;
         };
         // The library's configurations match the applied state only if every delivered slot is applied.
-        let is_whole = group.decided() == applied;
-        if !is_whole || !cx.log.follows(cx.standing) || self.terms.holds_reads(cx.standing) {
+        let is_fully_applied = group.decided() == applied;
+        if !is_fully_applied
+            || !cx.log.follows(cx.hard_state)
+            || self.terms.holds_reads(cx.hard_state)
+        {
             return;
         }
         let is_majority = |voters: &[Voter]| {
-            let marks = voters.iter().filter_map(|voter| question.marks.get(voter));
+            let marks = voters.iter().filter_map(|voter| query.marks.get(voter));
             marks.filter(|mark| **mark <= applied).count() >= majority_of(voters.len())
         };
-        if !group.orders(applied).all(is_majority) {
+        if !group.configurations(applied).all(is_majority) {
             return;
         }
-        if let Some(question) = self.question.take() {
-            self.answer_reads(cx, question.reads);
+        if let Some(query) = self.read_query.take() {
+            self.answer_reads(cx, query.reads);
         }
     }
 
     /// Serves reads from the local store, each run from one state.
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
         let (wall, safe_after, store) =
-            (cx.standing.ledger.wall, OnceCell::new(), cx.state.store());
+            (cx.hard_state.ledger.wall, OnceCell::new(), cx.state.store());
         let tasks =
             Vec::from_iter(reads.iter().map(|(_, call)| Task::decode(&call.operation).ok()));
         let (mut first, mut prefetched) = (0, 0);
@@ -202,7 +218,7 @@ impl Requests {
             if of_run.iter().flatten().any(|task| depends_on_time(cx, task, &safe_after)) {
                 self.log_reads(run.iter().cloned());
             } else {
-                for (at, ((asker, call), task)) in (first..).zip(run.iter().zip(of_run)) {
+                for (at, ((requester, call), task)) in (first..).zip(run.iter().zip(of_run)) {
                     if at >= prefetched {
                         let group = tasks[at..].iter().take(GROUP).flatten();
                         store.prefetch_keys(group.filter_map(Task::first_key));
@@ -212,7 +228,7 @@ impl Requests {
                         Some(task) => task.read_store(store, Moment { wall, ..call.moment }).into(),
                         None => Outcome::answered(Declined::Syntax.into()),
                     };
-                    self.answer(*asker, outcome);
+                    self.answer(*requester, outcome);
                 }
             }
             first += run.len();
@@ -227,18 +243,18 @@ fn depends_on_time(
     task: &Task<'_>,
     safe_after: &OnceCell<Option<WallTime>>,
 ) -> bool {
-    let (store, wall) = (cx.state.store(), cx.standing.ledger.wall);
+    let (store, wall) = (cx.state.store(), cx.hard_state.ledger.wall);
     let is_near = |deadline: WallTime| {
         let safe_after = safe_after.get_or_init(|| {
-            let now = cx.log.proposal_time(cx.state, cx.standing, cx.now)?.max(wall);
+            let now = cx.log.proposal_time(cx.state, cx.hard_state, cx.now)?.max(wall);
             Some(WallTime(now.0.saturating_add(EXPIRY_MARGIN_MILLISECONDS)))
         });
         safe_after.is_none_or(|it| deadline <= it)
     };
-    let meets_ttl = || {
+    let depends_on_ttl = || {
         let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));
         deadlines.any(|it| it > wall && (task.step.reads_ttl() || is_near(it)))
     };
     task.step.reads_clock()
-        || store.keys_with_deadline() > 0 && (task.step.needs_store() || meets_ttl())
+        || store.keys_with_deadline() > 0 && (task.step.needs_store() || depends_on_ttl())
 }

@@ -41,10 +41,10 @@ impl Staging {
             return None;
         }
         let (transfers, voters) =
-            (cx.state.transfers(), Vec::from_iter(linked_voters(cx.peers, cx.standing)));
+            (cx.state.transfers(), Vec::from_iter(linked_voters(cx.peers, cx.hard_state)));
         let fits =
             |voter: &&NodeId| inline_bytes + entry.len() <= transfers.window_bytes(**voter) / 2;
-        if 1 + voters.iter().filter(fits).count() >= cx.standing.ledger.majority() {
+        if 1 + voters.iter().filter(fits).count() >= cx.hard_state.ledger.majority() {
             return None;
         }
         let (outline, receipts) = (transfers.outline(cx.now, entry, &voters)?, BTreeMap::new());
@@ -75,7 +75,7 @@ impl Staging {
         if self.retry_at <= cx.now {
             self.retry_at = cx.now + RETRY + cx.peers.slack.times(2, cx.now);
         }
-        let voters = Vec::from_iter(linked_voters(cx.peers, cx.standing));
+        let voters = Vec::from_iter(linked_voters(cx.peers, cx.hard_state));
         self.receipts.retain(|voter, it| {
             voters.contains(voter) && (it.is_open() && !is_stalled || it.is_confirmed())
         });
@@ -87,7 +87,7 @@ impl Staging {
             }
         }
         if 1 + self.receipts.values().filter(|it| it.is_confirmed()).count()
-            < cx.standing.ledger.majority()
+            < cx.hard_state.ledger.majority()
         {
             return false;
         }

@@ -63,7 +63,7 @@ pub(crate) struct Terms {
 impl Terms {
     /// Returns this node's id and current term, for the requests that it sends now. Returns `None` below wire level 28.
     pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
-        self.follow(cx.state, &cx.standing.ledger);
+        self.follow(cx.state, &cx.hard_state.ledger);
         let is_used = cx.state.level().get() >= LEVEL_0_9 || !self.awaited.is_empty();
         is_used.then(|| Author::new(cx.state.config().node, self.own))
     }
@@ -90,30 +90,36 @@ impl Terms {
         let Author { node, term } =
             author.unwrap_or_else(|| Author::new(cx.state.config().node, self.own));
         // Any other term was learned from the log, so a query sees it.
-        let is_ahead = term.give_ups > 0 && term > cx.standing.ledger.cutoff(node);
+        let is_ahead = term.give_ups > 0 && term > cx.hard_state.ledger.cutoff(node);
         if is_ahead {
             self.awaited.entry(node).or_default().reach(term);
         }
         is_ahead
     }
 
-    pub(super) fn holds_reads(&mut self, standing: &Standing) -> bool {
-        drop_settled(&mut self.awaited, standing);
+    pub(super) fn holds_reads(&mut self, hard_state: &Standing) -> bool {
+        drop_settled(&mut self.awaited, hard_state);
         self.awaited_since.take_if(|_| self.awaited.is_empty());
         !self.awaited.is_empty()
     }
 
     /// Asks the other voters for the cutoffs that reads have waited for too long.
     pub(crate) fn request_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
-        if !self.holds_reads(cx.standing) || cx.state.level().get() < LEVEL_0_10 {
+        if !self.holds_reads(cx.hard_state) || cx.state.level().get() < LEVEL_0_10 {
             return;
         }
         let since = self.awaited_since.get_or_insert(cx.now);
         if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.slack.times(2, cx.now) {
             *since = cx.now;
             let request = CutoffRequest(authors(self.awaited.iter()));
-            for node in linked_voters(cx.peers, cx.standing) {
-                cx.log.say_aside(cx.state, cx.standing, node, (PREFIX, &request), cx.output);
+            for node in linked_voters(cx.peers, cx.hard_state) {
+                cx.log.send_side_message(
+                    cx.state,
+                    cx.hard_state,
+                    node,
+                    (PREFIX, &request),
+                    cx.output,
+                );
             }
         }
     }
@@ -134,16 +140,16 @@ impl Terms {
         if cx.state.has_injected_bug(crate::protocol::state::InjectedBug::SkipsCutoffs) {
             return;
         }
-        let (node, ledger) = (Ticket::sender_of(peer), &cx.standing.ledger);
+        let (node, ledger) = (Ticket::sender_of(peer), &cx.hard_state.ledger);
         // The node may know of a cutoff in a slot that this voter has recorded and not yet applied.
-        let recorded = cx.log.group().map_or(0, |it| it.mark()).max(ledger.slot);
+        let recorded = cx.log.group().map_or(0, |it| it.recorded_end()).max(ledger.slot);
         let (epoch, slot) = ledger.cutoff(node).down.max((ledger.epoch, recorded));
-        if cx.standing.has_group() && self.down.len() < DOWN_MAX {
+        if cx.hard_state.has_group() && self.down.len() < DOWN_MAX {
             self.down.insert(node, Term { down: (epoch, slot.saturating_add(1)), give_ups: 0 });
         }
     }
 
-    pub(crate) fn note_restart(&mut self) {
+    pub(crate) fn record_restart(&mut self) {
         self.has_restarted = true;
     }
 
@@ -161,23 +167,23 @@ impl Terms {
     }
 
     /// Whether this voter has cutoffs to propose, now or soon.
-    pub(crate) fn owes_cutoffs(&mut self, cx: &RequestContext<'_>) -> bool {
-        drop_settled(&mut self.down, cx.standing);
-        drop_settled(&mut self.requested, cx.standing);
-        (self.holds_reads(cx.standing)
+    pub(crate) fn has_cutoffs_to_propose(&mut self, cx: &RequestContext<'_>) -> bool {
+        drop_settled(&mut self.down, cx.hard_state);
+        drop_settled(&mut self.requested, cx.hard_state);
+        (self.holds_reads(cx.hard_state)
             || !self.requested.is_empty()
             || !self.down.is_empty() && cx.state.level().get() >= LEVEL_0_9)
-            && cx.log.follows(cx.standing)
-            && cx.log.hears_what_it_puts(cx.standing)
-            && cx.log.has_quorum(cx.state, cx.peers, cx.standing)
+            && cx.log.follows(cx.hard_state)
+            && cx.log.learns_own_outcomes(cx.hard_state)
+            && cx.log.has_quorum(cx.state, cx.peers, cx.hard_state)
     }
 
     /// The cutoffs to propose now.
     pub(super) fn due(&mut self, cx: &RequestContext<'_>) -> Vec<Author> {
-        if !self.owes_cutoffs(cx) {
+        if !self.has_cutoffs_to_propose(cx) {
             return Vec::new();
         }
-        self.follow(cx.state, &cx.standing.ledger);
+        self.follow(cx.state, &cx.hard_state.ledger);
         let has_links = self.returned_at.is_none_or(|at| cx.now.since(at) >= RETURN_TIME);
         let down = self.down.iter().filter(|_| has_links);
         authors(self.awaited.iter().chain(&self.requested).chain(down))
@@ -191,6 +197,6 @@ fn authors<'a>(terms: impl Iterator<Item = (&'a u64, &'a Term)>) -> Vec<Author> 
 
 /// Removes the terms that the ledger's cutoffs have reached. Outside strong mode it removes all, because the log
 /// applies no write.
-fn drop_settled(terms: &mut BTreeMap<u64, Term>, standing: &Standing) {
-    terms.retain(|node, term| standing.has_log() && *term > standing.ledger.cutoff(*node));
+fn drop_settled(terms: &mut BTreeMap<u64, Term>, hard_state: &Standing) {
+    terms.retain(|node, term| hard_state.has_log() && *term > hard_state.ledger.cutoff(*node));
 }

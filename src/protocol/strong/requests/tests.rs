@@ -12,48 +12,57 @@ fn call(bytes: usize) -> Call {
 #[test]
 fn held_requests_time_out_in_order() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
-    let (peers, standing, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let (peers, hard_state, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
     let (mut requests, mut output) = (Requests::default(), Output::default());
-    let cx =
-        &mut RequestContext { state, peers, standing, log, now: Time::START, output: &mut output };
+    let cx = &mut RequestContext {
+        state,
+        peers,
+        hard_state,
+        log,
+        now: Time::START,
+        output: &mut output,
+    };
     let service = ServiceState::Wait(Wait::StrongStart);
-    let askers = [0, 1].map(|token| Asker::Client(Token(token), Time::START));
-    let late = Time::START + PATIENCE;
-    for (asker, at) in askers.into_iter().zip([Time::START, late]) {
+    let requesters = [0, 1].map(|token| Requester::Client(Token(token), Time::START));
+    let late = Time::START + REQUEST_TIMEOUT;
+    for (requester, at) in requesters.into_iter().zip([Time::START, late]) {
         cx.now = at;
-        assert!(requests.enqueue(cx, service, asker, call(1)).is_none());
+        assert!(requests.enqueue(cx, service, requester, call(1)).is_none());
     }
-    requests.give_up(cx, service, true);
+    requests.fail_overdue(cx, service, true);
     let failure = Failure::Waited(Refusal::NotBegun, Wait::StrongStart);
     assert_eq!(requests.answered, [(Token(0), Outcome::failed(failure))]);
-    assert!(requests.release_held(late).iter().map(|(_, asker, _)| asker).eq(&askers[1..]));
-    assert!(!requests.waits());
+    assert!(
+        requests.release_held(late).iter().map(|(_, requester, _)| requester).eq(&requesters[1..])
+    );
+    assert!(!requests.needs_poll());
 }
 
 #[test]
-fn a_peers_requests_are_given_back_until_it_has_heard_of_that() {
+fn a_peers_requests_are_returned_until_it_acknowledges_the_return() {
     let (mut requests, peer) = (Requests::default(), NodeId(2));
-    assert!(requests.takes(peer, Origin(1), 1));
-    assert!(!requests.takes(peer, Origin(1), 1), "a duplicate");
-    requests.send_elsewhere(Asker::Peer(peer, 1, Time::START), call(1));
-    assert!(requests.admit(Time::START, Asker::Peer(peer, 2, Time::START), call(1)).is_none());
+    assert!(requests.record_forwarded(peer, Origin(1), 1));
+    assert!(!requests.record_forwarded(peer, Origin(1), 1), "a duplicate");
+    requests.forward_or_return(Requester::Peer(peer, 1, Time::START), call(1));
+    assert!(requests.admit(Time::START, Requester::Peer(peer, 2, Time::START), call(1)).is_none());
     assert_eq!(requests.outcomes[&peer], [1, 2].map(|number| (number, Relayed::Returned(call(1)))));
     requests.stop_returning(peer);
-    assert!(requests.admit(Time::START, Asker::Peer(peer, 3, Time::START), call(1)).is_some());
+    assert!(requests.admit(Time::START, Requester::Peer(peer, 3, Time::START), call(1)).is_some());
 }
 
 #[test]
 fn requests_go_to_the_voter_whose_handshake_is_complete() {
     let state = Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     let voters = [NodeId(2), NodeId(3)];
-    let mut standing = Standing::default();
-    standing.ledger.voter_set = (1..).map(Voter).zip(voters).collect();
+    let mut hard_state = Standing::default();
+    hard_state.ledger.voter_set = (1..).map(Voter).zip(voters).collect();
     for open in voters {
         let mut peers = Peers::default();
         for voter in voters {
             peers.up(voter, Duration::from_millis(1), voter == open);
         }
-        let chosen = Requests::default().ranked_voters(&state, &peers, &standing, &Log::default());
+        let chosen =
+            Requests::default().ranked_voters(&state, &peers, &hard_state, &Log::default());
         assert_eq!(chosen[0], open);
     }
 }
@@ -63,27 +72,28 @@ fn a_large_message_goes_to_the_next_voter_whole() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     state.raise_level(crate::protocol::model::level::LEVEL_MAX);
     state.begin_epoch(crate::protocol::model::stamp::Epoch(1));
-    let (mut passed, voters) = (in_flight::InFlight::default(), [NodeId(2), NodeId(3)]);
-    let requests = Vec::from([100_000, 10].map(|bytes| (Asker::Nobody, call(bytes))));
-    let sent = passed.send(state, Time::START, voters[0], None, requests);
-    let small = passed.send(state, Time::START, voters[1], None, vec![(Asker::Nobody, call(10))]);
+    let (mut forwarded, voters) = (in_flight::InFlight::default(), [NodeId(2), NodeId(3)]);
+    let requests = Vec::from([100_000, 10].map(|bytes| (Requester::Internal, call(bytes))));
+    let sent = forwarded.send(state, Time::START, voters[0], None, requests);
+    let small =
+        forwarded.send(state, Time::START, voters[1], None, vec![(Requester::Internal, call(10))]);
     let [large, small] = [&sent, &small].map(|it| it[0].1.ticket.unwrap());
     assert!(
         small.oldest == small.number && small.sender != large.sender,
         "a session would list the small write"
     );
 
-    let (peers, standing, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let (peers, hard_state, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
     let cx = &RequestContext {
         state,
         peers,
-        standing,
+        hard_state,
         log,
         now: Time::START,
         output: &mut Output::default(),
     };
-    assert!(passed.redirect(cx, voters[0], sent[1].0, &voters));
-    let (to, messages) = passed.resend(cx, &voters).unwrap();
+    assert!(forwarded.redirect(cx, voters[0], sent[1].0, &voters));
+    let (to, messages) = forwarded.resend(cx, &voters).unwrap();
     assert!(to == voters[1] && messages.eq([sent]));
 }
 
@@ -93,21 +103,23 @@ fn a_large_message_goes_to_the_next_voter_whole() {
 fn two_voters_never_share_a_run_of_reads() {
     use crate::protocol::command::operation::{Answer, Keys, Operation};
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
-    let (mut passed, voters) = (in_flight::InFlight::default(), [2, 3, 4].map(NodeId));
+    let (mut forwarded, voters) = (in_flight::InFlight::default(), [2, 3, 4].map(NodeId));
     let read = Call::new(Operation::Keys(Keys::Size).encode(), Moment::default());
-    let requests = Vec::from([1, 1, 1, 2].map(|run| (Asker::Nobody, Call { run, ..read.clone() })));
-    let first = passed.send(state, Time::START, voters[0], None, requests)[0].0;
-    let (peers, standing, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let requests =
+        Vec::from([1, 1, 1, 2].map(|run| (Requester::Internal, Call { run, ..read.clone() })));
+    let first = forwarded.send(state, Time::START, voters[0], None, requests)[0].0;
+    let (peers, hard_state, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
     let (now, output) = (Time::START, &mut Output::default());
-    let cx = &RequestContext { state, peers, standing, log, now, output };
-    assert_eq!(passed.resend(cx, &voters).unwrap().0, voters[1]);
+    let cx = &RequestContext { state, peers, hard_state, log, now, output };
+    assert_eq!(forwarded.resend(cx, &voters).unwrap().0, voters[1]);
 
     let reply = Relayed::from(Outcome::answered(Answer::Ok));
-    assert!(passed.receive(now, voters[0], first + 1, &reply).is_some());
-    let counts = [0, 2, 3].map(|at| passed.receive(now, voters[1], first + at, &reply).is_some());
-    assert_eq!(counts, [false, false, true]);
+    assert!(forwarded.receive(now, voters[0], first + 1, &reply).is_some());
+    let accepted =
+        [0, 2, 3].map(|at| forwarded.receive(now, voters[1], first + at, &reply).is_some());
+    assert_eq!(accepted, [false, false, true]);
     // A voter that is asked now has a state that is new enough for the last read, and too new for the first.
-    let repeated = passed.resend(cx, &voters).unwrap().1.flatten().map(|(number, _)| number);
+    let repeated = forwarded.resend(cx, &voters).unwrap().1.flatten().map(|(number, _)| number);
     assert_eq!(Vec::from_iter(repeated), [first + 2]);
-    assert!(passed.receive(now, voters[0], first, &reply).is_some());
+    assert!(forwarded.receive(now, voters[0], first, &reply).is_some());
 }

@@ -37,13 +37,13 @@ fn voters(fleet: &Fleet, machine: usize) -> usize {
     fleet.shard(machine).strong_status().voters.len()
 }
 
-fn has_strangers(fleet: &Fleet) -> bool {
+fn has_split_logs(fleet: &Fleet) -> bool {
     fleet.cluster.events.iter().any(|(_, it)| matches!(it, StrongEvent::Strangers { .. }))
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_majority_with_a_changed_flag_leaves_out_who_is_away() {
+fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
     for (size, away, was_strong) in [(3, 1, false), (3, 1, true), (6, 2, false), (6, 2, true)] {
         let mut fleet = eventual(size, was_strong);
         let present: Vec<_> = (away..size).collect();
@@ -59,7 +59,7 @@ fn a_majority_with_a_changed_flag_leaves_out_who_is_away() {
         fleet.await_mode(&present, Strong, 10 * SECOND);
         fleet.cluster.write(away, "strong", "1");
         (0..away).for_each(|it| fleet.start(it));
-        fleet.cluster.pass(10 * SECOND);
+        fleet.cluster.advance(10 * SECOND);
         fleet.check(Strong);
         fleet.cluster.assert_all_show_without_orphans("only here", "1");
     }
@@ -76,7 +76,7 @@ fn a_member_that_restarts_promptly_is_not_left_out() {
     fleet.cluster.write(2, "late", "1");
     fleet.interrupt(2);
     fleet.start(1);
-    fleet.cluster.pass(4 * SECOND);
+    fleet.cluster.advance(4 * SECOND);
     assert_eq!(actives(&fleet, 0), 3);
     fleet.start(2);
     fleet.check(Strong);
@@ -88,18 +88,18 @@ fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() 
     for (was_strong, retires) in [(false, false), (true, false), (true, true)] {
         let mut fleet = eventual(5, was_strong);
         (2..5).for_each(|it| fleet.stop(it, false));
-        fleet.cluster.pass(SECOND);
+        fleet.cluster.advance(SECOND);
         let nodes = (2..5).map(Cluster::id).collect();
         assert_eq!(fleet.cluster.switch(0, Strong, &[]), Switched::Unreachable { nodes });
         for node in (2..5).map(Cluster::id).filter(|_| retires) {
-            fleet.cluster.ask(0, Request::Retire { node });
+            fleet.cluster.request(0, Request::Retire { node });
         }
-        fleet.cluster.pass(SECOND / 10);
+        fleet.cluster.advance(SECOND / 10);
         let outcome = fleet.cluster.switch(1, Strong, if retires { &[] } else { &[2, 3, 4] });
         assert!(matches!(outcome, Switched::Done { .. }), "{outcome:?}");
         fleet.cluster.write(0, "strong", "1");
         (2..5).for_each(|it| fleet.start(it));
-        fleet.cluster.pass(20 * SECOND);
+        fleet.cluster.advance(20 * SECOND);
         fleet.check(Strong);
         assert_eq!(fleet.cluster.value(4, "strong").as_deref(), Some("1"));
         assert_eq!(voters(&fleet, 4), 5);
@@ -113,13 +113,13 @@ fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
     split(&mut fleet, 0..2, 2..5, true);
     fleet.cluster.write(4, "apart", "1");
     for node in (2..5).map(Cluster::id) {
-        fleet.cluster.ask(0, Request::Retire { node });
+        fleet.cluster.request(0, Request::Retire { node });
     }
-    fleet.cluster.pass(10 * SECOND);
+    fleet.cluster.advance(10 * SECOND);
     assert!(fleet.shard(1).has_quorum());
     (0..2).for_each(|it| fleet.restart(it, None, false));
     split(&mut fleet, 0..2, 2..5, false);
-    fleet.cluster.pass(20 * SECOND);
+    fleet.cluster.advance(20 * SECOND);
     fleet.command(3, Strong);
     fleet.check(Strong);
     assert_eq!(fleet.cluster.value(0, "apart").as_deref(), Some("1"));
@@ -133,16 +133,17 @@ fn concurrent_replacements_of_the_voters_agree() {
     let lost: Vec<_> = (0..7).filter(|it| fleet.shard(*it).has_vote()).take(4).collect();
     let rest: Vec<_> = (0..7).filter(|it| !lost.contains(it)).collect();
     lost.iter().for_each(|it| fleet.stop(*it, false));
-    let tokens: Vec<_> = rest.iter().map(|it| fleet.cluster.wish(*it, Strong, &lost)).collect();
+    let tokens: Vec<_> =
+        rest.iter().map(|it| fleet.cluster.request_switch(*it, Strong, &lost)).collect();
     for token in tokens {
         fleet.cluster.switched(token);
     }
     fleet.await_mode(&rest, Strong, SECOND);
     assert_eq!(voters(&fleet, rest[0]), 3, "strong mode begins with all its voters");
     lost.iter().for_each(|it| fleet.start(*it));
-    fleet.cluster.pass(20 * SECOND);
+    fleet.cluster.advance(20 * SECOND);
     fleet.check(Strong);
-    assert!(!has_strangers(&fleet));
+    assert!(!has_split_logs(&fleet));
 }
 
 /// If the old voters began strong mode during a partition, their log wins. If the new voters began one too, the two
@@ -156,15 +157,15 @@ fn two_logs_that_were_both_used_stay_apart() {
         assert!(matches!(fleet.cluster.switch(2, Strong, &[0, 1]), Switched::Done { .. }));
         fleet.cluster.write(2, "old voters", "1");
         for node in (2..5).map(Cluster::id) {
-            fleet.cluster.ask(0, Request::Retire { node });
+            fleet.cluster.request(0, Request::Retire { node });
         }
-        fleet.cluster.pass(10 * SECOND);
+        fleet.cluster.advance(10 * SECOND);
         if both {
             fleet.command(0, Strong);
         }
         split(&mut fleet, 0..2, 2..5, false);
-        fleet.cluster.pass(20 * SECOND);
-        assert_eq!(has_strangers(&fleet), both);
+        fleet.cluster.advance(20 * SECOND);
+        assert_eq!(has_split_logs(&fleet), both);
         assert_eq!(fleet.cluster.value(0, "old voters").is_some(), !both);
     }
 }
@@ -179,14 +180,14 @@ fn voters_shrink_to_three_when_visitors_leave() {
         for visitor in 3..5 {
             if is_orderly { fleet.interrupt(visitor) } else { fleet.stop(visitor, false) }
         }
-        fleet.cluster.pass(14 * SECOND);
+        fleet.cluster.advance(14 * SECOND);
         assert_eq!(voters(&fleet, 0), 3);
         fleet.interrupt(2);
-        fleet.cluster.pass(20 * SECOND);
+        fleet.cluster.advance(20 * SECOND);
         assert_eq!(voters(&fleet, 0), 3);
         fleet.cluster.write(0, "two of three", "1");
         (2..5).for_each(|it| fleet.start(it));
-        fleet.cluster.pass(10 * SECOND);
+        fleet.cluster.advance(10 * SECOND);
         fleet.check(Strong);
         assert_eq!(voters(&fleet, 0), 5);
     }
@@ -199,7 +200,7 @@ fn any_majority_starts_after_a_prompt_shutdown() {
     fleet.check(Strong);
     for machine in 0..5 {
         fleet.interrupt(machine);
-        fleet.cluster.pass(2 * SECOND);
+        fleet.cluster.advance(2 * SECOND);
     }
     fleet.flags.fill(Some(Eventual));
     (0..3).for_each(|it| fleet.start(it));
@@ -212,48 +213,48 @@ fn a_removed_voter_follows_the_cluster_without_a_quorum() {
     let mut fleet = eventual(3, true);
     // Let collection finish first, because a tombstone that is collected during its absence would force a resync
     // anyway.
-    fleet.cluster.pass(30 * SECOND);
+    fleet.cluster.advance(30 * SECOND);
     fleet.stop(2, false);
     assert!(matches!(fleet.cluster.switch(0, Strong, &[2]), Switched::Done { .. }));
-    fleet.cluster.pass(5 * SECOND);
+    fleet.cluster.advance(5 * SECOND);
     (0..2).for_each(|it| fleet.stop(it, false));
     (1..3).for_each(|it| fleet.start(it));
     fleet.await_mode(&[2], Strong, 5 * SECOND);
-    fleet.cluster.pass(5 * SECOND);
+    fleet.cluster.advance(5 * SECOND);
     let writes = fleet.shard(2).vector().dots();
-    fleet.cluster.pass(5 * SECOND);
+    fleet.cluster.advance(5 * SECOND);
     assert_eq!((fleet.shard(2).vector().dots(), fleet.shard(2).has_quorum()), (writes, false));
     fleet.start(0);
-    fleet.cluster.pass(10 * SECOND);
+    fleet.cluster.advance(10 * SECOND);
     fleet.check(Strong);
     assert_eq!(voters(&fleet, 2), 3);
 }
 
 #[test]
-fn a_number_of_voters_that_was_asked_for_stays() {
+fn an_explicit_voter_count_does_not_shrink() {
     let mut fleet = Fleet::new(5, Some(Strong), false);
     let order = SwitchOrder { voters: Some(5), ..SwitchOrder::to(Strong) };
-    fleet.cluster.ask(1, Request::Switch(&order));
+    fleet.cluster.request(1, Request::Switch(&order));
     fleet.check(Strong);
     fleet.restart(1, Some(Strong), false);
     (3..5).for_each(|it| fleet.interrupt(it));
-    fleet.cluster.pass(20 * SECOND);
+    fleet.cluster.advance(20 * SECOND);
     assert_eq!(voters(&fleet, 0), 5);
 }
 
 #[test]
-fn those_who_stay_retire_any_number_of_visitors() {
+fn remaining_members_retire_any_number_of_visitors() {
     for (servers, visitors) in [(3, 3), (1, 3), (2, 5)] {
         let mut fleet = eventual(servers + visitors, false);
         fleet.cluster.keep_no_backlog();
         (servers..servers + visitors).for_each(|it| fleet.interrupt(it));
-        fleet.outwait_absentees(&[0]);
+        fleet.retire_absent_members(&[0]);
         assert_eq!((actives(&fleet, 0), fleet.shard(0).store().tombstones()), (servers, 0));
     }
 }
 
 #[test]
-fn those_who_stay_toggle_the_mode_by_flag() {
+fn remaining_members_toggle_the_mode_by_flag() {
     let mut fleet = eventual(7, false);
     (3..7).for_each(|it| fleet.interrupt(it));
     (0..3).for_each(|it| fleet.restart(it, Some(Strong), false));
@@ -268,10 +269,10 @@ fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
     (3..7).for_each(|it| fleet.interrupt(it));
     split(&mut fleet, 0..3, 3..7, true);
     (3..7).for_each(|it| fleet.start(it));
-    fleet.outwait_absentees(&[0, 3]);
+    fleet.retire_absent_members(&[0, 3]);
     assert_eq!((actives(&fleet, 0), actives(&fleet, 3)), (3, 7));
     (3..7).for_each(|it| fleet.restart(it, Some(Strong), false));
-    fleet.cluster.pass(20 * SECOND);
+    fleet.cluster.advance(20 * SECOND);
     assert!(!fleet.shard(3).has_log());
     assert!(fleet.shard(3).flag_waits_for().unwrap().contains("shows how to leave them out"));
 }
@@ -294,13 +295,13 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
                 } else {
                     fleet.interrupt(*machine)
                 }
-                fleet.cluster.pass(Duration::from_millis([0, 300, 8_000][rng.usize(..3)]));
+                fleet.cluster.advance(Duration::from_millis([0, 300, 8_000][rng.usize(..3)]));
             }
         }
-        fleet.cluster.pass(10 * SECOND);
+        fleet.cluster.advance(10 * SECOND);
         fleet.check(mode);
         fleet.stop(order[0], false);
-        fleet.outwait_absentees(&order[1..2]);
+        fleet.retire_absent_members(&order[1..2]);
         assert_eq!(actives(&fleet, order[1]), 4, "seed {seed}");
     }
 }
@@ -340,19 +341,19 @@ fn churn(seed: u64) {
                 }
                 down.push(machine);
             }
-            (2, _) => drop(fleet.cluster.wish(machine, Eventual, &[])),
+            (2, _) => drop(fleet.cluster.request_switch(machine, Eventual, &[])),
             (3, _) => {
-                fleet.cluster.wish(machine, Strong, &down);
-                fleet.cluster.wish(0, Strong, &down);
+                fleet.cluster.request_switch(machine, Strong, &down);
+                fleet.cluster.request_switch(0, Strong, &down);
             }
             _ => writes
                 .push((step.to_string(), fleet.cluster.set(machine, &format!("w{step}"), "1"))),
         }
-        fleet.cluster.pass(Duration::from_millis([1, 5, 60, 700, 3_000][rng.usize(..5)]));
+        fleet.cluster.advance(Duration::from_millis([1, 5, 60, 700, 3_000][rng.usize(..5)]));
     }
     down.iter().for_each(|it| fleet.start(*it));
-    fleet.cluster.pass(40 * SECOND);
-    assert!(!has_strangers(&fleet), "seed {seed}");
+    fleet.cluster.advance(40 * SECOND);
+    assert!(!has_split_logs(&fleet), "seed {seed}");
     for machine in 0..5 {
         let reply = fleet.cluster.try_write(machine, "last", "1");
         assert!(matches!(reply, Reply::Written { .. }), "seed {seed}: {reply:?}");

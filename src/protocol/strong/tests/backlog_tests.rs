@@ -14,10 +14,10 @@ fn two_retired(mode: Mode, between: impl FnOnce(&mut Fleet)) -> Fleet {
     fleet.stop(3, false);
     fleet.retire(3);
     between(&mut fleet);
-    fleet.cluster.pass(5 * SECOND);
+    fleet.cluster.advance(5 * SECOND);
     fleet.stop(4, false);
     fleet.retire(4);
-    fleet.cluster.pass(SECOND);
+    fleet.cluster.advance(SECOND);
     fleet
 }
 
@@ -65,16 +65,16 @@ fn memory_stays_bounded_with_members_gone_for_good() {
         |fleet, step| {
             (0..5).for_each(|it| _ = fleet.run(0, &format!("set|{step}:{it}|{:>1000}|px|1", "v")))
         },
-        |fleet, step| fleet.live(step % 3),
+        |fleet, step| fleet.restart_and_write(step % 3),
     ];
     for (number, load) in loads.into_iter().enumerate() {
         let mut fleet = two_retired(Mode::Eventual, |fleet| {
-            fleet.cluster.ahead = vec![0; 5];
+            fleet.cluster.clock_offsets = vec![0; 5];
         });
         let before = fleet.shard(1).memory_bytes();
         for step in 0..200 {
             load(&mut fleet, step);
-            fleet.cluster.pass(2 * SECOND);
+            fleet.cluster.advance(2 * SECOND);
             assert!(fleet.shard(1).memory_bytes() < before + 2 * SIZE, "{number} {step}");
         }
         fleet.settle();

@@ -12,19 +12,19 @@ use crate::protocol::strong::group::Purpose;
 const HOP: Duration = Duration::from_micros(100);
 
 /// Voters with a client at the primary that writes again as soon as it is answered.
-struct Busy {
+struct BusyCluster {
     cluster: Cluster,
     primary: usize,
     /// The backups that the primary asked to record the last write.
-    asked: Rc<RefCell<Vec<usize>>>,
+    contacted: Rc<RefCell<Vec<usize>>>,
     writes: usize,
 }
 
-impl Busy {
+impl BusyCluster {
     fn new(voters: usize) -> Self {
-        let (mut cluster, [primary, ..]) = votes_tests::at_rest(voters);
+        let (mut cluster, [primary, ..]) = votes_tests::idle_cluster(voters);
         cluster.hop = HOP;
-        let mut busy = Self { cluster, primary, asked: Rc::default(), writes: 0 };
+        let mut busy = Self { cluster, primary, contacted: Rc::default(), writes: 0 };
         busy.freeze(None);
         for _ in 0..BUSY_SLOTS {
             assert_eq!(busy.write(), (2 * HOP, voters - 1));
@@ -35,39 +35,39 @@ impl Busy {
 
     /// Silently drops all further strong-mode messages to the `frozen` voter, and tracks which backups get requests.
     fn freeze(&mut self, frozen: Option<usize>) {
-        let asked = Rc::clone(&self.asked);
-        self.cluster.on_words(move |_, to, word| {
-            if let StrongMessage::Core { bytes, .. } = word
+        let contacted = Rc::clone(&self.contacted);
+        self.cluster.on_strong_messages(move |_, to, message| {
+            if let StrongMessage::Core { bytes, .. } = message
                 && let Purpose::Request(_) = Purpose::of(bytes)
             {
-                asked.borrow_mut().push(to);
+                contacted.borrow_mut().push(to);
             }
-            if Some(to) == frozen { Passing::Lost } else { Passing::Arrives }
+            if Some(to) == frozen { TestDelivery::Lost } else { TestDelivery::Arrives }
         });
     }
 
     /// Writes once. Returns how long the write took, and how many backups were asked to record it.
     fn write(&mut self) -> (Duration, usize) {
-        self.asked.borrow_mut().clear();
+        self.contacted.borrow_mut().clear();
         self.writes += 1;
         let token = self.cluster.set(self.primary, "key", &self.writes.to_string());
         let (reply, took) = self.answer(token);
         assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
-        (took, self.asked.borrow().len())
+        (took, self.contacted.borrow().len())
     }
 
     fn answer(&mut self, token: Token) -> (Reply, Duration) {
         let began = self.cluster.now;
         while !self.cluster.replies.contains_key(&token) {
             assert!(self.cluster.now.since(began) < Duration::from_secs(10), "no answer");
-            self.cluster.pass(HOP);
+            self.cluster.advance(HOP);
         }
         (self.cluster.answer(token), self.cluster.now.since(began))
     }
 
     /// Returns a backup that the primary skipped for the last write.
-    fn spared(&self) -> usize {
-        (0..).find(|at| *at != self.primary && !self.asked.borrow().contains(at)).unwrap()
+    fn skipped(&self) -> usize {
+        (0..).find(|at| *at != self.primary && !self.contacted.borrow().contains(at)).unwrap()
     }
 
     fn is_applied_by_all(&self) -> bool {
@@ -78,46 +78,46 @@ impl Busy {
 /// The primary asks a majority, and periodically all backups. All voters apply the last write soon, and after a pause
 /// no message is delayed.
 #[test]
-fn a_busy_primary_asks_a_majority_and_tells_all() {
+fn a_busy_primary_contacts_a_majority_and_all_voters_apply() {
     for voters in [3, 5] {
-        let mut busy = Busy::new(voters);
+        let mut busy = BusyCluster::new(voters);
         let mut writes: Vec<_> = (0..PROBE_SLOTS).map(|_| busy.write()).collect();
         writes.retain(|write| *write != (2 * HOP, voters / 2));
         assert_eq!(writes, [(2 * HOP, voters - 1)]);
-        busy.cluster.pass(HOP);
+        busy.cluster.advance(HOP);
         assert!(!busy.is_applied_by_all());
-        busy.cluster.pass(HELD_MAX);
+        busy.cluster.advance(HELD_MAX);
         assert!(busy.is_applied_by_all());
         assert_eq!(busy.write(), (2 * HOP, voters - 1));
-        busy.cluster.pass(HOP);
+        busy.cluster.advance(HOP);
         assert!(busy.is_applied_by_all());
     }
 }
 
 /// A backup of the quorum that stops responding delays one write briefly, and is skipped from then on.
 #[test]
-fn who_fails_in_the_quorum_costs_one_wait() {
-    let mut busy = Busy::new(3);
-    let needed = busy.asked.borrow()[0];
+fn a_failure_in_the_quorum_delays_one_write() {
+    let mut busy = BusyCluster::new(3);
+    let needed = busy.contacted.borrow()[0];
     busy.freeze(Some(needed));
     let writes = [busy.write(), busy.write(), busy.write()];
     assert_eq!(writes, [(HELD_MAX + 2 * HOP, 2), (2 * HOP, 2), (2 * HOP, 1)]);
-    assert_eq!(busy.spared(), needed);
+    assert_eq!(busy.skipped(), needed);
 }
 
 /// Clients of a skipped backup see the usual latency, and read all acknowledged writes.
 #[test]
-fn clients_of_a_backup_wait_for_nothing_that_is_held_back() {
-    let mut busy = Busy::new(3);
-    let (spared, needed) = (busy.spared(), busy.asked.borrow()[0]);
-    for (at, hops) in [(spared, 4), (spared, 4), (needed, 4), (spared, 4)] {
+fn delayed_decisions_do_not_slow_a_backups_clients() {
+    let mut busy = BusyCluster::new(3);
+    let (skipped, needed) = (busy.skipped(), busy.contacted.borrow()[0]);
+    for (at, hops) in [(skipped, 4), (skipped, 4), (needed, 4), (skipped, 4)] {
         let token = busy.cluster.set(at, "other", "value");
         assert_eq!(busy.answer(token).1, hops * HOP);
-        busy.cluster.pass(HOP);
+        busy.cluster.advance(HOP);
     }
 
-    let mut busy = Busy::new(3);
-    let token = busy.cluster.get(busy.spared(), "key");
+    let mut busy = BusyCluster::new(3);
+    let token = busy.cluster.get(busy.skipped(), "key");
     // Only the primary has recorded this slot, so the read does not wait for it.
     busy.cluster.set(busy.primary, "other", "value");
     let answer = Answer::Bulk(busy.writes.to_string().into());
@@ -126,13 +126,13 @@ fn clients_of_a_backup_wait_for_nothing_that_is_held_back() {
 
 /// A query for copies of a write, sent by or to the primary, releases the delayed decisions to all backups.
 #[test]
-fn a_question_about_writes_lets_decisions_go() {
+fn a_query_for_copies_releases_delayed_decisions() {
     for at_primary in [true, false] {
-        let mut busy = Busy::new(3);
-        let (primary, spared) = (busy.primary, busy.spared());
-        let (at, peer) = if at_primary { (primary, spared) } else { (spared, primary) };
-        busy.cluster.ask(at, Request::Ask { peer: Cluster::id(peer), dot: None });
-        busy.cluster.pass(2 * HOP);
+        let mut busy = BusyCluster::new(3);
+        let (primary, skipped) = (busy.primary, busy.skipped());
+        let (at, peer) = if at_primary { (primary, skipped) } else { (skipped, primary) };
+        busy.cluster.request(at, Request::Ask { peer: Cluster::id(peer), dot: None });
+        busy.cluster.advance(2 * HOP);
         assert!(busy.is_applied_by_all());
     }
 }
@@ -143,44 +143,44 @@ fn a_question_about_writes_lets_decisions_go() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_primary_dies_with_decisions_held_back() {
     for (more, waits) in (0..8).flat_map(|more| [(more, false), (more, true)]) {
-        let mut busy = Busy::new(3);
+        let mut busy = BusyCluster::new(3);
         (0..more).for_each(|_| assert_eq!(busy.write().1, 1));
-        let (spared, applied) = (busy.spared(), busy.cluster.status()[busy.primary].applied);
+        let (skipped, applied) = (busy.skipped(), busy.cluster.status()[busy.primary].applied);
         busy.cluster.stop(busy.primary);
         if waits {
             let has_all =
                 |cluster: &Cluster| cluster.status().iter().all(|it| it.applied >= applied);
-            busy.cluster.until("all to have it", has_all);
+            busy.cluster.run_until("all to have it", has_all);
         }
-        assert_eq!(busy.cluster.value(spared, "key"), Some(busy.writes.to_string()));
+        assert_eq!(busy.cluster.value(skipped, "key"), Some(busy.writes.to_string()));
     }
 }
 
 /// Either backup takes over from a dead primary without a retransmission, however far behind the skipped backup is.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_backup_that_was_spared_does_not_hold_up_a_takeover() {
-    for (more, at_spared) in (0..24).flat_map(|more| [(more, false), (more, true)]) {
-        let mut busy = Busy::new(3);
+fn a_skipped_backup_does_not_delay_a_takeover() {
+    for (more, at_skipped) in (0..24).flat_map(|more| [(more, false), (more, true)]) {
+        let mut busy = BusyCluster::new(3);
         (0..more).for_each(|_| assert_eq!(busy.write().1, 1));
-        let at = if at_spared { busy.spared() } else { busy.asked.borrow()[0] };
+        let at = if at_skipped { busy.skipped() } else { busy.contacted.borrow()[0] };
         busy.cluster.stop(busy.primary);
         let token = busy.cluster.set(at, "key", "after");
         let (reply, took) = busy.answer(token);
         assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
-        assert!(took < Duration::from_millis(200), "{took:?} after {more}, spared: {at_spared}");
+        assert!(took < Duration::from_millis(200), "{took:?} after {more}, spared: {at_skipped}");
     }
 }
 
 /// The end of strong mode is sent at once, so the backups do not refuse the first write of eventual mode.
 #[test]
 fn a_switch_is_not_held_back() {
-    let mut busy = Busy::new(3);
-    let token = busy.cluster.wish(busy.primary, Mode::Eventual, &[]);
+    let mut busy = BusyCluster::new(3);
+    let token = busy.cluster.request_switch(busy.primary, Mode::Eventual, &[]);
     while busy.cluster.shard(busy.primary).mode() == Mode::Strong {
         busy.write();
     }
-    busy.cluster.pass(HOP);
+    busy.cluster.advance(HOP);
     assert!((0..3).all(|at| busy.cluster.shard(at).mode() == Mode::Eventual));
     assert_eq!(busy.cluster.switched(token), Switched::Done { epoch: Epoch(2) });
 }

@@ -5,12 +5,12 @@ use crate::protocol::state::clock::Clock;
 
 fn use_clock(cluster: &mut Cluster, clock: Clock) {
     cluster.shards.iter_mut().flatten().for_each(|shard| shard.use_clock(clock));
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         cluster.set_cut(one, other, true);
         cluster.set_cut(one, other, false);
     }
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
 }
 
 /// Partitions node 0, which writes many times. Node 1 writes once, 3 s later. Returns the value that wins after the
@@ -18,7 +18,7 @@ fn use_clock(cluster: &mut Cluster, clock: Clock) {
 fn winner(cluster: &mut Cluster) -> String {
     (1..3).for_each(|other| cluster.set_cut(0, other, true));
     (0..50).for_each(|_| cluster.write(0, "key", "older"));
-    cluster.pass(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     cluster.write(1, "key", "newer");
     (1..3).for_each(|other| cluster.set_cut(0, other, false));
     cluster.converge();
@@ -32,7 +32,7 @@ fn the_clock_decides_which_write_wins() {
     const DAY: u64 = 86_400_000;
     for ahead in [[0, 0, 0], [DAY, 0, 0], [DAY, 0, DAY]] {
         let mut cluster = Cluster::of(4, 3, plain);
-        cluster.ahead = ahead.to_vec();
+        cluster.clock_offsets = ahead.to_vec();
         for (clock, wins) in
             [(Clock::Lamport, "older"), (Clock::Hybrid, "newer"), (Clock::Lamport, "older")]
         {

@@ -29,21 +29,21 @@ use crate::protocol::wire::outcome::Token;
 
 /// What the test network does with a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Passing {
+pub(super) enum TestDelivery {
     /// The message is delivered.
     Arrives,
     /// The message is delivered twice.
     Twice,
-    /// The message is delivered, and once more after [`Cluster::let_go`].
-    Again,
+    /// The message is delivered, and once more after [`Cluster::release_messages`].
+    ReplayedLater,
     /// The message is dropped.
     Lost,
-    /// The message is held until [`Cluster::let_go`].
-    Waits,
+    /// The message is held until [`Cluster::release_messages`].
+    Held,
 }
 
 /// Decides the delivery of each message, given the indexes of its sender and its receiver.
-pub(super) type Network = Box<dyn FnMut(usize, usize, &Envelope) -> Passing>;
+pub(super) type Network = Box<dyn FnMut(usize, usize, &Envelope) -> TestDelivery>;
 
 /// Nodes 1, 2, … in memory; messages take a millisecond. A disk is durable at once unless it is slow.
 pub(super) struct Cluster {
@@ -52,64 +52,68 @@ pub(super) struct Cluster {
     pub(super) disks: Vec<Vec<Vec<u8>>>,
     /// How many pieces of each disk a requested sync has covered.
     synced: BTreeMap<usize, usize>,
-    pub(super) under_way: VecDeque<(Time, NodeId, NodeId, Vec<u8>)>,
+    pub(super) in_flight: VecDeque<(Time, NodeId, NodeId, Vec<u8>)>,
     pub(super) replies: BTreeMap<Token, Reply>,
     pub(super) events: Vec<(NodeId, StrongEvent)>,
     pub(super) next: u64,
     pub(super) cut: Vec<(usize, usize)>,
     pub(super) network: Network,
     /// The held messages, as (sender, receiver, frame).
-    pub(super) waiting: Vec<(NodeId, NodeId, Vec<u8>)>,
+    pub(super) held_messages: Vec<(NodeId, NodeId, Vec<u8>)>,
     /// Nodes whose disks never sync. Their writes never become durable, and are lost when they stop.
-    pub(super) slow: BTreeSet<usize>,
+    pub(super) stuck_disks: BTreeSet<usize>,
     /// How long a message takes.
     pub(super) hop: Duration,
     /// The transmission time per byte, in addition to `hop`.
     pub(super) time_per_byte: Duration,
     /// By how many milliseconds each node's wall clock is ahead. If this is empty, the nodes have no wall clocks.
-    pub(super) ahead: Vec<u64>,
+    pub(super) clock_offsets: Vec<u64>,
     /// The node, if any, that sends its messages with a different protocol version.
     pub(super) other_version: Option<usize>,
     /// The errors of the frames that could not be decoded.
-    pub(super) refused: Vec<String>,
+    pub(super) decode_errors: Vec<String>,
     /// How the operator starts each node.
     pub(super) launches: BTreeMap<usize, Launch>,
     /// `--wire-level` of the nodes that are started from now on.
     pub(super) level: u8,
-    change: Box<dyn Fn(&mut Config)>,
+    configure: Box<dyn Fn(&mut Config)>,
 }
 
 impl Cluster {
-    pub(super) fn new(nodes: usize, change: impl Fn(&mut Config) + 'static) -> Self {
-        Self::of(nodes, nodes, change)
+    pub(super) fn new(nodes: usize, configure: impl Fn(&mut Config) + 'static) -> Self {
+        Self::of(nodes, nodes, configure)
     }
 
     /// A cluster of which only the first nodes have been started.
-    pub(super) fn of(nodes: usize, started: usize, change: impl Fn(&mut Config) + 'static) -> Self {
+    pub(super) fn of(
+        nodes: usize,
+        started: usize,
+        configure: impl Fn(&mut Config) + 'static,
+    ) -> Self {
         let mut cluster = Self {
             now: Time::START,
             shards: (0..nodes).map(|_| None).collect(),
             disks: vec![Vec::new(); nodes],
             synced: BTreeMap::new(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             replies: BTreeMap::new(),
             events: Vec::new(),
             next: 0,
             cut: Vec::new(),
-            network: Box::new(|_, _, _| Passing::Arrives),
-            waiting: Vec::new(),
-            slow: BTreeSet::new(),
+            network: Box::new(|_, _, _| TestDelivery::Arrives),
+            held_messages: Vec::new(),
+            stuck_disks: BTreeSet::new(),
             hop: Duration::from_millis(1),
             time_per_byte: Duration::ZERO,
-            ahead: Vec::new(),
+            clock_offsets: Vec::new(),
             other_version: None,
-            refused: Vec::new(),
+            decode_errors: Vec::new(),
             launches: BTreeMap::new(),
             level: LEVEL_MAX,
-            change: Box::new(change),
+            configure: Box::new(configure),
         };
         (0..started).for_each(|at| cluster.start(at));
-        cluster.pass(Duration::from_millis(100));
+        cluster.advance(Duration::from_millis(100));
         cluster
     }
 
@@ -120,7 +124,7 @@ impl Cluster {
 
     pub(super) fn wall(&self, at: usize) -> WallTime {
         let since = self.now.as_nanos() / 1_000_000;
-        WallTime(self.ahead.get(at).map_or(0, |ahead| 1_000_000_000 + since + ahead))
+        WallTime(self.clock_offsets.get(at).map_or(0, |offset| 1_000_000_000 + since + offset))
     }
 
     pub(super) fn id(at: usize) -> NodeId {
@@ -128,25 +132,25 @@ impl Cluster {
     }
 
     pub(super) fn start(&mut self, at: usize) {
-        self.rise(at, false);
+        self.boot(at, false);
     }
 
     /// Cuts a hole into a node's journal, and starts the node as damaged.
     pub(super) fn salvage(&mut self, at: usize) {
         let pieces = self.disks[at].len();
         self.disks[at].drain(pieces / 2..pieces / 2 + 3);
-        self.rise(at, true);
+        self.boot(at, true);
     }
 
-    /// Starts a node from its disk. `doubts` marks its journal as damaged.
-    pub(super) fn rise(&mut self, at: usize, doubts: bool) {
+    /// Starts a node from its disk. `is_damaged` marks its journal as damaged.
+    pub(super) fn boot(&mut self, at: usize, is_damaged: bool) {
         let node = Self::id(at);
         let seed = self.next + 7 * at as u64;
         self.next += 1;
         let mut config = Config::new(node, Origin(0), seed);
         config.durability = Durability::Always;
         config.interval = Duration::from_millis(200);
-        (self.change)(&mut config);
+        (self.configure)(&mut config);
         let launch = self.launches.get(&at).copied();
         if let Some(launch) = launch {
             config.starts_strong = launch.flag == Some(Mode::Strong);
@@ -155,7 +159,7 @@ impl Cluster {
             }
         }
         let mut recovery = Recovery::of(config.hash_seed, &self.disks[at]);
-        if doubts {
+        if is_damaged {
             recovery.doubt();
         }
         let (mut shard, append) = recovery.into_shard(config, seed as u32);
@@ -191,7 +195,7 @@ impl Cluster {
     /// Stops all nodes at once. Their disks keep only what they have asked to sync.
     pub(super) fn cut_power(&mut self) {
         self.shards.fill_with(|| None);
-        self.under_way.clear();
+        self.in_flight.clear();
         for (at, disk) in self.disks.iter_mut().enumerate() {
             disk.truncate(self.synced[&at]);
         }
@@ -248,11 +252,11 @@ impl Cluster {
     ) -> T {
         let mut output = Output::default();
         let result = call(self.shards[at].as_mut().unwrap(), self.now, &mut output);
-        self.carry_out(at, output);
+        self.process_output(at, output);
         result
     }
 
-    pub(super) fn carry_out(&mut self, at: usize, mut output: Output) {
+    pub(super) fn process_output(&mut self, at: usize, mut output: Output) {
         let Some(shard) = &mut self.shards[at] else { return };
         shard.finish(self.now, &mut output);
         output.reply.extend(shard.answered().drain(..).map(|(token, it)| (token, it.into())));
@@ -262,11 +266,11 @@ impl Cluster {
                 assert!(shard.state().epoch() >= *epoch);
             }
         }
-        let tell = output.append.tell;
+        let sync_token = output.append.tell;
         let pieces: Vec<_> = output.append.pieces().map(<[u8]>::to_vec).collect();
         output.append.check_pieces();
-        let is_slow = self.slow.contains(&at);
-        if !is_slow {
+        let is_stuck = self.stuck_disks.contains(&at);
+        if !is_stuck {
             self.disks[at].extend(pieces);
             self.synced.extend(output.append.urgent.then(|| (at, self.disks[at].len())));
         }
@@ -275,23 +279,23 @@ impl Cluster {
             send.envelope.version += u8::from(self.other_version == Some(at));
             let frame = codec::encode(&send.envelope);
             // A message on its own stream takes longer.
-            let is_alone = matches!(send.lane, Lane::Exchange { .. });
-            let due = self.now + self.hop * if is_alone { 3 } else { 1 };
+            let has_own_stream = matches!(send.lane, Lane::Exchange { .. });
+            let due = self.now + self.hop * if has_own_stream { 3 } else { 1 };
             let due = due + self.time_per_byte * frame.len() as u32;
             for to in send.to.iter() {
                 let frame = frame.clone();
                 match (self.network)(at, to.0 as usize - 1, &send.envelope) {
-                    Passing::Arrives => self.put_under_way(due, from, *to, frame),
-                    Passing::Twice => {
-                        self.put_under_way(due, from, *to, frame.clone());
-                        self.put_under_way(due, from, *to, frame);
+                    TestDelivery::Arrives => self.schedule_delivery(due, from, *to, frame),
+                    TestDelivery::Twice => {
+                        self.schedule_delivery(due, from, *to, frame.clone());
+                        self.schedule_delivery(due, from, *to, frame);
                     }
-                    Passing::Again => {
-                        self.under_way.push_back((due, from, *to, frame.clone()));
-                        self.waiting.push((from, *to, frame));
+                    TestDelivery::ReplayedLater => {
+                        self.in_flight.push_back((due, from, *to, frame.clone()));
+                        self.held_messages.push((from, *to, frame));
                     }
-                    Passing::Lost => {}
-                    Passing::Waits => self.waiting.push((from, *to, frame)),
+                    TestDelivery::Lost => {}
+                    TestDelivery::Held => self.held_messages.push((from, *to, frame)),
                 }
             }
         }
@@ -301,53 +305,53 @@ impl Cluster {
                 self.events.push((from, *event));
             }
         }
-        if let (Some(token), false) = (tell, is_slow) {
+        if let (Some(token), false) = (sync_token, is_stuck) {
             self.handle(at, Input::Durable(token));
         }
     }
 
     /// Schedules a message for delivery at `due`, after the messages that are already due by then.
-    fn put_under_way(&mut self, due: Time, from: NodeId, to: NodeId, frame: Vec<u8>) {
-        let place = self.under_way.partition_point(|(other, ..)| *other <= due);
-        self.under_way.insert(place, (due, from, to, frame));
+    fn schedule_delivery(&mut self, due: Time, from: NodeId, to: NodeId, frame: Vec<u8>) {
+        let place = self.in_flight.partition_point(|(other, ..)| *other <= due);
+        self.in_flight.insert(place, (due, from, to, frame));
     }
 
     /// Removes the network rule, and delivers the held messages.
-    pub(super) fn let_go(&mut self) {
-        self.network = Box::new(|_, _, _| Passing::Arrives);
+    pub(super) fn release_messages(&mut self) {
+        self.network = Box::new(|_, _, _| TestDelivery::Arrives);
         let due = self.now + Duration::from_millis(1);
-        for (from, to, frame) in std::mem::take(&mut self.waiting) {
-            self.under_way.push_back((due, from, to, frame));
+        for (from, to, frame) in std::mem::take(&mut self.held_messages) {
+            self.in_flight.push_back((due, from, to, frame));
         }
     }
 
     /// Applies `rule` to strong-mode messages. All other messages are delivered.
-    pub(super) fn on_words(
+    pub(super) fn on_strong_messages(
         &mut self,
-        mut rule: impl FnMut(usize, usize, &StrongMessage) -> Passing + 'static,
+        mut rule: impl FnMut(usize, usize, &StrongMessage) -> TestDelivery + 'static,
     ) {
         self.network = Box::new(move |from, to, envelope| match &envelope.message {
-            Message::Strong(word) => rule(from, to, word),
-            _ => Passing::Arrives,
+            Message::Strong(message) => rule(from, to, message),
+            _ => TestDelivery::Arrives,
         });
     }
 
     /// Drops the strong-mode messages that `rule` matches. All other messages are delivered.
-    pub(super) fn lose(
+    pub(super) fn drop_messages(
         &mut self,
         mut rule: impl FnMut(usize, usize, &StrongMessage) -> bool + 'static,
     ) {
-        self.on_words(move |from, to, word| match rule(from, to, word) {
-            true => Passing::Lost,
-            false => Passing::Arrives,
+        self.on_strong_messages(move |from, to, message| match rule(from, to, message) {
+            true => TestDelivery::Lost,
+            false => TestDelivery::Arrives,
         });
     }
 
     /// Sets the delivery of `Drained` reports, without which no switch can complete.
-    pub(super) fn on_drained(&mut self, passing: Passing) {
-        self.on_words(move |_, _, word| match word {
-            StrongMessage::Drained { .. } => passing,
-            _ => Passing::Arrives,
+    pub(super) fn on_drained(&mut self, delivery: TestDelivery) {
+        self.on_strong_messages(move |_, _, message| match message {
+            StrongMessage::Drained { .. } => delivery,
+            _ => TestDelivery::Arrives,
         });
     }
 
@@ -355,18 +359,18 @@ impl Cluster {
         self.shards[at].as_ref().unwrap()
     }
 
-    /// Advances time until `holds` returns true. Panics with the description `what` after 30 s.
-    pub(super) fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
+    /// Advances time until `condition` returns true. Panics with the description `what` after 30 s.
+    pub(super) fn run_until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
         for _ in 0..30_000 {
-            if holds(self) {
+            if condition(self) {
                 return;
             }
-            self.pass(Duration::from_millis(1));
+            self.advance(Duration::from_millis(1));
         }
         panic!("never: {what}: {:#?}", self.status());
     }
 
-    pub(super) fn ask(&mut self, at: usize, request: Request<'_>) -> Token {
+    pub(super) fn request(&mut self, at: usize, request: Request<'_>) -> Token {
         let token = Token(1000 + self.next);
         self.next += 1;
         self.handle(at, Input::Request(token, request));
@@ -376,7 +380,7 @@ impl Cluster {
     pub(super) fn operate(&mut self, at: usize, operation: &Operation<'_>) -> Token {
         let since = self.now.as_nanos() / 1_000_000;
         let wall = self.wall(at).max(WallTime(since));
-        self.ask(at, Request::Operate { operation, moment: Moment { wall, dice: self.next } })
+        self.request(at, Request::Operate { operation, moment: Moment { wall, dice: self.next } })
     }
 
     pub(super) fn execute(&mut self, at: usize, operation: &Operation<'_>) -> Reply {
@@ -385,7 +389,7 @@ impl Cluster {
     }
 
     pub(super) fn set(&mut self, at: usize, key: &str, value: &str) -> Token {
-        self.ask(at, Request::Set { key: key.as_bytes(), value: value.as_bytes() })
+        self.request(at, Request::Set { key: key.as_bytes(), value: value.as_bytes() })
     }
 
     pub(super) fn get(&mut self, at: usize, key: &str) -> Token {
@@ -394,10 +398,10 @@ impl Cluster {
     }
 
     /// Advances virtual time, delivering the messages and firing the timers that become due.
-    pub(super) fn pass(&mut self, time: Duration) {
+    pub(super) fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            let message = self.under_way.front().map(|(at, ..)| *at);
+            let message = self.in_flight.front().map(|(at, ..)| *at);
             let shards = self.shards.iter().enumerate();
             let wake =
                 shards.filter_map(|(at, shard)| Some((shard.as_ref()?.next_wake()?, at))).min();
@@ -405,7 +409,7 @@ impl Cluster {
             let Some(next) = next.filter(|next| *next <= end) else { break };
             self.now = self.now.max(next);
             if message.is_some_and(|at| at <= self.now) {
-                let Some((_, from, to, frame)) = self.under_way.pop_front() else { break };
+                let Some((_, from, to, frame)) = self.in_flight.pop_front() else { break };
                 let (sender, at) = (from.0 as usize - 1, to.0 as usize - 1);
                 if self.shards[sender].is_some() && !self.is_cut(sender, at) {
                     match codec::decode(&frame) {
@@ -416,7 +420,7 @@ impl Cluster {
                             envelope.version = envelope.version.min(max);
                             self.handle(at, Input::Message(from, envelope));
                         }
-                        Err(why) => self.refused.push(why.to_string()),
+                        Err(why) => self.decode_errors.push(why.to_string()),
                     }
                 }
             } else if let Some((_, at)) = wake {
@@ -432,7 +436,7 @@ impl Cluster {
             if let Some(reply) = self.replies.remove(&token) {
                 return reply;
             }
-            self.pass(Duration::from_millis(5));
+            self.advance(Duration::from_millis(5));
         }
         panic!("no answer: {:#?}", self.status());
     }
@@ -447,20 +451,20 @@ impl Cluster {
         own.any(|(_, event)| matches!(event, StrongEvent::CaughtUp { .. }))
     }
 
-    pub(super) fn wish(&mut self, at: usize, to: Mode, without: &[usize]) -> Token {
+    pub(super) fn request_switch(&mut self, at: usize, to: Mode, without: &[usize]) -> Token {
         let without = without.iter().map(|at| Self::id(*at)).collect();
         let order = SwitchOrder { without, ..SwitchOrder::to(to) };
-        self.ask(at, Request::Switch(&order))
+        self.request(at, Request::Switch(&order))
     }
 
     pub(super) fn switch(&mut self, at: usize, to: Mode, without: &[usize]) -> Switched {
-        let token = self.wish(at, to, without);
+        let token = self.request_switch(at, to, without);
         self.switched(token)
     }
 
     /// Switches a new cluster to strong mode, which bootstraps its voter group, and then to `mode`.
     #[track_caller]
-    pub(super) fn found_group(&mut self, mode: Mode) {
+    pub(super) fn bootstrap_group(&mut self, mode: Mode) {
         assert_eq!(self.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
         if mode == Mode::Eventual {
             assert_eq!(self.switch(0, mode, &[]), Switched::Done { epoch: Epoch(2) });
@@ -533,7 +537,7 @@ impl Cluster {
     }
 
     pub(super) fn converge_after(&mut self, time: Duration) {
-        self.pass(time);
+        self.advance(time);
         self.converge();
     }
 
@@ -545,7 +549,7 @@ impl Cluster {
             if all.all(|it| Some(it) == first) {
                 return;
             }
-            self.pass(Duration::from_millis(20));
+            self.advance(Duration::from_millis(20));
         }
         panic!("not the same: {:#?}", self.status());
     }

@@ -29,7 +29,7 @@ impl Cluster {
             output.reply.extend(outcome.map(|it| (Token(token), it.into())));
             self.next += 1;
         }
-        self.carry_out(at, output);
+        self.process_output(at, output);
         let answer = |(token, line)| match self.answer(Token(token)) {
             Reply::Operated { answer, .. } => answer,
             other => panic!("{line}: {other:?}"),
@@ -46,9 +46,9 @@ impl Cluster {
 fn calls_that_share_an_entry_share_their_script() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "n", "0");
-    let mut random = fastrand::Rng::with_seed(1);
+    let mut rng = fastrand::Rng::with_seed(1);
     let scripts = [1, 100].map(|step| {
-        let noise: String = (0..8_000).map(|_| random.alphanumeric()).collect();
+        let noise: String = (0..8_000).map(|_| rng.alphanumeric()).collect();
         format!("eval|local noise = '{noise}' return redis.call('incrby', 'n', {step})|0")
     });
     let lines: Vec<_> = (0..40).map(|at| &scripts[at % 2][..]).collect();
@@ -79,7 +79,7 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
         let dialect = Box::leak(Box::new(Dialect { platform: platform.to_owned(), fingerprint }));
         cluster.launches.get_mut(&at).unwrap().dialect = Some(dialect);
         cluster.restart(at);
-        cluster.pass(Duration::from_secs(5));
+        cluster.advance(Duration::from_secs(5));
     };
     let (cluster, script) = (&mut fleet.cluster, "eval|return redis.call('incr', 'n')|0");
     rebuild(cluster, 0, "linux x86_64", 1);
@@ -88,7 +88,7 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     rebuild(cluster, 2, "windows x86_64", 2);
     cluster.stop(2);
     cluster.restart(1);
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     for at in [0, 1] {
         let Answer::Misread(text) = cluster.run(at, 0, script) else { panic!("it was run") };
         assert!(String::from_utf8_lossy(&text).contains("(windows x86_64) may compute"));
@@ -107,13 +107,13 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
 fn a_read_takes_a_slot_only_near_the_end_of_a_ttl() {
     let mut cluster = Cluster::new(4, strong_with::<3>);
     // Without this, the nodes have no clocks.
-    cluster.ahead = vec![0; 4];
-    cluster.pass(Duration::from_secs(3));
+    cluster.clock_offsets = vec![0; 4];
+    cluster.advance(Duration::from_secs(3));
     let slots =
         |cluster: &Cluster| cluster.shards.iter().flatten().map(|it| it.ledger().slot).max();
     for at in 0..4 {
         assert_eq!(cluster.run(at, 0, "set|session|v|px|30000"), Answer::Ok);
-        cluster.pass(Duration::from_secs(20));
+        cluster.advance(Duration::from_secs(20));
         let before = slots(&cluster);
         let answers = cluster.run_all(at, 0, &["get|session", "exists|session"]);
         assert_eq!(
@@ -123,11 +123,11 @@ fn a_read_takes_a_slot_only_near_the_end_of_a_ttl() {
         let Answer::Integer(left) = cluster.run(at, 0, "pttl|session") else { panic!() };
         assert!((9_000..=10_000).contains(&left), "{left}");
 
-        cluster.pass(Duration::from_millis(left.unsigned_abs() - 200));
+        cluster.advance(Duration::from_millis(left.unsigned_abs() - 200));
         assert_eq!(cluster.run(at, 0, "get|session"), Answer::bulk("v"));
-        cluster.pass(Duration::from_millis(250));
+        cluster.advance(Duration::from_millis(250));
         assert_eq!(cluster.run(at, 0, "get|session"), Answer::Nil);
-        cluster.pass(Duration::from_millis(100));
+        cluster.advance(Duration::from_millis(100));
         let before = slots(&cluster);
         assert_eq!((cluster.run(at, 0, "get|session"), slots(&cluster)), (Answer::Nil, before));
     }

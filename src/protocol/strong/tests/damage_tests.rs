@@ -3,13 +3,13 @@
 use super::*;
 
 /// Corrupts a string at one member, as faulty memory would.
-fn spoil(cluster: &mut Cluster, at: usize) {
+fn corrupt(cluster: &mut Cluster, at: usize) {
     let shard = cluster.shards[at].as_mut().unwrap();
     shard.state_mut().store_mut().corrupt(b"k", Some(b"rotten"));
     shard.state_mut().store_mut().recompute_fingerprint();
 }
 
-fn shows(cluster: &Cluster, at: usize) -> Option<String> {
+fn local_value(cluster: &Cluster, at: usize) -> Option<String> {
     let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     cluster.shard(at).reader().string(b"k", WallTime(0), |value| value.map(text))
 }
@@ -26,19 +26,19 @@ fn one_damaged_voter_is_outvoted() {
         let votes = |cluster: &Cluster, at: usize| cluster.shard(at).hard_state().voter.is_some();
         let voters: Vec<usize> = (0..4).filter(|at| votes(&cluster, *at)).collect();
         let [damaged, lagging] = [voters[damaged], voters[(damaged + 1) % 3]];
-        spoil(&mut cluster, damaged);
+        corrupt(&mut cluster, damaged);
         let shard = cluster.shards[lagging].as_mut().unwrap();
         shard.feed(shard.state().now(), StrongInput::StopFollowing, &mut Output::default());
-        let mut showed_rotten = [false; 4];
+        let mut saw_corrupt_value = [false; 4];
         for _ in 0..600 {
-            cluster.pass(Duration::from_millis(100));
-            for (at, showed) in showed_rotten.iter_mut().enumerate() {
-                *showed |= shows(&cluster, at).as_deref() == Some("rotten");
+            cluster.advance(Duration::from_millis(100));
+            for (at, saw) in saw_corrupt_value.iter_mut().enumerate() {
+                *saw |= local_value(&cluster, at).as_deref() == Some("rotten");
             }
         }
-        for (at, showed) in showed_rotten.into_iter().enumerate() {
-            assert_eq!(shows(&cluster, at).as_deref(), Some("value"), "at {at}");
-            assert!(at == damaged || !showed, "{damaged} has spoilt {at}");
+        for (at, saw) in saw_corrupt_value.into_iter().enumerate() {
+            assert_eq!(local_value(&cluster, at).as_deref(), Some("value"), "at {at}");
+            assert!(at == damaged || !saw, "{damaged} has spoilt {at}");
         }
         cluster.write(damaged, "k", "goes on");
         cluster.converge();

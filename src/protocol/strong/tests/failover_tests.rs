@@ -11,13 +11,17 @@ fn cluster() -> (Cluster, usize, Vec<usize>) {
 }
 
 /// Increments a counter once for each expected value in `counts`, and returns the highest latency.
-fn pause(cluster: &mut Cluster, at: usize, counts: std::ops::Range<i64>) -> Duration {
-    let pauses = counts.map(|count| {
+fn max_increment_latency(
+    cluster: &mut Cluster,
+    at: usize,
+    counts: std::ops::Range<i64>,
+) -> Duration {
+    let latencies = counts.map(|count| {
         let began = cluster.now;
         assert_eq!(cluster.run(at, 0, "incr|n"), Answer::Integer(count));
         cluster.now.since(began)
     });
-    pauses.max().unwrap()
+    latencies.max().unwrap()
 }
 
 #[test]
@@ -25,25 +29,25 @@ fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
     for (position, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
         let (mut cluster, client, voters) = cluster();
         let silent = voters[position];
-        pause(&mut cluster, client, 1..4);
-        cluster.on_words(move |from, to, word| {
+        max_increment_latency(&mut cluster, client, 1..4);
+        cluster.on_strong_messages(move |from, to, message| {
             let is_held = match proposes {
-                true => from == silent && matches!(word, StrongMessage::Forwarded { .. }),
+                true => from == silent && matches!(message, StrongMessage::Forwarded { .. }),
                 false => from == silent || to == silent,
             };
-            if is_held { Passing::Waits } else { Passing::Arrives }
+            if is_held { TestDelivery::Held } else { TestDelivery::Arrives }
         });
-        let longest = pause(&mut cluster, client, 4..8);
+        let longest = max_increment_latency(&mut cluster, client, 4..8);
         assert!(longest <= Duration::from_millis(300), "{longest:?}");
         voters.iter().filter(|it| **it != silent).for_each(|it| cluster.restart(*it));
-        cluster.let_go();
+        cluster.release_messages();
         cluster.converge_after(Duration::from_secs(3));
         cluster.assert_all_show("n", "7");
     }
 }
 
 #[test]
-fn a_write_goes_on_when_the_link_to_its_voter_ends() {
+fn a_write_fails_over_when_the_link_to_its_voter_ends() {
     for position in 0..3 {
         let (mut cluster, client, voters) = cluster();
         let token = cluster.set(client, "k", "v");
@@ -59,13 +63,13 @@ fn a_copy_that_arrives_after_a_switch_is_not_applied() {
     for position in 0..3 {
         let (mut cluster, client, voters) = cluster();
         let slow = voters[position];
-        cluster.on_words(move |_, to, word| match word {
-            StrongMessage::Forward { .. } if to == slow => Passing::Waits,
-            _ => Passing::Arrives,
+        cluster.on_strong_messages(move |_, to, message| match message {
+            StrongMessage::Forward { .. } if to == slow => TestDelivery::Held,
+            _ => TestDelivery::Arrives,
         });
-        pause(&mut cluster, client, 1..2);
+        max_increment_latency(&mut cluster, client, 1..2);
         cluster.switch(slow, crate::protocol::command::operation::Mode::Eventual, &[]);
-        cluster.let_go();
+        cluster.release_messages();
         cluster.converge_after(Duration::from_secs(3));
         cluster.assert_all_show("n", "1");
     }
@@ -75,11 +79,13 @@ fn a_copy_that_arrives_after_a_switch_is_not_applied() {
 fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
     let (mut cluster, _, voters) = cluster();
     let asleep = voters[2];
-    cluster.on_words(move |_, to, _| if to == asleep { Passing::Waits } else { Passing::Arrives });
+    cluster.on_strong_messages(move |_, to, _| {
+        if to == asleep { TestDelivery::Held } else { TestDelivery::Arrives }
+    });
     cluster.run(voters[0], 0, "set|k|v|px|100");
-    cluster.pass(Duration::from_millis(700));
+    cluster.advance(Duration::from_millis(700));
     let token = cluster.get(asleep, "k");
-    cluster.let_go();
+    cluster.release_messages();
     let reply = cluster.answer(token);
     assert!(matches!(reply, Reply::Operated { answer: Answer::Nil, .. }), "{reply:?}");
 }
@@ -90,7 +96,7 @@ fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
         let (mut cluster, client, mut voters) = cluster();
         let alone = voters.remove(position);
         voters.iter().for_each(|it| cluster.set_cut(alone, *it, true));
-        pause(&mut cluster, client, 1..3);
+        max_increment_latency(&mut cluster, client, 1..3);
         cluster.set_cut(voters[0], voters[1], true);
         let token = cluster.set(client, "k", "v");
         assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NoQuorum));
@@ -105,19 +111,19 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
         let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
         others.iter().for_each(|it| cluster.set_cut(client, *it, true));
         // The other voters end the term of the client's node, which learns its new term through this write.
-        cluster.pass(Duration::from_millis(100));
+        cluster.advance(Duration::from_millis(100));
         cluster.write(client, "other", "v");
-        cluster.on_words(move |_, to, word| match word {
-            StrongMessage::Forward { .. } if to != lost || !was_applied => Passing::Waits,
-            StrongMessage::Forwarded { .. } => Passing::Lost,
-            _ => Passing::Arrives,
+        cluster.on_strong_messages(move |_, to, message| match message {
+            StrongMessage::Forward { .. } if to != lost || !was_applied => TestDelivery::Held,
+            StrongMessage::Forwarded { .. } => TestDelivery::Lost,
+            _ => TestDelivery::Arrives,
         });
         let token = cluster.set(client, "k", "v");
-        cluster.pass(Duration::from_millis(20));
+        cluster.advance(Duration::from_millis(20));
         others.iter().for_each(|it| cluster.set_cut(client, *it, false));
         cluster.switch(others[0], crate::protocol::command::operation::Mode::Eventual, &[]);
         cluster.stop(lost);
-        cluster.let_go();
+        cluster.release_messages();
         let reply = cluster.answer(token);
         assert!(
             matches!(reply, Reply::Written { stamp, .. } if stamp.epoch.is_strong() == was_applied),
@@ -132,12 +138,13 @@ fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
     for at in 0..4 {
         let (mut cluster, ..) = cluster();
         cluster.write(at, "door", "shut");
-        cluster
-            .on_words(move |from, _, _| if from == at { Passing::Waits } else { Passing::Arrives });
+        cluster.on_strong_messages(move |from, _, _| {
+            if from == at { TestDelivery::Held } else { TestDelivery::Arrives }
+        });
         assert_eq!(cluster.try_write(at, "door", "open"), Reply::Refused(Refusal::Unknown));
-        cluster.on_words(|_, _, _| Passing::Arrives);
+        cluster.on_strong_messages(|_, _, _| TestDelivery::Arrives);
         let read = cluster.value(at, "door");
-        cluster.let_go();
+        cluster.release_messages();
         cluster.converge_after(Duration::from_secs(5));
         assert_eq!(cluster.value(at, "door"), read, "at {at}");
     }
@@ -147,19 +154,19 @@ fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
 #[test]
 fn delayed_clock_readings_shorten_no_ttl() {
     let mut cluster = Cluster::new(3, strong);
-    cluster.ahead = vec![0; 3];
-    cluster.pass(Duration::from_secs(2));
-    cluster.on_words(|_, to, word| match word {
-        StrongMessage::Applied { .. } if to == 2 => Passing::Waits,
-        _ => Passing::Arrives,
+    cluster.clock_offsets = vec![0; 3];
+    cluster.advance(Duration::from_secs(2));
+    cluster.on_strong_messages(|_, to, message| match message {
+        StrongMessage::Applied { .. } if to == 2 => TestDelivery::Held,
+        _ => TestDelivery::Arrives,
     });
     cluster.write(0, "other", "v");
-    cluster.pass(Duration::from_millis(2_500));
-    cluster.let_go();
-    cluster.pass(Duration::from_millis(5));
+    cluster.advance(Duration::from_millis(2_500));
+    cluster.release_messages();
+    cluster.advance(Duration::from_millis(5));
     cluster.execute(2, &Operation::set("lock", "held", Expiry::Ends(Ends::After(2_000))));
     for (millis, expected) in [(1_900, Some("held")), (200, None)] {
-        cluster.pass(Duration::from_millis(millis));
+        cluster.advance(Duration::from_millis(millis));
         assert_eq!(cluster.value(0, "lock").as_deref(), expected);
     }
 }

@@ -8,9 +8,9 @@ use crate::protocol::wire::ledger::Phase;
 
 /// Three members that have been in strong mode once, so that a voter group exists. Writes spread only by anti-entropy
 /// rounds.
-fn three() -> Cluster {
+fn three_members() -> Cluster {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
-    cluster.found_group(Mode::Eventual);
+    cluster.bootstrap_group(Mode::Eventual);
     cluster.converge();
     cluster
 }
@@ -27,28 +27,28 @@ fn set_absent(cluster: &mut Cluster, at: usize, key: &str, value: &str) -> Answe
 /// writes that it acknowledges after its restart must survive.
 #[test]
 fn a_crash_between_a_fence_and_its_sync() {
-    let mut cluster = three();
+    let mut cluster = three_members();
     let answered = Rc::new(Cell::new(false));
     let seen = answered.clone();
-    cluster.on_words(move |from, _, word| {
-        if from == 2 && matches!(word, StrongMessage::Fenced { .. }) {
+    cluster.on_strong_messages(move |from, _, message| {
+        if from == 2 && matches!(message, StrongMessage::Fenced { .. }) {
             seen.set(true);
         }
-        Passing::Arrives
+        TestDelivery::Arrives
     });
-    cluster.slow.insert(2);
-    let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(3));
-    cluster.pass(Duration::from_millis(200));
+    cluster.stuck_disks.insert(2);
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    cluster.run_until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(3));
+    cluster.advance(Duration::from_millis(200));
     assert!(!answered.get(), "it is not durable");
     cluster.stop(2);
-    cluster.slow.clear();
+    cluster.stuck_disks.clear();
     cluster.cut.extend([(0, 2), (1, 2)]);
     cluster.start(2);
     cluster.write(2, "late", "acknowledged");
     cluster.cut.clear();
     (0..2).for_each(|at| cluster.set_cut(at, 2, false));
-    let switched = cluster.switched(wish);
+    let switched = cluster.switched(switch_token);
     assert!(matches!(switched, Switched::Done { .. } | Switched::Aborted { .. }), "{switched:?}");
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show_without_orphans("late", "acknowledged");
@@ -60,31 +60,31 @@ fn a_crash_between_a_fence_and_its_sync() {
 fn a_restart_with_an_old_epoch() {
     for votes in [true, false] {
         let mut cluster = Cluster::new(4, by_rounds);
-        cluster.found_group(Mode::Eventual);
+        cluster.bootstrap_group(Mode::Eventual);
         cluster.converge();
         let driver = cluster.status()[0].primary.unwrap().0 as usize - 1;
-        let is_it =
+        let is_candidate =
             |at: &usize| *at != driver && cluster.shard(*at).hard_state().voter.is_some() == votes;
-        let late = (0..4).find(is_it).unwrap();
-        cluster.on_drained(Passing::Waits);
+        let late = (0..4).find(is_candidate).unwrap();
+        cluster.on_drained(TestDelivery::Held);
         cluster.write(driver, "k", "old");
-        let wish = cluster.wish(driver, Mode::Strong, &[]);
-        cluster.until("the drain", |cluster| !cluster.waiting.is_empty());
+        let switch_token = cluster.request_switch(driver, Mode::Strong, &[]);
+        cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
         cluster.stop(late);
-        cluster.let_go();
-        assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(3) });
+        cluster.release_messages();
+        assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(3) });
         cluster.write(driver, "k", "strong");
         let others = (0..4).filter(|at| *at != late);
         cluster.cut = others.map(|at| (at.min(late), at.max(late))).collect();
         cluster.start(late);
         assert_eq!(cluster.shard(late).state().epoch(), Epoch(2), "it comes back with the old one");
-        let asked = cluster.set(late, "k", "too late");
-        cluster.pass(Duration::from_secs(1));
-        assert!(!cluster.replies.contains_key(&asked), "{:?}", cluster.replies.get(&asked));
+        let token = cluster.set(late, "k", "too late");
+        cluster.advance(Duration::from_secs(1));
+        assert!(!cluster.replies.contains_key(&token), "{:?}", cluster.replies.get(&token));
         for (one, other) in std::mem::take(&mut cluster.cut) {
             cluster.set_cut(one, other, false);
         }
-        let reply = cluster.answer(asked);
+        let reply = cluster.answer(token);
         let Reply::Written { stamp, .. } = reply else { panic!("{reply:?}") };
         assert_eq!(stamp.epoch, Epoch(3), "through the log");
         cluster.converge();
@@ -94,7 +94,7 @@ fn a_restart_with_an_old_epoch() {
 
 /// Which node crashes, and for how long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Dies {
+enum CrashTarget {
     /// The primary drives the switch and stays down, so no other driver can get its fence reply.
     Driver,
     /// The primary drives the switch and restarts after a second.
@@ -110,54 +110,67 @@ enum Dies {
 fn a_new_primary_at_every_step_of_the_switch() {
     type Step = fn(&StrongMessage) -> bool;
     let steps: [(&str, usize, Step); 6] = [
-        ("the first fence is asked for", 1, |word| matches!(word, StrongMessage::Fence { .. })),
-        ("the first fence is answered", 1, |word| matches!(word, StrongMessage::Fenced { .. })),
-        ("the last fence is answered", 2, |word| matches!(word, StrongMessage::Fenced { .. })),
-        ("the first drain is asked for", 1, |word| matches!(word, StrongMessage::Drain { .. })),
-        ("the first has drained", 1, |word| matches!(word, StrongMessage::Drained { .. })),
-        ("all have drained", 2, |word| matches!(word, StrongMessage::Drained { .. })),
+        ("the first fence is asked for", 1, |message| {
+            matches!(message, StrongMessage::Fence { .. })
+        }),
+        ("the first fence is answered", 1, |message| {
+            matches!(message, StrongMessage::Fenced { .. })
+        }),
+        ("the last fence is answered", 2, |message| {
+            matches!(message, StrongMessage::Fenced { .. })
+        }),
+        ("the first drain is asked for", 1, |message| {
+            matches!(message, StrongMessage::Drain { .. })
+        }),
+        ("the first has drained", 1, |message| matches!(message, StrongMessage::Drained { .. })),
+        ("all have drained", 2, |message| matches!(message, StrongMessage::Drained { .. })),
     ];
     for (at, (name, times, step)) in steps.into_iter().enumerate() {
-        for dies in [Dies::Driver, Dies::DriverShortly, Dies::Primary] {
-            let epoch = dies_at(name, times, step, dies);
+        for target in [CrashTarget::Driver, CrashTarget::DriverShortly, CrashTarget::Primary] {
+            let epoch = crash_at_step(name, times, step, target);
             // While the crashed member is down, the epoch can open only if the driver already has its fence reply.
-            let opens = match dies {
-                Dies::Driver => None,
-                Dies::DriverShortly => Some(Epoch(3)),
-                Dies::Primary => (at >= 3).then_some(Epoch(3)),
+            let opens = match target {
+                CrashTarget::Driver => None,
+                CrashTarget::DriverShortly => Some(Epoch(3)),
+                CrashTarget::Primary => (at >= 3).then_some(Epoch(3)),
             };
-            assert!(opens.is_none_or(|opens| opens == epoch), "{name}, {dies:?}: {epoch:?}");
+            assert!(opens.is_none_or(|opens| opens == epoch), "{name}, {target:?}: {epoch:?}");
         }
     }
 }
 
 /// Crashes the primary once `times` messages have matched `step`. Returns the epoch that the survivors end up in.
-fn dies_at(name: &str, times: usize, step: fn(&StrongMessage) -> bool, dies: Dies) -> Epoch {
-    let mut cluster = three();
+fn crash_at_step(
+    name: &str,
+    times: usize,
+    step: fn(&StrongMessage) -> bool,
+    target: CrashTarget,
+) -> Epoch {
+    let mut cluster = three_members();
     let count = Rc::new(Cell::new(0));
     let seen = count.clone();
-    cluster.on_words(move |_, _, word| {
-        seen.set(seen.get() + usize::from(step(word)));
-        Passing::Arrives
+    cluster.on_strong_messages(move |_, _, message| {
+        seen.set(seen.get() + usize::from(step(message)));
+        TestDelivery::Arrives
     });
     for at in 0..3 {
         cluster.write(at, &format!("k{at}"), "kept");
     }
-    if dies == Dies::Primary {
+    if target == CrashTarget::Primary {
         // Otherwise the voters could not drain the writes that only the primary has.
         cluster.converge();
     }
     let primary = cluster.status()[0].primary.unwrap().0 as usize - 1;
     // The voter that receives the request drives the switch.
-    let driver = if dies == Dies::Primary { (primary + 1) % 3 } else { primary };
-    let asked = cluster.wish(driver, Mode::Strong, &[]);
-    cluster.until(name, |_| count.get() >= times);
+    let driver = if target == CrashTarget::Primary { (primary + 1) % 3 } else { primary };
+    let token = cluster.request_switch(driver, Mode::Strong, &[]);
+    cluster.run_until(name, |_| count.get() >= times);
     cluster.stop(primary);
-    if dies == Dies::DriverShortly {
-        cluster.pass(Duration::from_secs(1));
+    if target == CrashTarget::DriverShortly {
+        cluster.advance(Duration::from_secs(1));
         cluster.start(primary);
     }
-    cluster.pass(Duration::from_secs(30));
+    cluster.advance(Duration::from_secs(30));
     let up: Vec<_> = (0..3).filter(|at| *at != primary).collect();
     let epochs: Vec<_> = up.iter().map(|at| cluster.shard(*at).state().epoch()).collect();
     let settled = |at: &usize| cluster.shard(*at).ledger().phase == Phase::Settled;
@@ -166,12 +179,12 @@ fn dies_at(name: &str, times: usize, step: fn(&StrongMessage) -> bool, dies: Die
     for at in &up {
         cluster.write(*at, "goes", "on");
     }
-    if dies != Dies::DriverShortly {
+    if target != CrashTarget::DriverShortly {
         cluster.start(primary);
     }
     cluster.converge_after(Duration::from_secs(5));
-    if dies == Dies::Primary {
-        let switched = cluster.switched(asked);
+    if target == CrashTarget::Primary {
+        let switched = cluster.switched(token);
         let done = switched == Switched::Done { epoch: epochs[0] };
         let given_up = matches!(switched, Switched::Aborted { epoch, .. } if epoch == epochs[0]);
         assert!(done || given_up, "{switched:?}");
@@ -187,48 +200,48 @@ fn dies_at(name: &str, times: usize, step: fn(&StrongMessage) -> bool, dies: Die
 /// lose the writes in between.
 #[test]
 fn lost_and_repeated_fence_answers() {
-    let mut cluster = three();
+    let mut cluster = three_members();
     let mut lost = 0;
-    cluster.on_words(move |from, _, word| match word {
+    cluster.on_strong_messages(move |from, _, message| match message {
         StrongMessage::Fenced { .. } if lost < 6 => {
             lost += 1;
-            Passing::Lost
+            TestDelivery::Lost
         }
-        StrongMessage::Fenced { .. } if from == 2 => Passing::Again,
+        StrongMessage::Fenced { .. } if from == 2 => TestDelivery::ReplayedLater,
         StrongMessage::Fenced { .. }
         | StrongMessage::Drained { .. }
-        | StrongMessage::Fence { .. } => Passing::Twice,
-        _ => Passing::Arrives,
+        | StrongMessage::Fence { .. } => TestDelivery::Twice,
+        _ => TestDelivery::Arrives,
     });
     cluster.write(1, "k", "first");
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(3) });
     cluster.assert_all_show_without_orphans("k", "first");
-    let old = std::mem::take(&mut cluster.waiting);
+    let old = std::mem::take(&mut cluster.held_messages);
     assert!(!old.is_empty(), "an answer of this switch");
-    cluster.let_go();
+    cluster.release_messages();
     assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(4) });
     cluster.converge();
     // Keep node 2's next write from the others, and drop its new fence replies.
     cluster.network = Box::new(|from, _, envelope| match &envelope.message {
-        Message::Strong(word) if !matches!(**word, StrongMessage::Fenced { .. }) => {
-            Passing::Arrives
+        Message::Strong(message) if !matches!(**message, StrongMessage::Fenced { .. }) => {
+            TestDelivery::Arrives
         }
-        _ if from == 2 => Passing::Lost,
-        _ => Passing::Arrives,
+        _ if from == 2 => TestDelivery::Lost,
+        _ => TestDelivery::Arrives,
     });
     cluster.write(2, "k", "second");
-    let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(5));
-    cluster.pass(Duration::from_millis(100));
-    cluster.waiting = old;
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    cluster.run_until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(5));
+    cluster.advance(Duration::from_millis(100));
+    cluster.held_messages = old;
     let now = cluster.now;
-    for (from, to, frame) in std::mem::take(&mut cluster.waiting) {
-        cluster.under_way.push_back((now, from, to, frame));
+    for (from, to, frame) in std::mem::take(&mut cluster.held_messages) {
+        cluster.in_flight.push_back((now, from, to, frame));
     }
-    cluster.pass(Duration::from_millis(500));
+    cluster.advance(Duration::from_millis(500));
     assert_eq!(cluster.shard(0).state().epoch(), Epoch(4), "it waits for the new answer");
-    cluster.let_go();
-    assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(5) });
+    cluster.release_messages();
+    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(5) });
     cluster.converge();
     cluster.assert_all_show_without_orphans("k", "second");
 }
@@ -236,24 +249,24 @@ fn lost_and_repeated_fence_answers() {
 /// A majority of the voters fails while they drain: the switch is given up, and nothing is lost.
 #[test]
 fn a_majority_that_fails_in_the_drain() {
-    let mut cluster = three();
+    let mut cluster = three_members();
     for at in 0..3 {
         cluster.write(at, &format!("k{at}"), "kept");
     }
-    cluster.on_drained(Passing::Waits);
-    let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the drain", |cluster| cluster.waiting.len() >= 2);
+    cluster.on_drained(TestDelivery::Held);
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    cluster.run_until("the drain", |cluster| cluster.held_messages.len() >= 2);
     cluster.stop(1);
     cluster.stop(2);
     let held = cluster.set(0, "held", "meanwhile");
-    cluster.pass(Duration::from_secs(18));
+    cluster.advance(Duration::from_secs(18));
     assert!(!cluster.replies.contains_key(&held), "no epoch has begun that it could be written in");
     // Their held `Drained` reports arrive only after the switch has been aborted.
     cluster.start(1);
     cluster.start(2);
-    let switched = cluster.switched(wish);
+    let switched = cluster.switched(switch_token);
     assert!(matches!(switched, Switched::Aborted { epoch: Epoch(4), .. }), "{switched:?}");
-    cluster.let_go();
+    cluster.release_messages();
     cluster.converge_after(Duration::from_secs(5));
     for at in 0..3 {
         assert_eq!(cluster.shard(at).state().epoch(), Epoch(4));
@@ -267,28 +280,28 @@ fn a_majority_that_fails_in_the_drain() {
 /// and so do voters that restart from their disks.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_log_is_cut_over_the_switch() {
-    let mut cluster = three();
+fn the_epoch_survives_truncation_of_its_opening_entry() {
+    let mut cluster = three_members();
     cluster.write(2, "k", "old");
-    cluster.on_drained(Passing::Waits);
-    let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the drain", |cluster| cluster.waiting.len() >= 2);
+    cluster.on_drained(TestDelivery::Held);
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    cluster.run_until("the drain", |cluster| cluster.held_messages.len() >= 2);
     cluster.stop(2);
-    cluster.let_go();
-    assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(3) });
+    cluster.release_messages();
+    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(3) });
     let records =
         |cluster: &Cluster| cluster.shard(0).strong().log.group().unwrap().records_bytes();
     let value = "v".repeat(500_000);
-    let (mut most, mut was_cut) = (0, false);
+    let (mut peak_bytes, mut was_truncated) = (0, false);
     for number in 0..80 {
         cluster.write(number % 2, &format!("k{}", number % 5), &value);
-        was_cut |= records(&cluster) < most;
-        most = most.max(records(&cluster));
+        was_truncated |= records(&cluster) < peak_bytes;
+        peak_bytes = peak_bytes.max(records(&cluster));
     }
-    assert!(was_cut);
+    assert!(was_truncated);
     cluster.write(0, "k", "strong");
     cluster.start(2);
-    cluster.until("it follows", |cluster| {
+    cluster.run_until("it follows", |cluster| {
         let shard = cluster.shard(2);
         shard.state().epoch() == Epoch(3) && shard.strong_status().applied.is_some()
     });
@@ -306,23 +319,25 @@ fn the_log_is_cut_over_the_switch() {
 /// A voter that has not drained when the epoch begins must not answer from its incomplete data: `SETNX` fails there for
 /// a key that it has not received yet.
 #[test]
-fn compare_and_set_on_what_is_not_drained() {
-    let mut cluster = three();
+fn an_undrained_voter_does_not_answer_from_local_data() {
+    let mut cluster = three_members();
     cluster.write(0, "lock", "taken");
     cluster.network = Box::new(|_, to, envelope| match &envelope.message {
-        Message::Strong(word) if !matches!(**word, StrongMessage::Install(_)) => Passing::Arrives,
-        _ if to == 2 => Passing::Waits,
-        _ => Passing::Arrives,
+        Message::Strong(message) if !matches!(**message, StrongMessage::Install(_)) => {
+            TestDelivery::Arrives
+        }
+        _ if to == 2 => TestDelivery::Held,
+        _ => TestDelivery::Arrives,
     });
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(3) });
-    cluster.until("the epoch", |cluster| cluster.shard(2).state().epoch() == Epoch(3));
+    cluster.run_until("the epoch", |cluster| cluster.shard(2).state().epoch() == Epoch(3));
     let origin = cluster.shard(0).config().origin;
     let held = cluster.shard(2).vector().origin(origin).map_or(0, |held| held.last());
     let written = cluster.shard(0).vector().origin(origin).unwrap().last();
     assert!(held < written, "it has not drained");
     assert_eq!(set_absent(&mut cluster, 2, "lock", "stolen"), Answer::Integer(0));
     assert_eq!(set_absent(&mut cluster, 2, "free", "got"), Answer::Integer(1));
-    cluster.let_go();
+    cluster.release_messages();
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show_without_orphans("lock", "taken");
     cluster.assert_all_show_without_orphans("free", "got");
@@ -332,7 +347,7 @@ fn compare_and_set_on_what_is_not_drained() {
 /// A fenced member rejects gossip from an unfenced one: the base is closed, and further cells would make the voters
 /// differ. The rejected write merges later, as a late write.
 #[test]
-fn the_gossip_of_a_straggler_after_the_fence() {
+fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.write(3, "k", "old");
     cluster.converge();
@@ -340,25 +355,25 @@ fn the_gossip_of_a_straggler_after_the_fence() {
     let voters: Vec<usize> = (0..3).collect();
     cluster.set_cut(0, 3, true);
     cluster.set_cut(2, 3, true);
-    cluster.on_drained(Passing::Waits);
-    let wish = cluster.wish(0, Mode::Strong, &[3]);
-    cluster.until("the fences", |cluster| cluster.waiting.len() >= 2);
+    cluster.on_drained(TestDelivery::Held);
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[3]);
+    cluster.run_until("the fences", |cluster| cluster.held_messages.len() >= 2);
     let before = cluster.shard(1).state().counters().messages_gated;
     // Node 3 does not know of the switch, so it acknowledges and pushes its write.
     let shard = cluster.shards[3].as_mut().unwrap();
-    shard.standing_mut().ledger.phase = Phase::Settled;
+    shard.hard_state_mut().ledger.phase = Phase::Settled;
     cluster.write(3, "k", "straggler");
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     assert!(cluster.shard(1).state().counters().messages_gated > before, "it was sent");
     for at in voters {
         let reader = cluster.shard(at).reader();
-        let shown = reader.string(b"k", WallTime(0), |value| value.map(<[u8]>::to_vec));
-        assert_eq!(shown.as_deref(), Some(&b"old"[..]), "at {at}");
+        let stored = reader.string(b"k", WallTime(0), |value| value.map(<[u8]>::to_vec));
+        assert_eq!(stored.as_deref(), Some(&b"old"[..]), "at {at}");
     }
     // Otherwise its write could merge before the strong one, without a conflict.
     cluster.set_cut(1, 3, true);
-    cluster.let_go();
-    assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(1) });
+    cluster.release_messages();
+    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(1) });
     cluster.write(1, "k", "strong");
     cluster.set_cut(0, 3, false);
     cluster.set_cut(1, 3, false);
@@ -371,7 +386,7 @@ fn the_gossip_of_a_straggler_after_the_fence() {
 /// A write's dot, which clients use as a session token, stays valid in later epochs: a replica that reports holding the
 /// dot returns that write or a newer one.
 #[test]
-fn clients_with_old_tokens() {
+fn session_tokens_stay_valid_across_epochs() {
     let mut cluster = Cluster::new(5, by_rounds);
     let written = |cluster: &mut Cluster, at: usize, key: &str, value: &str| -> Dot {
         match cluster.try_write(at, key, value) {
@@ -389,26 +404,26 @@ fn clients_with_old_tokens() {
     assert_eq!(cluster.switch(0, Mode::Strong, &[4]), Switched::Done { epoch: Epoch(1) });
     tokens.push(("e1", written(&mut cluster, 3, "e1", "value")));
     cluster.write(3, "orphan", "newer");
-    let truth = |cluster: &Cluster, tokens: &[(&str, Dot)]| {
+    let assert_tokens_valid = |cluster: &Cluster, tokens: &[(&str, Dot)]| {
         for at in 0..5 {
             let shard = cluster.shard(at);
             for (key, dot) in tokens.iter().filter(|(_, dot)| shard.holds(*dot)) {
-                let shows = shard.reader().contains(key.as_bytes(), WallTime(0));
-                assert!(shows || shard.is_filling(), "{key} {dot:?} at {at}");
+                let exists = shard.reader().contains(key.as_bytes(), WallTime(0));
+                assert!(exists || shard.is_filling(), "{key} {dot:?} at {at}");
             }
         }
     };
-    truth(&cluster, &tokens);
+    assert_tokens_valid(&cluster, &tokens);
     (0..4).for_each(|other| cluster.set_cut(4, other, false));
     for _ in 0..200 {
-        cluster.pass(Duration::from_millis(20));
-        truth(&cluster, &tokens);
+        cluster.advance(Duration::from_millis(20));
+        assert_tokens_valid(&cluster, &tokens);
     }
     assert_eq!(cluster.switch(3, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
     tokens.push(("e2", written(&mut cluster, 4, "e2", "value")));
     for _ in 0..200 {
-        cluster.pass(Duration::from_millis(20));
-        truth(&cluster, &tokens);
+        cluster.advance(Duration::from_millis(20));
+        assert_tokens_valid(&cluster, &tokens);
     }
     cluster.converge();
     for at in 0..5 {
@@ -430,16 +445,16 @@ fn tombstones_are_collected_across_the_fence() {
     (0..3).for_each(|other| cluster.set_cut(3, other, true));
     let keys: Vec<String> = (0..20).map(|number| format!("k{number}")).collect();
     let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
-    let token = cluster.ask(1, Request::Delete(&keys));
+    let token = cluster.request(1, Request::Delete(&keys));
     let reply = cluster.answer(token);
     assert!(matches!(reply, Reply::Written { changed: 20, .. }), "{reply:?}");
     assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
     assert!((0..3).any(|at| cluster.shard(at).store().tombstones() > 0));
     cluster.write(0, "k3", "strong");
-    cluster.until("they are collected", |cluster| {
+    cluster.run_until("they are collected", |cluster| {
         (0..3).all(|at| cluster.shard(at).store().tombstones() == 0)
     });
-    let shows_only_one = |cluster: &mut Cluster| {
+    let assert_only_k3_exists = |cluster: &mut Cluster| {
         for (at, number) in (0..4).flat_map(|at| (0..20).map(move |number| (at, number))) {
             let expected = (number == 3).then_some("strong");
             assert_eq!(cluster.value(at, &format!("k{number}")).as_deref(), expected, "{at}");
@@ -447,10 +462,10 @@ fn tombstones_are_collected_across_the_fence() {
     };
     (0..3).for_each(|other| cluster.set_cut(3, other, false));
     cluster.converge_after(Duration::from_secs(10));
-    shows_only_one(&mut cluster);
+    assert_only_k3_exists(&mut cluster);
     assert_eq!(cluster.switch(3, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
     cluster.converge();
-    shows_only_one(&mut cluster);
+    assert_only_k3_exists(&mut cluster);
 }
 
 /// One voter's disk hangs while its node keeps sending messages. The others decide without it and replace it if it is
@@ -458,12 +473,12 @@ fn tombstones_are_collected_across_the_fence() {
 /// acknowledged writes survive the restarts.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_stuck_sync_with_heartbeats_going_on() {
+fn the_log_survives_a_live_voter_with_a_stuck_disk() {
     for stuck in 0..3 {
         let mut cluster = Cluster::new(3, strong);
         cluster.write(0, "k", "before");
-        cluster.pass(Duration::from_secs(1));
-        cluster.slow.insert(stuck);
+        cluster.advance(Duration::from_secs(1));
+        cluster.stuck_disks.insert(stuck);
         let others = [(stuck + 1) % 3, (stuck + 2) % 3];
         for number in 0..100 {
             cluster.write(others[number % 2], "k", &number.to_string());
@@ -471,12 +486,12 @@ fn a_stuck_sync_with_heartbeats_going_on() {
         assert_eq!(cluster.value(stuck, "k").as_deref(), Some("99"));
         cluster.write(stuck, "k", "100");
         assert_eq!(cluster.value(others[0], "k").as_deref(), Some("100"));
-        cluster.slow.insert(others[0]);
+        cluster.stuck_disks.insert(others[0]);
         let reply = cluster.try_write(others[1], "k", "of one voter");
         assert_eq!(reply, Reply::Refused(Refusal::Unknown));
         cluster.stop(stuck);
         cluster.stop(others[0]);
-        cluster.slow.clear();
+        cluster.stuck_disks.clear();
         cluster.start(stuck);
         cluster.start(others[0]);
         let value = cluster.value(stuck, "k").unwrap();

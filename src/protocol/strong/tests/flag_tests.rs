@@ -41,7 +41,7 @@ fn a_minority_waits_until_it_is_cancelled() {
     fleet.check(Eventual);
     assert!(fleet.shard(0).flag_warning().unwrap().contains("`quorumor mode strong`"));
     fleet.restart(1, Some(Strong), false);
-    fleet.cluster.pass(Duration::from_secs(5));
+    fleet.cluster.advance(Duration::from_secs(5));
     assert_eq!(fleet.shard(2).mode(), Eventual);
 }
 
@@ -99,13 +99,13 @@ fn last_is_senior(size: u64) -> Fleet {
 
 /// The machines that vote, as the first one sees it after a while.
 fn voting(fleet: &mut Fleet) -> Vec<usize> {
-    fleet.cluster.pass(Duration::from_secs(10));
+    fleet.cluster.advance(Duration::from_secs(10));
     (0..fleet.nodes.len()).filter(|it| fleet.shard(0).votes(Cluster::id(*it))).collect()
 }
 
 /// Flag and command choose the same voters, also after a restart, and the log output names them.
 #[test]
-fn the_longest_standing_members_vote() {
+fn the_most_senior_members_vote() {
     for (size, voters, text) in
         [(2, &[1][..], "must not fail"), (4, &[1, 2, 3], "1 of 3 voters may fail")]
     {
@@ -128,23 +128,24 @@ fn the_longest_standing_members_vote() {
 #[test]
 fn every_change_of_the_voters_follows_seniority() {
     let mut fleet = last_is_senior(6);
-    let ask = |fleet: &mut Fleet, voters, dry_run| {
+    let request_voters = |fleet: &mut Fleet, voters, dry_run| {
         let order = SwitchOrder { voters: Some(voters), dry_run, ..SwitchOrder::to(Strong) };
-        let token = fleet.cluster.ask(0, Request::Switch(&order));
+        let token = fleet.cluster.request(0, Request::Switch(&order));
         fleet.cluster.answer(token)
     };
-    let Reply::Switched(Switched::Possible { voters, .. }) = ask(&mut fleet, 3, true) else {
+    let Reply::Switched(Switched::Possible { voters, .. }) = request_voters(&mut fleet, 3, true)
+    else {
         panic!("refused")
     };
     assert_eq!(voters, [5, 4, 3].map(Cluster::id));
-    ask(&mut fleet, 3, false);
+    request_voters(&mut fleet, 3, false);
     assert_eq!(voting(&mut fleet), [3, 4, 5]);
     fleet.stop(4, false);
     assert_eq!(voting(&mut fleet), [2, 3, 5]);
-    ask(&mut fleet, 1, false);
+    request_voters(&mut fleet, 1, false);
     assert_eq!(voting(&mut fleet), [5]);
     fleet.command(0, Eventual);
-    fleet.cluster.pass(Duration::from_secs(1));
+    fleet.cluster.advance(Duration::from_secs(1));
     fleet.stop(5, false);
     assert!(matches!(fleet.cluster.switch(0, Strong, &[4, 5]), Switched::Done { .. }));
     assert_eq!(voting(&mut fleet), [3]);

@@ -10,7 +10,7 @@ impl Cluster {
     }
 
     /// Counts the client keys for which a node still stores a value, including those that a flush hides.
-    fn kept_keys(&self, at: usize) -> usize {
+    fn stored_keys(&self, at: usize) -> usize {
         self.shard(at).store().keys_live()
     }
 }
@@ -18,8 +18,8 @@ impl Cluster {
 /// Three voters and a fourth member, with clocks and 200 hashes.
 fn filled() -> Cluster {
     let mut cluster = Cluster::new(4, strong);
-    cluster.ahead = vec![0; 4];
-    cluster.pass(Duration::from_secs(3));
+    cluster.clock_offsets = vec![0; 4];
+    cluster.advance(Duration::from_secs(3));
     let fill = "for i = 1, 200 do redis.call('hset', 'h' .. i, 'a', 1, 'b', 2, 'c', 3) \
                 if i % 3 == 0 then redis.call('expire', 'h' .. i, 500) end end";
     cluster.run(0, 0, &format!("eval|{fill}|0"));
@@ -27,7 +27,7 @@ fn filled() -> Cluster {
 }
 
 /// A command, in which `MODE` stands for `sync` or `async`.
-fn command(random: &mut fastrand::Rng) -> String {
+fn command(rng: &mut fastrand::Rng) -> String {
     const LINES: [&str; 20] = [
         "flushall|MODE",
         "flushdb|MODE",
@@ -50,46 +50,46 @@ fn command(random: &mut fastrand::Rng) -> String {
         "type|K",
         "dbsize",
     ];
-    LINES[random.usize(..LINES.len())].replace('K', &format!("h{}", random.u8(190..=200)))
+    LINES[rng.usize(..LINES.len())].replace('K', &format!("h{}", rng.u8(190..=200)))
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn clients_cannot_tell_it_from_a_synchronous_flush() {
+fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
     for seed in 0..12 {
-        let (mut random, mut during) = (fastrand::Rng::with_seed(seed), 0);
+        let (mut rng, mut during) = (fastrand::Rng::with_seed(seed), 0);
         let mut pair = [(filled(), "sync"), (filled(), "async")];
         for step in 0..80 {
-            let line = if step == 3 { "flushall|MODE".to_owned() } else { command(&mut random) };
-            let (at, database) = (random.usize(..4), i64::from(random.u8(..4) == 0));
+            let line = if step == 3 { "flushall|MODE".to_owned() } else { command(&mut rng) };
+            let (at, database) = (rng.usize(..4), i64::from(rng.u8(..4) == 0));
             let answers = pair.each_mut().map(|(cluster, mode)| {
                 [&line.replace("MODE", mode), "dbsize"].map(|line| cluster.run(at, database, line))
             });
             assert_eq!(answers[0], answers[1], "seed {seed}, step {step}: {line}");
             during += usize::from(pair[1].0.is_flushing());
-            if random.u8(..25) == 0 {
+            if rng.u8(..25) == 0 {
                 for (cluster, _) in &mut pair {
                     cluster.restart(at);
-                    cluster.until("caught up", |it| it.shard(at).reaches_voters());
-                    cluster.pass(Duration::from_millis(50));
+                    cluster.run_until("caught up", |it| it.shard(at).reaches_voters());
+                    cluster.advance(Duration::from_millis(50));
                 }
             }
         }
         let [(expected, _), (cluster, _)] = &mut pair;
-        cluster.until("swept", |it| !it.is_flushing());
+        cluster.run_until("swept", |it| !it.is_flushing());
         cluster.converge();
         expected.converge();
         assert!(during > 0, "seed {seed}");
-        assert!((0..4).all(|at| cluster.kept_keys(at) == expected.kept_keys(0)), "seed {seed}");
+        assert!((0..4).all(|at| cluster.stored_keys(at) == expected.stored_keys(0)), "seed {seed}");
     }
 }
 
 #[test]
-fn it_writes_one_cell_and_hides_its_keys_from_backups() {
+fn an_async_flush_writes_one_cell_and_hides_its_keys_from_backups() {
     let mut cluster = filled();
     let written = cluster.status()[0].written;
     assert_eq!(cluster.run(0, 0, "flushall|async"), Answer::Ok);
-    assert!(cluster.status()[0].written < written + 20 && cluster.kept_keys(0) > 180);
+    assert!(cluster.status()[0].written < written + 20 && cluster.stored_keys(0) > 180);
     cluster.run(0, 0, "hset|h200|new|1");
     let (cells, _) = cluster.shard(0).back_up(&Cursor::default(), usize::MAX);
     let live = cells.iter().filter(|it| !it.0.cell.key.is_reserved() && !it.is_deletion());
@@ -103,7 +103,7 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
         |cluster| {
             let primary = (0..4).find(|at| cluster.shard(*at).is_primary()).unwrap();
             cluster.stop(primary);
-            cluster.until("swept by another", |it| !it.is_flushing());
+            cluster.run_until("swept by another", |it| !it.is_flushing());
             cluster.start(primary);
         },
         |cluster| {
@@ -123,7 +123,7 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
         },
         |cluster| {
             (0..4).for_each(|at| cluster.stop(at));
-            cluster.rise(0, true);
+            cluster.boot(0, true);
             cluster.recover_to(0, Mode::Strong);
         },
         |cluster| {
@@ -135,14 +135,14 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
         let mut cluster = filled();
         cluster.run(0, 0, "flushall|async");
         cluster.run(0, 0, "hset|h200|before|1");
-        assert!(cluster.kept_keys(0) > 150);
+        assert!(cluster.stored_keys(0) > 150);
         interrupt(&mut cluster);
-        cluster.until("serving", |it| it.shard(0).reaches_voters());
+        cluster.run_until("serving", |it| it.shard(0).reaches_voters());
         assert_eq!(cluster.run(0, 0, "hset|h199|a|1"), Answer::Integer(1), "{number}");
         assert_eq!(cluster.run(0, 0, "dbsize"), Answer::Integer(2), "{number}");
-        cluster.until("swept", |it| !it.is_flushing());
+        cluster.run_until("swept", |it| !it.is_flushing());
         cluster.converge();
-        assert_eq!(cluster.kept_keys(0), 2, "{number}");
+        assert_eq!(cluster.stored_keys(0), 2, "{number}");
         for key in ["h199", "h200"] {
             assert_eq!(cluster.run(0, 0, &format!("hlen|{key}")), Answer::Integer(1), "{number}");
         }
@@ -153,7 +153,7 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
 fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
     let mut cluster = filled();
     cluster.run(0, 0, "flushall|async");
-    cluster.pass(Duration::from_millis(10));
+    cluster.advance(Duration::from_millis(10));
     let voters: Vec<_> = (0..4).filter(|at| cluster.shard(0).votes(Cluster::id(*at))).collect();
     let survivors = [voters[0], (0..4).find(|at| !voters.contains(at)).unwrap()];
     voters[1..].iter().for_each(|at| cluster.stop(*at));

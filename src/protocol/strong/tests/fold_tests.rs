@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 impl Fleet {
     /// An eventual cluster with `--backlog-size 0`.
-    pub(super) fn forgetful(size: usize) -> Self {
+    pub(super) fn without_backlog(size: usize) -> Self {
         Self::with_backlog(size, None, false, Some(0))
     }
 
@@ -29,17 +29,17 @@ impl Fleet {
 
     /// Restarts a machine, which gives it a new origin. It then increments a counter, adds a set member and overwrites
     /// a string.
-    pub(super) fn live(&mut self, machine: usize) {
+    pub(super) fn restart_and_write(&mut self, machine: usize) {
         self.restart(machine, None, false);
         for line in ["incr|n", "sadd|s|m", "set|last|x"] {
             self.run(machine, line);
         }
-        self.cluster.pass(SECOND / 10);
+        self.cluster.advance(SECOND / 10);
     }
 
     /// Waits the 30 s that a quiet cluster may need to fold, and checks that all replicas are identical.
     pub(super) fn settle(&mut self) {
-        self.cluster.pass(30 * SECOND);
+        self.cluster.advance(30 * SECOND);
         let all: Vec<_> = self.cluster.shards.iter().flatten().collect();
         assert!(
             all.iter().all(|it| it.summary() == all[0].summary()),
@@ -50,7 +50,7 @@ impl Fleet {
     }
 
     /// Raises a node that has never met a member to the latest wire level, as a server without peers does.
-    fn stand_alone(&mut self, machine: usize) {
+    fn raise_to_latest_level(&mut self, machine: usize) {
         self.cluster.step(self.nodes[machine], |shard, _, _| {
             shard.raise_level(crate::protocol::model::level::LEVEL_MAX)
         });
@@ -85,7 +85,7 @@ impl Fleet {
     }
 
     pub(super) fn retire(&mut self, node: usize) {
-        self.cluster.ask(self.nodes[0], Request::Retire { node: Cluster::id(node) });
+        self.cluster.request(self.nodes[0], Request::Retire { node: Cluster::id(node) });
     }
 
     /// Adds a machine that increments the counter once, vanishes and is retired.
@@ -97,7 +97,7 @@ impl Fleet {
         let machine = self.nodes.len();
         self.add(None);
         self.run(machine, line);
-        self.cluster.pass(SECOND / 10);
+        self.cluster.advance(SECOND / 10);
         let node = self.nodes[machine];
         self.stop(machine, true);
         self.nodes.pop();
@@ -111,7 +111,7 @@ impl Fleet {
 fn restarts_leave_no_trace_in_either_mode() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = Fleet::new(3, Some(mode), false);
-        (0..20).for_each(|incarnation| fleet.live(incarnation % 3));
+        (0..20).for_each(|incarnation| fleet.restart_and_write(incarnation % 3));
         let resyncs = fleet.resyncs();
         fleet.settle();
         assert_eq!(fleet.resyncs(), resyncs);
@@ -137,7 +137,7 @@ fn restarts_leave_no_trace_in_either_mode() {
 fn nothing_is_folded_while_a_member_is_down() {
     let mut fleet = Fleet::new(3, None, false);
     fleet.stop(2, false);
-    (0..5).for_each(|_| fleet.live(1));
+    (0..5).for_each(|_| fleet.restart_and_write(1));
     fleet.settle();
     assert_eq!(fleet.shard(0).vector().floor(), 0);
     fleet.start(2);
@@ -148,13 +148,13 @@ fn nothing_is_folded_while_a_member_is_down() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
-    let (mut fleet, mut random) = (Fleet::new(3, None, false), fastrand::Rng::with_seed(1));
+    let (mut fleet, mut rng) = (Fleet::new(3, None, false), fastrand::Rng::with_seed(1));
     for _ in 0..200 {
         fleet.stop(2, false);
-        fleet.cluster.pass(SECOND * random.u32(2..5) / 10);
+        fleet.cluster.advance(SECOND * rng.u32(2..5) / 10);
         fleet.start(2);
         fleet.run(2, "incr|n");
-        fleet.cluster.pass(SECOND * random.u32(3..9) / 10);
+        fleet.cluster.advance(SECOND * rng.u32(3..9) / 10);
     }
     assert!(fleet.shard(0).vector().len() < 100, "{}", fleet.shard(0).vector().len());
     fleet.settle();
@@ -163,11 +163,11 @@ fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
 
 /// After many folds, brings back an old backup, an old data directory and a member that the roster has dropped. Returns
 /// the counter, whether a deleted key exists again, and the fleet.
-fn after_the_past_returns(careless: InjectedBug) -> (i64, bool, Fleet) {
-    let mut fleet = Fleet::forgetful(4);
-    fleet.live(3);
+fn reintroduce_old_state(injected_bug: InjectedBug) -> (i64, bool, Fleet) {
+    let mut fleet = Fleet::without_backlog(4);
+    fleet.restart_and_write(3);
     fleet.run(3, "set|doomed|1");
-    (0..4).for_each(|incarnation| fleet.live(incarnation % 3));
+    (0..4).for_each(|incarnation| fleet.restart_and_write(incarnation % 3));
     let (backup, directory) = (fleet.backup(0), fleet.cluster.disks[fleet.nodes[1]].clone());
     (0..3).for_each(|other| fleet.cluster.set_cut(fleet.nodes[3], other, true));
     fleet.run(3, "set|offline|1");
@@ -183,35 +183,35 @@ fn after_the_past_returns(careless: InjectedBug) -> (i64, bool, Fleet) {
     assert_eq!(fleet.shard(0).members().count(), 3 + 8);
     assert!(fleet.shard(0).roster().member(Cluster::id(fleet.nodes[3])).is_none());
 
-    fleet.cluster.step(fleet.nodes[0], |shard, _, _| shard.state_mut().inject_bug(careless));
+    fleet.cluster.step(fleet.nodes[0], |shard, _, _| shard.state_mut().inject_bug(injected_bug));
     fleet.restore(0, &backup);
     fleet.stop(1, false);
     fleet.cluster.disks[fleet.nodes[1]] = directory;
     [1, 3].into_iter().for_each(|machine| fleet.start(machine));
-    fleet.cluster.pass(20 * SECOND);
+    fleet.cluster.advance(20 * SECOND);
     (fleet.number(0, "n"), fleet.run(0, "exists|doomed") == Answer::Integer(1), fleet)
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_past_neither_doubles_a_count_nor_revives_a_delete() {
-    let (count, is_revived, mut fleet) = after_the_past_returns(InjectedBug::No);
+fn old_state_neither_doubles_a_count_nor_revives_a_deleted_key() {
+    let (count, is_revived, mut fleet) = reintroduce_old_state(InjectedBug::No);
     assert_eq!((count, is_revived), (17, false));
     fleet.settle();
     assert_eq!((fleet.number(0, "offline"), fleet.shard(3).orphans().count()), (1, 0));
-    let (count, is_revived, _) = after_the_past_returns(InjectedBug::ForgetsFolds);
+    let (count, is_revived, _) = reintroduce_old_state(InjectedBug::ForgetsFolds);
     assert!(count > 17 || is_revived, "the defect goes unnoticed");
 }
 
 #[test]
 fn a_recently_retired_member_keeps_what_it_wrote_offline() {
-    let mut fleet = Fleet::forgetful(3);
-    fleet.live(2);
+    let mut fleet = Fleet::without_backlog(3);
+    fleet.restart_and_write(2);
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
     fleet.run(2, "incrby|n|100");
     fleet.retire(2);
-    (0..4).for_each(|incarnation| fleet.live(incarnation % 2));
-    fleet.cluster.pass(30 * SECOND);
+    (0..4).for_each(|incarnation| fleet.restart_and_write(incarnation % 2));
+    fleet.cluster.advance(30 * SECOND);
     assert!(fleet.shard(0).vector().floor() > 0);
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
     fleet.settle();
@@ -221,20 +221,20 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
 /// Two sides retire each other, write, restart and wait for a fold. Any of their writes may be collected or merged.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn what_both_sides_of_a_split_wrote_counts_exactly() {
+fn writes_on_both_sides_of_a_split_apply_exactly_once() {
     let splits = [(2, 0), (2, 1), (3, 0), (3, 2)].into_iter();
-    for ((size, apart), strong) in
+    for ((size, isolated), strong) in
         splits.flat_map(|it| [None, Some(0), Some(6), Some(12)].map(|at| (it, at)))
     {
-        let mut fleet = Fleet::forgetful(size);
-        let other = (apart + 1) % size;
+        let mut fleet = Fleet::without_backlog(size);
+        let other = (isolated + 1) % size;
         let lines = ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3);
         // The lines from `strong` on go through the log.
         let (early, late) = lines.split_at(strong.unwrap_or(lines.len()));
         for (lines, mode) in [(early, Mode::Strong), (late, Mode::Eventual)] {
             for line in lines {
-                fleet.run(apart, line);
-                fleet.live(apart);
+                fleet.run(isolated, line);
+                fleet.restart_and_write(isolated);
             }
             strong.into_iter().for_each(|_| fleet.command(0, mode));
         }
@@ -242,28 +242,28 @@ fn what_both_sides_of_a_split_wrote_counts_exactly() {
         assert!(fleet.shard(0).vector().floor() > 0);
         let cut = |fleet: &mut Fleet, is_cut| {
             (0..size)
-                .filter(|it| *it != apart)
-                .for_each(|it| fleet.cluster.set_cut(apart, it, is_cut));
+                .filter(|it| *it != isolated)
+                .for_each(|it| fleet.cluster.set_cut(isolated, it, is_cut));
         };
         cut(&mut fleet, true);
-        fleet.cluster.ask(other, Request::Retire { node: Cluster::id(apart) });
-        for node in (0..size).filter(|it| *it != apart) {
-            fleet.cluster.ask(apart, Request::Retire { node: Cluster::id(node) });
+        fleet.cluster.request(other, Request::Retire { node: Cluster::id(isolated) });
+        for node in (0..size).filter(|it| *it != isolated) {
+            fleet.cluster.request(isolated, Request::Retire { node: Cluster::id(node) });
         }
         for line in ["del|a|deleted", "srem|members|a", "set|set|50", "incr|set"] {
-            fleet.run(apart, line);
+            fleet.run(isolated, line);
         }
         fleet.run(other, "del|b");
         fleet.run(other, "srem|members|b");
-        (0..10).flat_map(|_| [apart, other]).for_each(|it| fleet.live(it));
-        fleet.cluster.pass(60 * SECOND);
+        (0..10).flat_map(|_| [isolated, other]).for_each(|it| fleet.restart_and_write(it));
+        fleet.cluster.advance(60 * SECOND);
         cut(&mut fleet, false);
         fleet.settle();
-        let shown = ["n", "set", "deleted", "a", "b"].map(|key| fleet.number(other, key));
+        let values = ["n", "set", "deleted", "a", "b"].map(|key| fleet.number(other, key));
         assert_eq!(
-            (shown, fleet.run(other, "scard|members")),
+            (values, fleet.run(other, "scard|members")),
             ([32, 51, 0, 0, 0], Answer::Integer(0)),
-            "{size} {apart} {strong:?}"
+            "{size} {isolated} {strong:?}"
         );
         assert!((0..size).all(|it| fleet.shard(it).orphans().next().is_none()));
     }
@@ -272,25 +272,26 @@ fn what_both_sides_of_a_split_wrote_counts_exactly() {
 /// The delete survives whether or not the others write before the switch, collect tombstones after it, or stay in
 /// strong mode.
 #[test]
-fn the_collected_delete_of_a_member_that_was_left_out_counts() {
+fn a_left_out_members_collected_delete_survives() {
     let cases =
         [("get|k", "del|z", false), ("set|a|1", "get|k", false), ("set|a|1", "set|a|2", true)];
     for (before, after, stays_strong) in cases {
-        let mut fleet = Fleet::forgetful(3);
+        let mut fleet = Fleet::without_backlog(3);
         fleet.run(0, "mset|k|1|z|1");
         fleet.settle();
         (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
         fleet.run(2, "del|k");
-        (0..2)
-            .for_each(|node| _ = fleet.cluster.ask(2, Request::Retire { node: Cluster::id(node) }));
+        (0..2).for_each(|node| {
+            _ = fleet.cluster.request(2, Request::Retire { node: Cluster::id(node) })
+        });
         fleet.run(0, before);
-        fleet.cluster.pass(10 * SECOND);
+        fleet.cluster.advance(10 * SECOND);
         assert!(matches!(fleet.cluster.switch(0, Mode::Strong, &[2]), Switched::Done { .. }));
         if !stays_strong {
             assert!(matches!(fleet.cluster.switch(0, Mode::Eventual, &[]), Switched::Done { .. }));
         }
         fleet.run(0, after);
-        fleet.cluster.pass(if after == "del|z" { 10 * SECOND } else { SECOND / 10 });
+        fleet.cluster.advance(if after == "del|z" { 10 * SECOND } else { SECOND / 10 });
         (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
         fleet.settle();
         // In eventual mode both sides join, as after any absence past the backlog. In strong mode a voter joins no copy.
@@ -304,15 +305,15 @@ fn the_collected_delete_of_a_member_that_was_left_out_counts() {
 
 #[test]
 fn an_offline_write_replaces_a_counter_that_was_merged_meanwhile() {
-    let mut fleet = Fleet::forgetful(3);
-    (0..4).for_each(|_| fleet.live(0));
+    let mut fleet = Fleet::without_backlog(3);
+    (0..4).for_each(|_| fleet.restart_and_write(0));
     fleet.stop(2, false);
     fleet.retire(2);
     (0..9).for_each(|_| fleet.restart(1, None, false));
     fleet.settle();
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
     fleet.start(2);
-    fleet.cluster.pass(5 * SECOND);
+    fleet.cluster.advance(5 * SECOND);
     fleet.run(2, "set|n|50");
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
     fleet.settle();
@@ -324,9 +325,9 @@ fn two_nodes_that_have_folded_alone_add_up_their_counts() {
     let mut fleet = Fleet::new(1, None, false);
     fleet.cluster.cut.push((0, 1));
     fleet.add(None);
-    (0..18).for_each(|incarnation| fleet.live(incarnation % 2));
-    (0..2).for_each(|it| fleet.stand_alone(it));
-    fleet.cluster.pass(30 * SECOND);
+    (0..18).for_each(|incarnation| fleet.restart_and_write(incarnation % 2));
+    (0..2).for_each(|it| fleet.raise_to_latest_level(it));
+    fleet.cluster.advance(30 * SECOND);
     assert!((0..2).all(|it| fleet.shard(it).vector().floor() > 0 && fleet.number(it, "n") == 9));
     fleet.cluster.set_cut(0, 1, false);
     fleet.settle();
@@ -337,7 +338,7 @@ fn two_nodes_that_have_folded_alone_add_up_their_counts() {
 fn a_backup_brings_back_what_was_lost_before_a_fold() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = Fleet::new(1, None, false);
-        (0..10).for_each(|_| fleet.live(0));
+        (0..10).for_each(|_| fleet.restart_and_write(0));
         fleet.run(0, "set|kept|1");
         let directory = fleet.cluster.disks[0].clone();
         fleet.run(0, "set|lost|1");
@@ -345,7 +346,7 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
         fleet.stop(0, false);
         fleet.cluster.disks[0] = directory;
         fleet.start(0);
-        fleet.stand_alone(0);
+        fleet.raise_to_latest_level(0);
         fleet.settle();
         assert!(fleet.shard(0).vector().floor() > 0);
         fleet.run(0, "del|kept");
@@ -369,7 +370,7 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
 #[test]
 fn a_backup_of_a_folded_cluster_restores_into_another() {
     let [mut one, mut other] = [2, 3].map(|size| Fleet::new(size, None, false));
-    (0..6).for_each(|_| one.live(1));
+    (0..6).for_each(|_| one.restart_and_write(1));
     other.cluster.next += 1_000_000;
     other.restart_together(None);
     one.settle();
@@ -383,39 +384,39 @@ fn a_backup_of_a_folded_cluster_restores_into_another() {
 #[test]
 fn keys_of_dropped_origins_expire() {
     let mut fleet = Fleet::new(3, None, false);
-    fleet.cluster.ahead = vec![0; 3];
+    fleet.cluster.clock_offsets = vec![0; 3];
     fleet.restart_together(None);
     for round in 0..3 {
         fleet.run(1, &format!("set|brief{round}|1|px|{}", 40_000 + 9_000 * round));
-        fleet.live(1);
-        fleet.cluster.pass(25 * SECOND);
+        fleet.restart_and_write(1);
+        fleet.cluster.advance(25 * SECOND);
     }
     (0..5).for_each(|_| {
-        fleet.live(2);
-        fleet.cluster.pass(70 * SECOND);
+        fleet.restart_and_write(2);
+        fleet.cluster.advance(70 * SECOND);
     });
     assert_eq!([0, 1, 2].map(|it| fleet.shard(it).store().keys_with_deadline()), [0; 3]);
 }
 
 /// Injects crashes, partitions, switches, visitors, snapshots and restores at random instants of the folds.
 fn churn(seed: u64) {
-    let (mut random, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::forgetful(4));
+    let (mut rng, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::without_backlog(4));
     let (mut mode, mut count, mut backups) = (Mode::Eventual, 0, Vec::new());
     let (mut members, mut has_log) = (BTreeSet::new(), false);
     for _ in 0..40 {
-        let machine = random.usize(..4);
+        let machine = rng.usize(..4);
         // Stops at a step of a fold, or in the milliseconds in which its marker spreads.
-        let leader = |fleet: &Fleet| fleet.shard(0).summary().0;
-        let (before, end) = (leader(&fleet), fleet.cluster.now + random.u32(..12) * SECOND);
-        while leader(&fleet) == before && fleet.cluster.now < end {
-            fleet.cluster.pass(Duration::from_millis(2));
+        let leader_state = |fleet: &Fleet| fleet.shard(0).summary().0;
+        let (before, end) = (leader_state(&fleet), fleet.cluster.now + rng.u32(..12) * SECOND);
+        while leader_state(&fleet) == before && fleet.cluster.now < end {
+            fleet.cluster.advance(Duration::from_millis(2));
         }
-        match random.u8(..10) {
+        match rng.u8(..10) {
             0 | 1 => fleet.restart(machine, None, false),
             2 => {
-                let other = (machine + random.usize(1..4)) % 4;
+                let other = (machine + rng.usize(1..4)) % 4;
                 fleet.cluster.set_cut(machine, other, true);
-                fleet.cluster.pass(random.u32(..3) * SECOND);
+                fleet.cluster.advance(rng.u32(..3) * SECOND);
                 fleet.cluster.set_cut(machine, other, false);
             }
             3 => {
@@ -424,7 +425,7 @@ fn churn(seed: u64) {
                     mode = to;
                 }
                 has_log = true;
-                fleet.cluster.pass(SECOND / 10);
+                fleet.cluster.advance(SECOND / 10);
             }
             4 if !has_log => {
                 fleet.visitor();
@@ -433,14 +434,14 @@ fn churn(seed: u64) {
             5 if !has_log => fleet.compact(machine),
             6 => backups.push(fleet.backup(machine)),
             7 if !backups.is_empty() => {
-                let restored = fleet.restore(machine, &backups[random.usize(..backups.len())]);
+                let restored = fleet.restore(machine, &backups[rng.usize(..backups.len())]);
                 assert_eq!(restored.restored, 0);
             }
             _ => {
-                let member = random.u8(..3);
+                let member = rng.u8(..3);
                 fleet.run(machine, "incr|n");
                 count += 1;
-                let adds = random.u8(..4) > 0;
+                let adds = rng.u8(..4) > 0;
                 fleet.run(machine, &format!("{}|s|{member}", if adds { "sadd" } else { "srem" }));
                 _ = if adds { members.insert(member) } else { members.remove(&member) };
                 fleet.cluster.converge();
@@ -475,9 +476,9 @@ fn footprint(fleet: &mut Fleet) -> [usize; 4] {
     let counted = sent.clone();
     fleet.cluster.network = Box::new(move |_, _, envelope| {
         counted.set(counted.get() + crate::protocol::wire::codec::encode(envelope).len());
-        Passing::Arrives
+        TestDelivery::Arrives
     });
-    fleet.cluster.pass(60 * SECOND);
+    fleet.cluster.advance(60 * SECOND);
     let (store, vector) = (fleet.shard(1).store(), fleet.shard(1).vector());
     let cells = (0..COUNTERS).map(|it| store.live_dots(format!("n{it}").as_bytes()).len()).sum();
     [store.memory_bytes(), rmp_serde::to_vec(vector).unwrap().len(), sent.get(), cells]
@@ -488,10 +489,10 @@ const COUNTERS: usize = 500;
 #[test]
 #[ignore = "takes minutes: the figures of docs/design.md"]
 fn a_year_of_churn_for_minutes() {
-    let (mut random, mut totals) = (fastrand::Rng::with_seed(1), [0; COUNTERS]);
-    let [mut fresh, mut aged] = [(); 2].map(|()| Fleet::forgetful(30));
+    let (mut rng, mut totals) = (fastrand::Rng::with_seed(1), [0; COUNTERS]);
+    let [mut fresh, mut aged] = [(); 2].map(|()| Fleet::without_backlog(30));
     for start in 0..15_000 {
-        let (machine, counter) = (random.usize(..30), random.usize(..COUNTERS));
+        let (machine, counter) = (rng.usize(..30), rng.usize(..COUNTERS));
         totals[counter] += 1;
         if start % 3 == 0 {
             aged.visit_with(&format!("incr|n{counter}"));
@@ -534,7 +535,7 @@ impl Fleet {
 
 #[test]
 fn a_writer_keeps_its_name_through_restarts_and_folds() {
-    let mut fleet = Fleet::forgetful(2);
+    let mut fleet = Fleet::without_backlog(2);
     fleet.run(1, "set|old|v");
     let origin = fleet.shard(1).config().origin;
     for _ in 0..36 {
@@ -547,9 +548,9 @@ fn a_writer_keeps_its_name_through_restarts_and_folds() {
 }
 
 #[test]
-fn a_start_without_peers_gets_its_name_also_after_a_snapshot() {
+fn an_origin_started_offline_keeps_its_node_name_after_a_snapshot() {
     let mut fleet = Fleet::new(2, None, false);
-    fleet.cluster.pass(SECOND);
+    fleet.cluster.advance(SECOND);
     fleet.cluster.set_cut(0, 1, true);
     for key in ["a", "b", "c"] {
         fleet.stop(1, false);
@@ -558,7 +559,7 @@ fn a_start_without_peers_gets_its_name_also_after_a_snapshot() {
         fleet.compact(1);
     }
     fleet.cluster.set_cut(0, 1, false);
-    fleet.cluster.pass(3 * SECOND);
+    fleet.cluster.advance(3 * SECOND);
     for key in ["a", "b", "c"] {
         assert_eq!(fleet.writers(key), vec![Some("node-2".to_owned()); 2], "{key}");
     }

@@ -23,10 +23,10 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
         cluster.write(0, "k", "1");
         cluster.converge();
         let strong = cluster.shards[0].as_mut().unwrap().strong_mut();
-        let slot = strong.standing.ledger.slot;
+        let slot = strong.hard_state.ledger.slot;
         strong.log.propose(cluster.now, entry).unwrap();
         for _ in 0..2 {
-            cluster.pass(Duration::from_secs(10));
+            cluster.advance(Duration::from_secs(10));
             let halted: Vec<_> =
                 cluster.shards.iter().flatten().filter_map(|it| it.halted()).collect();
             assert!(!halted.is_empty() && halted.iter().all(|it| it.contains(what)), "{halted:?}");
@@ -51,8 +51,8 @@ fn refused_records_are_kept() {
     let mut records = strong.log.records();
     records.1.push(Bytes::from_static(b"a record of a newer version"));
     strong.log = log::Log::of(records);
-    let (voter, records) = (strong.standing.voter, strong.log.records());
-    cluster.pass(Duration::from_secs(3));
+    let (voter, records) = (strong.hard_state.voter, strong.log.records());
+    cluster.advance(Duration::from_secs(3));
     let shard = cluster.shard(1);
     assert!(shard.halted().unwrap().contains("consensus records"));
     assert_eq!(shard.strong().log.records(), records);

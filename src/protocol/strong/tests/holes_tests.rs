@@ -8,7 +8,7 @@ use crate::protocol::wire::record::Append;
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_hole_deletes_nothing() {
-    let made = || {
+    let build_cluster = || {
         let mut cluster = Cluster::new(3, plain);
         for number in 0..12 {
             cluster.write(number % 3, &format!("k{number}"), "1");
@@ -24,21 +24,21 @@ fn a_hole_deletes_nothing() {
         }
         for number in [3, 4, 5] {
             let key = format!("k{number}");
-            cluster.ask(number % 3, Request::Delete(&[key.as_bytes()]));
+            cluster.request(number % 3, Request::Delete(&[key.as_bytes()]));
         }
         cluster.converge_after(Duration::from_secs(3));
         cluster
     };
-    let pieces = made().disks[0].len();
+    let pieces = build_cluster().disks[0].len();
     assert!(pieces > 20, "{pieces} pieces");
     for length in [1, 3] {
         for first in 0..=pieces - length {
-            let mut cluster = made();
+            let mut cluster = build_cluster();
             cluster.stop(0);
             cluster.disks[0].drain(first..first + length);
-            cluster.rise(0, true);
+            cluster.boot(0, true);
             // Restart again during the repair, so that the node knows of the damage only from its journal.
-            cluster.pass(Duration::from_millis(first as u64 % 7));
+            cluster.advance(Duration::from_millis(first as u64 % 7));
             cluster.restart(0);
             cluster.converge_after(Duration::from_secs(2));
             for number in 0..12 {
@@ -86,8 +86,8 @@ fn a_hole_in_a_snapshot_deletes_nothing() {
         snapshot.remove(hole);
         cluster.stop(0);
         cluster.disks[0] = snapshot;
-        cluster.rise(0, true);
-        cluster.pass(Duration::from_millis(hole as u64));
+        cluster.boot(0, true);
+        cluster.advance(Duration::from_millis(hole as u64));
         cluster.restart(0);
         cluster.converge_after(Duration::from_secs(2));
         for (at, number) in (0..2).flat_map(|at| (0..12).map(move |number| (at, number))) {

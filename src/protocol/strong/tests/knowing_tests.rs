@@ -5,39 +5,40 @@ use super::*;
 /// A member that has missed the end of strong mode must not answer a request for it with `Already`. It switches the
 /// cluster back instead.
 #[test]
-fn who_asks_for_a_mode_is_not_told_what_held_before() {
+fn a_switch_request_is_not_answered_from_a_stale_mode() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "v");
     cluster.converge();
     // Node 2 hangs, so all messages to it are held.
-    cluster.network = Box::new(|_, to, _| if to == 2 { Passing::Waits } else { Passing::Arrives });
+    cluster.network =
+        Box::new(|_, to, _| if to == 2 { TestDelivery::Held } else { TestDelivery::Arrives });
     assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
-    let token = cluster.wish(2, Mode::Strong, &[]);
-    cluster.pass(Duration::from_secs(1));
+    let token = cluster.request_switch(2, Mode::Strong, &[]);
+    cluster.advance(Duration::from_secs(1));
     assert!(cluster.replies.is_empty());
-    cluster.let_go();
+    cluster.release_messages();
     assert_eq!(cluster.switched(token), Switched::Done { epoch: Epoch(3) });
     assert_eq!(cluster.switch(2, Mode::Strong, &[]), Switched::Already { epoch: Epoch(3) });
 }
 
 /// A switch request is forwarded to another voter if the first one goes down.
 #[test]
-fn a_wish_outlives_the_voter_that_it_was_passed_to() {
+fn a_forwarded_switch_request_survives_the_loss_of_its_voter() {
     let mut cluster = Cluster::new(4, strong);
     cluster.write(3, "k", "v");
     assert!(cluster.shard(3).hard_state().voter.is_none(), "it does not vote");
-    let asked = std::sync::Arc::new(std::sync::Mutex::new(None));
-    let first = std::sync::Arc::clone(&asked);
-    cluster.on_words(move |_, to, word| match word {
+    let first_voter = std::sync::Arc::new(std::sync::Mutex::new(None));
+    let first = std::sync::Arc::clone(&first_voter);
+    cluster.on_strong_messages(move |_, to, message| match message {
         StrongMessage::Switch { .. } if first.lock().unwrap().is_none() => {
             *first.lock().unwrap() = Some(to);
-            Passing::Lost
+            TestDelivery::Lost
         }
-        _ => Passing::Arrives,
+        _ => TestDelivery::Arrives,
     });
-    let token = cluster.wish(3, Mode::Eventual, &[]);
-    cluster.pass(Duration::from_millis(100));
-    let voter = asked.lock().unwrap().unwrap();
+    let token = cluster.request_switch(3, Mode::Eventual, &[]);
+    cluster.advance(Duration::from_millis(100));
+    let voter = first_voter.lock().unwrap().unwrap();
     cluster.stop(voter);
     let began = cluster.now;
     assert_eq!(cluster.switched(token), Switched::Done { epoch: Epoch(2) });
@@ -47,14 +48,14 @@ fn a_wish_outlives_the_voter_that_it_was_passed_to() {
 /// A node with configured peers holds requests until a peer has reported the mode, because the cluster may be in strong
 /// mode. If no peer answers, the wait is short.
 #[test]
-fn who_comes_first_asks_which_mode_holds() {
-    let hesitant = |config: &mut Config| {
+fn a_starting_node_waits_to_learn_the_mode() {
+    let waits_for_mode = |config: &mut Config| {
         config.voters = 3;
         if config.node == Cluster::id(3) {
             config.hesitates = Some(Duration::from_secs(1));
         }
     };
-    let mut cluster = Cluster::of(4, 3, hesitant);
+    let mut cluster = Cluster::of(4, 3, waits_for_mode);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
     cluster.start(3);
@@ -65,7 +66,7 @@ fn who_comes_first_asks_which_mode_holds() {
     let strong = Answer::Bulk(b"strong".to_vec());
     assert!(matches!(cluster.answer(read), Reply::Operated { answer, .. } if answer == strong));
     assert_eq!(cluster.shard(3).orphans().count(), 0);
-    let mut alone = Cluster::of(4, 0, hesitant);
+    let mut alone = Cluster::of(4, 0, waits_for_mode);
     alone.start(3);
     let began = alone.now;
     alone.write(3, "k", "v");

@@ -33,16 +33,18 @@ fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
     set_away(&mut cluster, true);
     cluster.write(LAPTOP, "k", "late");
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
-    cluster.lose(|from, _, word| from == LAPTOP && matches!(word, StrongMessage::Forward { .. }));
+    cluster.drop_messages(|from, _, message| {
+        from == LAPTOP && matches!(message, StrongMessage::Forward { .. })
+    });
     set_away(&mut cluster, false);
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     let began = cluster.now;
     assert_eq!(cluster.try_write(LAPTOP, "k", "new"), Reply::Refused(Refusal::Switching));
     assert_eq!(cluster.now.since(began).as_secs(), 5);
     assert_eq!(cluster.value(0, "k"), None, "gossip has not brought it");
     cluster.restart(LAPTOP);
     assert_eq!(cluster.shard(LAPTOP).posture(), Posture::Held);
-    cluster.let_go();
+    cluster.release_messages();
     assert_eq!(cluster.value(LAPTOP, "k").as_deref(), Some("late"));
 }
 
@@ -58,16 +60,18 @@ fn a_large_return_merges_in_order_and_survives_an_interruption() {
         cluster.run(LAPTOP, 0, &format!("rpush|jobs|{number:06000}"));
     }
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
-    cluster.lose(|_, to, word| to == LAPTOP && matches!(word, StrongMessage::Forwarded { .. }));
+    cluster.drop_messages(|_, to, message| {
+        to == LAPTOP && matches!(message, StrongMessage::Forwarded { .. })
+    });
     set_away(&mut cluster, false);
-    cluster.until("a batch", |it| it.shard(0).reader().has_stored_value(b"jobs"));
+    cluster.run_until("a batch", |it| it.shard(0).reader().has_stored_value(b"jobs"));
     set_away(&mut cluster, true);
     let Answer::Integer(merged @ 1..400) = cluster.run(0, 0, "llen|jobs") else {
         panic!("not a part")
     };
     for number in 0..400 {
         if number == merged {
-            cluster.let_go();
+            cluster.release_messages();
             come_back(&mut cluster);
         }
         assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::bulk(format!("{number:06000}")));
@@ -82,13 +86,13 @@ fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
     set_away(&mut cluster, true);
     cluster.run(LAPTOP, 0, "incrby|n|10");
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
-    cluster.pass(Duration::from_secs(1));
-    cluster.lose(|_, to, word| {
-        to == 2 && matches!(word, StrongMessage::Core { .. } | StrongMessage::Forward { .. })
+    cluster.advance(Duration::from_secs(1));
+    cluster.drop_messages(|_, to, message| {
+        to == 2 && matches!(message, StrongMessage::Core { .. } | StrongMessage::Forward { .. })
     });
     assert_eq!(cluster.run(0, 0, "exists|n"), Answer::Integer(0));
     cluster.set_cut(LAPTOP, 0, false);
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(11));
     let (_, dot, _) =
         cluster.shard(LAPTOP).store().cells_of(b"n").into_iter().min_by_key(|it| it.0).unwrap();
@@ -96,7 +100,7 @@ fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
         !cluster.shard(2).vector().contains(dot)
             && !cluster.shard(2).reader().has_stored_value(b"n")
     );
-    cluster.let_go();
+    cluster.release_messages();
     come_back(&mut cluster);
     cluster.assert_all_show_without_orphans("n", "11");
     assert_eq!(cluster.shard(2).counters().rebuilds, 0);
@@ -142,7 +146,7 @@ fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
         cluster.level = LEVEL_MAX;
         (0..4).for_each(|at| cluster.restart(at));
         if toggles_again {
-            cluster.pass(Duration::from_secs(5));
+            cluster.advance(Duration::from_secs(5));
             switch(&mut cluster, Mode::Eventual, &[]);
             switch(&mut cluster, Mode::Strong, &[]);
             assert!(cluster.shard(0).ledger().merges_late_writes());

@@ -9,9 +9,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Five voters, of which the last has been away and now has one link.
 fn returning_voter() -> Cluster {
     let mut cluster = Cluster::new(5, |config| config.voters = 5);
-    cluster.found_group(Mode::Strong);
+    cluster.bootstrap_group(Mode::Strong);
     (0..4).for_each(|other| cluster.set_cut(4, other, true));
-    cluster.pass(2 * SECOND);
+    cluster.advance(2 * SECOND);
     cluster.set_cut(4, 0, false);
     cluster
 }
@@ -20,7 +20,7 @@ fn returning_voter() -> Cluster {
 fn a_returning_voter_waits_for_its_other_links() {
     let mut cluster = returning_voter();
     let write = cluster.set(4, "k", "v");
-    cluster.pass(SECOND / 2);
+    cluster.advance(SECOND / 2);
     cluster.set_cut(4, 1, false);
     assert!(!matches!(cluster.answer(write), Reply::Refused(_)));
     assert_eq!(cluster.value(0, "k").as_deref(), Some("v"));
@@ -40,17 +40,17 @@ fn a_minority_refuses_once_no_more_links_come_up() {
 #[test]
 fn a_forwarded_write_does_not_overtake_the_handshake() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
-    cluster.found_group(Mode::Strong);
+    cluster.bootstrap_group(Mode::Strong);
     cluster.converge();
     cluster.network = Box::new(|from, _, envelope| match envelope.message {
-        Message::Greet(_) if from == 3 => Passing::Waits,
-        _ => Passing::Arrives,
+        Message::Greet(_) if from == 3 => TestDelivery::Held,
+        _ => TestDelivery::Arrives,
     });
     cluster.restart(3);
     let write = cluster.set(3, "k", "v");
-    cluster.pass(SECOND / 2);
-    cluster.network = Box::new(|_, _, _| Passing::Arrives);
-    cluster.let_go();
+    cluster.advance(SECOND / 2);
+    cluster.network = Box::new(|_, _, _| TestDelivery::Arrives);
+    cluster.release_messages();
     assert!(!matches!(cluster.answer(write), Reply::Refused(_)));
     assert_eq!(cluster.value(0, "k").as_deref(), Some("v"));
 }
@@ -58,11 +58,11 @@ fn a_forwarded_write_does_not_overtake_the_handshake() {
 #[test]
 fn a_voter_id_is_not_reused_with_a_fixed_seed() {
     let mut cluster = Cluster::new(3, |config| config.seed = config.node.0 as u64);
-    cluster.found_group(Mode::Strong);
+    cluster.bootstrap_group(Mode::Strong);
     let mut ids = BTreeSet::new();
     for _ in 0..8 {
         cluster.restart_empty(2);
-        cluster.pass(3 * SECOND);
+        cluster.advance(3 * SECOND);
         assert!(ids.insert(cluster.shard(2).hard_state().voter.unwrap()));
         cluster.write(2, "k", "v");
     }
@@ -74,11 +74,11 @@ fn an_absent_voter_is_replaced_at_the_first_request() {
         let mut cluster = Cluster::new(6, move |config| {
             (config.voters, config.seed) = (5, config.seed + 100 * seed)
         });
-        cluster.found_group(Mode::Strong);
+        cluster.bootstrap_group(Mode::Strong);
         cluster.converge();
         assert!(!cluster.shard(0).votes(Cluster::id(5)));
         cluster.stop(1);
-        cluster.pass(6 * SECOND);
+        cluster.advance(6 * SECOND);
         assert!(cluster.shard(0).votes(Cluster::id(5)), "seed {seed}");
     }
 }

@@ -55,7 +55,7 @@ impl Fleet {
     }
 
     fn start_new(&mut self, flag: Option<Mode>) {
-        let node = self.identity();
+        let node = self.new_identity();
         self.nodes.push(node);
         self.flags.push(flag);
         self.start(self.nodes.len() - 1);
@@ -69,31 +69,31 @@ impl Fleet {
         (size..size + visitors).for_each(|machine| self.interrupt(machine));
         self.nodes.truncate(size);
         self.flags.truncate(size);
-        self.cluster.pass(Duration::from_secs(14));
+        self.cluster.advance(Duration::from_secs(14));
     }
 
     /// Lets the running members retire the absent ones, after 5 s instead of days.
-    pub(super) fn outwait_absentees(&mut self, writers: &[usize]) {
-        let set_patience = |cluster: &mut Cluster, patience| {
+    pub(super) fn retire_absent_members(&mut self, writers: &[usize]) {
+        let set_retire_after = |cluster: &mut Cluster, timeout| {
             cluster
                 .shards
                 .iter_mut()
                 .flatten()
-                .for_each(|it| it.state_mut().config_mut().retire_after = patience);
+                .for_each(|it| it.state_mut().config_mut().retire_after = timeout);
         };
         let usual = self.shard(writers[0]).config().retire_after;
-        set_patience(&mut self.cluster, Duration::from_secs(5));
+        set_retire_after(&mut self.cluster, Duration::from_secs(5));
         // Members retire an absent peer only if it blocks the collection of a tombstone.
         for node in writers.iter().map(|machine| self.nodes[*machine]) {
             self.cluster.write(node, "gone", "soon");
-            let token = self.cluster.ask(node, Request::Delete(&[b"gone"]));
+            let token = self.cluster.request(node, Request::Delete(&[b"gone"]));
             self.cluster.answer(token);
         }
-        self.cluster.pass(Duration::from_secs(30));
-        set_patience(&mut self.cluster, usual);
+        self.cluster.advance(Duration::from_secs(30));
+        set_retire_after(&mut self.cluster, usual);
     }
 
-    fn identity(&mut self) -> usize {
+    fn new_identity(&mut self) -> usize {
         self.cluster.shards.push(None);
         self.cluster.disks.push(Vec::new());
         self.cluster.shards.len() - 1
@@ -124,7 +124,7 @@ impl Fleet {
     pub(super) fn stop(&mut self, machine: usize, wipe: bool) {
         self.cluster.stop(self.nodes[machine]);
         if wipe || self.in_memory {
-            self.nodes[machine] = self.identity();
+            self.nodes[machine] = self.new_identity();
         }
     }
 
@@ -132,7 +132,7 @@ impl Fleet {
     pub(super) fn interrupt(&mut self, machine: usize) {
         self.cluster
             .step(self.nodes[machine], |shard, now, output| shard.announce_shutdown(now, output));
-        self.cluster.pass(Duration::from_millis(20));
+        self.cluster.advance(Duration::from_millis(20));
         self.stop(machine, false);
     }
 
@@ -141,7 +141,7 @@ impl Fleet {
         let deadline = self.cluster.now + within;
         while machines.iter().any(|it| self.shard(*it).ledger().mode() != mode) {
             assert!(self.cluster.now < deadline, "not {mode}: {:#?}", self.cluster.status());
-            self.cluster.pass(Duration::from_millis(10));
+            self.cluster.advance(Duration::from_millis(10));
         }
     }
 
@@ -150,7 +150,7 @@ impl Fleet {
         let deadline = self.cluster.now + Duration::from_secs(20);
         while let Some(why) = self.cluster.shard(node).unready(self.cluster.now) {
             assert!(self.cluster.now < deadline, "node {node}: {why}: {:?}", self.cluster.status());
-            self.cluster.pass(Duration::from_millis(10));
+            self.cluster.advance(Duration::from_millis(10));
         }
     }
 
@@ -177,7 +177,7 @@ impl Fleet {
 
     /// Asserts that the cluster settles in `mode`, accepts writes at every node, and has all data and no dead member.
     pub(super) fn check(&mut self, mode: Mode) {
-        self.cluster.pass(Duration::from_secs(5));
+        self.cluster.advance(Duration::from_secs(5));
         for &node in &self.nodes {
             let shard = self.cluster.shard(node);
             assert_eq!((shard.ledger().mode(), shard.mode()), (mode, mode), "node {node}");
@@ -187,7 +187,7 @@ impl Fleet {
             let key = self.keys.to_string();
             self.cluster.write(node, &key, &key);
             if self.keys.is_multiple_of(3) {
-                let token = self.cluster.ask(node, Request::Delete(&[key.as_bytes()]));
+                let token = self.cluster.request(node, Request::Delete(&[key.as_bytes()]));
                 assert!(matches!(self.cluster.answer(token), Reply::Written { .. }));
             }
             self.keys += 1;
@@ -216,7 +216,7 @@ fn replaced_nodes_do_not_count() {
             fleet.shard(0).strong_status().voters.len(),
             if mode == Mode::Strong { 3 } else { 0 }
         );
-        fleet.cluster.until("collection", |cluster| cluster.shard(0).store().tombstones() == 0);
+        fleet.cluster.run_until("collection", |cluster| cluster.shard(0).store().tombstones() == 0);
     }
 }
 
@@ -242,7 +242,7 @@ fn a_newcomer_without_a_quorum_replaces_nobody() {
     fleet.check(Mode::Strong);
     (0..2).for_each(|it| fleet.stop(it, false));
     fleet.start_new(None);
-    fleet.cluster.pass(Duration::from_secs(20));
+    fleet.cluster.advance(Duration::from_secs(20));
     assert_eq!(fleet.shard(3).roster().actives().count(), 4);
 }
 
@@ -252,14 +252,13 @@ fn a_node_that_lost_its_donor_is_not_ready() {
     let mut fleet = Fleet::new(2, None, true);
     fleet.check(Mode::Eventual);
     fleet.stop(1, true);
-    fleet.cluster.network =
-        Box::new(
-            |_, _, it| if it.message.brings_writes() { Passing::Lost } else { Passing::Arrives },
-        );
+    fleet.cluster.network = Box::new(|_, _, it| {
+        if it.message.brings_writes() { TestDelivery::Lost } else { TestDelivery::Arrives }
+    });
     fleet.start(1);
-    fleet.cluster.pass(Duration::from_secs(1));
+    fleet.cluster.advance(Duration::from_secs(1));
     fleet.stop(0, true);
-    fleet.cluster.pass(Duration::from_secs(20));
+    fleet.cluster.advance(Duration::from_secs(20));
     assert!(fleet.shard(1).unready(fleet.cluster.now).is_some());
 }
 
@@ -315,7 +314,7 @@ fn operate(seed: u64) {
                     fleet.cluster.recover_to(fleet.nodes[one], mode);
                 }
                 lost.iter().for_each(|it| fleet.start(*it));
-                fleet.cluster.pass(Duration::from_secs(10));
+                fleet.cluster.advance(Duration::from_secs(10));
                 lost.iter().for_each(|it| fleet.restart(*it, fleet.flags[*it], true));
             }
             6 => {
@@ -327,7 +326,7 @@ fn operate(seed: u64) {
             7 => {
                 fleet.visit(rng.usize(1..=4), mode);
                 fleet.interrupt(one);
-                fleet.outwait_absentees(&order[1..2]);
+                fleet.retire_absent_members(&order[1..2]);
                 fleet.start(one);
                 fleet.await_ready(one);
             }
@@ -347,7 +346,7 @@ fn operate(seed: u64) {
                 order[1..].iter().for_each(|it| fleet.start(*it));
                 fleet.await_mode(&order[1..], to, Duration::from_secs(12));
                 (mode, stored) = (to, Some(to));
-                fleet.outwait_absentees(&order[1..2]);
+                fleet.retire_absent_members(&order[1..2]);
                 fleet.start(one);
                 fleet.await_ready(one);
             }
@@ -367,7 +366,7 @@ fn operate(seed: u64) {
                 fleet.check(mode);
                 fleet.stop(one, false);
                 let node = Cluster::id(std::mem::replace(&mut fleet.nodes[one], old));
-                fleet.cluster.ask(fleet.nodes[order[1]], Request::Retire { node });
+                fleet.cluster.request(fleet.nodes[order[1]], Request::Retire { node });
                 fleet.start(one);
                 fleet.await_ready(one);
             }
@@ -380,13 +379,13 @@ fn operate(seed: u64) {
 #[test]
 fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
     let mut fleet = Fleet::new(2, Some(Mode::Strong), false);
-    fleet.cluster.pass(Duration::from_secs(5));
+    fleet.cluster.advance(Duration::from_secs(5));
     fleet.start_new(Some(Mode::Strong));
     let mut was_unready = false;
     while fleet.shard(0).ledger().mode() != Mode::Strong {
         was_unready |= fleet.shard(0).unready(fleet.cluster.now).is_some();
         assert!(fleet.cluster.now.since(Time::START) < Duration::from_secs(30), "no strong mode");
-        fleet.cluster.pass(Duration::from_micros(200));
+        fleet.cluster.advance(Duration::from_micros(200));
     }
     assert!(was_unready);
     (0..3).for_each(|machine| fleet.await_ready(machine));

@@ -64,7 +64,7 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
 
 /// A lock must not lose its TTL, and the TTL must not apply to another writer's value.
 #[test]
-fn the_late_writes_of_a_key_that_was_set_go_together() {
+fn the_late_writes_of_a_key_win_or_lose_together() {
     for is_written in [false, true] {
         let mut cluster = left_out_with(0, |cluster| {
             let (hash, number) = (Argument::from("hash"), Argument::from("number"));
@@ -83,7 +83,7 @@ fn the_late_writes_of_a_key_that_was_set_go_together() {
             cluster.write(0, key, "7");
         }
         reconnect(&mut cluster);
-        let shown = ["lock", "number"].map(|key| cluster.value(0, key).unwrap());
+        let values = ["lock", "number"].map(|key| cluster.value(0, key).unwrap());
         let (field, store) = (cluster.run(0, 0, "hget|hash|field"), cluster.shard(0).store());
         let rest = (
             field == Answer::bulk("new"),
@@ -91,8 +91,8 @@ fn the_late_writes_of_a_key_that_was_set_go_together() {
             cluster.shard(3).orphans().count(),
         );
         match is_written {
-            true => assert_eq!((shown, rest), (["7", "7"].map(String::from), (false, 0, 0))),
-            false => assert_eq!((shown, rest), (["mine", "105"].map(String::from), (true, 1, 0))),
+            true => assert_eq!((values, rest), (["7", "7"].map(String::from), (false, 0, 0))),
+            false => assert_eq!((values, rest), (["mine", "105"].map(String::from), (true, 1, 0))),
         }
     }
 }
@@ -114,14 +114,16 @@ fn an_orphan_that_no_entry_can_hold_is_set_aside() {
 fn an_increment_that_is_sent_twice_counts_once() {
     let mut cluster =
         left_out_with(0, |cluster| (0..5).for_each(|_| _ = cluster.run(3, 0, "incr|n")));
-    cluster.lose(|_, to, word| to == 3 && matches!(word, StrongMessage::Forwarded { .. }));
+    cluster.drop_messages(|_, to, message| {
+        to == 3 && matches!(message, StrongMessage::Forwarded { .. })
+    });
     reconnect(&mut cluster);
     assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(6));
     cluster.restart(3);
-    cluster.pass(Duration::from_secs(10));
+    cluster.advance(Duration::from_secs(10));
 
-    cluster.let_go();
-    cluster.pass(Duration::from_secs(10));
+    cluster.release_messages();
+    cluster.advance(Duration::from_secs(10));
     cluster.assert_all_show_without_orphans("n", "6");
 }
 
@@ -134,7 +136,7 @@ fn an_adoption_by_an_earlier_release_is_applied_once() {
         let entry = Entry::Adopt { stamp, dot, cell: cell.clone() };
         cluster.step(0, |shard, now, _| shard.strong_mut().log.propose_entry(now, &entry));
         cluster.handle(0, Input::Wake(WallTime(0)));
-        cluster.pass(Duration::from_secs(1));
+        cluster.advance(Duration::from_secs(1));
         assert_eq!(cluster.value(1, "k0").as_deref(), Some(value));
         cluster.write(0, "k0", "strong");
     }
@@ -142,33 +144,37 @@ fn an_adoption_by_an_earlier_release_is_applied_once() {
 
 /// Finding the late writes examines only the cells beyond the switch's base, of which there are normally very few.
 #[test]
-fn what_does_not_count_is_found_without_looking_at_everything() {
+fn late_writes_are_found_without_a_full_scan() {
     let mut cluster = left_out(100);
-    let all = |shard: &Shard| -> BTreeSet<_> {
+    let scan_for_late = |shard: &Shard| -> BTreeSet<_> {
         let ledger = shard.ledger();
         let cells = shard.state().store().all();
-        let counts = |stamp, dot| ledger.admits(stamp, dot);
-        let out =
-            cells.filter(|(stamp, dot, cell)| !cell.key.is_reserved() && !counts(*stamp, *dot));
-        out.map(|(_, dot, _)| dot).collect()
+        let is_admitted = |stamp, dot| ledger.admits(stamp, dot);
+        let late_cells = cells
+            .filter(|(stamp, dot, cell)| !cell.key.is_reserved() && !is_admitted(*stamp, *dot));
+        late_cells.map(|(_, dot, _)| dot).collect()
     };
     for round in 0..20 {
         cluster.write(round % 3, &format!("new{round}"), "strong");
     }
     let roster = 4;
     for at in 0..3 {
-        let looked_at = beyond_base(cluster.shard(at)).count();
-        assert!(looked_at <= roster, "{looked_at} cells at {at}");
-        assert!(all(cluster.shard(at)).is_empty());
+        let examined = beyond_base(cluster.shard(at)).count();
+        assert!(examined <= roster, "{examined} cells at {at}");
+        assert!(scan_for_late(cluster.shard(at)).is_empty());
     }
     // Simulate the moment at which the left-out member learns of the epoch.
     let ledger = cluster.shard(0).ledger().clone();
     let shard = cluster.shards[3].as_mut().unwrap();
-    shard.standing_mut().ledger = ledger;
-    let looked_at: BTreeSet<_> = beyond_base(shard).collect();
-    let out = all(shard);
-    assert_eq!(out.len(), 100);
-    assert!(out.is_subset(&looked_at) && looked_at.len() <= 100 + roster, "{}", looked_at.len());
+    shard.hard_state_mut().ledger = ledger;
+    let examined: BTreeSet<_> = beyond_base(shard).collect();
+    let late_cells = scan_for_late(shard);
+    assert_eq!(late_cells.len(), 100);
+    assert!(
+        late_cells.is_subset(&examined) && examined.len() <= 100 + roster,
+        "{}",
+        examined.len()
+    );
 }
 
 fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
@@ -177,7 +183,7 @@ fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
 }
 
 /// Gives a shard one orphan of `bytes` bytes for each sequence number in `numbers`.
-fn keep(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &mut Output) {
+fn add_orphans(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &mut Output) {
     let origin = Origin(9);
     let value = vec![7; bytes];
     let orphans = numbers.map(|seq| {
@@ -196,7 +202,7 @@ fn very_many_orphans_are_recorded_in_short_pieces() {
     cluster.write(0, "k", "1");
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut output = Output::default();
-    keep(shard, 1..=80, 1 << 20, &mut output);
+    add_orphans(shard, 1..=80, 1 << 20, &mut output);
     let dots: Vec<_> = (1..=80).map(|seq| Dot { origin: Origin(9), seq }).collect();
     shard.mark_orphans_adopted(&dots, &mut output);
     let longest = output.append.pieces().map(<[u8]>::len).max().unwrap();
@@ -214,8 +220,8 @@ fn orphans_are_exported_in_slices() {
     let mut cluster = Cluster::new(1, strong);
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut journal = Output::default();
-    keep(shard, 1..=40, 30_000, &mut journal);
-    keep(shard, 50..=50, 500_000, &mut journal);
+    add_orphans(shard, 1..=40, 30_000, &mut journal);
+    add_orphans(shard, 50..=50, 500_000, &mut journal);
     journal.clear();
     let mut recovery = Recovery::new(1);
     let (mut slices, mut next) = (0, Some(Dot { origin: Origin(0), seq: 0 }));
@@ -227,8 +233,8 @@ fn orphans_are_exported_in_slices() {
         append.pieces().for_each(|piece| recovery.apply(piece).unwrap());
         slices += 1;
         if slices == 5 {
-            keep(shard, 41..=45, 30_000, &mut journal);
-            keep(shard, 0..=0, 30_000, &mut journal);
+            add_orphans(shard, 41..=45, 30_000, &mut journal);
+            add_orphans(shard, 0..=0, 30_000, &mut journal);
         }
     }
     assert!(slices >= 10, "{slices} slices");
@@ -241,16 +247,16 @@ fn orphans_are_exported_in_slices() {
 /// Any number of orphans is kept and reported in one event. They count towards the memory limit, as they did in the
 /// store.
 #[test]
-fn all_orphans_are_kept_and_told_of_at_once() {
+fn all_orphans_are_kept_and_reported_in_one_event() {
     const MANY: u64 = 100_000;
     let mut cluster = Cluster::new(1, strong);
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut output = Output::default();
     let before = shard.memory_bytes();
-    keep(shard, 1..=MANY, 100, &mut output);
+    add_orphans(shard, 1..=MANY, 100, &mut output);
     assert_eq!(shard.orphans().count() as u64, MANY);
-    let told = |count| Event::Strong(Box::new(StrongEvent::Orphaned { count }));
-    assert_eq!(output.events, [told(MANY as usize)]);
+    let orphaned_event = |count| Event::Strong(Box::new(StrongEvent::Orphaned { count }));
+    assert_eq!(output.events, [orphaned_event(MANY as usize)]);
     shard.limit_memory(Some(before + 100 * MANY as usize));
     assert!(shard.is_full());
 }
@@ -262,11 +268,11 @@ fn dismissed_orphans_are_gone() {
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut output = Output::default();
     let before = (shard.memory_bytes(), shard.orphan_bytes());
-    keep(shard, 1..=10, 100, &mut output);
+    add_orphans(shard, 1..=10, 100, &mut output);
     assert!(!shard.dismiss_orphans(9, &mut output), "one has come since");
     assert!(shard.dismiss_orphans(10, &mut output));
     assert_eq!((shard.memory_bytes(), shard.orphan_bytes()), before);
-    keep(shard, 20..=20, 100, &mut output);
+    add_orphans(shard, 20..=20, 100, &mut output);
     let (recovered, _) =
         Recovery::of(1, output.append.pieces()).into_shard(shard.config().clone(), 9);
     assert_eq!(recovered.orphans().map(|orphan| orphan.dot.seq).collect::<Vec<_>>(), [20]);

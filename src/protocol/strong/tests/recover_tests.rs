@@ -16,7 +16,7 @@ impl Cluster {
 
     pub(super) fn recover_to(&mut self, at: usize, to: Mode) {
         self.begin_recovery(at, to).unwrap();
-        self.until("recovered", |it| !it.shard(at).is_recovering());
+        self.run_until("recovered", |it| !it.shard(at).is_recovering());
         assert_eq!(self.shard(at).mode(), to);
     }
 
@@ -36,15 +36,15 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         assert_eq!(cluster.begin_recovery(0, mode), Err(RecoveryRefused::HasQuorum));
         cluster.stop(2);
         for at in [1, 2].into_iter().filter(|_| retires) {
-            cluster.ask(0, Request::Retire { node: Cluster::id(at) });
+            cluster.request(0, Request::Retire { node: Cluster::id(at) });
         }
         cluster.recover_to(0, mode);
         cluster.write(0, "new", "v");
-        cluster.ask(0, Request::Delete(&[b"deleted"]));
-        cluster.pass(A_WHILE);
+        cluster.request(0, Request::Delete(&[b"deleted"]));
+        cluster.advance(A_WHILE);
         cluster.stop(0);
         (0..3).rev().for_each(|at| cluster.start(at));
-        cluster.pass(A_WHILE);
+        cluster.advance(A_WHILE);
         assert_eq!(cluster.shard(0).strong_view().members_without(&[]), [Cluster::id(0)]);
         for at in [1, 2] {
             assert!(cluster.holds_key(at, "deleted") && !cluster.holds_key(at, "new"));
@@ -56,7 +56,7 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         }
         for at in [1, 2] {
             cluster.restart_empty(at);
-            cluster.pass(A_WHILE);
+            cluster.advance(A_WHILE);
         }
         cluster.converge();
         cluster.stop(0);
@@ -71,10 +71,10 @@ fn any_one_member_keeps_a_write_from_just_before_a_power_cut() {
         let mut cluster = Cluster::new(4, strong);
         cluster.converge();
         cluster.write(0, "last", "v");
-        cluster.pass(Duration::from_millis(100));
+        cluster.advance(Duration::from_millis(100));
         cluster.cut_power();
         cluster.start(survivor);
-        cluster.pass(Duration::from_secs(1));
+        cluster.advance(Duration::from_secs(1));
         cluster.recover_to(survivor, Mode::Strong);
         assert_eq!(cluster.value(survivor, "last").as_deref(), Some("v"), "at {survivor}");
     }
@@ -88,23 +88,23 @@ fn two_of_five() -> Cluster {
     cluster.write(1, "late", "v");
     (2..5).for_each(|at| cluster.stop(at));
     cluster.start(0);
-    cluster.pass(Duration::from_millis(50));
+    cluster.advance(Duration::from_millis(50));
     assert!(!cluster.holds_key(0, "late"));
     cluster
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn survivors_merge_their_data_whichever_restarts_when() {
+fn survivors_merge_their_data_despite_a_restart_at_any_point() {
     for mode in MODES {
         for (millis, restarts) in
             [0, 1, 2, 4, 9, 50, 51, 200].into_iter().flat_map(|it| [(it, 0), (it, 1)])
         {
             let mut cluster = two_of_five();
             assert_eq!(cluster.begin_recovery(0, mode).unwrap().lost.len(), 3);
-            cluster.pass(Duration::from_millis(millis));
+            cluster.advance(Duration::from_millis(millis));
             cluster.restart(restarts);
-            cluster.pass(Duration::from_secs(3));
+            cluster.advance(Duration::from_secs(3));
             for at in 0..2 {
                 assert_eq!(cluster.value(at, "late").as_deref(), Some("v"), "{millis} {restarts}");
                 cluster.write(at, "next", "v");
@@ -120,13 +120,13 @@ fn a_recovery_outlives_the_loss_of_either_survivor() {
     for (lost, left) in [(0, 1), (1, 0)] {
         let mut cluster = two_of_five();
         cluster.begin_recovery(0, Mode::Strong).unwrap();
-        cluster.until("joined", |it| it.shard(1).is_recovering());
+        cluster.run_until("joined", |it| it.shard(1).is_recovering());
         assert_eq!(cluster.begin_recovery(1, Mode::Strong), Err(RecoveryRefused::Underway));
         cluster.stop(lost);
         if lost == 0 {
             cluster.recover_to(1, Mode::Strong);
         }
-        cluster.pass(A_WHILE);
+        cluster.advance(A_WHILE);
         assert_eq!(cluster.value(left, "early").as_deref(), Some("v"));
     }
 }
@@ -142,15 +142,15 @@ fn a_survivor_recovers_from_every_step_of_a_switch() {
         }
         cluster.write(0, "k", "old");
         cluster.converge();
-        cluster.wish(1, Mode::Strong, &[]);
-        cluster.pass(Duration::from_millis(millis));
+        cluster.request_switch(1, Mode::Strong, &[]);
+        cluster.advance(Duration::from_millis(millis));
         (1..3).for_each(|at| cluster.stop(at));
         fenced += usize::from(cluster.shard(0).strong_view().is_fenced());
         cluster.recover_to(0, MODES[millis as usize % 2]);
         assert_eq!(cluster.value(0, "k").as_deref(), Some("old"));
         cluster.write(0, "k", "new");
         (1..3).for_each(|at| cluster.start(at));
-        cluster.pass(Duration::from_secs(2));
+        cluster.advance(Duration::from_secs(2));
         assert_eq!(cluster.value(0, "k").as_deref(), Some("new"));
         assert!((1..3).all(|at| cluster.shard(at).is_superseded() && cluster.holds_key(at, "k")));
     }
@@ -158,7 +158,7 @@ fn a_survivor_recovers_from_every_step_of_a_switch() {
 }
 
 #[test]
-fn a_running_majority_stops_and_a_new_node_is_no_bridge() {
+fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
     for mode in MODES {
         let mut cluster = Cluster::of(4, 3, strong);
         cluster.write(0, "both", "v");
@@ -167,7 +167,7 @@ fn a_running_majority_stops_and_a_new_node_is_no_bridge() {
         cluster.write(0, "new", "v");
         cluster.write(1, "old", "v");
         cluster.start(3);
-        cluster.pass(A_WHILE);
+        cluster.advance(A_WHILE);
         for (at, is_new) in [true, false, false, true].into_iter().enumerate() {
             assert_eq!(cluster.holds_key(at, "new"), is_new);
             assert_eq!(cluster.holds_key(at, "old"), !is_new);
@@ -177,7 +177,7 @@ fn a_running_majority_stops_and_a_new_node_is_no_bridge() {
         [0, 3].into_iter().for_each(|at| cluster.stop(at));
         cluster.recover_to(1, mode);
         [0, 3].into_iter().for_each(|at| cluster.start(at));
-        cluster.pass(A_WHILE);
+        cluster.advance(A_WHILE);
         assert_eq!(cluster.value(2, "old").as_deref(), Some("v"));
         assert_eq!(cluster.value(3, "old"), None);
     }
@@ -186,15 +186,15 @@ fn a_running_majority_stops_and_a_new_node_is_no_bridge() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn voters_without_their_records_are_no_quorum() {
-    for (wipes, asked) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+    for (wipes, coordinator) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut cluster = Cluster::new(3, strong);
         (0..20).for_each(|key| cluster.write(0, &key.to_string(), "v"));
         (1..3).for_each(|at| cluster.stop(at));
         (1..3).for_each(|at| if wipes { cluster.restart_empty(at) } else { cluster.salvage(at) });
-        cluster.pass(A_WHILE);
-        cluster.recover_to(asked, Mode::Strong);
-        cluster.pass(A_WHILE);
-        cluster.stop(asked);
+        cluster.advance(A_WHILE);
+        cluster.recover_to(coordinator, Mode::Strong);
+        cluster.advance(A_WHILE);
+        cluster.stop(coordinator);
         assert!((0..20).all(|key| cluster.value(2, &key.to_string()).is_some()));
     }
 }
@@ -207,7 +207,7 @@ fn a_salvaged_survivor_keeps_what_it_could_read() {
     cluster.salvage(0);
     cluster.recover_to(0, Mode::Strong);
     cluster.start(3);
-    cluster.pass(A_WHILE);
+    cluster.advance(A_WHILE);
     assert_eq!(cluster.value(3, "19").as_deref(), Some("v"));
 }
 
@@ -227,24 +227,24 @@ fn repeated_recoveries_keep_what_any_survivor_held() {
             cluster.write(survivors[survivors.len() - 1], &format!("before {round}"), "v");
             let mut faults = rng.fork();
             cluster.network = Box::new(move |_, _, _| match faults.u8(..10) {
-                0 => Passing::Lost,
-                1 => Passing::Twice,
-                2 | 3 => Passing::Again,
-                _ => Passing::Arrives,
+                0 => TestDelivery::Lost,
+                1 => TestDelivery::Twice,
+                2 | 3 => TestDelivery::ReplayedLater,
+                _ => TestDelivery::Arrives,
             });
             lost.iter().for_each(|at| cluster.stop(*at));
             cluster.recover_to(survivors[0], MODES[rng.usize(..2)]);
             kept.push(format!("after {round}"));
             cluster.write(survivors[0], &format!("after {round}"), "v");
             lost.iter().for_each(|at| cluster.start(*at));
-            cluster.pass(Duration::from_secs(3));
-            cluster.let_go();
-            cluster.until("old members stop", |it| {
+            cluster.advance(Duration::from_secs(3));
+            cluster.release_messages();
+            cluster.run_until("old members stop", |it| {
                 lost.iter().all(|at| it.shard(*at).is_superseded())
             });
-            cluster.pass(Duration::from_millis(50));
+            cluster.advance(Duration::from_millis(50));
             lost.iter().for_each(|at| cluster.restart_empty(*at));
-            cluster.until("five voters", |it| {
+            cluster.run_until("five voters", |it| {
                 let votes = |it: &StrongStatus| it.voters.iter().filter(|it| !it.joins).count();
                 it.status().iter().all(|it| it.following && votes(it) == 5)
             });

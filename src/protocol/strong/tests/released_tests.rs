@@ -5,7 +5,7 @@ use super::*;
 use crate::protocol::command::operation::{End, Lists};
 use crate::protocol::model::cell::{KEY_BYTES_MAX, RESERVED_PREFIX};
 
-fn brief(reply: Reply) -> String {
+fn summarize(reply: Reply) -> String {
     match reply {
         Reply::Written { changed, .. } => format!("Written {changed}"),
         Reply::Operated { answer, written: Some(_) } => format!("{answer:?} written"),
@@ -53,8 +53,9 @@ fn requests_on_keys_keep_their_replies() {
             if number == cases.len() {
                 cluster.step(at, |shard, _, _| shard.limit_memory(Some(1)));
             }
-            let (token, expected) = (cluster.ask(at, *request), in_strong.filter(|_| is_strong));
-            let found = brief(cluster.answer(token));
+            let (token, expected) =
+                (cluster.request(at, *request), in_strong.filter(|_| is_strong));
+            let found = summarize(cluster.answer(token));
             assert_eq!(found, expected.unwrap_or(reply), "case {number} at {at}, {is_strong}");
         }
     }
@@ -71,7 +72,7 @@ fn pending_requests_may_share_a_token() {
             shard.handle(now, Input::Request(Token(7), request), output);
         }
     });
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     // The harness keeps the last reply to a token.
-    assert_eq!(brief(cluster.answer(Token(7))), "Written 0");
+    assert_eq!(summarize(cluster.answer(Token(7))), "Written 0");
 }

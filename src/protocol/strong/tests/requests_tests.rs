@@ -8,13 +8,13 @@ use crate::protocol::command::operation::{
     Answer, End, Ends, Keys, Lists, Mode, Refused as Declined, SCANNED_MAX,
 };
 use crate::protocol::model::cell::KEY_BYTES_MAX;
-use crate::protocol::strong::requests::{Asker, WAITING_MAX};
+use crate::protocol::strong::requests::{Requester, WAITING_MAX};
 
 /// A slot may write more than fits into one piece of the journal, and a restarted voter recovers all of it. Calls
 /// beyond the slot's byte limit move to a later slot.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_slot_may_write_much() {
+fn a_large_slot_survives_a_restart() {
     let mut cluster = Cluster::new(1, strong_with::<1>);
     cluster.write(0, "a", "1");
     let keys: Vec<_> = (0..8).map(|key| format!("long{key}")).collect();
@@ -28,7 +28,7 @@ fn a_slot_may_write_much() {
         let request = Request::Operate { operation: &operation, moment };
         shard.handle(cluster.now, Input::Request(Token(token), request), &mut output);
     }
-    cluster.carry_out(0, output);
+    cluster.process_output(0, output);
     let answers: Vec<_> = (0..8).map(|token| cluster.answer(Token(token))).collect();
     let done = |reply: &Reply| matches!(reply, Reply::Operated { written: Some(_), .. });
     assert!(answers.iter().all(done));
@@ -47,7 +47,7 @@ fn a_slot_may_write_much() {
 /// All voters refuse a write with an overlong key, which gossip would reject. So a member that returns later can still
 /// catch up.
 #[test]
-fn what_no_member_takes_is_refused() {
+fn overlong_keys_are_refused() {
     let mut cluster = Cluster::new(4, strong);
     cluster.write(0, "a", "1");
     let long = vec![b'k'; KEY_BYTES_MAX + 1];
@@ -69,7 +69,7 @@ fn what_no_member_takes_is_refused() {
     }
     cluster.start(3);
     cluster.write(2, "c", "2");
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     for node in 0..4 {
         assert_eq!(cluster.value(node, "a").as_deref(), Some("1"));
         assert_eq!(cluster.value(node, "b"), None);
@@ -79,7 +79,7 @@ fn what_no_member_takes_is_refused() {
 
 /// At the memory limit, writes that need memory are refused, and writes that free memory succeed.
 #[test]
-fn what_frees_memory_is_done_without_any() {
+fn writes_that_free_memory_succeed_at_the_limit() {
     let mut cluster = Cluster::new(1, strong_with::<1>);
     let key = Argument(b"list");
     let push = |present| {
@@ -113,7 +113,7 @@ fn a_scan_is_bounded() {
 
 /// The reply to a forwarded write waits until the write is durable, even if it ran locally instead of through the log.
 #[test]
-fn what_was_passed_on_is_answered_when_it_is_durable() {
+fn a_forwarded_write_is_answered_once_durable() {
     let mut cluster = Cluster::new(2, plain);
     let peer = Cluster::id(1);
     let shard = cluster.shards[0].as_mut().unwrap();
@@ -122,11 +122,11 @@ fn what_was_passed_on_is_answered_when_it_is_durable() {
     let mut output = Output::default();
     shard.feed(
         cluster.now,
-        StrongInput::Call(Asker::Peer(peer, 7, cluster.now), call),
+        StrongInput::Call(Requester::Peer(peer, 7, cluster.now), call),
         &mut output,
     );
     shard.finish(cluster.now, &mut output);
-    let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(word) if matches!(**word, StrongMessage::Forwarded { .. }));
+    let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(message) if matches!(**message, StrongMessage::Forwarded { .. }));
     assert!(!output.append.records.is_empty() && !output.send.iter().any(is_outcome));
     let token = output.append.tell.unwrap();
     let mut output = Output::default();
@@ -137,7 +137,7 @@ fn what_was_passed_on_is_answered_when_it_is_durable() {
 /// A voter that has lost part of its records rejoins under a new voter id, because it could contradict its earlier
 /// votes. The cluster keeps serving, and the voter recovers all data.
 #[test]
-fn a_voter_with_holes_in_its_records_is_a_new_one() {
+fn a_voter_with_lost_records_gets_a_new_id() {
     let mut cluster = Cluster::new(3, strong);
     (0..20).for_each(|number| cluster.write(number % 3, "a", &number.to_string()));
     let before = cluster.shard(2).strong_status().voter;
@@ -147,7 +147,7 @@ fn a_voter_with_holes_in_its_records_is_a_new_one() {
     assert_eq!(cluster.value(0, "a").as_deref(), Some("19"));
     cluster.write(0, "a", "20");
     assert_eq!(cluster.value(2, "a").as_deref(), Some("20"));
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     let after = cluster.shard(2).strong_status().voter;
     assert!(after.is_some() && after != before, "{:#?}", cluster.status());
     cluster.stop(0);
@@ -158,7 +158,7 @@ fn a_voter_with_holes_in_its_records_is_a_new_one() {
 /// Pipelined writes are applied in order even if they exceed one log entry or one forwarded message, both at a voter
 /// and at a non-voter.
 #[test]
-fn many_writes_at_once_are_done_in_their_order() {
+fn pipelined_writes_are_applied_in_order() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     for at in 0..4 {
@@ -173,13 +173,13 @@ fn many_writes_at_once_are_done_in_their_order() {
 /// A member with a wrong voter set gets its forwarded requests back, and forwards them again in order. Its clients do
 /// not notice.
 #[test]
-fn what_was_passed_to_the_wrong_member_goes_on() {
+fn requests_forwarded_to_a_non_voter_are_redirected() {
     let mut cluster = Cluster::new(5, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     let votes = |at: &usize| cluster.shard(*at).hard_state().voter.is_some();
     let outside: Vec<_> = (0..5).filter(|at| !votes(at)).collect();
     let [at, other] = outside[..] else { panic!("{outside:?}") };
-    let ledger = &mut cluster.shards[at].as_mut().unwrap().standing_mut().ledger;
+    let ledger = &mut cluster.shards[at].as_mut().unwrap().hard_state_mut().ledger;
     (ledger.voter_set, ledger.slot) = ([(Voter(901), Cluster::id(other))].into(), 0);
     for token in push_at_once(&mut cluster, at) {
         let reply = cluster.answer(token);
@@ -190,7 +190,7 @@ fn what_was_passed_to_the_wrong_member_goes_on() {
 
 /// A pipeline runs in order at voters and non-voters: each read sees the write just before it, and no later one.
 #[test]
-fn a_read_between_writes_stays_there() {
+fn a_pipelined_read_keeps_its_position() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     let voters = [0, 3].map(|at| cluster.shard(at).hard_state().voter.is_some());
@@ -208,7 +208,7 @@ fn a_read_between_writes_stays_there() {
             let get = Request::OperateInOrder { operation: &get, moment };
             shard.handle(cluster.now, Input::Request(token(2 * number + 1), get), &mut output);
         }
-        cluster.carry_out(at, output);
+        cluster.process_output(at, output);
         for number in 0..20 {
             assert!(matches!(cluster.answer(token(2 * number)), Reply::Written { .. }));
             let answer = Answer::bulk(number.to_string());
@@ -220,7 +220,7 @@ fn a_read_between_writes_stays_there() {
 
 /// To serve clients, a voter needs links to a majority of the voters. A non-voter needs a link to any one voter.
 #[test]
-fn who_does_not_vote_needs_one_voter() {
+fn a_non_voter_needs_only_one_voter() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     let votes = |at: &usize| cluster.shard(*at).hard_state().voter.is_some();
@@ -241,16 +241,16 @@ fn who_does_not_vote_needs_one_voter() {
 /// If the first writes of a pipeline time out with an unknown outcome, the rest are refused. Only those first writes
 /// may still be applied.
 #[test]
-fn what_waits_behind_an_unknown_outcome_is_not_done() {
+fn writes_behind_an_unknown_outcome_are_refused() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     let voters = [0, 3].map(|at| cluster.shard(at).hard_state().voter.is_some());
     assert_eq!(voters, [true, false]);
     for at in [0, 3] {
-        cluster.on_words(move |from, _, word| match word {
-            StrongMessage::Core { .. } if from == at => Passing::Lost,
-            StrongMessage::Forward { .. } if from == at => Passing::Waits,
-            _ => Passing::Arrives,
+        cluster.on_strong_messages(move |from, _, message| match message {
+            StrongMessage::Core { .. } if from == at => TestDelivery::Lost,
+            StrongMessage::Forward { .. } if from == at => TestDelivery::Held,
+            _ => TestDelivery::Arrives,
         });
         let tokens = push_at_once(&mut cluster, at);
         let replies: Vec<_> = tokens.into_iter().map(|token| cluster.answer(token)).collect();
@@ -259,8 +259,8 @@ fn what_waits_behind_an_unknown_outcome_is_not_done() {
         assert!(unknown > 0 && unknown < 20, "{replies:?}");
         let busy = |reply: &Reply| *reply == Reply::Refused(Refusal::Busy);
         assert!(replies[unknown..].iter().all(busy), "{replies:?}");
-        cluster.let_go();
-        cluster.pass(Duration::from_secs(5));
+        cluster.release_messages();
+        cluster.advance(Duration::from_secs(5));
         assert_eq!(pushed(&mut cluster, at), (0..unknown).collect::<Vec<_>>());
     }
 }
@@ -281,7 +281,7 @@ fn push_at_once(cluster: &mut Cluster, at: usize) -> Vec<Token> {
         let request = Request::Operate { operation: &operation, moment };
         shard.handle(cluster.now, Input::Request(*token, request), &mut output);
     }
-    cluster.carry_out(at, output);
+    cluster.process_output(at, output);
     tokens
 }
 
@@ -302,14 +302,14 @@ fn pushed(cluster: &mut Cluster, at: usize) -> Vec<usize> {
 /// If one of three voters has a clock that is years ahead or behind, keys expire neither early nor late at any member.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_wrong_clock_ends_nobodys_keys() {
+fn one_wrong_clock_does_not_affect_expiry() {
     let year = 365 * 86_400_000;
-    for ahead in [[3 * year, year / 100, year / 100], [0, year, year]] {
+    for clock_offsets in [[3 * year, year / 100, year / 100], [0, year, year]] {
         let mut cluster = Cluster::new(3, strong);
-        cluster.ahead = ahead.to_vec();
+        cluster.clock_offsets = clock_offsets.to_vec();
         for round in 0..3 {
             (0..3).for_each(|at| cluster.write(at, "a", &round.to_string()));
-            cluster.pass(Duration::from_secs(2));
+            cluster.advance(Duration::from_secs(2));
         }
         for at in 0..3 {
             let key = format!("key{at}");
@@ -317,17 +317,21 @@ fn a_wrong_clock_ends_nobodys_keys() {
             cluster.execute(at, &Operation::set(key.as_str(), "value", expiry));
             for other in 0..3 {
                 cluster.write(other, "a", "again");
-                assert_eq!(cluster.value(other, &key).as_deref(), Some("value"), "{ahead:?}");
+                assert_eq!(
+                    cluster.value(other, &key).as_deref(),
+                    Some("value"),
+                    "{clock_offsets:?}"
+                );
             }
-            cluster.pass(Duration::from_secs(50));
-            assert_eq!(cluster.value(0, &key).as_deref(), Some("value"), "{ahead:?}");
-            cluster.pass(Duration::from_secs(12));
+            cluster.advance(Duration::from_secs(50));
+            assert_eq!(cluster.value(0, &key).as_deref(), Some("value"), "{clock_offsets:?}");
+            cluster.advance(Duration::from_secs(12));
             let size = Operation::Keys(Keys::Size);
             let Reply::Operated { answer, .. } = cluster.execute(2 - at, &size) else {
                 panic!("no size")
             };
-            assert_eq!(answer, Answer::Integer(1), "{ahead:?}");
-            assert_eq!(cluster.value(0, &key), None, "{ahead:?}");
+            assert_eq!(answer, Answer::Integer(1), "{clock_offsets:?}");
+            assert_eq!(cluster.value(0, &key), None, "{clock_offsets:?}");
         }
     }
 }
@@ -338,29 +342,29 @@ fn a_wrong_clock_ends_nobodys_keys() {
 #[ignore = "needs the optimised build of tests/run"]
 fn refusing_very_many_requests_is_cheap() {
     let mut cluster = Cluster::new(3, plain);
-    cluster.on_drained(Passing::Waits);
-    let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the drain", |cluster| cluster.shard(0).posture() == Posture::Held);
+    cluster.on_drained(TestDelivery::Held);
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    cluster.run_until("the drain", |cluster| cluster.shard(0).posture() == Posture::Held);
     let set = Request::Set { key: b"k", value: b"v" };
     let mut output = Output::default();
-    let ask = |cluster: &mut Cluster, output: &mut Output, token| {
+    let submit = |cluster: &mut Cluster, output: &mut Output, token| {
         let now = cluster.now;
         let shard = cluster.shards[0].as_mut().unwrap();
         shard.handle(now, Input::Request(Token(1 << 40 | token), set), output);
     };
-    (0..WAITING_MAX as u64).for_each(|token| ask(&mut cluster, &mut output, token));
+    (0..WAITING_MAX as u64).for_each(|token| submit(&mut cluster, &mut output, token));
     assert!(output.reply.is_empty(), "all are held");
-    for look in 0..3 {
-        let before = cluster.shard(0).strong().requests.counts;
-        (0..10_000).for_each(|token| ask(&mut cluster, &mut output, 1 << 20 | token));
+    for poll in 0..3 {
+        let before = cluster.shard(0).strong().requests.recounts;
+        (0..10_000).for_each(|token| submit(&mut cluster, &mut output, 1 << 20 | token));
         assert!(output.reply.drain(..).all(|(_, reply)| reply == Reply::Refused(Refusal::Busy)));
-        assert_eq!(cluster.shard(0).strong().requests.counts, before + 1, "look {look}");
-        cluster.now = cluster.now + LOOK_INTERVAL;
+        assert_eq!(cluster.shard(0).strong().requests.recounts, before + 1, "look {poll}");
+        cluster.now = cluster.now + POLL_INTERVAL;
     }
-    cluster.carry_out(0, output);
-    cluster.let_go();
-    assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(1) });
-    cluster.pass(Duration::from_secs(2));
+    cluster.process_output(0, output);
+    cluster.release_messages();
+    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(1) });
+    cluster.advance(Duration::from_secs(2));
     let replies =
         (0..WAITING_MAX as u64).filter_map(|token| cluster.replies.get(&Token(1 << 40 | token)));
     let written = replies.filter(|reply| matches!(reply, Reply::Written { .. }));
@@ -369,38 +373,39 @@ fn refusing_very_many_requests_is_cheap() {
 
 /// The consensus library's state does not grow with the number of past reads and writes.
 #[test]
-fn the_log_forgets_what_is_done() {
+fn consensus_state_stays_bounded() {
     let mut cluster = Cluster::new(3, strong);
-    let remembered = |cluster: &Cluster| {
-        let of = |shard: &Option<Shard>| {
+    let state_bytes = |cluster: &Cluster| {
+        let bytes_of = |shard: &Option<Shard>| {
             shard.as_ref().unwrap().strong().log.group().unwrap().core().len()
         };
-        cluster.shards.iter().map(of).max().unwrap()
+        cluster.shards.iter().map(bytes_of).max().unwrap()
     };
     cluster.write(0, "a", "first");
-    let before = remembered(&cluster);
+    let before = state_bytes(&cluster);
     for round in 0..300 {
         let text = round.to_string();
         cluster.write(round % 3, "a", &text);
         assert_eq!(cluster.value((round + 1) % 3, "a"), Some(text));
     }
-    let after = remembered(&cluster);
+    let after = state_bytes(&cluster);
     assert!(after < before + 200, "{before} bytes have become {after}");
 }
 
 /// The primary reports its last slot in a read query, and crashes before any other voter has recorded that slot.
 /// Another voter completes the slot, and the waiting reads are answered.
 #[test]
-fn a_read_does_not_wait_for_what_nobody_drives() {
+fn a_read_does_not_stall_on_an_abandoned_slot() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
-    cluster
-        .lose(move |from, _, word| from == primary && matches!(word, StrongMessage::Core { .. }));
+    cluster.drop_messages(move |from, _, message| {
+        from == primary && matches!(message, StrongMessage::Core { .. })
+    });
     cluster.set(primary, "k", "2");
     let read = cluster.get((primary + 1) % 3, "k");
-    cluster.pass(Duration::from_millis(10));
+    cluster.advance(Duration::from_millis(10));
     cluster.stop(primary);
     let since = cluster.now;
     let reply = cluster.answer(read);
@@ -417,11 +422,11 @@ fn a_large_value_is_sent_once_or_twice_to_each_voter() {
     cluster.time_per_byte = Duration::from_nanos(100);
     let sent = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&sent);
-    cluster.on_words(move |_, _, word| {
-        if let StrongMessage::Core { bytes, .. } = word {
+    cluster.on_strong_messages(move |_, _, message| {
+        if let StrongMessage::Core { bytes, .. } = message {
             counted.fetch_add(bytes.len(), Ordering::Relaxed);
         }
-        Passing::Arrives
+        TestDelivery::Arrives
     });
     let value = "x".repeat(3_000_000);
     for at in 0..3 {
@@ -438,17 +443,17 @@ fn reads_fail_at_every_member_while_the_log_is_stuck() {
     for writer in 0..3 {
         let mut cluster = Cluster::new(4, strong_with::<3>);
         cluster.converge_after(Duration::from_secs(3));
-        cluster.lose(|_, _, word| matches!(word, StrongMessage::Core { .. }));
+        cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Core { .. }));
         cluster.set(writer, "k", "1");
         for _ in 0..2 {
             (0..4).for_each(|at| _ = cluster.get(at, "k"));
-            cluster.pass(Duration::from_secs(1));
+            cluster.advance(Duration::from_secs(1));
         }
         for read in [0, 1, 2, 3].map(|at| cluster.get(at, "k")) {
             assert_eq!(cluster.answer(read), Reply::Refused(Refusal::NoQuorum));
         }
-        cluster.let_go();
-        cluster.pass(Duration::from_secs(1));
+        cluster.release_messages();
+        cluster.advance(Duration::from_secs(1));
         (0..4).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("1")));
     }
 }

@@ -13,14 +13,14 @@ fn all_voters_resync() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.converge();
-    cluster.lose(|_, _, word| matches!(word, StrongMessage::Install(_)));
+    cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Install(_)));
     for at in 0..3 {
-        cluster.ask(at, Request::Rebuild);
-        cluster.until("it is filled", |cluster| !cluster.shard(at).is_filling());
+        cluster.request(at, Request::Rebuild);
+        cluster.run_until("it is filled", |cluster| !cluster.shard(at).is_filling());
     }
     assert!(!cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some()));
-    cluster.let_go();
-    cluster.until("a voter", |cluster| {
+    cluster.release_messages();
+    cluster.run_until("a voter", |cluster| {
         cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
     });
     cluster.write(1, "k", "2");
@@ -34,35 +34,35 @@ fn the_last_member_resyncs() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut cluster = Cluster::new(2, |config| config.voters = 1);
         cluster.switch(0, mode, &[]);
-        let stays = cluster.status()[0].voter.map_or(1, |_| 0);
-        let goes = 1 - stays;
-        cluster.write(stays, "k", "v");
-        cluster.stop(goes);
-        let node = Cluster::id(goes);
-        let retired = cluster.ask(stays, Request::Retire { node });
+        let remaining = cluster.status()[0].voter.map_or(1, |_| 0);
+        let departing = 1 - remaining;
+        cluster.write(remaining, "k", "v");
+        cluster.stop(departing);
+        let node = Cluster::id(departing);
+        let retired = cluster.request(remaining, Request::Retire { node });
         cluster.answer(retired);
-        cluster.ask(stays, Request::Rebuild);
-        cluster.pass(LONELY_MAX + Duration::from_secs(5));
-        assert!(!cluster.shard(stays).is_filling(), "{mode}");
-        assert_eq!(cluster.value(stays, "k").as_deref(), Some("v"), "{mode}");
+        cluster.request(remaining, Request::Rebuild);
+        cluster.advance(LONELY_MAX + Duration::from_secs(5));
+        assert!(!cluster.shard(remaining).is_filling(), "{mode}");
+        assert_eq!(cluster.value(remaining, "k").as_deref(), Some("v"), "{mode}");
     }
 }
 
 /// A member writes during a resync, while the others switch to strong mode without it. Its writes later merge through
 /// the log.
 #[test]
-fn what_was_written_meanwhile_is_applied() {
+fn writes_during_a_resync_survive_a_missed_switch() {
     let mut cluster = Cluster::new(2, |config| config.voters = 1);
     cluster.write(1, "k", "1");
     cluster.converge();
     cluster.set_cut(0, 1, true);
-    cluster.ask(0, Request::Rebuild);
-    cluster.ask(1, Request::Retire { node: Cluster::id(0) });
+    cluster.request(0, Request::Rebuild);
+    cluster.request(1, Request::Retire { node: Cluster::id(0) });
     assert_eq!(cluster.switch(1, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     cluster.set(0, "k", "2");
     cluster.set(0, "late", "2");
     cluster.set_cut(0, 1, false);
-    cluster.until("it is filled", |cluster| !cluster.shard(0).is_filling());
+    cluster.run_until("it is filled", |cluster| !cluster.shard(0).is_filling());
     cluster.converge_after(Duration::from_secs(2));
     ["k", "late"].into_iter().for_each(|key| cluster.assert_all_show_without_orphans(key, "2"));
 }
@@ -71,18 +71,20 @@ fn what_was_written_meanwhile_is_applied() {
 #[test]
 fn a_fenced_member_resyncs() {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
-    cluster.found_group(Mode::Eventual);
+    cluster.bootstrap_group(Mode::Eventual);
     cluster.converge();
-    cluster.lose(|from, _, word| from == 2 && matches!(word, StrongMessage::Fenced { .. }));
+    cluster.drop_messages(|from, _, message| {
+        from == 2 && matches!(message, StrongMessage::Fenced { .. })
+    });
     cluster.write(0, "k", "v");
-    let wish = cluster.wish(1, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(0).strong_view().is_fenced());
-    cluster.ask(0, Request::Rebuild);
-    cluster.pass(Duration::from_millis(500));
+    let switch_token = cluster.request_switch(1, Mode::Strong, &[]);
+    cluster.run_until("the fence", |cluster| cluster.shard(0).strong_view().is_fenced());
+    cluster.request(0, Request::Rebuild);
+    cluster.advance(Duration::from_millis(500));
     assert!(cluster.shard(0).strong_view().is_fenced());
-    cluster.let_go();
-    cluster.switched(wish);
-    cluster.until("it is filled", |cluster| !cluster.shard(0).is_filling());
+    cluster.release_messages();
+    cluster.switched(switch_token);
+    cluster.run_until("it is filled", |cluster| !cluster.shard(0).is_filling());
     cluster.converge();
     cluster.assert_all_show_without_orphans("k", "v");
 }
@@ -90,14 +92,14 @@ fn a_fenced_member_resyncs() {
 /// 0.3.0 recorded that it had emptied its store when a resync began.
 #[test]
 fn a_resync_that_an_older_release_began_shows_and_keeps_all_data() {
-    let mut fleet = Fleet::forgetful(3);
+    let mut fleet = Fleet::without_backlog(3);
     fleet.run(0, "mset|kept|1|deleted|1");
     fleet.settle();
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
     fleet.run(2, "incrby|offline|5");
     fleet.retire(2);
     fleet.run(0, "del|deleted");
-    fleet.cluster.pass(Duration::from_secs(30));
+    fleet.cluster.advance(Duration::from_secs(30));
     fleet.stop(2, false);
     let mut append = Append::default();
     append.emptied();
@@ -112,10 +114,10 @@ fn a_resync_that_an_older_release_began_shows_and_keeps_all_data() {
 
 #[test]
 fn a_damaged_directory_deletes_nothing() {
-    let mut fleet = Fleet::forgetful(3);
+    let mut fleet = Fleet::without_backlog(3);
     for key in 0..40 {
         fleet.run(0, &format!("set|k{key}|1"));
-        fleet.cluster.pass(Duration::from_millis(50));
+        fleet.cluster.advance(Duration::from_millis(50));
     }
     fleet.settle();
     let held = fleet.shard(2).store().keys_live();
@@ -123,7 +125,7 @@ fn a_damaged_directory_deletes_nothing() {
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
     let mentions = |piece: &Vec<u8>| piece.windows(3).any(|it| it == b"k17");
     fleet.cluster.disks[2].retain(|piece| !mentions(piece));
-    fleet.cluster.rise(2, true);
+    fleet.cluster.boot(2, true);
     assert!(fleet.shard(2).store().keys_live() < held);
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
     fleet.settle();
@@ -133,10 +135,10 @@ fn a_damaged_directory_deletes_nothing() {
 /// Members at wire level 22 reject the cells of an origin that a fold has dropped.
 #[test]
 fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
-    let mut fleet = Fleet::forgetful(0);
+    let mut fleet = Fleet::without_backlog(0);
     fleet.cluster.level = LEVEL_0_3;
     (0..3).for_each(|_| fleet.add(None));
-    fleet.live(2);
+    fleet.restart_and_write(2);
     fleet.settle();
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
     fleet.run(2, "set|offline|1");
@@ -149,7 +151,7 @@ fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
     }
     fleet.settle();
     fleet.start(2);
-    fleet.cluster.pass(Duration::from_secs(30));
+    fleet.cluster.advance(Duration::from_secs(30));
     assert_eq!([0, 2].map(|it| fleet.number(it, "offline")), [0, 1]);
     fleet.cluster.level = LEVEL_MAX;
     (0..3).for_each(|it| fleet.restart(it, None, false));
@@ -162,8 +164,8 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
     let mut cluster = Cluster::new(3, plain);
     cluster.write(0, "k", "v");
     for resyncs in 1..=20 {
-        cluster.ask(2, Request::Rebuild);
-        cluster.pass(Duration::from_secs(2));
+        cluster.request(2, Request::Rebuild);
+        cluster.advance(Duration::from_secs(2));
         let shard = cluster.shard(2);
         assert_eq!((shard.counters().rebuilds, shard.is_filling()), (resyncs, false));
     }
@@ -178,16 +180,16 @@ fn a_crash_after_a_join_loses_no_orphan() {
     assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "newer");
     cluster.network = Box::new(|_, to, envelope| match envelope.message {
-        Message::Delta { .. } if to == 3 => Passing::Waits,
-        _ => Passing::Arrives,
+        Message::Delta { .. } if to == 3 => TestDelivery::Held,
+        _ => TestDelivery::Arrives,
     });
     (0..3).for_each(|other| cluster.set_cut(3, other, false));
-    cluster.until("a copy", |cluster| !cluster.waiting.is_empty());
-    cluster.slow.insert(3);
-    cluster.let_go();
-    cluster.pass(Duration::from_secs(3));
+    cluster.run_until("a copy", |cluster| !cluster.held_messages.is_empty());
+    cluster.stuck_disks.insert(3);
+    cluster.release_messages();
+    cluster.advance(Duration::from_secs(3));
     assert_eq!(cluster.shard(3).orphans().count(), 1);
-    cluster.slow.clear();
+    cluster.stuck_disks.clear();
     cluster.restart(3);
     cluster.converge_after(Duration::from_secs(5));
     assert_eq!(cluster.shard(3).orphans().count(), 1);

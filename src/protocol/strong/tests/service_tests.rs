@@ -3,7 +3,7 @@
 use super::*;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::Requester;
 use crate::protocol::verdict::{Judge, Service};
 use crate::protocol::wire::ledger::Call;
 
@@ -16,8 +16,8 @@ fn isolate(cluster: &mut Cluster, is_cut: bool) {
 
 fn lose_deltas(cluster: &mut Cluster) {
     cluster.network = Box::new(|_, _, envelope| match envelope.message {
-        Message::Delta { .. } => Passing::Lost,
-        _ => Passing::Arrives,
+        Message::Delta { .. } => TestDelivery::Lost,
+        _ => TestDelivery::Arrives,
     });
 }
 
@@ -34,9 +34,9 @@ fn reach(wait: Wait) -> (Cluster, usize) {
         }
         Wait::StrongStart => return (Cluster::of(3, 1, strong), 0),
         Wait::Switch => {
-            cluster.on_drained(Passing::Waits);
-            cluster.wish(0, Mode::Strong, &[]);
-            cluster.until("the fence", |it| it.shard(AT).strong_view().is_fenced());
+            cluster.on_drained(TestDelivery::Held);
+            cluster.request_switch(0, Mode::Strong, &[]);
+            cluster.run_until("the fence", |it| it.shard(AT).strong_view().is_fenced());
             isolate(&mut cluster, true);
         }
         Wait::LateWrites => {
@@ -47,20 +47,20 @@ fn reach(wait: Wait) -> (Cluster, usize) {
             isolate(&mut cluster, false);
         }
         Wait::MoreVoters => {
-            cluster.found_group(Mode::Strong);
+            cluster.bootstrap_group(Mode::Strong);
             cluster.step(0, |shard, now, output| {
                 shard.feed(now, StrongInput::RequireVoters(4), output)
             });
             return (cluster, 0);
         }
         Wait::OwnVote => {
-            cluster.found_group(Mode::Strong);
+            cluster.bootstrap_group(Mode::Strong);
             (1..=AT).for_each(|other| cluster.stop(other));
             cluster.restart(0);
             return (cluster, 0);
         }
         Wait::StrongWrites => {
-            cluster.found_group(Mode::Strong);
+            cluster.bootstrap_group(Mode::Strong);
             isolate(&mut cluster, true);
             cluster.write(0, "k", "strong");
             cluster.switch(0, Mode::Eventual, &[]);
@@ -68,26 +68,26 @@ fn reach(wait: Wait) -> (Cluster, usize) {
             isolate(&mut cluster, false);
         }
         Wait::Repair => {
-            cluster.found_group(Mode::Eventual);
+            cluster.bootstrap_group(Mode::Eventual);
             cluster.converge();
             isolate(&mut cluster, true);
             cluster.stop(AT);
             cluster.salvage(AT);
         }
         Wait::Superseded => {
-            cluster.found_group(Mode::Strong);
+            cluster.bootstrap_group(Mode::Strong);
             cluster.write(AT, "k", "old");
             cluster.converge();
             (1..=AT).for_each(|other| cluster.stop(other));
             cluster.step(0, |shard, now, output| {
                 shard.begin_recovery(now, &shard.plan_recovery(None).unwrap(), output)
             });
-            cluster.pass(Duration::from_secs(5));
+            cluster.advance(Duration::from_secs(5));
             cluster.start(AT);
         }
         Wait::CatchUp => {
             lose_deltas(&mut cluster);
-            cluster.ask(AT, Request::Rebuild);
+            cluster.request(AT, Request::Rebuild);
         }
     }
     (cluster, AT)
@@ -97,7 +97,7 @@ fn reach(wait: Wait) -> (Cluster, usize) {
 fn every_wait_is_reached_and_explained() {
     for wait in Wait::ALL {
         let (mut cluster, at) = reach(wait);
-        cluster.pass(Duration::from_secs(1));
+        cluster.advance(Duration::from_secs(1));
         assert_eq!(cluster.shard(at).replica_state().admit(Need::Value), ServiceState::Wait(wait));
         let (code, cause) = match wait {
             Wait::Superseded => ("NOQUORUM", "recovered without this node"),
@@ -112,9 +112,9 @@ fn every_wait_is_reached_and_explained() {
             // The listener holds these requests, and adds its own code.
             Wait::CatchUp => ("", "fetching from its peers"),
         };
-        let verdict = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
-        let has_remedy = !verdict.advice.is_empty() || verdict.service == Service::Waiting;
-        assert!(!verdict.is_serving() && has_remedy, "{wait:?}: {verdict}");
+        let diagnosis = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
+        let has_remedy = !diagnosis.advice.is_empty() || diagnosis.service == Service::Waiting;
+        assert!(!diagnosis.is_serving() && has_remedy, "{wait:?}: {diagnosis}");
         let text = if code.is_empty() { wait.to_string() } else { refusal(&mut cluster, at) };
         assert!(text.starts_with(code) && text.contains(cause), "{wait:?}: {text}");
     }
@@ -123,7 +123,7 @@ fn every_wait_is_reached_and_explained() {
 /// Returns the error that a client gets when its held request times out.
 fn refusal(cluster: &mut Cluster, at: usize) -> String {
     let call =
-        StrongInput::Call(Asker::Client(Token(1 << 40), cluster.now), Call::tick(WallTime(0)));
+        StrongInput::Call(Requester::Client(Token(1 << 40), cluster.now), Call::tick(WallTime(0)));
     let (now, shard, output) =
         (cluster.now, cluster.shards[at].as_mut().unwrap(), &mut Output::default());
     shard.feed(now, call, output);

@@ -16,7 +16,7 @@ fn reply_within(cluster: &mut Cluster, token: Token, limit: Duration) -> Reply {
     let deadline = cluster.now + limit;
     while !cluster.replies.contains_key(&token) {
         assert!(cluster.now <= deadline, "no reply in {limit:?}: {:#?}", cluster.status());
-        cluster.pass(Duration::from_millis(10));
+        cluster.advance(Duration::from_millis(10));
     }
     cluster.answer(token)
 }
@@ -37,7 +37,7 @@ fn requests_take_a_few_round_trips_after_the_links_slow_down() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::new(nodes, strong);
         cluster.write(0, "key", "fast");
-        cluster.pass(Duration::from_secs(2));
+        cluster.advance(Duration::from_secs(2));
         set_latency(&mut cluster, LATENCY);
         for at in 0..nodes {
             write_within(&mut cluster, at, &at.to_string(), 7 * LATENCY);
@@ -59,10 +59,10 @@ fn the_mode_switches_both_ways_on_slow_links() {
         set_latency(&mut cluster, LATENCY);
         for (epoch, to) in (1..).zip([Mode::Strong, Mode::Eventual, Mode::Strong]) {
             write_within(&mut cluster, 0, &epoch.to_string(), 7 * LATENCY);
-            let token = cluster.wish(nodes - 1, to, &[]);
+            let token = cluster.request_switch(nodes - 1, to, &[]);
             let reply = reply_within(&mut cluster, token, 24 * LATENCY);
             assert_eq!(reply, Reply::Switched(Switched::Done { epoch: Epoch(epoch) }));
-            cluster.pass(4 * LATENCY);
+            cluster.advance(4 * LATENCY);
             assert_eq!(cluster.value(1, "key"), Some(epoch.to_string()));
         }
     }
@@ -72,7 +72,7 @@ fn the_mode_switches_both_ways_on_slow_links() {
 fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "key", "fast");
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     set_latency(&mut cluster, LATENCY);
     let lost = primary(&cluster);
     cluster.stop(lost);
@@ -89,11 +89,11 @@ fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
         cluster.switch(0, Mode::Strong, &[]);
         (0..30).for_each(|at| cluster.write(at % 3, "key", "slow"));
         set_latency(&mut cluster, LAN);
-        cluster.pass(LATENCY);
+        cluster.advance(LATENCY);
         let lost = primary(&cluster);
         cluster.stop(lost);
         write_within(&mut cluster, (lost + 1) % 3, "at once", 300 * LAN);
-        cluster.pass(LATENCY);
+        cluster.advance(LATENCY);
         for at in [1, 2] {
             write_within(&mut cluster, (lost + at) % 3, "later", 10 * LAN);
         }
@@ -104,10 +104,10 @@ fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
 fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
     let mut cluster = Cluster::new(3, plain);
     set_latency(&mut cluster, LATENCY);
-    let token = cluster.wish(0, Mode::Strong, &[]);
+    let token = cluster.request_switch(0, Mode::Strong, &[]);
     reply_within(&mut cluster, token, 24 * LATENCY);
     set_latency(&mut cluster, LAN);
-    cluster.pass(4 * LATENCY);
+    cluster.advance(4 * LATENCY);
     write_within(&mut cluster, 1, "fast", 20 * LAN);
     let lost = primary(&cluster);
     cluster.stop(lost);
@@ -125,11 +125,11 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
             cluster.switch(0, Mode::Strong, &[]);
             (0..10).for_each(|at| cluster.write(at % nodes, "key", "slow"));
             set_latency(&mut cluster, LAN);
-            cluster.pass(4 * LATENCY);
+            cluster.advance(4 * LATENCY);
             let lost = (0..nodes).find(|at| cluster.shard(*at).is_primary()).unwrap();
             cluster.shards[lost] = None;
             write_within(&mut cluster, (lost + writer) % nodes, "at once", 300 * LAN);
-            cluster.pass(1_200 * LAN);
+            cluster.advance(1_200 * LAN);
             for at in 1..nodes {
                 write_within(&mut cluster, (lost + at) % nodes, "later", 10 * LAN);
             }
@@ -154,14 +154,14 @@ fn a_voter_that_catches_up_fetches_the_data_once() {
         cluster.network = Box::new(move |_, to, envelope| {
             let is_log = matches!(&envelope.message, Message::Strong(it) if matches!(**it, StrongMessage::Core { .. }));
             count.set(count.get() + if to == 2 && !is_log { envelope.message.bytes() } else { 0 });
-            Passing::Arrives
+            TestDelivery::Arrives
         });
         (cluster.hop, cluster.time_per_byte) = (latency, Duration::from_nanos(nanos_per_byte));
         cluster.start(2);
         set_latency(&mut cluster, latency);
         assert_eq!(cluster.value(2, "key").as_deref(), Some("after"));
-        cluster.until("the voter follows", |it| it.has_caught_up(2));
-        cluster.pass(LATENCY);
+        cluster.run_until("the voter follows", |it| it.has_caught_up(2));
+        cluster.advance(LATENCY);
         assert!((BYTES..BYTES * 3 / 2).contains(&fetched.get()), "{fetched:?} at {latency:?}");
     }
 }

@@ -9,16 +9,16 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 /// the others have acknowledged meanwhile survive.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn one_that_is_started_strong_suffices() {
+fn one_member_started_strong_switches_the_cluster() {
     let flagged: [&[usize]; 6] = [&[0], &[1], &[2], &[1, 2], &[0, 2], &[0, 1]];
     for (which, order) in flagged.into_iter().flat_map(|it| ORDERS.map(|order| (it, order))) {
         let mut cluster = Cluster::of(3, 0, move |config| start_strong_as(config, which));
         for at in order {
             cluster.start(at);
-            cluster.pass(Duration::from_millis(50));
+            cluster.advance(Duration::from_millis(50));
             cluster.set(at, &format!("early {at}"), "1");
         }
-        cluster.until("strong mode holds everywhere", |cluster| {
+        cluster.run_until("strong mode holds everywhere", |cluster| {
             cluster.status().iter().all(|it| it.mode == Mode::Strong && it.epoch == 1)
         });
         assert!(cluster.now.since(Time::START) < Duration::from_secs(3), "{order:?}");
@@ -43,10 +43,10 @@ fn the_least_number_of_voters_suffices() {
 /// A waiting member reports how many members are missing. A request for eventual mode at any member cancels the wait
 /// everywhere, including at members that start or restart later.
 #[test]
-fn any_member_can_be_asked_to_do_without() {
+fn any_member_can_cancel_a_strong_start() {
     let mut cluster = Cluster::of(4, 2, |config| start_strong_as(config, &[0, 3]));
-    let told: Vec<_> = cluster.events.iter().filter(|(_, it)| is_awaited(it, 1)).collect();
-    assert_eq!(told.len(), 1, "{:?}", cluster.events);
+    let wait_events: Vec<_> = cluster.events.iter().filter(|(_, it)| is_awaited(it, 1)).collect();
+    assert_eq!(wait_events.len(), 1, "{:?}", cluster.events);
     assert!(cluster.status().iter().all(|it| it.is_awaited && it.missing_to_start == 1));
     assert_eq!(cluster.switch(1, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(0) });
     cluster.write(0, "k", "0");
@@ -57,7 +57,7 @@ fn any_member_can_be_asked_to_do_without() {
     for at in 0..4 {
         cluster.write(at, "k", "1");
     }
-    cluster.pass(Duration::from_secs(20));
+    cluster.advance(Duration::from_secs(20));
     assert!(cluster.status().iter().all(|it| it.mode == Mode::Eventual && !it.is_awaited));
 }
 

@@ -5,19 +5,19 @@ use super::*;
 use crate::protocol::verdict::{Judge, Service, Step};
 
 /// Two halves of three nodes each that have never met.
-fn halves(change: fn(&mut Config)) -> Cluster {
-    let mut cluster = Cluster::of(6, 0, change);
+fn halves(configure: fn(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::of(6, 0, configure);
     cluster.cut = (0..3).flat_map(|one| (3..6).map(move |other| (one, other))).collect();
     (0..6).for_each(|at| cluster.start(at));
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     cluster
 }
 
-fn meet(cluster: &mut Cluster) {
+fn connect_halves(cluster: &mut Cluster) {
     for (one, other) in cluster.cut.clone() {
         cluster.set_cut(one, other, false);
     }
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
 }
 
 /// Two clusters that have both been in strong mode do not merge. Each reports a member of the other, accepts no data
@@ -28,7 +28,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
     cluster.write(0, "k", "of the first");
     cluster.write(3, "k", "of the second");
     for _ in 0..2 {
-        meet(&mut cluster);
+        connect_halves(&mut cluster);
         for at in 0..6 {
             let expected = if at < 3 { "of the first" } else { "of the second" };
             assert_eq!(cluster.value(at, "k").as_deref(), Some(expected), "at {at}");
@@ -36,7 +36,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
             assert!(voters.len() == 3 && voters.iter().all(|it| (it.node.0 <= 3) == (at < 3)));
         }
         for at in 0..6 {
-            let names = |(node, event): &(NodeId, StrongEvent)| {
+            let reports_other_cluster = |(node, event): &(NodeId, StrongEvent)| {
                 let is_other = |peer: &NodeId| (peer.0 <= 3) != (at < 3);
                 *node == Cluster::id(at)
                     && matches!(event, StrongEvent::Strangers { peer, ours, theirs }
@@ -44,11 +44,14 @@ fn two_strong_clusters_that_meet_stay_apart() {
                             && ours.len() == 3 && !ours.iter().any(is_other)
                             && theirs.len() == 3 && theirs.iter().all(is_other))
             };
-            assert!(cluster.events.iter().any(names), "at {at}");
+            assert!(cluster.events.iter().any(reports_other_cluster), "at {at}");
         }
         for at in 0..6 {
-            let verdict = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
-            assert_eq!((verdict.service, verdict.step), (Service::Degraded, Some(Step::Reunite)));
+            let diagnosis = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
+            assert_eq!(
+                (diagnosis.service, diagnosis.step),
+                (Service::Degraded, Some(Step::Reunite))
+            );
         }
         // Cut the links, so that the next iteration checks a reconnection.
         let all: Vec<_> = (0..3).flat_map(|one| (3..6).map(move |other| (one, other))).collect();
@@ -68,8 +71,8 @@ fn a_cluster_that_was_never_strong_joins_one_that_was() {
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     cluster.write(4, "k", "of the second");
     cluster.write(4, "other", "of the second");
-    cluster.pass(Duration::from_secs(1));
-    meet(&mut cluster);
+    cluster.advance(Duration::from_secs(1));
+    connect_halves(&mut cluster);
     cluster.converge_after(Duration::from_secs(30));
     for at in 0..6 {
         assert_eq!(cluster.value(at, "k").as_deref(), Some("of the first"), "at {at}");
@@ -90,17 +93,17 @@ fn a_member_of_another_wire_version_is_named() {
     cluster.other_version = Some(3);
     // Node 3 restarts with the other version.
     cluster.restart(3);
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     let refused = cluster.switch(0, Mode::Strong, &[]);
     assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(3)] });
     assert!(
-        cluster.refused.iter().any(|why| why.contains("format version")),
+        cluster.decode_errors.iter().any(|why| why.contains("format version")),
         "{:?}",
-        cluster.refused
+        cluster.decode_errors
     );
     cluster.write(0, "k", "1");
     cluster.other_version = None;
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     assert_eq!(cluster.value(3, "k").as_deref(), Some("1"));
 }
@@ -111,7 +114,7 @@ fn a_member_of_another_wire_version_is_named() {
 fn a_copied_directory_does_not_vote_as_before() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "copied");
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     let copy = cluster.disks[2].clone();
     let before = cluster.shard(2).hard_state().voter;
     for number in 0..20 {
@@ -120,7 +123,7 @@ fn a_copied_directory_does_not_vote_as_before() {
     cluster.stop(2);
     cluster.disks[2] = copy;
     cluster.start(2);
-    cluster.pass(Duration::from_secs(10));
+    cluster.advance(Duration::from_secs(10));
     assert_ne!(cluster.shard(2).hard_state().voter, before);
     assert!(cluster.status()[2].following);
     assert!(cluster.events.iter().any(|(_, event)| *event == StrongEvent::Forgot));
@@ -134,11 +137,11 @@ fn a_copied_directory_does_not_vote_as_before() {
 fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "copied");
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     let (copy, before) = (cluster.disks[2].clone(), cluster.shard(2).hard_state().voter);
     cluster.set_cut(1, 2, true);
     cluster.write(0, "k", "later");
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     cluster.stop(2);
     cluster.disks[2] = copy;
     cluster.cut = vec![(0, 2)];
@@ -146,50 +149,57 @@ fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
     (0..20).for_each(|number| cluster.write(2, "k", &number.to_string()));
     assert_eq!(cluster.shard(2).hard_state().voter, before);
     cluster.set_cut(0, 2, false);
-    cluster.pass(Duration::from_secs(10));
+    cluster.advance(Duration::from_secs(10));
     assert_ne!(cluster.shard(2).hard_state().voter, before);
     cluster.assert_all_show("k", "19");
 }
 
 /// A consensus message is rejected if a member relays it from another voter under its own id.
 #[test]
-fn a_message_of_the_log_counts_from_its_sender_only() {
+fn a_consensus_message_is_accepted_only_from_its_sender() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
-    cluster.on_words(|_, _, _| Passing::Waits);
+    cluster.on_strong_messages(|_, _, _| TestDelivery::Held);
     cluster.set(primary, "k", "2");
-    let (_, to, frame) = cluster.waiting[0].clone();
+    let (_, to, frame) = cluster.held_messages[0].clone();
     let at = to.0 as usize - 1;
     let forger = 3 - primary - at;
     let mut message = crate::protocol::wire::codec::decode(&frame).unwrap().message;
-    let Message::Strong(word) = &mut message else { panic!("no word") };
-    let StrongMessage::Core { from, .. } = &mut **word else { panic!("not of the log") };
+    let Message::Strong(strong_message) = &mut message else { panic!("no word") };
+    let StrongMessage::Core { from, .. } = &mut **strong_message else { panic!("not of the log") };
     *from = (cluster.shard(forger).hard_state().voter.unwrap(), 0);
-    let mark = |cluster: &Cluster| cluster.shard(at).strong().log.group().unwrap().mark();
+    let mark = |cluster: &Cluster| cluster.shard(at).strong().log.group().unwrap().recorded_end();
     let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));
     cluster.handle(at, Input::Message(Cluster::id(forger), forged));
     assert_eq!(mark(&cluster), before);
-    cluster.let_go();
-    cluster.pass(Duration::from_millis(1));
+    cluster.release_messages();
+    cluster.advance(Duration::from_millis(1));
     assert_eq!(mark(&cluster), before + 1);
 }
 
 /// All consensus messages are replayed after the voters have restarted, and no operation is applied twice.
 #[test]
-fn messages_of_an_earlier_life_change_nothing() {
+fn messages_from_an_earlier_incarnation_change_nothing() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "n", "0");
-    let again = |word: &StrongMessage| matches!(word, StrongMessage::Core { .. });
-    cluster.on_words(move |_, _, word| if again(word) { Passing::Again } else { Passing::Arrives });
+    let is_replayed =
+        |strong_message: &StrongMessage| matches!(strong_message, StrongMessage::Core { .. });
+    cluster.on_strong_messages(move |_, _, strong_message| {
+        if is_replayed(strong_message) {
+            TestDelivery::ReplayedLater
+        } else {
+            TestDelivery::Arrives
+        }
+    });
     for at in (0..3).cycle().take(9) {
         cluster.execute(at, &Operation::Text(Text::Add { key: Argument(b"n"), by: 1 }));
         cluster.restart(at);
-        cluster.pass(Duration::from_secs(1));
+        cluster.advance(Duration::from_secs(1));
     }
-    assert!(cluster.waiting.len() > 9);
-    cluster.let_go();
-    cluster.pass(Duration::from_secs(1));
+    assert!(cluster.held_messages.len() > 9);
+    cluster.release_messages();
+    cluster.advance(Duration::from_secs(1));
     (0..3).for_each(|at| assert_eq!(cluster.value(at, "n").as_deref(), Some("9")));
 }

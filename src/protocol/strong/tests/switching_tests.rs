@@ -7,13 +7,13 @@ use crate::protocol::model::digest::Digest;
 
 /// A left-out member's write that arrives after strong mode has begun loses to a strong write of the same key.
 #[test]
-fn a_straggler_comes_too_late() {
+fn a_late_write_loses_to_a_strong_write() {
     let mut cluster = Cluster::new(3, plain);
     cluster.write(0, "k", "old");
     cluster.converge();
     (0..2).for_each(|other| cluster.set_cut(2, other, true));
     cluster.write(2, "k", "straggler");
-    cluster.under_way.clear();
+    cluster.in_flight.clear();
     // The messages in flight are lost, so node 2's write arrives only when it reconnects.
     assert_eq!(cluster.switch(0, Mode::Strong, &[2]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
@@ -44,25 +44,25 @@ fn a_huge_counter_does_not_beat_a_later_epoch() {
 /// If voters hold different cells under the same dots, the switch is aborted. A voter that differs from a majority
 /// resyncs from the others.
 #[test]
-fn different_fingerprints_give_a_switch_up() {
-    for spoilt in [&[0usize, 1][..], &[1]] {
+fn different_fingerprints_abort_a_switch() {
+    for corrupted in [&[0usize, 1][..], &[1]] {
         let mut cluster = Cluster::new(3, plain);
         cluster.write(0, "k", "value");
         cluster.converge();
-        for at in spoilt {
-            let rotten = format!("rotten {at}");
+        for at in corrupted {
+            let corrupt_value = format!("rotten {at}");
             let shard = cluster.shards[*at].as_mut().unwrap();
-            shard.state_mut().store_mut().corrupt(b"k", Some(rotten.as_bytes()));
+            shard.state_mut().store_mut().corrupt(b"k", Some(corrupt_value.as_bytes()));
         }
         let switched = cluster.switch(2, Mode::Strong, &[]);
-        if spoilt.len() == 2 {
+        if corrupted.len() == 2 {
             assert_eq!(switched, Switched::Aborted { epoch: Epoch(2), nodes: Vec::new() });
             cluster.write(0, "other", "goes on");
             continue;
         }
         let opened = switched == Switched::Done { epoch: Epoch(1) };
-        let is_given_up = matches!(switched, Switched::Aborted { epoch: Epoch(2), .. });
-        assert!(opened || is_given_up, "{switched:?}");
+        let is_aborted = matches!(switched, Switched::Aborted { epoch: Epoch(2), .. });
+        assert!(opened || is_aborted, "{switched:?}");
         cluster.converge_after(Duration::from_secs(20));
         if opened {
             assert_eq!(cluster.value(1, "k").as_deref(), Some("value"));
@@ -73,21 +73,21 @@ fn different_fingerprints_give_a_switch_up() {
 /// Concurrent requests for the same mode cause one switch. A dry run for the other mode is answered, and changes
 /// nothing.
 #[test]
-fn wishes_at_the_same_time_are_one_switch() {
+fn concurrent_requests_cause_one_switch() {
     let mut cluster = Cluster::new(3, plain);
-    let tokens = [0, 1, 2, 0].map(|at| cluster.wish(at, Mode::Strong, &[]));
+    let tokens = [0, 1, 2, 0].map(|at| cluster.request_switch(at, Mode::Strong, &[]));
     for token in tokens {
         let reply = cluster.answer(token);
-        let fine = [
+        let acceptable = [
             Switched::Done { epoch: Epoch(1) },
             Switched::Already { epoch: Epoch(1) },
             Switched::Underway,
         ];
-        assert!(fine.iter().any(|it| reply == Reply::Switched(it.clone())), "{reply:?}");
+        assert!(acceptable.iter().any(|it| reply == Reply::Switched(it.clone())), "{reply:?}");
     }
     assert!(cluster.status().iter().all(|it| it.epoch == 1), "{:?}", cluster.status());
     let dry = SwitchOrder { dry_run: true, ..SwitchOrder::to(Mode::Eventual) };
-    let token = cluster.ask(1, Request::Switch(&dry));
+    let token = cluster.request(1, Request::Switch(&dry));
     assert!(matches!(cluster.answer(token), Reply::Switched(Switched::Possible { .. })));
     assert!(cluster.status().iter().all(|it| it.epoch == 1));
 }
@@ -100,11 +100,11 @@ fn a_majority_that_fails_in_a_switch_loses_nothing() {
     for pause in [2, 5, 8, 12, 20, 40] {
         let mut cluster = Cluster::new(3, plain);
         cluster.write(0, "k", "kept");
-        cluster.wish(0, Mode::Strong, &[]);
-        cluster.pass(Duration::from_millis(pause));
+        cluster.request_switch(0, Mode::Strong, &[]);
+        cluster.advance(Duration::from_millis(pause));
         cluster.stop(1);
         cluster.stop(2);
-        cluster.pass(Duration::from_secs(20));
+        cluster.advance(Duration::from_secs(20));
         cluster.start(1);
         cluster.start(2);
         cluster.converge_after(Duration::from_secs(40));
@@ -122,24 +122,24 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
     let mut cluster = Cluster::of(5, 4, |config| config.voters = 3);
     cluster.write(0, "k", "old");
     cluster.converge();
-    cluster.on_drained(Passing::Lost);
-    let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the drain", |cluster| {
+    cluster.on_drained(TestDelivery::Lost);
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    cluster.run_until("the drain", |cluster| {
         cluster.status().iter().take(4).all(|it| it.posture == Posture::Held)
     });
     // The new member links only with a non-voter, which knows of the switch only from its fence.
     let learner = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
     cluster.cut.extend((0..4).filter(|at| *at != learner).map(|at| (at, 4)));
     cluster.start(4);
-    cluster.pass(Duration::from_millis(20));
-    let asked = cluster.set(4, "new", "acknowledged");
-    cluster.pass(Duration::from_millis(20));
-    assert!(!cluster.replies.contains_key(&asked), "{:?}", cluster.replies);
-    cluster.let_go();
+    cluster.advance(Duration::from_millis(20));
+    let token = cluster.set(4, "new", "acknowledged");
+    cluster.advance(Duration::from_millis(20));
+    assert!(!cluster.replies.contains_key(&token), "{:?}", cluster.replies);
+    cluster.release_messages();
     cluster.cut.clear();
     (0..4).for_each(|at| cluster.set_cut(at, 4, false));
-    cluster.switched(wish);
-    let reply = cluster.answer(asked);
+    cluster.switched(switch_token);
+    let reply = cluster.answer(token);
     assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show_without_orphans("new", "acknowledged");
@@ -148,35 +148,35 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
 /// The switch is aborted if there is a member that another voter knows of but the driver does not. That member's
 /// acknowledged writes survive.
 #[test]
-fn a_member_that_is_not_fenced_gives_a_switch_up() {
+fn an_unfenced_member_aborts_a_switch() {
     // In the second case the other voters drain, and know of the new member, before the driver does.
-    for ignorant in [&[0, 1][..], &[0]] {
-        not_fenced(ignorant);
+    for unaware in [&[0, 1][..], &[0]] {
+        switch_with_unknown_member(unaware);
     }
 }
 
-fn not_fenced(ignorant: &'static [usize]) {
+fn switch_with_unknown_member(unaware: &'static [usize]) {
     let mut cluster = Cluster::of(4, 3, |config| config.eager = false);
     cluster.write(0, "k", "old");
     cluster.converge();
-    cluster.found_group(Mode::Eventual);
-    // The `ignorant` voters do not learn of node 3 until the members are fenced.
+    cluster.bootstrap_group(Mode::Eventual);
+    // The `unaware` voters do not learn of node 3 until the members are fenced.
     cluster.cut.extend([(0, 3), (1, 3)]);
     cluster.network = Box::new(|from, to, envelope| match &envelope.message {
-        Message::Strong(_) => Passing::Arrives,
-        _ if to != 3 && (from == 2 || to == 0) && ignorant.contains(&to) => Passing::Waits,
-        _ => Passing::Arrives,
+        Message::Strong(_) => TestDelivery::Arrives,
+        _ if to != 3 && (from == 2 || to == 0) && unaware.contains(&to) => TestDelivery::Held,
+        _ => TestDelivery::Arrives,
     });
     cluster.start(3);
-    cluster.pass(Duration::from_millis(20));
-    let wish = cluster.wish(0, Mode::Strong, &[]);
+    cluster.advance(Duration::from_millis(20));
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
     cluster.write(3, "first", "acknowledged");
-    cluster.pass(Duration::from_millis(500));
-    cluster.let_go();
-    let switched = cluster.switched(wish);
+    cluster.advance(Duration::from_millis(500));
+    cluster.release_messages();
+    let switched = cluster.switched(switch_token);
     assert_eq!(switched, Switched::Aborted { epoch: Epoch(4), nodes: vec![Cluster::id(3)] });
     (0..2).for_each(|at| cluster.set_cut(at, 3, false));
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     let again = cluster.switch(0, Mode::Strong, &[]);
     assert_eq!(again, Switched::Done { epoch: Epoch(5) });
     cluster.converge();
@@ -186,7 +186,7 @@ fn not_fenced(ignorant: &'static [usize]) {
 /// A left-out member is retired only once strong mode has begun. If the switch is aborted, it stays a member and its
 /// writes survive.
 #[test]
-fn who_is_left_out_of_a_switch_that_is_given_up_stays_a_member() {
+fn a_member_left_out_of_an_aborted_switch_stays_active() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.write(3, "k", "old");
     cluster.converge();
@@ -194,7 +194,7 @@ fn who_is_left_out_of_a_switch_that_is_given_up_stays_a_member() {
     let is_active = |cluster: &Cluster, at| cluster.shard(at).roster().active(out).is_some();
     (0..3).for_each(|other| cluster.set_cut(3, other, true));
     cluster.write(3, "k", "meanwhile");
-    cluster.on_drained(Passing::Lost);
+    cluster.on_drained(TestDelivery::Lost);
     let switched = cluster.switch(0, Mode::Strong, &[3]);
     let Switched::Aborted { epoch: Epoch(2), mut nodes } = switched else { panic!("{switched:?}") };
     nodes.sort_unstable();
@@ -205,9 +205,9 @@ fn who_is_left_out_of_a_switch_that_is_given_up_stays_a_member() {
     assert_eq!(cluster.shard(3).orphans().count(), 0);
     cluster.assert_all_show("k", "meanwhile");
     (0..3).for_each(|other| cluster.set_cut(3, other, true));
-    cluster.let_go();
+    cluster.release_messages();
     assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(3) });
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     assert!((0..3).all(|at| !is_active(&cluster, at)));
     (0..3).for_each(|other| cluster.set_cut(3, other, false));
     cluster.converge_after(Duration::from_secs(5));
@@ -222,7 +222,7 @@ fn a_primary_that_is_gone_can_be_left_out() {
     let mut cluster = Cluster::new(3, plain);
     cluster.write(0, "k", "kept");
     cluster.converge();
-    cluster.found_group(Mode::Eventual);
+    cluster.bootstrap_group(Mode::Eventual);
     let primary = cluster.status()[0].primary.unwrap();
     let at = (0..3).find(|at| Cluster::id(*at) == primary).unwrap();
     let others = [(at + 1) % 3, (at + 2) % 3];
@@ -231,7 +231,7 @@ fn a_primary_that_is_gone_can_be_left_out() {
         assert_eq!(refused, Switched::CannotLeaveOut { node: primary });
     }
     cluster.stop(at);
-    cluster.pass(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     let switched = cluster.switch(others[0], Mode::Strong, &[at]);
     assert_eq!(switched, Switched::Done { epoch: Epoch(3) });
     cluster.write(others[1], "other", "without it");
@@ -244,22 +244,22 @@ fn a_primary_that_is_gone_can_be_left_out() {
 /// Only an identical request joins a switch in progress. A dry run, or a request that leaves out different members, is
 /// refused with the reason.
 #[test]
-fn only_the_same_wish_joins_a_switch() {
+fn only_an_identical_request_joins_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     (0..3).for_each(|other| cluster.set_cut(3, other, true));
-    cluster.on_drained(Passing::Waits);
-    let first = cluster.wish(0, Mode::Strong, &[3]);
-    cluster.until("the drain", |cluster| !cluster.waiting.is_empty());
+    cluster.on_drained(TestDelivery::Held);
+    let first = cluster.request_switch(0, Mode::Strong, &[3]);
+    cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
     let all = SwitchOrder::to(Mode::Strong);
     let dry = SwitchOrder { without: vec![Cluster::id(3)], dry_run: true, ..all.clone() };
     for at in 0..3 {
-        let token = cluster.ask(at, Request::Switch(&all));
+        let token = cluster.request(at, Request::Switch(&all));
         assert_eq!(cluster.switched(token), Switched::LeavesOut { nodes: vec![Cluster::id(3)] });
-        let token = cluster.ask(at, Request::Switch(&dry));
+        let token = cluster.request(at, Request::Switch(&dry));
         assert_eq!(cluster.switched(token), Switched::Underway);
     }
-    let same = cluster.wish(1, Mode::Strong, &[3]);
-    cluster.let_go();
+    let same = cluster.request_switch(1, Mode::Strong, &[3]);
+    cluster.release_messages();
     for token in [first, same] {
         assert_eq!(cluster.switched(token), Switched::Done { epoch: Epoch(1) });
     }
@@ -268,23 +268,23 @@ fn only_the_same_wish_joins_a_switch() {
 /// Messages that claim another node's voter id are ignored. Otherwise their record number would convince the real voter
 /// that it has lost records.
 #[test]
-fn nobody_speaks_for_another_voter() {
+fn a_member_cannot_impersonate_a_voter() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     let voter = cluster.shard(2).hard_state().voter.unwrap();
     let to = cluster.shard(0).hard_state().voter.unwrap();
     let from = (voter, 1 << 40);
     let bytes = Bytes::from_static(b"rubbish");
-    for word in [
+    for message in [
         StrongMessage::Applied { from, slot: 1 << 40, wall: WallTime(0), primary: None },
         StrongMessage::Core { to, from, applied: 1 << 40, bytes },
     ] {
-        let envelope = cluster.shard(1).wrap(Message::Strong(Box::new(word)));
+        let envelope = cluster.shard(1).wrap(Message::Strong(Box::new(message)));
         cluster.handle(0, Input::Message(Cluster::id(1), envelope));
     }
     cluster.set_cut(0, 2, true);
     cluster.set_cut(0, 2, false);
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     assert_eq!(cluster.shard(2).hard_state().voter, Some(voter));
     assert!(cluster.status()[0].voters.iter().all(|it| it.applied < Some(1 << 40)));
     cluster.write(2, "k", "2");
@@ -293,7 +293,7 @@ fn nobody_speaks_for_another_voter() {
 /// A client that has seen a strong value never sees an older one when eventual mode begins: a member holds its requests
 /// until it has all of the log's writes.
 #[test]
-fn nobody_goes_back_when_eventual_mode_begins() {
+fn reads_do_not_regress_when_eventual_mode_begins() {
     let mut cluster = Cluster::new(5, by_rounds);
     cluster.write(0, "k", "old");
     cluster.converge();
@@ -307,17 +307,17 @@ fn nobody_goes_back_when_eventual_mode_begins() {
 
 /// A key expires at all voters at once, by the log's time.
 #[test]
-fn the_log_decides_when_a_key_ends() {
+fn the_log_decides_when_a_key_expires() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "other", "1");
     let deadline = cluster.now.as_nanos() / 1_000_000 + 500;
     cluster.execute(1, &Operation::set("k", "short", Expiry::Ends(Ends::At(deadline as i64))));
     assert_eq!(cluster.value(2, "k").as_deref(), Some("short"));
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     for at in 0..3 {
         assert_eq!(cluster.value(at, "k"), None);
     }
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     cluster.assert_same_log_point();
 }
 
@@ -328,16 +328,16 @@ fn members_come_and_go_during_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.stop(3);
     cluster.write(0, "k", "kept");
-    let token = cluster.wish(0, Mode::Strong, &[3]);
-    cluster.pass(Duration::from_millis(6));
+    let token = cluster.request_switch(0, Mode::Strong, &[3]);
+    cluster.advance(Duration::from_millis(6));
     cluster.disks[3].clear();
     cluster.start(3);
     let reply = cluster.answer(token);
     // Node 3 may have returned before the switch began.
-    let fine =
+    let acceptable =
         matches!(reply, Reply::Switched(Switched::Done { .. } | Switched::CannotLeaveOut { .. }));
-    assert!(fine, "{reply:?}");
-    cluster.pass(Duration::from_secs(15));
+    assert!(acceptable, "{reply:?}");
+    cluster.advance(Duration::from_secs(15));
     let switched = cluster.switch(1, Mode::Strong, &[]);
     assert!(matches!(switched, Switched::Done { .. } | Switched::Already { .. }), "{switched:?}");
     cluster.converge();
@@ -348,27 +348,29 @@ fn members_come_and_go_during_a_switch() {
 
 /// The delays, in milliseconds after a switch request, at which tests inject an event. They range from before the log
 /// has prepared the switch until after it has opened the epoch.
-const MOMENTS: [u64; 9] = [0, 1, 2, 4, 6, 8, 12, 20, 40];
+const DELAYS_MILLISECONDS: [u64; 9] = [0, 1, 2, 4, 6, 8, 12, 20, 40];
 
 /// A voter or non-voter leaves during a switch, and stops as soon as the others no longer need it. The switch completes
 /// or aborts, and the leaver's acknowledged writes survive.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_leaves_during_a_switch() {
-    for (pause, leaver) in MOMENTS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at))) {
+    for (pause, leaver) in
+        DELAYS_MILLISECONDS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at)))
+    {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
         let others: Vec<usize> = (0..4).filter(|at| *at != leaver).collect();
         cluster.write(leaver, "k", "kept");
-        let wish = cluster.wish(others[0], Mode::Strong, &[]);
-        cluster.pass(Duration::from_millis(pause));
-        cluster.ask(leaver, Request::Leave);
-        cluster.until("it to be needed no more", |cluster| {
+        let switch_token = cluster.request_switch(others[0], Mode::Strong, &[]);
+        cluster.advance(Duration::from_millis(pause));
+        cluster.request(leaver, Request::Leave);
+        cluster.run_until("it to be needed no more", |cluster| {
             let leaves = cluster.shard(leaver);
             let covers = |at: &usize| cluster.shard(*at).vector().covers(leaves.vector());
             !leaves.has_vote() && others.iter().any(covers)
         });
         cluster.stop(leaver);
-        goes_on_without(&mut cluster, wish, &others);
+        assert_switch_completes(&mut cluster, switch_token, &others);
     }
 }
 
@@ -377,16 +379,18 @@ fn a_member_leaves_during_a_switch() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_is_retired_during_a_switch() {
-    for (pause, dead) in MOMENTS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at))) {
+    for (pause, dead) in
+        DELAYS_MILLISECONDS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at)))
+    {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
         let others: Vec<usize> = (0..4).filter(|at| *at != dead).collect();
         cluster.write(dead, "k", "kept");
         cluster.converge();
-        let wish = cluster.wish(others[0], Mode::Strong, &[]);
-        cluster.pass(Duration::from_millis(pause));
+        let switch_token = cluster.request_switch(others[0], Mode::Strong, &[]);
+        cluster.advance(Duration::from_millis(pause));
         cluster.stop(dead);
-        cluster.ask(others[1], Request::Retire { node: Cluster::id(dead) });
-        goes_on_without(&mut cluster, wish, &others);
+        cluster.request(others[1], Request::Retire { node: Cluster::id(dead) });
+        assert_switch_completes(&mut cluster, switch_token, &others);
         cluster.start(dead);
         cluster.converge_after(Duration::from_secs(10));
         assert_eq!(cluster.value(dead, "k").as_deref(), Some("strong"), "{dead} at {pause} ms");
@@ -394,8 +398,8 @@ fn a_member_is_retired_during_a_switch() {
 }
 
 /// Asserts that the switch or its retry completes, and that the `others` then serve all earlier data in strong mode.
-fn goes_on_without(cluster: &mut Cluster, wish: Token, others: &[usize]) {
-    let switched = cluster.switched(wish);
+fn assert_switch_completes(cluster: &mut Cluster, switch_token: Token, others: &[usize]) {
+    let switched = cluster.switched(switch_token);
     if !matches!(switched, Switched::Done { .. }) {
         let again = cluster.switch(others[1], Mode::Strong, &[]);
         assert!(matches!(again, Switched::Done { .. }), "{switched:?}, then {again:?}");
@@ -410,15 +414,17 @@ fn goes_on_without(cluster: &mut Cluster, wish: Token, others: &[usize]) {
 /// A member has crashed unnoticed just before the switch, and is detected as down while the driver waits for its fence.
 /// The switch aborts early, so clients do not wait for the full timeout.
 #[test]
-fn a_switch_is_given_up_early_for_the_dead() {
+fn a_dead_member_aborts_a_switch_early() {
     let mut cluster = Cluster::new(3, plain);
-    cluster.found_group(Mode::Eventual);
+    cluster.bootstrap_group(Mode::Eventual);
     cluster.shards[2] = None;
-    let (wish, began) = (cluster.wish(0, Mode::Strong, &[]), cluster.now);
-    cluster.until("fences", |cluster| (0..2).all(|at| cluster.shard(at).strong_view().is_fenced()));
+    let (switch_token, began) = (cluster.request_switch(0, Mode::Strong, &[]), cluster.now);
+    cluster.run_until("fences", |cluster| {
+        (0..2).all(|at| cluster.shard(at).strong_view().is_fenced())
+    });
     (0..2).for_each(|at| cluster.handle(at, Input::PeerDown(Cluster::id(2))));
     let nodes = vec![Cluster::id(2)];
-    assert_eq!(cluster.switched(wish), Switched::Aborted { epoch: Epoch(4), nodes });
+    assert_eq!(cluster.switched(switch_token), Switched::Aborted { epoch: Epoch(4), nodes });
     assert!(cluster.now.since(began) < Duration::from_secs(3));
     let is_named = |(_, event): &(NodeId, StrongEvent)| matches!(event, StrongEvent::Away { nodes } if *nodes == [Cluster::id(2)]);
     assert!(cluster.events.iter().any(is_named));
@@ -429,7 +435,7 @@ fn a_switch_is_given_up_early_for_the_dead() {
 /// to one voter, and writes keep succeeding.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn how_many_vote_is_changed_while_the_cluster_runs() {
+fn the_voter_count_can_change_at_runtime() {
     let mut cluster = Cluster::new(5, |config| config.voters = 1);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     let mut epoch = Epoch(1);
@@ -437,15 +443,15 @@ fn how_many_vote_is_changed_while_the_cluster_runs() {
         let voter = |cluster: &Cluster, votes| {
             (0..5).find(|at| cluster.shard(*at).has_vote() == votes).unwrap_or_default()
         };
-        let asked = voter(&cluster, false);
+        let requester = voter(&cluster, false);
         if round % 2 == 1 {
             epoch.0 += 2;
             let relaxed = Switched::Done { epoch: Epoch(epoch.0 - 1) };
-            assert_eq!(cluster.switch(asked, Mode::Eventual, &[]), relaxed);
+            assert_eq!(cluster.switch(requester, Mode::Eventual, &[]), relaxed);
         }
         let order = SwitchOrder { voters: Some(voters), ..SwitchOrder::to(Mode::Strong) };
-        let wish = cluster.ask(asked, Request::Switch(&order));
-        let switched = cluster.switched(wish);
+        let switch_token = cluster.request(requester, Request::Switch(&order));
+        let switched = cluster.switched(switch_token);
         let is_as_wanted = match switched {
             Switched::Done { epoch: begun } => round % 2 == 1 && begun == epoch,
             Switched::Already { epoch: present } => round % 2 == 0 && present == epoch,
@@ -453,7 +459,7 @@ fn how_many_vote_is_changed_while_the_cluster_runs() {
         };
         assert!(is_as_wanted, "{voters} voters: {switched:?}");
         let wanted = [0, 1, 1, 3, 3, 5, 5, 5, 5, 5][voters as usize];
-        cluster.until("that many voters", |cluster| {
+        cluster.run_until("that many voters", |cluster| {
             let votes = |at: &usize| cluster.shard(*at).has_vote();
             let count = (0..5).filter(votes).count();
             count == wanted && cluster.status().iter().all(|it| it.voters.len() == wanted)
@@ -466,7 +472,7 @@ fn how_many_vote_is_changed_while_the_cluster_runs() {
 
 /// Invalid messages from a member change nothing, and never reach the log.
 #[test]
-fn rubbish_is_passed_over() {
+fn invalid_messages_are_ignored() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     let call = Call {
@@ -480,7 +486,7 @@ fn rubbish_is_passed_over() {
     };
     let to = cluster.shard(0).hard_state().voter.unwrap();
     let from = (Voter(77), 9);
-    for word in [
+    for message in [
         StrongMessage::Core { to, from, applied: 1 << 60, bytes: Bytes::from_static(b"rubbish") },
         StrongMessage::Forward { calls: vec![(1, call.clone()), (1, call)], anew: false },
         StrongMessage::Fence { epoch: Epoch(9), members: vec![Cluster::id(0), Cluster::id(1)] },
@@ -489,12 +495,12 @@ fn rubbish_is_passed_over() {
         StrongMessage::Founded { id: [9; 16] },
         StrongMessage::Unfound { id: [9; 16] },
     ] {
-        let envelope = cluster.shard(1).wrap(Message::Strong(Box::new(word)));
+        let envelope = cluster.shard(1).wrap(Message::Strong(Box::new(message)));
         cluster.handle(0, Input::Message(Cluster::id(1), envelope));
     }
     cluster.write(0, "k", "2");
     cluster.assert_all_show("k", "2");
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     cluster.assert_same_log_point();
 }
 
@@ -504,9 +510,9 @@ fn rubbish_is_passed_over() {
 fn a_start_waits_for_its_voters() {
     let mut cluster = Cluster::of(3, 2, strong);
     assert_eq!(cluster.shard(0).strong_status().missing_to_start, 1);
-    let (token, asked) = (cluster.set(0, "a", "early"), cluster.now);
+    let (token, sent_at) = (cluster.set(0, "a", "early"), cluster.now);
     assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NotBegun));
-    assert!(cluster.now.since(asked) < Duration::from_secs(6));
+    assert!(cluster.now.since(sent_at) < Duration::from_secs(6));
     cluster.start(2);
     cluster.write(0, "a", "1");
     assert_eq!(cluster.value(2, "a").as_deref(), Some("1"));
@@ -515,7 +521,7 @@ fn a_start_waits_for_its_voters() {
 
 /// A request for eventual mode cancels that wait at all members, including those that start later.
 #[test]
-fn a_start_that_waits_can_be_given_up() {
+fn a_pending_strong_start_can_be_cancelled() {
     let mut cluster = Cluster::of(3, 2, strong);
     assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(0) });
     cluster.write(0, "a", "0");
@@ -528,17 +534,17 @@ fn a_start_that_waits_can_be_given_up() {
 
 /// A member that has missed the cancellation of a bootstrap does not block the next one, whichever member initiates it.
 #[test]
-fn a_group_that_was_taken_back_is_no_obstacle() {
+fn a_cancelled_bootstrap_does_not_block_the_next() {
     for next in 0..3 {
         let mut cluster = Cluster::new(3, plain);
-        cluster.on_words(|_, to, word| match word {
-            StrongMessage::Found { .. } if to == 2 => Passing::Lost,
-            StrongMessage::Unfound { .. } => Passing::Lost,
-            _ => Passing::Arrives,
+        cluster.on_strong_messages(|_, to, message| match message {
+            StrongMessage::Found { .. } if to == 2 => TestDelivery::Lost,
+            StrongMessage::Unfound { .. } => TestDelivery::Lost,
+            _ => TestDelivery::Arrives,
         });
         let refused = cluster.switch(0, Mode::Strong, &[]);
         assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
-        cluster.let_go();
+        cluster.release_messages();
         assert!(cluster.shard(1).hard_state().initial_config.is_some());
         let done = cluster.switch(next, Mode::Strong, &[]);
         assert_eq!(done, Switched::Done { epoch: Epoch(1) });
@@ -548,18 +554,18 @@ fn a_group_that_was_taken_back_is_no_obstacle() {
 /// A member must not resume another member's bootstrap, because its initiator would cancel the group that the others
 /// have consented to.
 #[test]
-fn only_its_founder_goes_on_with_a_group() {
+fn only_its_initiator_resumes_a_bootstrap() {
     let mut cluster = Cluster::new(4, plain);
-    cluster.on_words(|from, _, word| match word {
-        StrongMessage::Founded { .. } if from == 2 => Passing::Lost,
-        StrongMessage::Unfound { .. } => Passing::Lost,
-        _ => Passing::Arrives,
+    cluster.on_strong_messages(|from, _, message| match message {
+        StrongMessage::Founded { .. } if from == 2 => TestDelivery::Lost,
+        StrongMessage::Unfound { .. } => TestDelivery::Lost,
+        _ => TestDelivery::Arrives,
     });
     let refused = cluster.switch(0, Mode::Strong, &[]);
     assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
     let mut lost = false;
-    cluster.lose(move |from, to, word| {
-        matches!(word, StrongMessage::Found { .. })
+    cluster.drop_messages(move |from, to, message| {
+        matches!(message, StrongMessage::Found { .. })
             && (from, to) == (3, 0)
             && !std::mem::replace(&mut lost, true)
     });
@@ -573,15 +579,17 @@ fn only_its_founder_goes_on_with_a_group() {
 
 /// An initiator that has restarted resumes its bootstrap when any member requests the switch again.
 #[test]
-fn a_founder_comes_back() {
+fn a_restarted_initiator_resumes_its_bootstrap() {
     for next in 0..3 {
         let mut cluster = Cluster::new(3, plain);
-        cluster.lose(|_, to, word| to == 2 && matches!(word, StrongMessage::Found { .. }));
-        cluster.wish(0, Mode::Strong, &[]);
-        cluster.pass(Duration::from_millis(100));
+        cluster.drop_messages(|_, to, message| {
+            to == 2 && matches!(message, StrongMessage::Found { .. })
+        });
+        cluster.request_switch(0, Mode::Strong, &[]);
+        cluster.advance(Duration::from_millis(100));
         cluster.restart(0);
-        cluster.let_go();
-        cluster.pass(Duration::from_millis(100));
+        cluster.release_messages();
+        cluster.advance(Duration::from_millis(100));
         let done = cluster.switch(next, Mode::Strong, &[]);
         assert_eq!(done, Switched::Done { epoch: Epoch(1) }, "asked at {next}");
         cluster.stop(1);
@@ -591,7 +599,7 @@ fn a_founder_comes_back() {
 
 /// A cluster keeps the mode that it was switched to, whatever mode a new member is started with.
 #[test]
-fn who_is_to_start_strong_joins_a_cluster_that_was_switched_as_it_is() {
+fn a_node_started_strong_adopts_a_switched_clusters_mode() {
     let mut cluster = Cluster::of(4, 3, |config| {
         (config.starts_strong, config.voters) = (config.node == Cluster::id(3), 3);
     });
@@ -606,7 +614,7 @@ fn who_is_to_start_strong_joins_a_cluster_that_was_switched_as_it_is() {
 
 /// A node with configured peers does not bootstrap a log alone, because that log could never merge with theirs.
 #[test]
-fn who_expects_others_does_not_start_strong_alone() {
+fn a_node_with_configured_peers_does_not_start_strong_alone() {
     let mut cluster = Cluster::of(2, 1, |config| {
         (config.starts_strong, config.voters, config.alone_after) = (true, 1, None);
     });

@@ -6,19 +6,19 @@ use crate::protocol::lifecycle::budget::{Budget, Usage};
 
 /// The node's memory limit. Under it, the tails of all the node's logs share 4 MiB.
 const LIMIT: usize = 32 << 20;
-const SHARE: usize = LIMIT / 8;
+const TAILS_BYTES_MAX: usize = LIMIT / 8;
 const VALUE_BYTES: usize = 100_000;
 
 /// Starts three voters under [`LIMIT`], each beside 15 other shards whose tails take `other_bytes` each. Returns the
 /// cluster and the index of a backup.
-fn limited(other_bytes: usize) -> (Cluster, usize) {
+fn memory_limited_cluster(other_bytes: usize) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     let other = Usage::default().with_log(other_bytes);
     let usage = (0..15).fold(Usage::default(), |sum, _| sum.replace(Usage::default(), other));
     let budget = Budget { limit: Some(LIMIT), usage, ..Budget::default() };
     cluster.shards.iter_mut().flatten().for_each(|it| it.apply_budget(&budget, Usage::default()));
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     let is_primary = |it: &Shard| it.strong().log.is_primary(it.hard_state());
     let backup = (0..3).rfind(|at| !is_primary(cluster.shard(*at))).unwrap();
     (cluster, backup)
@@ -39,34 +39,40 @@ fn burst(cluster: &mut Cluster, at: usize, count: usize) -> usize {
 }
 
 #[test]
-fn the_tails_of_a_node_wait_for_a_slow_voter_only_within_their_share() {
-    for other_bytes in [0, SHARE / 30] {
-        let ((mut cluster, slow), room) = (limited(other_bytes), SHARE - 15 * other_bytes);
-        cluster.lose(move |_, to, _| to == slow);
+fn slots_are_kept_for_a_slow_voter_only_within_the_tail_budget() {
+    for other_bytes in [0, TAILS_BYTES_MAX / 30] {
+        let ((mut cluster, slow), available_bytes) =
+            (memory_limited_cluster(other_bytes), TAILS_BYTES_MAX - 15 * other_bytes);
+        cluster.drop_messages(move |_, to, _| to == slow);
         let longest = burst(&mut cluster, (slow + 1) % 3, 25);
-        assert!(longest.abs_diff(room) < 3 * VALUE_BYTES, "{longest} of {room} bytes");
-        cluster.let_go();
+        assert!(
+            longest.abs_diff(available_bytes) < 3 * VALUE_BYTES,
+            "{longest} of {available_bytes} bytes"
+        );
+        cluster.release_messages();
         cluster.write(slow, "k", "2");
         cluster.converge();
     }
 }
 
 #[test]
-fn a_voter_that_does_not_follow_stops_at_twice_the_share() {
-    let (mut cluster, slow) = limited(SHARE / 10);
-    cluster.lose(move |_, to, word| to == slow && matches!(word, StrongMessage::Install(_)));
+fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
+    let (mut cluster, slow) = memory_limited_cluster(TAILS_BYTES_MAX / 10);
+    cluster.drop_messages(move |_, to, message| {
+        to == slow && matches!(message, StrongMessage::Install(_))
+    });
     cluster.step(slow, |shard, now, output| shard.feed(now, StrongInput::StopFollowing, output));
     let longest = burst(&mut cluster, (slow + 1) % 3, 20);
-    assert!(longest.abs_diff(SHARE / 2) < 3 * VALUE_BYTES, "{longest} bytes");
-    cluster.let_go();
-    cluster.until("it follows", |cluster| cluster.shard(slow).hard_state().following);
+    assert!(longest.abs_diff(TAILS_BYTES_MAX / 2) < 3 * VALUE_BYTES, "{longest} bytes");
+    cluster.release_messages();
+    cluster.run_until("it follows", |cluster| cluster.shard(slow).hard_state().following);
     cluster.write(slow, "k", "2");
     cluster.converge();
 }
 
 #[test]
-fn the_values_of_a_burst_leave_the_tail() {
-    for (is_one_down, count, stays) in [(false, 3, false), (true, 3, true), (true, 12, false)] {
+fn tail_is_truncated_after_a_burst() {
+    for (is_one_down, count, is_kept) in [(false, 3, false), (true, 3, true), (true, 12, false)] {
         let mut cluster = Cluster::new(3, strong);
         cluster.write(0, "k", "1");
         if is_one_down {
@@ -74,27 +80,27 @@ fn the_values_of_a_burst_leave_the_tail() {
         }
         let value = "v".repeat(VALUE_BYTES);
         (0..count).for_each(|_| cluster.write(0, "picture", &value));
-        cluster.pass(Duration::from_secs(5));
+        cluster.advance(Duration::from_secs(5));
         assert!(tail_bytes(&cluster, 0) > count * VALUE_BYTES);
-        cluster.pass(Duration::from_secs(6));
+        cluster.advance(Duration::from_secs(6));
         for at in 0..2 {
-            assert_eq!(tail_bytes(&cluster, at) > VALUE_BYTES, stays, "{count} values at {at}");
+            assert_eq!(tail_bytes(&cluster, at) > VALUE_BYTES, is_kept, "{count} values at {at}");
         }
     }
 }
 
 #[test]
 fn a_voter_gets_the_replies_to_its_writes_in_truncated_slots() {
-    let (mut cluster, slow) = limited(SHARE / 15);
+    let (mut cluster, slow) = memory_limited_cluster(TAILS_BYTES_MAX / 15);
     let other = (slow + 1) % 3;
-    cluster.lose(move |_, to, _| to == slow);
+    cluster.drop_messages(move |_, to, _| to == slow);
     let take = Operation::Text(Text::Take(Argument(b"k")));
     let token = cluster.operate(slow, &take);
-    cluster.pass(Duration::from_millis(20));
+    cluster.advance(Duration::from_millis(20));
     assert_eq!(cluster.value(other, "k"), None);
     cluster.write(other, "k", "2");
     burst(&mut cluster, other, 6);
-    cluster.let_go();
+    cluster.release_messages();
     let reply = cluster.answer(token);
     let one = Answer::Bulk(b"1".to_vec());
     assert!(matches!(&reply, Reply::Operated { answer, .. } if *answer == one), "{reply:?}");

@@ -8,7 +8,7 @@ use crate::protocol::verdict::{Judge, Service, Step, Verdict};
 /// Longer than a switch waits for an absent member.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 
-fn verdict(fleet: &Fleet, machine: usize) -> Verdict {
+fn diagnosis(fleet: &Fleet, machine: usize) -> Verdict {
     Judge::new(fleet.shard(machine), None, fleet.cluster.now).conclude(None)
 }
 
@@ -20,29 +20,29 @@ fn follow_advice(
     rng: &mut fastrand::Rng,
 ) -> usize {
     for steps in 0..3 {
-        fleet.cluster.pass(SETTLE_TIME);
-        let verdict = verdict(fleet, at);
-        assert_ne!(verdict.service, Service::Waiting, "{verdict}");
+        fleet.cluster.advance(SETTLE_TIME);
+        let diagnosis = diagnosis(fleet, at);
+        assert_ne!(diagnosis.service, Service::Waiting, "{diagnosis}");
         let reply = fleet.cluster.try_write(fleet.nodes[at], "key", "value");
         assert_eq!(
             matches!(reply, Reply::Written { .. }),
-            verdict.is_serving(),
-            "{verdict}: {reply:?}"
+            diagnosis.is_serving(),
+            "{diagnosis}: {reply:?}"
         );
-        let (count, nodes, flag) = match &verdict.step {
+        let (count, nodes, flag) = match &diagnosis.step {
             None => {
-                assert!(verdict.is_serving(), "{verdict}");
+                assert!(diagnosis.is_serving(), "{diagnosis}");
                 return steps;
             }
             Some(Step::Start(count, nodes)) => (*count, nodes, None),
             Some(Step::Restart(count, nodes, to)) => (*count, nodes, Some(*to)),
-            Some(_) => panic!("{verdict}"),
+            Some(_) => panic!("{diagnosis}"),
         };
         let is_named = |machine: &usize| nodes.contains(&Cluster::id(fleet.nodes[*machine]));
         let mut named = Vec::from_iter((0..fleet.nodes.len()).filter(is_named));
         assert!(
             flag.is_some() || named.iter().all(|it| down.contains(it)),
-            "{verdict}, {down:?} are down"
+            "{diagnosis}, {down:?} are down"
         );
         rng.shuffle(&mut named);
         for machine in named.into_iter().take(count) {
@@ -54,13 +54,13 @@ fn follow_advice(
             fleet.start(machine);
         }
     }
-    panic!("the advice leads nowhere: {}", verdict(fleet, at));
+    panic!("the advice leads nowhere: {}", diagnosis(fleet, at));
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_advice_on_a_changed_flag_ends_the_wait() {
-    let mut advised = 0;
+    let mut steps_followed = 0;
     for seed in 0..48 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let size = rng.usize(3..=5);
@@ -77,8 +77,8 @@ fn the_advice_on_a_changed_flag_ends_the_wait() {
         fleet.stop(0, false);
         fleet.flags[0] = Some(to);
         fleet.start(0);
-        advised += follow_advice(&mut fleet, 0, &mut down, &mut rng);
-        assert_eq!(fleet.shard(0).ledger().mode(), to, "seed {seed}: {}", verdict(&fleet, 0));
+        steps_followed += follow_advice(&mut fleet, 0, &mut down, &mut rng);
+        assert_eq!(fleet.shard(0).ledger().mode(), to, "seed {seed}: {}", diagnosis(&fleet, 0));
     }
-    assert!(advised > 0);
+    assert!(steps_followed > 0);
 }

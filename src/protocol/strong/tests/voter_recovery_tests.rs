@@ -8,11 +8,11 @@ use crate::protocol::lifecycle::rebuild::LONELY_MAX;
 use crate::protocol::wire::event::Distrust;
 
 /// Starts two members, of which one votes, and writes some keys. Returns the cluster and the voter's index.
-fn two(mode: Mode) -> (Cluster, usize) {
+fn two_members(mode: Mode) -> (Cluster, usize) {
     let mut cluster = Cluster::new(2, |config| config.voters = 3);
     cluster.write(0, "old", "1");
     cluster.converge();
-    cluster.found_group(mode);
+    cluster.bootstrap_group(mode);
     for number in 0..20 {
         cluster.write(number % 2, &format!("k{}", number % 3), &number.to_string());
     }
@@ -27,18 +27,18 @@ fn with_only_voter(cluster: Cluster) -> (Cluster, usize) {
     (cluster, voter)
 }
 
-fn all_is_well(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
-    all_is_well_but_orphans(cluster, mode, old_epoch);
+fn assert_recovered(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
+    assert_recovered_allowing_orphans(cluster, mode, old_epoch);
     assert!(cluster.shards.iter().flatten().all(|shard| shard.orphans().count() == 0));
 }
 
 /// Asserts that the cluster has recovered: every member accepts writes and reads all acknowledged values, and the mode
 /// can be switched. Members may hold orphans.
-fn all_is_well_but_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
-    cluster.until("a voter", |cluster| {
+fn assert_recovered_allowing_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
+    cluster.run_until("a voter", |cluster| {
         cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
     });
-    cluster.until("everybody knows", |cluster| {
+    cluster.run_until("everybody knows", |cluster| {
         cluster.shards.iter().flatten().all(|it| it.state().epoch() > old_epoch && !it.is_filling())
     });
     for at in 0..cluster.shards.len() {
@@ -60,41 +60,41 @@ fn all_is_well_but_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) 
     cluster.converge();
 }
 
-fn epoch(cluster: &Cluster) -> Epoch {
+fn latest_epoch(cluster: &Cluster) -> Epoch {
     cluster.shards.iter().flatten().map(|shard| shard.state().epoch()).max().unwrap()
 }
 
 #[test]
 fn the_only_voter_loses_its_disk() {
     for mode in [Mode::Strong, Mode::Eventual] {
-        let (mut cluster, voter) = two(mode);
-        let before = epoch(&cluster);
+        let (mut cluster, voter) = two_members(mode);
+        let before = latest_epoch(&cluster);
         cluster.restart_empty(voter);
-        all_is_well(&mut cluster, mode, before);
+        assert_recovered(&mut cluster, mode, before);
     }
 }
 
 #[test]
-fn the_only_voter_has_holes_in_its_records() {
+fn the_only_voter_has_gaps_in_its_journal() {
     for mode in [Mode::Strong, Mode::Eventual] {
-        let (mut cluster, voter) = two(mode);
-        let before = epoch(&cluster);
+        let (mut cluster, voter) = two_members(mode);
+        let before = latest_epoch(&cluster);
         cluster.stop(voter);
         cluster.salvage(voter);
-        all_is_well(&mut cluster, mode, before);
+        assert_recovered(&mut cluster, mode, before);
     }
 }
 
 /// A voter with gaps in its journal serves no request before it has reached the other members.
 #[test]
-fn with_holes_it_waits_for_all_members() {
+fn a_damaged_voter_waits_for_all_members() {
     for mode in [Mode::Strong, Mode::Eventual] {
-        let (mut cluster, voter) = two(mode);
+        let (mut cluster, voter) = two_members(mode);
         cluster.stop(0);
         cluster.stop(1);
         cluster.salvage(voter);
         let token = cluster.set(voter, "k0", "lost");
-        cluster.pass(Duration::from_secs(20));
+        cluster.advance(Duration::from_secs(20));
         let reply = cluster.replies.remove(&token);
         assert!(matches!(reply, None | Some(Reply::Refused(_))), "{reply:?}");
     }
@@ -102,26 +102,26 @@ fn with_holes_it_waits_for_all_members() {
 
 /// An operator requests a resync of the voter while it holds writes that the other member has not received.
 #[test]
-fn the_only_voter_begins_anew() {
+fn the_only_voter_keeps_its_writes_through_a_resync() {
     for mode in [Mode::Strong, Mode::Eventual] {
-        let (mut cluster, voter) = two(mode);
+        let (mut cluster, voter) = two_members(mode);
         let other = 1 - voter;
         // Drop the voter's gossip, so that only the voter holds the next writes.
         cluster.network = Box::new(move |from, _, envelope| match &envelope.message {
-            Message::Strong(_) | Message::Greet(_) => Passing::Arrives,
-            _ if from == voter => Passing::Lost,
-            _ => Passing::Arrives,
+            Message::Strong(_) | Message::Greet(_) => TestDelivery::Arrives,
+            _ if from == voter => TestDelivery::Lost,
+            _ => TestDelivery::Arrives,
         });
         cluster.write(voter, "only", "here");
         cluster.write(voter, "k0", "18");
         assert!(!cluster.shard(other).vector().covers(cluster.shard(voter).vector()));
-        let before = epoch(&cluster);
+        let before = latest_epoch(&cluster);
         cluster.step(voter, |shard, now, output| {
             shard.begin_resync(now, Distrust::Asked, None, output);
             assert!(shard.is_filling());
         });
-        cluster.let_go();
-        all_is_well(&mut cluster, mode, before);
+        cluster.release_messages();
+        assert_recovered(&mut cluster, mode, before);
         assert_eq!(cluster.value(other, "only").as_deref(), Some("here"));
     }
 }
@@ -129,33 +129,33 @@ fn the_only_voter_begins_anew() {
 /// Recovery completes even if the initiator crashes and restarts at any point of it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_founder_dies_on_the_way() {
+fn the_initiator_crashes_during_recovery() {
     for mode in [Mode::Strong, Mode::Eventual] {
         for moment in 0..40 {
-            let (mut cluster, voter) = two(mode);
-            let before = epoch(&cluster);
+            let (mut cluster, voter) = two_members(mode);
+            let before = latest_epoch(&cluster);
             cluster.restart_empty(voter);
             for is_slow in [false, true] {
                 // With a slow disk, its messages may arrive before its records are durable. The crash then loses the
                 // records.
-                cluster.pass(Duration::from_millis(7 * moment));
+                cluster.advance(Duration::from_millis(7 * moment));
                 if is_slow {
-                    cluster.slow.insert(voter);
-                    cluster.pass(Duration::from_millis(3 * moment));
-                    cluster.slow.clear();
+                    cluster.stuck_disks.insert(voter);
+                    cluster.advance(Duration::from_millis(3 * moment));
+                    cluster.stuck_disks.clear();
                 }
                 cluster.restart(voter);
             }
-            all_is_well(&mut cluster, mode, before);
+            assert_recovered(&mut cluster, mode, before);
         }
     }
 }
 
 /// Starts three members, of which one votes. Returns the cluster and the voter's index.
-fn three(mode: Mode) -> (Cluster, usize) {
+fn three_members(mode: Mode) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, |config| config.voters = 1);
     cluster.converge();
-    cluster.found_group(mode);
+    cluster.bootstrap_group(mode);
     cluster.write(1, "k", "1");
     cluster.converge();
     with_only_voter(cluster)
@@ -164,38 +164,38 @@ fn three(mode: Mode) -> (Cluster, usize) {
 /// An unreachable third member blocks the new log until it returns or is retired. In eventual mode the others keep
 /// writing meanwhile.
 #[test]
-fn all_members_have_to_be_asked() {
+fn recovery_needs_every_active_member() {
     for (mode, retires) in
         [Mode::Strong, Mode::Eventual].into_iter().flat_map(|mode| [(mode, false), (mode, true)])
     {
-        let (mut cluster, voter) = three(mode);
+        let (mut cluster, voter) = three_members(mode);
         let (other, away) = ((voter + 1) % 3, (voter + 2) % 3);
-        let before = epoch(&cluster);
+        let before = latest_epoch(&cluster);
         cluster.stop(voter);
         cluster.stop(away);
         cluster.disks[voter].clear();
         cluster.start(voter);
-        cluster.pass(Duration::from_secs(20));
+        cluster.advance(Duration::from_secs(20));
         let status = cluster.shard(voter).strong_status();
         assert_eq!(status.waiting_for, [Cluster::id(away)]);
-        let names = |(_, event): &(NodeId, StrongEvent)| {
+        let reports_absent_member = |(_, event): &(NodeId, StrongEvent)| {
             *event == StrongEvent::Bereft { nodes: vec![Cluster::id(away)] }
         };
-        assert!(cluster.events.iter().any(names));
+        assert!(cluster.events.iter().any(reports_absent_member));
         assert!(cluster.shard(voter).strong_status().applied.is_none());
         if mode == Mode::Eventual {
             cluster.write(other, "k", "2");
             assert!(!cluster.shard(other).strong_view().is_fenced());
         }
         match retires {
-            true => drop(cluster.ask(voter, Request::Retire { node: Cluster::id(away) })),
+            true => drop(cluster.request(voter, Request::Retire { node: Cluster::id(away) })),
             false => cluster.start(away),
         }
-        cluster.until("a voter", |cluster| {
+        cluster.run_until("a voter", |cluster| {
             cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
         });
         cluster.write(other, "k", "3");
-        assert!(epoch(&cluster) > before);
+        assert!(latest_epoch(&cluster) > before);
         if retires {
             cluster.start(away);
         }
@@ -207,9 +207,9 @@ fn all_members_have_to_be_asked() {
 /// A third member is down while the voter resyncs. The voter's records are intact, so it still reapplies the writes
 /// that only it held, and no write that others hold becomes an orphan.
 #[test]
-fn a_member_is_away_while_the_voter_fills_itself() {
+fn a_member_is_down_while_the_voter_resyncs() {
     for mode in [Mode::Strong, Mode::Eventual] {
-        let (mut cluster, voter) = three(mode);
+        let (mut cluster, voter) = three_members(mode);
         let (other, away) = ((voter + 1) % 3, (voter + 2) % 3);
         cluster.stop(away);
         cluster.set_cut(voter, other, true);
@@ -218,10 +218,10 @@ fn a_member_is_away_while_the_voter_fills_itself() {
         cluster.step(voter, |shard, now, output| {
             shard.begin_resync(now, Distrust::Asked, None, output)
         });
-        cluster.until("it is filled", |cluster| !cluster.shard(voter).is_filling());
+        cluster.run_until("it is filled", |cluster| !cluster.shard(voter).is_filling());
         assert_eq!(cluster.shard(voter).orphans().count(), 0);
         cluster.start(away);
-        cluster.until("a voter", |cluster| {
+        cluster.run_until("a voter", |cluster| {
             cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
         });
         cluster.converge();
@@ -234,11 +234,11 @@ fn a_member_is_away_while_the_voter_fills_itself() {
 
 /// If both journals have gaps, neither member has a source to resync from. A write that either still holds is not lost.
 #[test]
-fn both_have_holes() {
+fn both_journals_have_gaps() {
     for mode in [Mode::Strong, Mode::Eventual] {
-        let (mut cluster, voter) = two(mode);
+        let (mut cluster, voter) = two_members(mode);
         let other = 1 - voter;
-        let before = epoch(&cluster);
+        let before = latest_epoch(&cluster);
         let pieces = [0, 1].map(|at| cluster.disks[at].len());
         cluster.write(voter, "last", "1");
         cluster.converge();
@@ -247,9 +247,9 @@ fn both_have_holes() {
         // The voter loses the last write, and the other member an earlier record.
         cluster.disks[voter].drain(pieces[voter]..);
         cluster.disks[other].drain(pieces[other] - 2..pieces[other] - 1);
-        (0..2).for_each(|at| cluster.rise(at, true));
-        cluster.pass(LONELY_MAX);
-        all_is_well_but_orphans(&mut cluster, mode, before);
+        (0..2).for_each(|at| cluster.boot(at, true));
+        cluster.advance(LONELY_MAX);
+        assert_recovered_allowing_orphans(&mut cluster, mode, before);
         let orphaned = cluster.shard(other).orphans().any(|it| &*it.cell.key == b"last");
         assert!(orphaned || cluster.value(other, "last").as_deref() == Some("1"), "{mode}");
     }
@@ -257,8 +257,8 @@ fn both_have_holes() {
 
 /// A member that loses its disk after consenting does not block the recovery forever.
 #[test]
-fn who_has_consented_loses_its_disk() {
-    let (mut cluster, voter) = three(Mode::Strong);
+fn a_member_loses_its_disk_after_consenting() {
+    let (mut cluster, voter) = three_members(Mode::Strong);
     let (other, late) = ((voter + 1) % 3, (voter + 2) % 3);
     cluster.stop(voter);
     cluster.stop(late);
@@ -266,18 +266,18 @@ fn who_has_consented_loses_its_disk() {
     cluster.disks[voter].clear();
     // Drop gossip to the initiator, so that it cannot fetch the members' data.
     cluster.network = Box::new(move |_, to, envelope| match &envelope.message {
-        Message::Strong(_) | Message::Greet(_) => Passing::Arrives,
-        _ if to == voter => Passing::Lost,
-        _ => Passing::Arrives,
+        Message::Strong(_) | Message::Greet(_) => TestDelivery::Arrives,
+        _ if to == voter => TestDelivery::Lost,
+        _ => TestDelivery::Arrives,
     });
     cluster.start(voter);
     cluster.start(late);
-    cluster.until("consent", |cluster| cluster.shard(late).strong_view().is_fenced());
-    cluster.pass(Duration::from_secs(1));
+    cluster.run_until("consent", |cluster| cluster.shard(late).strong_view().is_fenced());
+    cluster.advance(Duration::from_secs(1));
     cluster.restart_empty(late);
-    cluster.let_go();
+    cluster.release_messages();
     cluster.set_cut(other, late, false);
-    cluster.until("a voter", |cluster| {
+    cluster.run_until("a voter", |cluster| {
         cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
     });
     cluster.converge();
@@ -285,15 +285,15 @@ fn who_has_consented_loses_its_disk() {
 }
 
 /// The links between the first two members and those that joined later.
-const HALVES: [(usize, usize); 4] = [(0, 2), (0, 3), (1, 2), (1, 3)];
+const LINKS_BETWEEN_HALVES: [(usize, usize); 4] = [(0, 2), (0, 3), (1, 2), (1, 3)];
 
-fn set_halves_apart(cluster: &mut Cluster, apart: bool) {
-    HALVES.iter().for_each(|(one, other)| cluster.set_cut(*one, *other, apart));
+fn set_partitioned(cluster: &mut Cluster, is_cut: bool) {
+    LINKS_BETWEEN_HALVES.iter().for_each(|(one, other)| cluster.set_cut(*one, *other, is_cut));
 }
 
 /// Grows a cluster from two members with one voter to four members with three. Returns the cluster, the original voter,
 /// and the other original member, which is down and knows only of that voter.
-fn grown() -> (Cluster, usize, usize) {
+fn grown_cluster() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::of(4, 2, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     let voter = cluster.shard(0).ledger().voter_set.values().next().unwrap().0 as usize - 1;
@@ -302,15 +302,15 @@ fn grown() -> (Cluster, usize, usize) {
     cluster.stop(stale);
     cluster.start(2);
     cluster.start(3);
-    cluster.until("three voters", |cluster| {
-        let votes_of_three = |at: &usize| {
+    cluster.run_until("three voters", |cluster| {
+        let is_one_of_three_voters = |at: &usize| {
             let shard = cluster.shard(*at);
             let slot = shard.ledger().slot;
             let group =
                 shard.strong().log.group().filter(|_| shard.strong_status().applied.is_some());
-            group.is_some_and(|group| group.orders(slot).all(|voters| voters.len() == 3))
+            group.is_some_and(|group| group.configurations(slot).all(|voters| voters.len() == 3))
         };
-        [2, 3].iter().all(votes_of_three)
+        [2, 3].iter().all(is_one_of_three_voters)
     });
     (cluster, voter, stale)
 }
@@ -318,41 +318,43 @@ fn grown() -> (Cluster, usize, usize) {
 /// The initiator reaches only a member that is as stale as itself, while the others continue with a larger voter set.
 /// Those others stay a separate cluster, report the split, and lose no acknowledged write.
 #[test]
-fn who_knows_of_another_voter_does_not_take_the_new_group_over() {
-    let (mut cluster, voter, stale) = grown();
-    set_halves_apart(&mut cluster, true);
+fn a_member_that_knows_other_voters_rejects_the_new_group() {
+    let (mut cluster, voter, stale) = grown_cluster();
+    set_partitioned(&mut cluster, true);
     cluster.write(2, "k", "acknowledged");
     cluster.restart_empty(voter);
     cluster.start(stale);
-    cluster
-        .until("another group", |cluster| cluster.shard(voter).strong_status().applied.is_some());
-    set_halves_apart(&mut cluster, false);
-    cluster.pass(Duration::from_secs(5));
+    cluster.run_until("another group", |cluster| {
+        cluster.shard(voter).strong_status().applied.is_some()
+    });
+    set_partitioned(&mut cluster, false);
+    cluster.advance(Duration::from_secs(5));
     for at in [2, 3] {
         assert_eq!(cluster.value(at, "k").as_deref(), Some("acknowledged"));
         assert_eq!(cluster.shard(at).orphans().count(), 0);
     }
-    let apart = |(_, event): &(NodeId, StrongEvent)| matches!(event, StrongEvent::Strangers { .. });
-    assert!(cluster.events.iter().any(apart));
+    let reports_split =
+        |(_, event): &(NodeId, StrongEvent)| matches!(event, StrongEvent::Strangers { .. });
+    assert!(cluster.events.iter().any(reports_split));
 }
 
 /// If the initiator learns of other voters after it has fenced the members, the fences are lifted.
 #[test]
-fn a_succession_that_is_given_up_ends_the_fences() {
-    let (mut cluster, voter, stale) = grown();
+fn an_abandoned_recovery_lifts_its_fences() {
+    let (mut cluster, voter, stale) = grown_cluster();
     cluster.stop(voter);
     cluster.disks[voter].clear();
-    cluster.cut.extend(HALVES);
-    cluster.lose(|_, _, word| matches!(word, StrongMessage::Consent { .. }));
+    cluster.cut.extend(LINKS_BETWEEN_HALVES);
+    cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Consent { .. }));
     cluster.start(voter);
     cluster.start(stale);
-    cluster.until("fences", |cluster| {
+    cluster.run_until("fences", |cluster| {
         [voter, stale].iter().all(|at| cluster.shard(*at).strong_view().is_fenced())
     });
-    set_halves_apart(&mut cluster, false);
-    cluster.let_go();
+    set_partitioned(&mut cluster, false);
+    cluster.release_messages();
     cluster.write(2, "k", "1");
-    cluster.pass(Duration::from_secs(10));
+    cluster.advance(Duration::from_secs(10));
     for at in 0..4 {
         cluster.write(at, "k", &at.to_string());
         assert_eq!(cluster.value((at + 1) % 4, "k"), Some(at.to_string()));
@@ -362,14 +364,14 @@ fn a_succession_that_is_given_up_ends_the_fences() {
 
 /// A single member continues with the data that is left, and keeps it when others join later.
 #[test]
-fn one_that_is_alone_goes_on() {
+fn a_single_member_recovers_with_its_remaining_data() {
     for mode in [Mode::Strong, Mode::Eventual] {
         let mut cluster = Cluster::of(3, 1, |config| config.voters = 1);
-        cluster.found_group(mode);
+        cluster.bootstrap_group(mode);
         (0..20).for_each(|number| cluster.write(0, &format!("k{number}"), "1"));
         cluster.stop(0);
         cluster.salvage(0);
-        cluster.until("a voter", |cluster| cluster.shard(0).strong_status().applied.is_some());
+        cluster.run_until("a voter", |cluster| cluster.shard(0).strong_status().applied.is_some());
         cluster.write(0, "later", "1");
         let kept = cluster.shard(0).store().keys_live();
         assert!((16..=20).contains(&kept), "{kept}");

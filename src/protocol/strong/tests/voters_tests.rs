@@ -8,11 +8,11 @@ use super::*;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::strong::group::Purpose;
-use crate::protocol::strong::log::{CUT_BYTES, RECORDS_BYTES_MAX};
+use crate::protocol::strong::log::{LONG_TAIL_BYTES, RECORDS_BYTES_MAX};
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record};
 
-fn voter_set(cluster: &Cluster, at: usize) -> usize {
+fn voter_count(cluster: &Cluster, at: usize) -> usize {
     cluster.shard(at).ledger().voter_set.len()
 }
 
@@ -25,21 +25,21 @@ fn propose_voter(cluster: &mut Cluster, at: usize, voter: Voter, node: Option<No
 }
 
 /// Returns the recipient and the voter set of each handshake in `output`.
-fn voters_told(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>)> {
-    let told = output.send.iter().filter_map(|send| match &send.envelope.message {
+fn announced_voter_sets(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>)> {
+    let announced = output.send.iter().filter_map(|send| match &send.envelope.message {
         Message::Greet(handshake) => {
             Some((send.to[0], handshake.knows.as_ref()?.ledger.as_ref()?.voter_set.clone()))
         }
         _ => None,
     });
-    told.collect()
+    announced.collect()
 }
 
 /// One slot may both remove a member's old voter id and add its new one. A peer that adopted the ledger between the two
 /// entries would ignore later ledgers of the same slot, and never learn that it votes. So handshakes are sent once,
 /// after the whole slot has been applied.
 #[test]
-fn nobody_is_told_of_half_a_slot() {
+fn handshakes_never_announce_a_half_applied_slot() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     let (now, node) = (cluster.now, Cluster::id(2));
@@ -56,40 +56,43 @@ fn nobody_is_told_of_half_a_slot() {
     shard.feed(now, StrongInput::Decided(slot, entries), &mut output);
     let voter_set = shard.ledger().voter_set.clone();
     assert!(voter_set.get(&new) == Some(&node) && !voter_set.contains_key(&old), "{voter_set:?}");
-    let told = voters_told(&output);
-    assert_eq!(told.len(), 2, "{told:?}");
-    assert!(told.iter().all(|(_, told)| *told == voter_set), "{told:?}, {voter_set:?}");
+    let announced = announced_voter_sets(&output);
+    assert_eq!(announced.len(), 2, "{announced:?}");
+    assert!(
+        announced.iter().all(|(_, announced)| *announced == voter_set),
+        "{announced:?}, {voter_set:?}"
+    );
     // A voter that asks to be added again has missed the handshake, so it gets another.
     let mut output = Output::default();
     let from =
         Remote { peer: node, origin: crate::protocol::id::Origin(0), epoch: shard.state().epoch() };
     shard.feed(now, StrongInput::Message(from, StrongMessage::Seat { voter: new }), &mut output);
-    assert_eq!(voters_told(&output), [(node, voter_set)]);
+    assert_eq!(announced_voter_sets(&output), [(node, voter_set)]);
 }
 
 /// Concurrent proposals to add voters never grow the set beyond the requested size.
 #[test]
-fn seats_at_the_same_time_are_not_too_many() {
+fn concurrent_additions_do_not_exceed_the_voter_count() {
     let mut cluster = Cluster::new(5, strong);
     cluster.write(0, "k", "1");
     let gone = *cluster.shard(0).ledger().voter_set.keys().next_back().unwrap();
-    let by = (0..5).find(|at| {
+    let proposer = (0..5).find(|at| {
         let voter = cluster.shard(*at).hard_state().voter;
         voter.is_some() && voter != Some(gone)
     });
-    let by = by.unwrap();
-    let outside: Vec<_> =
+    let proposer = proposer.unwrap();
+    let non_voters: Vec<_> =
         (0..5).filter(|at| cluster.shard(*at).hard_state().voter.is_none()).collect();
-    propose_voter(&mut cluster, by, gone, None);
-    cluster.pass(Duration::from_millis(5));
-    for (number, at) in (901..).zip(&outside) {
-        propose_voter(&mut cluster, by, Voter(number), Some(Cluster::id(*at)));
+    propose_voter(&mut cluster, proposer, gone, None);
+    cluster.advance(Duration::from_millis(5));
+    for (number, at) in (901..).zip(&non_voters) {
+        propose_voter(&mut cluster, proposer, Voter(number), Some(Cluster::id(*at)));
     }
     for _ in 0..200 {
-        cluster.pass(Duration::from_millis(50));
-        assert!((0..5).all(|at| voter_set(&cluster, at) <= 3), "{:#?}", cluster.status());
+        cluster.advance(Duration::from_millis(50));
+        assert!((0..5).all(|at| voter_count(&cluster, at) <= 3), "{:#?}", cluster.status());
     }
-    assert_eq!(voter_set(&cluster, by), 3);
+    assert_eq!(voter_count(&cluster, proposer), 3);
     for at in 0..5 {
         cluster.write(at, "k", "2");
     }
@@ -98,24 +101,24 @@ fn seats_at_the_same_time_are_not_too_many() {
 /// If the primary fails, a removed voter may be the only one with records of the last slots that it voted on. So it is
 /// not released until a majority of the current voters has applied those slots.
 #[test]
-fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
+fn a_removed_voter_is_needed_until_a_majority_has_applied_its_slots() {
     let mut cluster = Cluster::new(3, strong_with::<1>);
     cluster.write(0, "k", "0");
     let order = SwitchOrder { voters: Some(3), ..SwitchOrder::to(Mode::Strong) };
-    let wish = cluster.ask(0, Request::Switch(&order));
-    assert_eq!(cluster.switched(wish), Switched::Already { epoch: Epoch(1) });
-    let votes = |cluster: &Cluster| voters::votes_alone(cluster.shard(0).strong_view()).len();
-    cluster.until("three to vote", |cluster| {
+    let switch_token = cluster.request(0, Request::Switch(&order));
+    assert_eq!(cluster.switched(switch_token), Switched::Already { epoch: Epoch(1) });
+    let votes = |cluster: &Cluster| voters::settled_voters(cluster.shard(0).strong_view()).len();
+    cluster.run_until("three to vote", |cluster| {
         votes(cluster) == 3
             && cluster.shard(0).deciding_voters().into_iter().all(|it| it.len() == 3)
     });
     let shard = cluster.shards[0].as_mut().unwrap();
     let strong = &mut shard.strong();
     let group = strong.log.group().unwrap();
-    let (own, since) = (group.voter(), group.since(strong.standing.ledger.slot));
+    let (own, since) = (group.voter(), group.configuration_start(strong.hard_state.ledger.slot));
     assert!(since > 0);
     let others: Vec<Voter> =
-        strong.standing.ledger.voter_set.keys().copied().filter(|voter| *voter != own).collect();
+        strong.hard_state.ledger.voter_set.keys().copied().filter(|voter| *voter != own).collect();
     for (applied, wanted) in [([since - 1; 2], 0), ([since - 1, since], 3), ([since; 2], 3)] {
         for (voter, applied) in others.iter().zip(applied) {
             cluster.shards[0].as_mut().unwrap().strong_mut().log.set_applied(*voter, applied);
@@ -128,40 +131,40 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
 /// the cluster tolerates the next loss too.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_seat_of_who_stays_away_goes_to_another() {
+fn an_absent_voter_is_replaced() {
     let mut cluster = Cluster::of(5, 3, strong);
     cluster.write(0, "k", "0");
     for (gone, new) in [(0, 3), (1, 4)] {
         cluster.stop(gone);
         cluster.start(new);
-        cluster.until("somebody else to vote", |cluster| {
+        cluster.run_until("somebody else to vote", |cluster| {
             let shard = cluster.shard(new);
             shard.strong_status().applied.is_some()
-                && shard.strong().log.hears_what_it_puts(shard.hard_state())
+                && shard.strong().log.learns_own_outcomes(shard.hard_state())
         });
         cluster.write(new, "k", &new.to_string());
     }
-    assert_eq!(voter_set(&cluster, 2), 3);
+    assert_eq!(voter_count(&cluster, 2), 3);
 }
 
 /// No replacement is proposed without a quorum. It would be decided as soon as one more voter returned, and might
 /// remove that very voter. The log would then wait for the voters that stay down.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn nobody_is_replaced_while_nothing_can_be_decided() {
-    for back in [1, 2] {
+fn no_voter_is_replaced_without_a_quorum() {
+    for returning in [1, 2] {
         let mut cluster = Cluster::of(4, 3, strong);
         cluster.write(0, "k", "0");
         cluster.start(3);
-        cluster.pass(Duration::from_secs(1));
+        cluster.advance(Duration::from_secs(1));
         cluster.stop(1);
         cluster.stop(2);
-        cluster.pass(Duration::from_secs(20));
+        cluster.advance(Duration::from_secs(20));
         cluster.stop(3);
-        cluster.start(back);
+        cluster.start(returning);
         // Use more slots than a change of the voters needs to take effect.
         for number in 0..200 {
-            cluster.write(back, "k", &number.to_string());
+            cluster.write(returning, "k", &number.to_string());
         }
     }
 }
@@ -169,19 +172,23 @@ fn nobody_is_replaced_while_nothing_can_be_decided() {
 /// Two links are permanently down, so two voters each consider a different member lost. The voter set still stabilizes.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn seats_do_not_go_to_and_fro_where_links_are_missing() {
+fn the_voter_set_does_not_flap_when_links_are_down() {
     for (one, [other, third]) in [(0, [1, 2]), (1, [0, 2]), (2, [0, 1])] {
         let mut cluster = Cluster::of(4, 3, strong);
         cluster.write(0, "k", "0");
         cluster.set_cut(one, 3, true);
         cluster.set_cut(other, third, true);
         cluster.start(3);
-        cluster.pass(Duration::from_secs(60));
+        cluster.advance(Duration::from_secs(60));
         cluster.events.clear();
-        cluster.pass(Duration::from_secs(60));
-        let is_in_voter_set =
+        cluster.advance(Duration::from_secs(60));
+        let is_reconfiguration =
             |(_, event): &&(NodeId, StrongEvent)| matches!(event, StrongEvent::Seated { .. });
-        assert_eq!(cluster.events.iter().filter(is_in_voter_set).count(), 0, "without {one} and 3");
+        assert_eq!(
+            cluster.events.iter().filter(is_reconfiguration).count(),
+            0,
+            "without {one} and 3"
+        );
         cluster.write(one, "k", "1");
     }
 }
@@ -194,7 +201,7 @@ fn clients_do_not_notice_that_voters_change() {
     cluster.write(0, "k", "0");
     for voters in [1, 3, 5, 3, 1] {
         let order = SwitchOrder { voters: Some(voters), ..SwitchOrder::to(Mode::Strong) };
-        let wish = cluster.ask(0, Request::Switch(&order));
+        let switch_token = cluster.request(0, Request::Switch(&order));
         let mut waiting = Vec::new();
         for round in 0..800 {
             for at in 0..5 {
@@ -203,11 +210,11 @@ fn clients_do_not_notice_that_voters_change() {
                     _ => cluster.set(at, "k", &round.to_string()),
                 });
             }
-            cluster.pass(Duration::from_millis(5));
+            cluster.advance(Duration::from_millis(5));
         }
-        assert!(matches!(cluster.switched(wish), Switched::Already { .. }));
+        assert!(matches!(cluster.switched(switch_token), Switched::Already { .. }));
         assert!(
-            (0..5).all(|at| voter_set(&cluster, at) == voters as usize),
+            (0..5).all(|at| voter_count(&cluster, at) == voters as usize),
             "{:#?}",
             cluster.status()
         );
@@ -221,55 +228,55 @@ fn clients_do_not_notice_that_voters_change() {
 /// Without a quorum, a voter may repeatedly propose to remove a surplus voter. Those proposals are later decided
 /// together, and must remove only one voter.
 #[test]
-fn what_is_proposed_again_counts_once() {
+fn repeated_removal_proposals_remove_one_voter() {
     let mut cluster = Cluster::new(5, strong_with::<5>);
-    cluster.until("five to vote", |cluster| voter_set(cluster, 0) == 5);
+    cluster.run_until("five to vote", |cluster| voter_count(cluster, 0) == 5);
     cluster.write(0, "k", "1");
     let shard = cluster.shards[0].as_mut().unwrap();
     let (now, ledger) = (cluster.now, shard.ledger());
     let voters: Vec<Voter> = ledger.voter_set.keys().copied().collect();
     let (slot, after) = (ledger.slot, ledger.reconfigurations);
-    let leaves = |voter: &Voter| Entry::Seats { changes: vec![(*voter, None)], after };
-    let entries = voters[1..].iter().map(|voter| leaves(voter).encode().into()).collect();
+    let removal = |voter: &Voter| Entry::Seats { changes: vec![(*voter, None)], after };
+    let entries = voters[1..].iter().map(|voter| removal(voter).encode().into()).collect();
     shard.feed(now, StrongInput::Decided(slot, entries), &mut Output::default());
     assert_eq!(shard.ledger().voter_set.len(), 4);
 }
 
 /// An even voter set shrinks to an odd one.
 #[test]
-fn a_seat_that_is_too_many_is_given_up() {
+fn a_surplus_voter_is_removed() {
     let mut cluster = Cluster::new(4, strong_with::<5>);
     // The start in strong mode waits for five members, so switch explicitly.
-    cluster.pass(Duration::from_millis(100));
+    cluster.advance(Duration::from_millis(100));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    assert_eq!(voter_set(&cluster, 0), 3);
-    let by = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_some()).unwrap();
+    assert_eq!(voter_count(&cluster, 0), 3);
+    let proposer = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_some()).unwrap();
     let other = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
     let node = Some(Cluster::id(other));
-    propose_voter(&mut cluster, by, Voter(901), node);
-    cluster.pass(Duration::from_millis(20));
-    assert_eq!(voter_set(&cluster, by), 4);
-    cluster.pass(Duration::from_secs(20));
+    propose_voter(&mut cluster, proposer, Voter(901), node);
+    cluster.advance(Duration::from_millis(20));
+    assert_eq!(voter_count(&cluster, proposer), 4);
+    cluster.advance(Duration::from_secs(20));
     for at in 0..4 {
-        assert_eq!(voter_set(&cluster, at), 3, "at {at}");
+        assert_eq!(voter_count(&cluster, at), 3, "at {at}");
         cluster.write(at, "k", "1");
     }
 }
 
 #[test]
-fn seats_stay_as_they_are_during_a_switch() {
+fn the_voter_set_is_frozen_during_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 4);
-    cluster.found_group(Mode::Eventual);
-    cluster.on_drained(Passing::Waits);
+    cluster.bootstrap_group(Mode::Eventual);
+    cluster.on_drained(TestDelivery::Held);
     let before = cluster.shard(0).ledger().voter_set.clone();
-    let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the drain", |cluster| !cluster.waiting.is_empty());
-    let (voter, by) = (*before.keys().next().unwrap(), 0);
-    propose_voter(&mut cluster, by, voter, None);
-    cluster.pass(Duration::from_millis(50));
+    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
+    let (voter, proposer) = (*before.keys().next().unwrap(), 0);
+    propose_voter(&mut cluster, proposer, voter, None);
+    cluster.advance(Duration::from_millis(50));
     assert_eq!(cluster.shard(0).ledger().voter_set, before);
-    cluster.let_go();
-    assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(3) });
+    cluster.release_messages();
+    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(3) });
 }
 
 /// A voter that does not follow the log cannot truncate its records. At the size limit it stops taking part in
@@ -279,22 +286,25 @@ fn seats_stay_as_they_are_during_a_switch() {
 fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
-    cluster.lose(|_, to, word| to == 2 && matches!(word, StrongMessage::Install(_)));
+    cluster.drop_messages(|_, to, message| to == 2 && matches!(message, StrongMessage::Install(_)));
     let mut output = Output::default();
     let shard = cluster.shards[2].as_mut().unwrap();
     shard.feed(shard.state().now(), StrongInput::StopFollowing, &mut output);
     cluster.disks[2].push(output.append.records);
     let value = "v".repeat(500_000);
-    let mut most = 0;
+    let mut peak_bytes = 0;
     for number in 0..120 {
         cluster.write(number % 2, &format!("k{}", number % 7), &value);
         let group = cluster.shard(2).strong().log.group().unwrap();
-        most = most.max(group.records_bytes());
+        peak_bytes = peak_bytes.max(group.records_bytes());
     }
-    assert!(most > CUT_BYTES && most < RECORDS_BYTES_MAX + (4 << 20), "{most} bytes");
-    cluster.let_go();
+    assert!(
+        peak_bytes > LONG_TAIL_BYTES && peak_bytes < RECORDS_BYTES_MAX + (4 << 20),
+        "{peak_bytes} bytes"
+    );
+    cluster.release_messages();
     cluster.write(1, "k", "2");
-    cluster.until("it follows", |cluster| cluster.shard(2).hard_state().following);
+    cluster.run_until("it follows", |cluster| cluster.shard(2).hard_state().following);
     assert_eq!(cluster.value(2, "k").as_deref(), Some("2"));
     cluster.converge();
 }
@@ -322,8 +332,8 @@ fn the_records_of_the_log_are_exported_in_pieces() {
         let journal = journal.iter().map(Vec::as_slice);
         let recovery = Recovery::of(config.hash_seed, pieces.iter().copied().chain(journal));
         let (recovered, _) = recovery.into_shard(config, 9);
-        let (risen_number, risen_records) = &recovered.strong().log.records();
-        assert_eq!((*risen_number, &risen_records[..]), (number, records));
+        let (recovered_number, recovered_records) = &recovered.strong().log.records();
+        assert_eq!((*recovered_number, &recovered_records[..]), (number, records));
     }
 }
 
@@ -331,23 +341,23 @@ fn the_records_of_the_log_are_exported_in_pieces() {
 /// recovers either the previous records or the whole checkpoint.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at_all() {
+fn a_large_checkpoint_is_recovered_atomically() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     let value = "v".repeat(15 << 20);
-    cluster.pass(Duration::from_secs(1));
+    cluster.advance(Duration::from_secs(1));
     let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
     // Make the backups record several slots before they learn that the first is decided.
-    cluster.on_words(move |_, to, word| match word {
+    cluster.on_strong_messages(move |_, to, message| match message {
         StrongMessage::Core { bytes, .. }
             if to != primary && !matches!(Purpose::of(bytes), Purpose::Request(_)) =>
         {
-            Passing::Waits
+            TestDelivery::Held
         }
-        _ => Passing::Arrives,
+        _ => TestDelivery::Arrives,
     });
     (0..3).for_each(|_| cluster.write(primary, "k", &value));
-    cluster.let_go();
+    cluster.release_messages();
     cluster.converge();
     let units = (0..3).flat_map(|at| units(&cluster.disks[at]).map(move |unit| (at, unit)));
     let bytes_of = |at: usize, unit: &Range<usize>| -> usize {
@@ -373,13 +383,16 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
 
 /// Returns the range of journal pieces of each atomic unit that spans more than one piece.
 fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
-    let goes_on = |piece: &Vec<u8>| {
+    let is_continuation = |piece: &Vec<u8>| {
         matches!(record::read(piece, &mut None).next(), Some(Ok(Record::UnitGoesOn)))
     };
-    let later: Vec<bool> = disk.iter().map(goes_on).chain([false]).collect();
-    let begins = (0..disk.len()).filter(|at| !later[*at] && later[at + 1]).collect::<Vec<_>>();
-    begins.into_iter().map(move |at| {
-        let count = later[at + 1..].iter().take_while(|goes_on| **goes_on).count();
+    let continuations: Vec<bool> = disk.iter().map(is_continuation).chain([false]).collect();
+    let starts = (0..disk.len())
+        .filter(|at| !continuations[*at] && continuations[at + 1])
+        .collect::<Vec<_>>();
+    starts.into_iter().map(move |at| {
+        let count =
+            continuations[at + 1..].iter().take_while(|is_continuation| **is_continuation).count();
         at..at + 1 + count
     })
 }
@@ -387,21 +400,21 @@ fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
 /// A candidate for the voter set does not follow the log. If other members filled the vacancies, it would receive no
 /// more slots, and would wrongly consider itself up to date.
 #[test]
-fn who_waits_for_a_seat_does_not_follow() {
+fn a_candidate_does_not_follow_the_log() {
     let mut cluster = Cluster::new(4, strong);
     cluster.write(0, "k", "1");
-    let waits = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
-    cluster.shards[waits].as_mut().unwrap().standing_mut().voter = Some(Voter(77));
+    let candidate = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
+    cluster.shards[candidate].as_mut().unwrap().hard_state_mut().voter = Some(Voter(77));
     cluster.events.clear();
     cluster.write(0, "k", "2");
-    cluster.pass(Duration::from_secs(3));
-    assert!(!cluster.has_caught_up(waits), "{:?}", cluster.events);
-    assert_eq!(cluster.value(waits, "k").as_deref(), Some("2"));
+    cluster.advance(Duration::from_secs(3));
+    assert!(!cluster.has_caught_up(candidate), "{:?}", cluster.events);
+    assert_eq!(cluster.value(candidate, "k").as_deref(), Some("2"));
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_late_claim_does_not_restore_old_voters() {
+fn a_delayed_campaign_does_not_restore_old_voters() {
     assert!(!(0..8).any(|milliseconds| restores_old_voters(milliseconds, 0)));
     assert!(!restores_old_voters(0, 1));
 }
@@ -419,31 +432,31 @@ fn known_fault_a_voter_falls_silent_as_it_reconfigures_and_another_is_replaced()
 fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
     let mut cluster = Cluster::of(6, 5, strong_with::<5>);
     cluster.write(0, "k", "0");
-    cluster.pass(Duration::from_secs(10));
+    cluster.advance(Duration::from_secs(10));
     cluster.start(5);
-    cluster.pass(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     let mut backups = Vec::from_iter((0..5).filter(|at| !cluster.shard(*at).is_primary()));
     // The lowest voter manages the set.
     backups.sort_by_key(|at| std::cmp::Reverse(cluster.shard(*at).strong_status().voter));
-    let (claimant, lost, witness) = (backups[0], backups[lost], backups[2]);
+    let (campaigner, lost, witness) = (backups[0], backups[lost], backups[2]);
     let mute = |cluster: &mut Cluster| {
-        cluster.on_words(move |from, _, word| match word {
-            StrongMessage::Core { .. } if from == claimant => Passing::Waits,
-            _ => Passing::Arrives,
+        cluster.on_strong_messages(move |from, _, message| match message {
+            StrongMessage::Core { .. } if from == campaigner => TestDelivery::Held,
+            _ => TestDelivery::Arrives,
         })
     };
     if milliseconds == 0 {
         mute(&mut cluster);
     }
-    cluster.step(claimant, |it, now, output| {
-        it.feed(now, StrongInput::Prefer(&[Cluster::id(claimant)]), output)
+    cluster.step(campaigner, |it, now, output| {
+        it.feed(now, StrongInput::Prefer(&[Cluster::id(campaigner)]), output)
     });
     cluster.report_round_trip(Duration::from_millis(1));
-    cluster.pass(Duration::from_millis(milliseconds));
+    cluster.advance(Duration::from_millis(milliseconds));
     mute(&mut cluster);
-    cluster.pass(Duration::from_millis(20));
+    cluster.advance(Duration::from_millis(20));
     cluster.stop(lost);
-    cluster.pass(Duration::from_secs(20));
+    cluster.advance(Duration::from_secs(20));
     let voters = |cluster: &Cluster| {
         let mut voters = cluster.shard(witness).strong().log.group().unwrap().members();
         voters.sort_unstable();
@@ -451,10 +464,10 @@ fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
     };
     let replaced = voters(&cluster);
     assert!(cluster.shard(5).has_vote());
-    cluster.let_go();
+    cluster.release_messages();
     let mut has_restored = false;
     for _ in 0..500 {
-        cluster.pass(Duration::from_millis(10));
+        cluster.advance(Duration::from_millis(10));
         has_restored |= voters(&cluster) != replaced;
     }
     assert_eq!(voters(&cluster), replaced);

@@ -3,10 +3,10 @@
 use super::*;
 
 /// Starts an idle cluster of voters. Returns it with the indexes of the primary and of two backups.
-pub(super) fn at_rest(voters: usize) -> (Cluster, [usize; 3]) {
+pub(super) fn idle_cluster(voters: usize) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::new(voters, if voters == 5 { strong_with::<5> } else { strong });
     cluster.write(0, "key", "first");
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     let primary = (0..voters).find(|at| cluster.shard(*at).is_primary()).unwrap();
     (cluster, [0, 1, 2].map(|after| (primary + after) % voters))
 }
@@ -16,7 +16,7 @@ pub(super) fn at_rest(voters: usize) -> (Cluster, [usize; 3]) {
 fn hops(cluster: &mut Cluster, at: usize) -> Option<usize> {
     let token = cluster.set(at, "key", "second");
     (1..20).find(|_| {
-        cluster.pass(cluster.hop);
+        cluster.advance(cluster.hop);
         matches!(cluster.replies.get(&token), Some(Reply::Written { .. }))
     })
 }
@@ -25,30 +25,30 @@ fn hops(cluster: &mut Cluster, at: usize) -> Option<usize> {
 #[test]
 fn a_write_at_a_backup_takes_two_round_trips() {
     for (voters, expected) in [(3, [2, 4, 4]), (5, [2, 4, 4])] {
-        let (mut cluster, places) = at_rest(voters);
-        assert_eq!(places.map(|at| hops(&mut cluster, at).unwrap()), expected);
+        let (mut cluster, indexes) = idle_cluster(voters);
+        assert_eq!(indexes.map(|at| hops(&mut cluster, at).unwrap()), expected);
     }
 }
 
 /// If the vote of the primary or of the writing backup is not durable, the write needs the third voter.
 #[test]
 fn only_durable_votes_count() {
-    for (slow, is_third_there) in [(0, true), (0, false), (1, true), (1, false)] {
-        let (mut cluster, places @ [_, backup, third]) = at_rest(3);
-        cluster.slow.insert(places[slow]);
-        cluster.lose(move |_, to, _| to == third && !is_third_there);
-        assert_eq!(hops(&mut cluster, backup), is_third_there.then_some(4));
+    for (slow, is_third_reachable) in [(0, true), (0, false), (1, true), (1, false)] {
+        let (mut cluster, indexes @ [_, backup, third]) = idle_cluster(3);
+        cluster.stuck_disks.insert(indexes[slow]);
+        cluster.drop_messages(move |_, to, _| to == third && !is_third_reachable);
+        assert_eq!(hops(&mut cluster, backup), is_third_reachable.then_some(4));
     }
 }
 
 /// A backup that has clients does not leave strong mode before the others: they would refuse its first pushes.
 #[test]
 fn a_switch_is_learned_from_the_primary() {
-    let (mut cluster, [_, backup, _]) = at_rest(3);
+    let (mut cluster, [_, backup, _]) = idle_cluster(3);
     assert_eq!(hops(&mut cluster, backup), Some(4));
-    cluster.wish(backup, Mode::Eventual, &[]);
+    cluster.request_switch(backup, Mode::Eventual, &[]);
     let switched = (0..200).any(|_| {
-        cluster.pass(cluster.hop);
+        cluster.advance(cluster.hop);
         cluster.shard(backup).mode() == Mode::Eventual
     });
     assert!(switched && (0..3).all(|at| cluster.shard(at).mode() == Mode::Eventual));
@@ -61,11 +61,11 @@ fn slow_links_cost_two_round_trips() {
     cluster.hop = Duration::from_millis(100);
     cluster.report_round_trip(Duration::from_millis(200));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    cluster.pass(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     let mut tokens = Vec::new();
     for write in 0..100 {
         tokens.push(cluster.set(write % 5, "key", "value"));
-        cluster.pass(Duration::from_millis(41));
+        cluster.advance(Duration::from_millis(41));
         if let Some(due) = write.checked_sub(9) {
             assert!(
                 matches!(cluster.replies.get(&tokens[due]), Some(Reply::Written { .. })),

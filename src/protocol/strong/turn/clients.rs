@@ -1,23 +1,23 @@
 //! Routes client requests according to the service state: to the store, the log, a voter or the queue of held requests.
 
-use super::Turn;
+use super::InputHandler;
 use crate::protocol::command::operation::Refused;
 use crate::protocol::command::task::Task;
 use crate::protocol::strong::mode;
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::Outcome;
 
-impl Turn<'_> {
+impl InputHandler<'_> {
     /// Executes, queues or refuses a request, according to the service state.
-    pub(super) fn dispatch(&mut self, asker: Asker, call: Call) {
-        let Some(call) = self.with_requests(|it, cx| it.settle_expired(cx, asker, call)) else {
+    pub(super) fn dispatch(&mut self, requester: Requester, call: Call) {
+        let Some(call) = self.with_requests(|it, cx| it.settle_expired(cx, requester, call)) else {
             return;
         };
-        let Some(call) = self.requests.admit(self.now, asker, call) else { return };
+        let Some(call) = self.requests.admit(self.now, requester, call) else { return };
         let service = self.service();
         if let Some(call) =
-            self.with_requests(|requests, cx| requests.enqueue(cx, service, asker, call))
+            self.with_requests(|requests, cx| requests.enqueue(cx, service, requester, call))
         {
             let outcome = match Task::decode(&call.operation) {
                 Ok(task) => {
@@ -27,7 +27,7 @@ impl Turn<'_> {
                 }
                 Err(_) => Outcome::answered(Refused::Syntax.into()),
             };
-            self.requests.answer(asker, outcome);
+            self.requests.answer(requester, outcome);
         }
         self.log.poll_later(self.now);
     }
@@ -35,10 +35,10 @@ impl Turn<'_> {
     /// Proposes or forwards queued requests until the queue of writes stops shrinking.
     pub(super) fn propose_all(&mut self) {
         // If an entry is decided at once, the writes that did not fit into it can be proposed in the same flush.
-        let mut left = usize::MAX;
-        while self.requests.writes_gathered() < left {
-            left = self.requests.writes_gathered();
-            self.propose_gathered();
+        let mut queued = usize::MAX;
+        while self.requests.writes_queued() < queued {
+            queued = self.requests.writes_queued();
+            self.propose_queued();
             self.advance_log();
         }
         self.with_requests(|requests, cx| requests.send_forwarded(cx));
@@ -54,26 +54,28 @@ impl Turn<'_> {
         if !service.is_serving() || self.with_requests(|_, cx| cx.awaits_handshakes(service)) {
             return;
         }
-        for (_, asker, call) in self.requests.release_held(self.now) {
-            self.dispatch(asker, call);
+        for (_, requester, call) in self.requests.release_held(self.now) {
+            self.dispatch(requester, call);
         }
-        self.propose_gathered();
+        self.propose_queued();
     }
 
     /// Proposes or forwards the queued requests.
-    pub(super) fn propose_gathered(&mut self) {
+    pub(super) fn propose_queued(&mut self) {
         self.with_requests(|requests, cx| requests.propose(cx));
         let service = self.service();
-        for (asker, call) in self.with_requests(|requests, cx| requests.pass_on(cx, service)) {
-            self.dispatch(asker, call);
+        for (requester, call) in
+            self.with_requests(|requests, cx| requests.forward_queued(cx, service))
+        {
+            self.dispatch(requester, call);
         }
     }
 
     /// Fails the requests that have timed out.
-    pub(super) fn give_up_requests(&mut self) {
-        let is_awaited = self.control.switch.awaits_strong(self.view())
+    pub(super) fn time_out_requests(&mut self) {
+        let awaits_strong = self.control.switch.awaits_strong(self.view())
             && !mode::is_switching(self.view(), &self.control.voters);
         let service = self.service();
-        self.with_requests(|requests, cx| requests.give_up(cx, service, is_awaited));
+        self.with_requests(|requests, cx| requests.fail_overdue(cx, service, awaits_strong));
     }
 }

@@ -1,6 +1,6 @@
 //! Dispatches peers' strong-mode messages and handshakes to the parts that handle them.
 
-use super::Turn;
+use super::InputHandler;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::strong::event::{Effect, Remote};
@@ -8,12 +8,12 @@ use crate::protocol::strong::group::Bundle;
 use crate::protocol::strong::history::History;
 use crate::protocol::strong::log::ClockProbe;
 use crate::protocol::strong::recall::Recall;
-use crate::protocol::strong::requests::{Asker, CutoffRequest};
+use crate::protocol::strong::requests::{CutoffRequest, Requester};
 use crate::protocol::strong::voters;
 use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::strong_message::StrongMessage;
 
-impl Turn<'_> {
+impl InputHandler<'_> {
     /// Handles a member's message.
     pub(super) fn receive(
         &mut self,
@@ -24,16 +24,28 @@ impl Turn<'_> {
         if !self.control.generations.shares_generation(self.view(), peer, epoch) {
             return;
         }
-        self.log.hear_of_epoch(peer, epoch);
+        self.log.record_peer_epoch(peer, epoch);
         match message {
             StrongMessage::Core { to, from, applied, bytes } => {
                 for bytes in Bundle::split(bytes) {
-                    if !self.log.hear_sender(self.state, self.standing, peer, from, applied, &bytes)
-                    {
+                    if !self.log.check_sender(
+                        self.state,
+                        self.hard_state,
+                        peer,
+                        from,
+                        applied,
+                        &bytes,
+                    ) {
                         return;
                     }
                     if let Some(probe) = ClockProbe::decode(&bytes) {
-                        self.log.receive_probe(self.state, self.standing, peer, probe, self.output);
+                        self.log.receive_probe(
+                            self.state,
+                            self.hard_state,
+                            peer,
+                            probe,
+                            self.output,
+                        );
                         continue;
                     }
                     if let Some(report) = voters::CostReport::decode(&bytes) {
@@ -47,37 +59,37 @@ impl Turn<'_> {
                     match Recall::decode(&bytes) {
                         Some(recall) => self.with_requests(|it, cx| recall.receive(it, cx, peer)),
                         None => {
-                            self.log.receive(self.state, self.standing, self.now, peer, to, bytes)
+                            self.log.receive(self.state, self.hard_state, self.now, peer, to, bytes)
                         }
                     }
                 }
-                if !self.standing.ledger.voter_set.contains_key(&from.0) {
+                if !self.hard_state.ledger.voter_set.contains_key(&from.0) {
                     // The sender may be a removed voter, which learns of its removal only by handshake.
                     self.effects.push(Effect::RequestHandshake(peer));
                 }
             }
             StrongMessage::Applied { from, slot, wall, primary }
-                if self.standing.node_of(from.0) == Some(peer) =>
+                if self.hard_state.node_of(from.0) == Some(peer) =>
             {
-                self.log.hear_clock(self.state, self.standing, peer, wall);
-                self.log.hear_of(self.standing, from.0, from.1, slot);
-                self.log.hear_of_primary(primary);
+                self.log.on_clock_report(self.state, self.hard_state, peer, wall);
+                self.log.record_progress(self.hard_state, from.0, from.1, slot);
+                self.log.record_primary(primary);
             }
             StrongMessage::Applied { .. } | StrongMessage::Voted { .. } => {
                 self.state.counters_mut().messages_refused += 1
             }
             StrongMessage::Ask { to, number } => {
-                self.log.tell_mark(self.state, self.now, peer, to, number, self.output)
+                self.log.send_mark(self.state, self.now, peer, to, number, self.output)
             }
             StrongMessage::Mark { from, number, mark } => {
                 self.with_requests(|requests, cx| {
                     requests.receive_mark(cx, peer, from, number, mark)
                 });
             }
-            StrongMessage::Catch { held: Digest(held) } => self.log.receive_catch(
+            StrongMessage::Catch { held: Digest(held) } => self.log.receive_state_request(
                 self.state,
                 self.gossip.peers(),
-                self.standing,
+                self.hard_state,
                 remote,
                 &held,
                 self.output,
@@ -88,9 +100,9 @@ impl Turn<'_> {
                     self.requests.stop_returning(peer);
                 }
                 for (number, mut call) in calls {
-                    if self.requests.takes(peer, origin, number) {
-                        let asked = self.now.before(call.age.take().unwrap_or_default());
-                        self.dispatch(Asker::Peer(peer, number, asked), call);
+                    if self.requests.record_forwarded(peer, origin, number) {
+                        let requested_at = self.now.before(call.age.take().unwrap_or_default());
+                        self.dispatch(Requester::Peer(peer, number, requested_at), call);
                     }
                 }
                 self.requests.end_run();
@@ -120,29 +132,31 @@ impl Turn<'_> {
                     message,
                 );
             }
-            false => self.log.say(self.state, to, message, self.output),
+            false => self.log.send_message(self.state, to, message, self.output),
         }
     }
 
     /// Compares the peer's voter set and ledger with this member's.
-    pub(super) fn meet_ledger(
+    pub(super) fn on_peer_ledger(
         &mut self,
         Remote { peer, epoch, .. }: Remote,
         handshake: &Handshake,
     ) {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
-        let verdict = ours.relate_groups(&theirs, self.state.epoch());
+        let action = ours.relate_groups(&theirs, self.state.epoch());
         match handshake.knows.clone() {
-            Some(knows) => {
-                self.log.hear_clock(self.state, self.standing, peer, knows.wall);
-                knows.ledger.iter().for_each(|it| self.requests.terms.follow(self.state, it));
-                self.step(|it, cx| it.voters.receive_knows(cx, peer, epoch, *knows, verdict))
+            Some(group_info) => {
+                self.log.on_clock_report(self.state, self.hard_state, peer, group_info.wall);
+                group_info.ledger.iter().for_each(|it| self.requests.terms.follow(self.state, it));
+                self.step(|it, cx| {
+                    it.voters.receive_group_info(cx, peer, epoch, *group_info, action)
+                })
             }
-            None => self.step(|_, cx| voters::reach_epoch(cx, epoch)),
+            None => self.step(|_, cx| voters::adopt_epoch(cx, epoch)),
         }
         if handshake.direct {
             self.control.switch.confirm_mode();
         }
-        self.step(|it, cx| it.switch.hear_of_start(cx, peer, handshake.start));
+        self.step(|it, cx| it.switch.on_peer_start(cx, peer, handshake.start));
     }
 }

@@ -3,40 +3,41 @@
 //!
 //! A step that waits for an effect is split into two functions. The records of both are written atomically.
 
-use super::Turn;
+use super::InputHandler;
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::strong::control::Control;
 use crate::protocol::strong::event::{Effect, RecoveryStep, Remote};
-use crate::protocol::strong::history::{History, Relation, Verdict};
+use crate::protocol::strong::history::{GroupAction, History, Relation};
 use crate::protocol::strong::voters;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::strong_message::StrongEvent;
 
-impl Turn<'_> {
+impl InputHandler<'_> {
     /// Compares the histories in a handshake: the generations, and whether the voter groups can merge.
-    pub(super) fn meet_generation(
+    pub(super) fn on_peer_generation(
         &mut self,
         Remote { peer, epoch, .. }: Remote,
         handshake: &Handshake,
     ) {
-        let knows = handshake.knows.as_deref();
+        let group_info = handshake.knows.as_deref();
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let (mut relation, superseded_by) = (ours.relate(&theirs), ours.superseded_by(&theirs));
         if relation == Relation::Join {
-            let theirs = knows.map(|knows| knows.lineage.clone()).unwrap_or_default();
+            let theirs =
+                group_info.map(|group_info| group_info.lineage.clone()).unwrap_or_default();
             self.join_generation(Lineage::new(theirs.generation, theirs.merging));
             relation = Relation::Same;
-        } else if let Some(by) = superseded_by.filter(|_| !self.standing.is_superseded()) {
-            self.standing.supersede(by);
-            self.announce_standing();
+        } else if let Some(by) = superseded_by.filter(|_| !self.hard_state.is_superseded()) {
+            self.hard_state.supersede(by);
+            self.announce_hard_state();
         }
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         if relation == Relation::Same
-            && ours.relate_groups(&theirs, self.state.epoch()) == Some(Verdict::Part)
+            && ours.relate_groups(&theirs, self.state.epoch()) == Some(GroupAction::StaySeparate)
         {
             relation = Relation::Split;
             if !self.control.generations.is_foreign(peer) {
@@ -47,17 +48,19 @@ impl Turn<'_> {
                 self.effects.push(Effect::Handshake(peer));
             }
         }
-        if relation == Relation::Same && knows.is_some_and(|knows| knows.ledger.is_some()) {
+        if relation == Relation::Same
+            && group_info.is_some_and(|group_info| group_info.ledger.is_some())
+        {
             self.step(Control::end_merging);
         }
-        self.step(|it, cx| it.generations.note_handshake(cx, peer, epoch, handshake, relation));
+        self.step(|it, cx| it.generations.on_handshake(cx, peer, epoch, handshake, relation));
     }
 
     /// Step 1 of a recovery: leaves the old log.
     pub(super) fn join_generation(&mut self, lineage: Lineage) {
         self.step(|it, cx| it.generations.join(cx, lineage));
-        let Some(merging) = self.standing.lineage.merging.clone() else {
-            return self.announce_standing();
+        let Some(merging) = self.hard_state.lineage.merging.clone() else {
+            return self.announce_hard_state();
         };
         self.output.append.hold();
         self.step(|it, cx| it.reset(cx, merging.wanted));
@@ -73,12 +76,12 @@ impl Turn<'_> {
 
     /// The rest of step 1: takes no more writes until the new log begins.
     pub(super) fn enter_generation(&mut self) {
-        let Lineage { generation, merging, .. } = self.standing.lineage.clone();
+        let Lineage { generation, merging, .. } = self.hard_state.lineage.clone();
         if let Some(merging) = merging {
-            self.step(|_, cx| cx.be_fenced(Epoch(generation.epoch.0 | 1), &merging.survivors));
-            self.enter();
+            self.step(|_, cx| cx.fence(Epoch(generation.epoch.0 | 1), &merging.survivors));
+            self.enter_epoch();
         }
-        self.announce_standing();
+        self.announce_hard_state();
         self.output.append.release();
     }
 
@@ -88,7 +91,7 @@ impl Turn<'_> {
         self.output.append.hold();
         // Only a log can delete the keys of an unfinished flush while clients write.
         let now = self.now;
-        for cells in flush::remainder(self.state.store(), self.standing.ledger.wall) {
+        for cells in flush::remainder(self.state.store(), self.hard_state.ledger.wall) {
             for slice in cells.chunks(flush::AT_ONCE_MAX) {
                 self.write(|writer, output| writer.write_own(now, slice, output));
             }
@@ -107,8 +110,8 @@ impl Turn<'_> {
     }
 
     /// Journals the hard state urgently, and sends a handshake to every peer.
-    fn announce_standing(&mut self) {
-        self.state.record_hard_state(self.standing, self.output);
+    fn announce_hard_state(&mut self) {
+        self.state.record_hard_state(self.hard_state, self.output);
         self.output.append.urgent = true;
         self.effects.push(Effect::HandshakeAll);
     }

@@ -3,77 +3,88 @@
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-use super::Turn;
+use super::InputHandler;
 use crate::protocol::model::cell::{CellWrite, Seen};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::strong::event::Effect;
-use crate::protocol::strong::group::Done;
+use crate::protocol::strong::group::GroupOutput;
 use crate::protocol::strong::late;
 use crate::protocol::strong::log::decode_entry;
-use crate::protocol::strong::log::{Action, Base, Installed, Log};
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::log::{Action, BaseStatus, Installed, Log};
+use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{Install, StrongEvent};
 
-impl Turn<'_> {
+impl InputHandler<'_> {
     /// Carries out the consensus library's actions until none is left.
     pub(super) fn advance_log(&mut self) {
         if self.log.group().is_none() {
             return;
         }
-        self.log.wake(self.state, self.gossip.peers(), self.standing, self.now, self.output);
+        self.log.wake(self.state, self.gossip.peers(), self.hard_state, self.now, self.output);
         let mut todo = VecDeque::new();
         loop {
             todo.extend(self.log.take_work());
-            let Some(done) = todo.pop_front() else {
+            let Some(action) = todo.pop_front() else {
                 if !self.log.start_wave(self.now)
-                    && !self.log.cut(self.state, self.gossip.peers(), self.standing, self.now)
+                    && !self.log.truncate(
+                        self.state,
+                        self.gossip.peers(),
+                        self.hard_state,
+                        self.now,
+                    )
                     && !self.with_requests(|requests, cx| requests.hasten_reconfiguration(cx))
                     && !self.continue_takeover()
                 {
                     return self.with_requests(|requests, cx| {
                         requests.confirm_leases(cx);
-                        requests.settle_question(cx)
+                        requests.try_finish_read_query(cx)
                     });
                 }
                 continue;
             };
-            self.carry_out(done, &mut todo);
+            self.carry_out(action, &mut todo);
         }
     }
 
     fn continue_takeover(&mut self) -> bool {
         self.log.is_taking_over()
-            && self.log.take_over(self.state, self.gossip.peers(), self.standing, self.now)
+            && self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now)
     }
 
     /// Carries out one action of the consensus library, and queues any follow-up actions in `todo`.
-    pub(super) fn carry_out(&mut self, done: Done, todo: &mut VecDeque<Done>) {
-        if self.log.halted().is_some() && !matches!(done, Done::Persist(..) | Done::Send(..)) {
+    pub(super) fn carry_out(&mut self, action: GroupOutput, todo: &mut VecDeque<GroupOutput>) {
+        if self.log.halted().is_some()
+            && !matches!(action, GroupOutput::Persist(..) | GroupOutput::Send(..))
+        {
             return;
         }
-        match done {
-            Done::Send(packet) => {
-                self.log.send(self.state, self.standing, self.now, packet, self.output)
+        match action {
+            GroupOutput::Send(packet) => {
+                self.log.send(self.state, self.hard_state, self.now, packet, self.output)
             }
-            Done::Persist(batch) => {
+            GroupOutput::Persist(batch) => {
                 todo.extend(self.log.persist(self.state, self.now, batch, self.output));
             }
-            Done::Commit { slot, entries } => {
-                if let Some(entries) = self.log.commit(self.standing, self.now, slot, entries) {
+            GroupOutput::Commit { slot, entries } => {
+                if let Some(entries) = self.log.commit(self.hard_state, self.now, slot, entries) {
                     self.apply_slot(slot, entries);
                 }
             }
-            Done::Committed { proposal, slot } => self.requests.note_committed(proposal, slot),
-            Done::Lacks => self.log.stop_following(self.state, self.standing, self.output),
-            Done::Reconfigured(voters) => {
-                let nodes = voters.iter().filter_map(|voter| self.standing.node_of(*voter));
+            GroupOutput::Committed { proposal, slot } => {
+                self.requests.record_committed(proposal, slot)
+            }
+            GroupOutput::NeedsStateTransfer => {
+                self.log.stop_following(self.state, self.hard_state, self.output)
+            }
+            GroupOutput::Reconfigured(voters) => {
+                let nodes = voters.iter().filter_map(|voter| self.hard_state.node_of(*voter));
                 self.output.tell_strong(StrongEvent::Seated { nodes: nodes.collect() });
-                self.with_requests(|requests, cx| requests.ask_voters(cx));
+                self.with_requests(|requests, cx| requests.send_read_query(cx));
             }
         }
     }
@@ -82,42 +93,44 @@ impl Turn<'_> {
     pub(super) fn apply_slot(&mut self, slot: u64, entries: Vec<Bytes>) {
         self.requests.begin_slot(slot);
         let Some(entries) =
-            self.log.begin_slot(self.state, self.standing, slot, &entries, self.output)
+            self.log.begin_slot(self.state, self.hard_state, slot, &entries, self.output)
         else {
             return;
         };
         for (entry, mut operations) in entries {
             self.apply_entry(entry, &mut operations);
-            if !self.log.follows(self.standing) {
+            if !self.log.follows(self.hard_state) {
                 break;
             }
         }
-        if self.log.follows(self.standing) {
+        if self.log.follows(self.hard_state) {
             self.requests.end_slot(slot);
         }
-        self.log.end_slot(self.state, self.standing, slot, self.output);
+        self.log.end_slot(self.state, self.hard_state, slot, self.output);
     }
 
     pub(super) fn apply_entry(&mut self, entry: Entry<'_>, operations: &mut [Action<'_>]) {
         match entry {
             Entry::Rewind(rewind) => self.applier().apply_rewind(rewind),
             Entry::Calls { by, number, epoch, mut calls, rewinds, header } => {
-                Log::follow_rewinds(self.standing, rewinds, &mut calls);
+                Log::follow_rewinds(self.hard_state, rewinds, &mut calls);
                 let mut applier = self.applier();
                 let ttl_start = applier.admit_entry(epoch, rewinds, header);
-                let mut undone = applier.apply_calls(by, number, ttl_start, calls, operations);
-                undone.retain(|(asker, _)| *asker != Asker::GivenUp);
-                if !undone.is_empty() {
+                let mut unapplied = applier.apply_calls(by, number, ttl_start, calls, operations);
+                unapplied.retain(|(requester, _)| *requester != Requester::GivenUp);
+                if !unapplied.is_empty() {
                     // Requeue the unapplied calls ahead of newer writes.
                     let later = self.requests.begin_requeue();
-                    undone.into_iter().for_each(|(asker, call)| self.dispatch(asker, call));
+                    unapplied
+                        .into_iter()
+                        .for_each(|(requester, call)| self.dispatch(requester, call));
                     self.requests.end_requeue(later);
                 }
             }
             Entry::Open { .. } => self.apply_open(entry),
             Entry::Relax { epoch } => {
                 if self.applier().apply_relax(epoch) {
-                    self.enter();
+                    self.enter_epoch();
                     // No voter will apply the undecided entries now, and this voter may be removed before it sees them
                     // decided.
                     for bytes in self.requests.undecided() {
@@ -128,7 +141,7 @@ impl Turn<'_> {
                 }
             }
             Entry::Adopt { stamp, dot, cell } => {
-                if Log::adopts(self.state, self.standing, stamp, dot, &cell) {
+                if Log::adopts(self.state, self.hard_state, stamp, dot, &cell) {
                     self.applier().write_log([CellWrite { seen: Seen::default(), ..cell }]);
                 }
             }
@@ -138,36 +151,36 @@ impl Turn<'_> {
 
     /// Applies the entry that opens a strong epoch, and retires the members that the switch left out.
     pub(super) fn apply_open(&mut self, entry: Entry<'_>) {
-        let Some((held, without)) = self.log.open(self.state, self.roster, self.standing, entry)
+        let Some((base, left_out)) = self.log.open(self.state, self.roster, self.hard_state, entry)
         else {
             return;
         };
-        if held != Base::Held {
-            self.log.stop_following(self.state, self.standing, self.output);
+        if base != BaseStatus::Held {
+            self.log.stop_following(self.state, self.hard_state, self.output);
         }
-        self.enter();
-        let has_more = self.standing.has_late_writes || self.standing.left_out;
-        if has_more {
-            self.log.stop_following(self.state, self.standing, self.output);
+        self.enter_epoch();
+        let has_extra_writes = self.hard_state.has_late_writes || self.hard_state.left_out;
+        if has_extra_writes {
+            self.log.stop_following(self.state, self.hard_state, self.output);
         }
-        if held == Base::Differs && !has_more {
+        if base == BaseStatus::Differs && !has_extra_writes {
             self.effects.push(Effect::Resync(Distrust::Differs, None));
         }
         // Every voter retires the left-out members, since any voter may fail. Later incarnations stay.
         if !self.state.may(Duty::Membership) {
             return;
         }
-        if !without.is_empty() {
-            let names = without.iter().map(|(node, _)| self.roster.describe_member(*node));
+        if !left_out.is_empty() {
+            let names = left_out.iter().map(|(node, _)| self.roster.describe_member(*node));
             self.state.notify(Notice::Warning(format!(
                 "strong mode began without {}. A member that was left out rejoins by itself, with \
                  the writes that only it held, unless it has begun strong mode on its own",
                 names.collect::<Vec<_>>().join(", ")
             )));
         }
-        for (node, instance) in &without {
+        for (node, incarnation) in &left_out {
             let member = self.roster.member(*node);
-            if member.is_some_and(|member| member.incarnation <= *instance) {
+            if member.is_some_and(|member| member.incarnation <= *incarnation) {
                 self.effects.push(Effect::Retire { node: *node, may_return: true });
             }
         }
@@ -177,7 +190,7 @@ impl Turn<'_> {
     pub(super) fn receive_install(&mut self, peer: NodeId, epoch: Epoch, mut install: Install) {
         let Some(captured) = install.chunk.captured.take() else { return };
         let (writes, ledger) = (std::mem::take(&mut install.chunk.writes), &install.ledger);
-        if !self.log.accepts_install(self.state, self.standing, epoch, ledger, &captured.vector)
+        if !self.log.accepts_install(self.state, self.hard_state, epoch, ledger, &captured.vector)
             || self.state.validate_capture(&captured).is_err()
             || captured.vector.marker() != self.state.vector().marker()
         {
@@ -192,24 +205,25 @@ impl Turn<'_> {
             self.write(|writer, output| writer.merge(write, output));
         }
         self.state.hold(&captured.vector, self.output);
-        let installed = self.log.install(self.state, self.standing, self.now, install, self.output);
+        let installed =
+            self.log.install(self.state, self.hard_state, self.now, install, self.output);
         self.output.append.release();
         if installed == Installed::Differs {
             return self.effects.push(Effect::DiffersFrom(peer));
         }
         self.gossip.forget_difference(peer);
         if installed == Installed::Follows {
-            self.go_on_following();
+            self.resume_following();
         }
     }
 
     /// Applies the slots that were buffered during a state transfer.
-    pub(super) fn go_on_following(&mut self) {
+    pub(super) fn resume_following(&mut self) {
         // The skipped slots may have held the outcome of a switch request.
-        self.control.switch.ask_again();
+        self.control.switch.reset_mode_checks();
 
         while let Some((slot, entries)) =
-            self.log.next_pending(self.state, self.standing, self.output)
+            self.log.next_pending(self.state, self.hard_state, self.output)
         {
             self.apply_slot(slot, entries);
         }
@@ -217,24 +231,24 @@ impl Turn<'_> {
     }
 
     /// Sends the messages and does the work that waited for a sync.
-    pub(super) fn note_durable(&mut self, token: u64) {
+    pub(super) fn on_durable(&mut self, token: u64) {
         while let Some((to, message)) = self.log.take_gated(token) {
             self.send(to, message);
         }
-        let mut todo = VecDeque::from(self.log.note_durable(self.now, token));
-        while let Some(done) = todo.pop_front() {
-            self.carry_out(done, &mut todo);
+        let mut todo = VecDeque::from(self.log.on_durable(self.now, token));
+        while let Some(action) = todo.pop_front() {
+            self.carry_out(action, &mut todo);
         }
     }
 
     /// Enters the epoch that the ledger names.
-    pub(super) fn enter(&mut self) {
-        late::find(self.state, self.standing);
-        self.control.late.track(self.state, self.standing);
-        if self.standing.has_late_writes {
+    pub(super) fn enter_epoch(&mut self) {
+        late::find(self.state, self.hard_state);
+        self.control.late.track(self.state, self.hard_state);
+        if self.hard_state.has_late_writes {
             self.gossip.stop_sending();
         }
-        self.log.enter(self.state, self.standing, self.output);
+        self.log.enter(self.state, self.hard_state, self.output);
         self.step(|it, cx| it.switch.end_epoch(cx));
         self.step(|_, cx| late::resync_if_needed(cx));
         self.gossip.drop_exchanges();

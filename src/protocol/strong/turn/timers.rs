@@ -1,30 +1,30 @@
 //! Strong mode's background work: `settle` runs after every input, and `poll` runs on a timer while any work is
 //! pending.
 
-use super::Turn;
+use super::InputHandler;
 #[cfg(test)]
 use crate::protocol::state::InjectedBug;
 use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::recall::Recall;
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::Requester;
 use crate::protocol::strong::{late, mode, status};
 use crate::protocol::wire::ledger::Call;
 
-impl Turn<'_> {
+impl InputHandler<'_> {
     /// Advances the log and releases held requests. Runs after every input or batch of requests.
     pub(super) fn settle(&mut self) {
         if self.log.halted().is_some() {
             // Requests in flight time out as usual.
-            self.give_up_requests();
+            self.time_out_requests();
             self.log.cancel_poll();
-            if self.requests.waits() {
+            if self.requests.needs_poll() {
                 self.log.poll_later(self.now);
             }
             return;
         }
         self.step(|_, cx| late::resync_if_needed(cx));
         let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
-        self.log.begin_voting(self.state, self.gossip.peers(), self.standing, self.now, entropy);
+        self.log.begin_voting(self.state, self.gossip.peers(), self.hard_state, self.now, entropy);
         if self.requests.terms.has_restarted() && self.log.group().is_some() {
             let members = Vec::from_iter(self.roster.actives().map(|(node, _)| node));
             self.with_requests(|requests, cx| requests.terms.find_down(cx, members));
@@ -34,18 +34,18 @@ impl Turn<'_> {
             self.step(|it, cx| it.voters.primary.review(cx));
         }
         self.advance_log();
-        if !self.log.is_replaying(self.standing, self.now) {
+        if !self.log.is_replaying(self.hard_state, self.now) {
             self.gossip.resume_deltas(self.state, self.now, self.output);
         }
-        self.log.settle_batching(self.state, self.now, self.output);
+        self.log.send_due_messages(self.state, self.now, self.output);
         self.control.switch.tick(self.now);
-        if self.standing.has_late_writes
+        if self.hard_state.has_late_writes
             && let Some(batch) = self.step(|it, cx| it.late.advance(cx))
         {
-            self.dispatch(Asker::Late, batch);
+            self.dispatch(Requester::Late, batch);
         }
         self.release_held();
-        self.log.note_gossiped(self.standing, self.output);
+        self.log.on_gossiped_writes(self.hard_state, self.output);
         self.schedule_poll();
     }
 
@@ -55,11 +55,11 @@ impl Turn<'_> {
             return;
         }
         let has_peer = || self.control.generations.peers(self.view()).next().is_some();
-        if self.requests.waits()
-            || self.control.waits(self.view())
+        if self.requests.needs_poll()
+            || self.control.needs_poll(self.view())
             || self.startup.is_some_and(|it| it.is_starting(has_peer()))
-            || self.log.waits(self.state, self.standing)
-            || self.with_requests(|requests, cx| requests.terms.owes_cutoffs(cx))
+            || self.log.needs_poll(self.state, self.hard_state)
+            || self.with_requests(|requests, cx| requests.terms.has_cutoffs_to_propose(cx))
         {
             self.log.poll_later(self.now);
         }
@@ -70,11 +70,11 @@ impl Turn<'_> {
         self.log.cancel_poll();
         #[cfg(test)]
         if self.state.has_injected_bug(InjectedBug::ContinuesWithoutQuorum) {
-            self.log.go_on_alone(self.state, self.gossip.peers(), self.standing, self.now);
+            self.log.become_sole_voter(self.state, self.gossip.peers(), self.hard_state, self.now);
         }
-        self.log.retime(self.state, self.gossip.peers(), self.standing, self.now);
-        self.log.hurry(self.state, self.output);
-        self.give_up_requests();
+        self.log.retime(self.state, self.gossip.peers(), self.hard_state, self.now);
+        self.log.request_sync(self.state, self.output);
+        self.time_out_requests();
         if self.step(|it, cx| it.switch.update_request(cx)) {
             self.effects.push(Effect::DeclareFlag);
             self.step(|it, cx| it.switch.request_switch(cx));
@@ -83,35 +83,35 @@ impl Turn<'_> {
         self.step(|it, cx| it.voters.poll_voter_recovery(cx));
         self.poll_recovery();
         self.poll_switch();
-        self.step(|it, cx| it.switch.look_at_fence(cx));
+        self.step(|it, cx| it.switch.poll_drain(cx));
 
         // Request missed replies before a state transfer, so that they arrive before their slots are skipped.
-        self.with_requests(|requests, cx| Recall::ask(requests, cx));
-        if self.log.poll_state(self.state, self.gossip, self.standing, self.now, self.output) {
-            self.go_on_following();
+        self.with_requests(|requests, cx| Recall::request(requests, cx));
+        if self.log.poll_state(self.state, self.gossip, self.hard_state, self.now, self.output) {
+            self.resume_following();
         }
         self.with_requests(|requests, cx| requests.propose_cutoffs(cx));
         self.with_requests(|requests, cx| requests.terms.request_cutoffs(cx));
         self.with_requests(|requests, cx| requests.catch_up(cx));
-        self.log.poll_readings(self.state, self.gossip.peers(), self.standing, self.output);
-        self.with_requests(|requests, cx| requests.ask_marks_again(cx));
+        self.log.poll_readings(self.state, self.gossip.peers(), self.hard_state, self.output);
+        self.with_requests(|requests, cx| requests.retry_read_query(cx));
         self.step(|it, cx| it.voters.poll_voter_set(cx));
-        self.log.tell_applied(
+        self.log.report_progress(
             self.state,
             self.gossip.peers(),
-            self.standing,
+            self.hard_state,
             self.now,
             self.output,
         );
         let service = self.service();
 
         if let Some(rewound) =
-            self.log.poll_time(self.state, self.roster, self.standing, self.now, service)
+            self.log.poll_time(self.state, self.roster, self.hard_state, self.now, service)
         {
-            self.dispatch(Asker::Nobody, Call::tick(rewound));
+            self.dispatch(Requester::Internal, Call::tick(rewound));
         }
 
-        self.log.take_over(self.state, self.gossip.peers(), self.standing, self.now);
+        self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now);
         self.with_requests(|requests, cx| requests.send_forwarded(cx));
         self.advance_log();
         self.schedule_poll();
@@ -120,15 +120,15 @@ impl Turn<'_> {
     /// Advances the switch requests and any running switch.
     pub(super) fn poll_switch(&mut self) {
         self.step(|it, cx| it.switch.begin_strong(cx, &it.voters));
-        let mut stays = Vec::new();
+        let mut still_pending = Vec::new();
         for mut request in self.control.switch.take_requests() {
             let reaches_voters = status::reaches_voters(self.view(), self.service(), self.requests);
             let outcome = self.step(|it, cx| {
-                it.switch.consider(cx, &mut it.voters, &mut request, reaches_voters)
+                it.switch.advance_request(cx, &mut it.voters, &mut request, reaches_voters)
             });
-            stays.extend(self.step(|_, cx| mode::conclude(cx, request, outcome)));
+            still_pending.extend(self.step(|_, cx| mode::conclude(cx, request, outcome)));
         }
-        self.control.switch.put_back(stays);
+        self.control.switch.put_back(still_pending);
         // Each step must see this node's own answer to the one before.
         if let Some(members) = self.step(|it, cx| it.switch.drive(cx)) {
             self.step(|it, cx| it.switch.drain(cx, &members));

@@ -16,14 +16,14 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::context::{Context, Next};
+use crate::protocol::strong::context::{Context, FollowUp};
 use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, VOTERS_MAX, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 use crate::protocol::wire::switch::SwitchOrder;
 
 /// How long members may take to consent.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONSENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A proposed voter set that waits for consents.
 #[derive(Debug)]
@@ -42,15 +42,15 @@ impl Bootstrap {
 
 impl Voters {
     /// Starts a bootstrap among the active members, except those that `order` leaves out.
-    pub(crate) fn found(&mut self, cx: &mut Context<'_>, order: &SwitchOrder) {
-        if self.bootstrap.is_some() || cx.standing.has_group() || cx.view().is_recovering() {
+    pub(crate) fn start_bootstrap(&mut self, cx: &mut Context<'_>, order: &SwitchOrder) {
+        if self.bootstrap.is_some() || cx.hard_state.has_group() || cx.view().is_recovering() {
             return;
         }
         let members = cx.view().members_without(&order.without);
-        let initial_config = match cx.standing.initial_config.clone() {
+        let initial_config = match cx.hard_state.initial_config.clone() {
             Some(initial_config) => match initiator_of(&initial_config) {
                 Some(node) if node != cx.state.config().node && members.contains(&node) => {
-                    return cx.then(Next::SayDurably(
+                    return cx.defer(FollowUp::SendDurably(
                         node,
                         StrongMessage::Founded { id: initial_config.id },
                     ));
@@ -79,7 +79,8 @@ impl Voters {
         consent(cx, initial_config.clone());
         let waits_for =
             members.into_iter().filter(|node| *node != cx.state.config().node).collect();
-        self.bootstrap = Some(Bootstrap { initial_config, waits_for, deadline: cx.now + PATIENCE });
+        self.bootstrap =
+            Some(Bootstrap { initial_config, waits_for, deadline: cx.now + CONSENT_TIMEOUT });
         self.poll_bootstrap(cx);
     }
 
@@ -92,7 +93,7 @@ impl Voters {
             self.bootstrap = None;
             begin_group(cx, &initial_config);
             // Pending switch requests can proceed now.
-            cx.then(Next::AdvanceSwitch);
+            cx.defer(FollowUp::AdvanceSwitch);
             cx.emit(Effect::HandshakeAll);
             return;
         }
@@ -101,10 +102,10 @@ impl Voters {
         if bootstrap.deadline + slack <= cx.now {
             self.bootstrap = None;
             cancel_bootstrap(cx, &initial_config.id);
-            return cx.then(Next::FailSwitch(waits_for));
+            return cx.defer(FollowUp::FailSwitch(waits_for));
         }
         for node in waits_for {
-            cx.say(node, StrongMessage::Found { charter: initial_config.clone() });
+            cx.send(node, StrongMessage::Found { charter: initial_config.clone() });
         }
     }
 
@@ -115,24 +116,24 @@ impl Voters {
         peer: NodeId,
         initial_config: InitialConfig,
     ) {
-        let is_sound = !initial_config.voters.is_empty()
+        let is_valid = !initial_config.voters.is_empty()
             && initial_config.voters.len() <= VOTERS_MAX
             && initial_config.voters.values().collect::<BTreeSet<_>>().len()
                 == initial_config.voters.len();
-        if !is_sound || !cx.state.may(Duty::Consensus) || cx.view().is_recovering() {
+        if !is_valid || !cx.state.may(Duty::Consensus) || cx.view().is_recovering() {
             return;
         }
-        let wanted = initial_config.id;
-        let ours = cx.standing.initial_config.as_ref().map(|initial_config| initial_config.id);
+        let proposed_id = initial_config.id;
+        let ours = cx.hard_state.initial_config.as_ref().map(|initial_config| initial_config.id);
         match ours {
             None => consent(cx, initial_config),
-            Some(id) if id == wanted => {}
+            Some(id) if id == proposed_id => {}
             // The handshake tells the peer about the existing group.
-            Some(_) if cx.standing.has_group() => return cx.emit(Effect::Handshake(peer)),
+            Some(_) if cx.hard_state.has_group() => return cx.emit(Effect::Handshake(peer)),
             Some(id) => {
                 if let Some(bootstrap) = &self.bootstrap
                     && bootstrap.initial_config.id == id
-                    && wanted < id
+                    && proposed_id < id
                 {
                     self.bootstrap = None;
                     cancel_bootstrap(cx, &id);
@@ -140,11 +141,12 @@ impl Voters {
                 }
             }
         }
-        let Some(ours) = &cx.standing.initial_config else { return };
+        let Some(ours) = &cx.hard_state.initial_config else { return };
         let id = ours.id;
-        let other = initiator_of(ours).filter(|node| wanted != id && *node != peer);
-        for to in std::iter::once(peer).chain(other) {
-            cx.then(Next::SayDurably(to, StrongMessage::Founded { id }));
+        let earlier_initiator =
+            initiator_of(ours).filter(|node| proposed_id != id && *node != peer);
+        for to in std::iter::once(peer).chain(earlier_initiator) {
+            cx.defer(FollowUp::SendDurably(to, StrongMessage::Founded { id }));
         }
     }
 
@@ -154,18 +156,18 @@ impl Voters {
         peer: NodeId,
         id: [u8; 16],
     ) {
-        let stands = cx
-            .standing
+        let is_current = cx
+            .hard_state
             .initial_config
             .as_ref()
             .is_some_and(|initial_config| initial_config.id == id);
-        if is_initial_member(&id, cx.state.config().node) {
-            match (cx.standing.has_group(), stands) {
+        if is_initiator(&id, cx.state.config().node) {
+            match (cx.hard_state.has_group(), is_current) {
                 // The peer has missed that the log began, or that the proposal was cancelled.
                 (true, true) => return cx.emit(Effect::Handshake(peer)),
-                (false, false) => return cx.say(peer, StrongMessage::Unfound { id }),
+                (false, false) => return cx.send(peer, StrongMessage::Unfound { id }),
                 // This node made the proposal before a restart.
-                (false, true) => self.found(cx, &SwitchOrder::to(Mode::Strong)),
+                (false, true) => self.start_bootstrap(cx, &SwitchOrder::to(Mode::Strong)),
                 (true, false) => {}
             }
         }
@@ -184,18 +186,18 @@ impl Voters {
     }
 
     pub(crate) fn receive_bootstrap_cancel(&mut self, cx: &mut Context<'_>, id: [u8; 16]) {
-        if cx.standing.has_group() || self.bootstrap.is_some() {
+        if cx.hard_state.has_group() || self.bootstrap.is_some() {
             return;
         }
-        if cx.standing.withdraw_consent(id) {
-            cx.record_standing();
+        if cx.hard_state.withdraw_consent(id) {
+            cx.record_hard_state();
         }
     }
 }
 
 /// Returns a new group id: 8 random bytes, then 8 that identify the initiator.
 fn fresh_group(cx: &mut Context<'_>) -> [u8; 16] {
-    let mut id = initial_member(cx.state.config().node);
+    let mut id = initiator_tag(cx.state.config().node);
     cx.state.rng().fill(&mut id[..8]);
     id
 }
@@ -204,18 +206,18 @@ fn fresh_group(cx: &mut Context<'_>) -> [u8; 16] {
 pub(super) fn fresh_voter(cx: &mut Context<'_>, taken: &BTreeMap<Voter, NodeId>) -> Voter {
     loop {
         let voter = Voter(cx.state.rng().u32(1..));
-        if !taken.contains_key(&voter) && !cx.standing.ledger.voter_set.contains_key(&voter) {
+        if !taken.contains_key(&voter) && !cx.hard_state.ledger.voter_set.contains_key(&voter) {
             return voter;
         }
     }
 }
 
 fn consent(cx: &mut Context<'_>, initial_config: InitialConfig) {
-    if cx.standing.initial_config.as_ref() == Some(&initial_config) {
+    if cx.hard_state.initial_config.as_ref() == Some(&initial_config) {
         return;
     }
-    cx.standing.consent(initial_config);
-    cx.record_standing();
+    cx.hard_state.consent(initial_config);
+    cx.record_hard_state();
     cx.output.append.urgent = true;
 }
 
@@ -224,44 +226,40 @@ pub(super) fn begin_group(cx: &mut Context<'_>, initial_config: &InitialConfig) 
     let voter_set = initial_config.voters.clone();
     let voter = voter_set.iter().find(|(_, node)| **node == cx.state.config().node);
     let voter = voter.map(|(voter, _)| *voter);
-    let standing = &mut *cx.standing;
+    let hard_state = &mut *cx.hard_state;
     let (epoch, wanted) = (cx.state.epoch(), initial_config.wanted);
-    standing.ledger = Ledger { epoch, voter_set, wanted, ..Ledger::default() };
-    standing.begin_log(voter);
-    cx.record_standing();
+    hard_state.ledger = Ledger { epoch, voter_set, wanted, ..Ledger::default() };
+    hard_state.begin_log(voter);
+    cx.record_hard_state();
     cx.output.append.urgent = true;
     cx.output.tell_strong(StrongEvent::Founded);
 }
 
 fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
-    if cx.standing.has_group() {
+    if cx.hard_state.has_group() {
         return;
     }
-    let standing = &mut *cx.standing;
-    if standing.withdraw_consent(*id) {
-        cx.record_standing();
+    let hard_state = &mut *cx.hard_state;
+    if hard_state.withdraw_consent(*id) {
+        cx.record_hard_state();
         let peers: Vec<_> = cx.gossip.peers().ids().collect();
         for peer in peers {
-            cx.say(peer, StrongMessage::Unfound { id: *id });
+            cx.send(peer, StrongMessage::Unfound { id: *id });
         }
     }
 }
 
 /// Returns the id of a group that `node` initiates, with the random half zeroed.
-fn initial_member(node: NodeId) -> [u8; 16] {
+fn initiator_tag(node: NodeId) -> [u8; 16] {
     // Simulated nodes differ only in the high half of their ids.
     let low = node.0 & u128::from(u64::MAX);
     if low == 0 { node.0 >> 64 } else { low }.to_be_bytes()
 }
 
 fn initiator_of(initial_config: &InitialConfig) -> Option<NodeId> {
-    initial_config
-        .voters
-        .values()
-        .copied()
-        .find(|node| is_initial_member(&initial_config.id, *node))
+    initial_config.voters.values().copied().find(|node| is_initiator(&initial_config.id, *node))
 }
 
-fn is_initial_member(group: &[u8; 16], node: NodeId) -> bool {
-    group[8..] == initial_member(node)[8..]
+fn is_initiator(group: &[u8; 16], node: NodeId) -> bool {
+    group[8..] == initiator_tag(node)[8..]
 }

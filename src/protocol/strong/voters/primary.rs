@@ -29,7 +29,7 @@ const PREFIX: &[u8] = b"QP\x01";
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the primary must be clearly worse before another voter campaigns.
-const HOLD: Duration = Duration::from_secs(3);
+const CAMPAIGN_DELAY: Duration = Duration::from_secs(3);
 
 /// The time after which a report or a campaign is repeated.
 const RETRY: Duration = Duration::from_secs(2);
@@ -57,12 +57,12 @@ pub(crate) struct PrimaryChoice {
     costs: BTreeMap<NodeId, Duration>,
     /// This voter's cost as each other voter last confirmed it.
     confirmed: BTreeMap<NodeId, Duration>,
-    tell_at: Time,
+    report_at: Time,
     review_at: Time,
     is_pending: bool,
     /// Since when this voter has been a better choice than the primary.
     better_since: Option<Time>,
-    claim_at: Time,
+    campaign_at: Time,
     pause: Duration,
 }
 
@@ -102,7 +102,7 @@ impl PrimaryChoice {
         self.costs.extend(report.cost.map(|it| (peer, it)));
         self.confirmed.extend(report.confirms.map(|it| (peer, it)));
         if report.confirms.is_none() && report.cost.is_some() {
-            self.tell(cx, peer, report.cost);
+            self.send_report(cx, peer, report.cost);
         }
         self.link_changed();
     }
@@ -110,17 +110,19 @@ impl PrimaryChoice {
     /// Returns the voters in order for a reconfiguration. The first becomes the primary, and the others succeed it in
     /// turn.
     pub(super) fn order(&self, view: View<'_>) -> Vec<Voter> {
-        let mut voters = Vec::from_iter(&view.standing.ledger.voter_set);
+        let mut voters = Vec::from_iter(&view.hard_state.ledger.voter_set);
         let primary = view.log.primary();
         voters.sort_by_key(|(voter, node)| {
             let is_near = !self.is_far(**node);
-            let place = self.preference.iter().position(|it| it == *node).filter(|_| is_near);
+            let preference_rank =
+                self.preference.iter().position(|it| it == *node).filter(|_| is_near);
             let is_down = !view.gossip.is_linked(view.state, **node);
-            let stays = is_near && Some(**voter) == primary && self.costs.contains_key(node);
+            let stays_primary =
+                is_near && Some(**voter) == primary && self.costs.contains_key(node);
             (
                 is_down,
-                place.unwrap_or(usize::MAX),
-                !stays,
+                preference_rank.unwrap_or(usize::MAX),
+                !stays_primary,
                 self.costs.get(node).unwrap_or(&Duration::MAX),
             )
         });
@@ -131,20 +133,20 @@ impl PrimaryChoice {
     pub(crate) fn review(&mut self, cx: &mut Context<'_>) {
         (self.review_at, self.is_pending) = (cx.now + REVIEW_INTERVAL, false);
         let better_since = self.better_since.take().unwrap_or(cx.now);
-        let (own, ledger) = (cx.state.config().node, &cx.standing.ledger);
-        let is_active = cx.standing.has_log()
-            && cx.log.follows(cx.standing)
-            && cx.log.hears_what_it_puts(cx.standing);
-        self.costs.retain(|node, _| cx.standing.has_log() && ledger.voter_of(*node).is_some());
+        let (own, ledger) = (cx.state.config().node, &cx.hard_state.ledger);
+        let is_active = cx.hard_state.has_log()
+            && cx.log.follows(cx.hard_state)
+            && cx.log.learns_own_outcomes(cx.hard_state);
+        self.costs.retain(|node, _| cx.hard_state.has_log() && ledger.voter_of(*node).is_some());
         self.confirmed.retain(|node, _| is_active && self.costs.contains_key(node));
         let Some(cost) = own_cost(cx.view()).filter(|_| is_active) else {
-            return (self.pause, self.claim_at) = Default::default();
+            return (self.pause, self.campaign_at) = Default::default();
         };
-        self.is_pending = cx.state.level().get() >= LEVEL_0_9 && !self.exchange(cx, cost);
-        let Some(primary) = cx.log.primary_node(cx.standing) else { return };
-        let is_first = self.order(cx.view()).first() == cx.standing.voter.as_ref();
-        if !is_first || primary == own && self.claim_at + self.pause <= cx.now {
-            (self.pause, self.claim_at) = Default::default();
+        self.is_pending = cx.state.level().get() >= LEVEL_0_9 && !self.report_cost(cx, cost);
+        let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
+        let is_first = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
+        if !is_first || primary == own && self.campaign_at + self.pause <= cx.now {
+            (self.pause, self.campaign_at) = Default::default();
         }
         let is_preferred = self.preference.first() == Some(&own);
         let is_better = is_preferred && !self.is_pending || self.is_far(primary);
@@ -152,26 +154,27 @@ impl PrimaryChoice {
             return;
         }
         (self.better_since, self.is_pending) = (Some(better_since), true);
-        if (is_preferred || cx.now.since(better_since) >= HOLD)
-            && self.claim_at <= cx.now
-            && may_claim(cx.view())
+        if (is_preferred || cx.now.since(better_since) >= CAMPAIGN_DELAY)
+            && self.campaign_at <= cx.now
+            && may_campaign(cx.view())
         {
-            self.claim_at = cx.now + RETRY + cx.gossip.peers().slack.times(3, cx.now);
-            propose_voters(cx, Vec::from_iter(cx.standing.voter.map(|it| (it, Some(own)))));
+            self.campaign_at = cx.now + RETRY + cx.gossip.peers().slack.times(3, cx.now);
+            propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|it| (it, Some(own)))));
         }
     }
 
     /// Reconfigures the log with this voter as primary. Called when its campaign entry was decided with no change of
     /// the voters since the proposal.
-    pub(super) fn apply_claim(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn apply_campaign(&mut self, cx: &mut Context<'_>) {
         let order = self.order(cx.view());
-        let is_current = self.better_since.is_some() && cx.now < self.claim_at;
-        if !is_current || !may_claim(cx.view()) || order.first() != cx.standing.voter.as_ref() {
+        let is_current = self.better_since.is_some() && cx.now < self.campaign_at;
+        if !is_current || !may_campaign(cx.view()) || order.first() != cx.hard_state.voter.as_ref()
+        {
             return;
         }
         self.pause = (2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.claim_at = cx.now + self.pause;
-        if let Some(primary) = cx.log.primary_node(cx.standing).filter(|it| self.is_far(*it)) {
+        self.campaign_at = cx.now + self.pause;
+        if let Some(primary) = cx.log.primary_node(cx.hard_state).filter(|it| self.is_far(*it)) {
             let [own, theirs] = [cx.state.config().node, primary]
                 .map(|it| self.costs.get(&it).map_or(0.0, |it| it.as_secs_f64() * 1e3));
             cx.state.notify(Notice::Decision(format!(
@@ -185,31 +188,31 @@ cx.roster.label(cx.state.config().node),
     }
 
     /// Sends this voter's cost to the linked voters. Returns whether all have confirmed it.
-    fn exchange(&mut self, cx: &mut Context<'_>, cost: Duration) -> bool {
-        let told = self.costs.entry(cx.state.config().node).or_insert(cost);
-        if told.abs_diff(cost) > CHANGE_MIN.max(cost / 4) {
-            (*told, self.tell_at) = (cost, cx.now);
+    fn report_cost(&mut self, cx: &mut Context<'_>, cost: Duration) -> bool {
+        let reported = self.costs.entry(cx.state.config().node).or_insert(cost);
+        if reported.abs_diff(cost) > CHANGE_MIN.max(cost / 4) {
+            (*reported, self.report_at) = (cost, cx.now);
         }
-        let mut peers = Vec::from_iter(cx.standing.ledger.voter_set.values().copied());
+        let mut peers = Vec::from_iter(cx.hard_state.ledger.voter_set.values().copied());
         peers.retain(|it| cx.gossip.peers().live(*it).is_some());
         let may_be_far = is_clearly_longer(cost, Duration::ZERO);
         peers.iter().for_each(|it| cx.state.transfers().refine(*it, may_be_far));
-        let told = *told;
+        let reported = *reported;
         if self.is_far(cx.state.config().node) {
             peers.iter().for_each(|it| cx.state.transfers().watch_for_fall(*it));
         }
-        peers.retain(|it| self.confirmed.get(it) != Some(&told));
-        if !peers.is_empty() && self.tell_at <= cx.now {
-            self.tell_at = cx.now + RETRY;
-            peers.iter().for_each(|it| self.tell(cx, *it, None));
+        peers.retain(|it| self.confirmed.get(it) != Some(&reported));
+        if !peers.is_empty() && self.report_at <= cx.now {
+            self.report_at = cx.now + RETRY;
+            peers.iter().for_each(|it| self.send_report(cx, *it, None));
         }
         peers.is_empty()
     }
 
-    fn tell(&self, cx: &mut Context<'_>, peer: NodeId, confirms: Option<Duration>) {
+    fn send_report(&self, cx: &mut Context<'_>, peer: NodeId, confirms: Option<Duration>) {
         let report =
             CostReport { cost: self.costs.get(&cx.state.config().node).copied(), confirms };
-        cx.log.say_aside(cx.state, cx.standing, peer, (PREFIX, &report), cx.output);
+        cx.log.send_side_message(cx.state, cx.hard_state, peer, (PREFIX, &report), cx.output);
     }
 
     /// Whether the cost of `node` is clearly higher than the lowest cost.
@@ -221,7 +224,7 @@ cx.roster.label(cx.state.config().node),
 
 /// Returns the round trip to the nearest majority, or `None` if no majority is reachable or this is the only voter.
 fn own_cost(view: View<'_>) -> Option<Duration> {
-    let ledger = &view.standing.ledger;
+    let ledger = &view.hard_state.ledger;
     let links = ledger.voter_set.values().filter_map(|it| view.gossip.peers().live(*it));
     let mut round_trips = Vec::from_iter(links.map(|it| it.round_trip));
     round_trips.sort_unstable();
@@ -229,12 +232,12 @@ fn own_cost(view: View<'_>) -> Option<Duration> {
 }
 
 /// Whether this voter may campaign: the voter set is stable and has a quorum, and this voter will stay in it.
-fn may_claim(view: View<'_>) -> bool {
-    let (Some(group), ledger) = (view.log.group(), &view.standing.ledger) else { return false };
+fn may_campaign(view: View<'_>) -> bool {
+    let (Some(group), ledger) = (view.log.group(), &view.hard_state.ledger) else { return false };
     let mut members = group.members();
     members.sort_unstable();
     members.iter().eq(ledger.voter_set.keys())
-        && group.orders(ledger.slot).nth(1).is_none()
+        && group.configurations(ledger.slot).nth(1).is_none()
         && !view.roster.is_leaving()
         && !view.roster.abstaining.contains(&view.state.config().node)
         && view.has_quorum()

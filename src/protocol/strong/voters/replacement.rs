@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::Voters;
 use super::bootstrap::fresh_voter;
-use super::handshake::votes_alone;
+use super::handshake::settled_voters;
 use super::voter_set::has_vacancy;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::level::LEVEL_0_3;
@@ -40,28 +40,28 @@ impl Voters {
             let senior = members.iter().min_by_key(|node| view.roster.since(**node));
             senior == Some(&cx.state.config().node) && members.iter().all(|it| view.is_open_to(*it))
         };
-        self.lost_since = is_lost.then(|| self.lost_since.unwrap_or(cx.now));
-        if self.lost_since.is_some_and(|since| cx.now.since(since) >= REPLACE_AFTER) {
+        self.quorum_lost_since = is_lost.then(|| self.quorum_lost_since.unwrap_or(cx.now));
+        if self.quorum_lost_since.is_some_and(|since| cx.now.since(since) >= REPLACE_AFTER) {
             self.replace_group(cx);
         }
     }
 
     /// Begins a new group with this member as its voter. The old one must be [replaceable](is_replaceable).
     pub(crate) fn replace_group(&mut self, cx: &mut Context<'_>) {
-        let Some(old) = cx.standing.initial_config.clone() else { return };
+        let Some(old) = cx.hard_state.initial_config.clone() else { return };
         self.leave_group(cx);
         let voter = fresh_voter(cx, &old.voters);
         let voters = BTreeMap::from([(voter, cx.state.config().node)]);
         let mut id = [0; 16];
         cx.state.rng().fill(&mut id);
-        let standing = &mut *cx.standing;
-        let ledger = &mut standing.ledger;
+        let hard_state = &mut *cx.hard_state;
+        let ledger = &mut hard_state.ledger;
         ledger.replaced.push((old.id, ledger.epoch));
         ledger.replaced.drain(..ledger.replaced.len().saturating_sub(REPLACED_MAX));
         (ledger.voter_set, ledger.slot) = (voters.clone(), 0);
-        standing.consent(InitialConfig { id, voters, ..old });
-        standing.begin_log(Some(voter));
-        cx.record_standing();
+        hard_state.consent(InitialConfig { id, voters, ..old });
+        hard_state.begin_log(Some(voter));
+        cx.record_hard_state();
         cx.output.append.urgent = true;
         let notice = "most voters are gone: the members that are up choose new ones";
         cx.state.notify(Notice::Info(notice.to_owned()));
@@ -70,42 +70,43 @@ impl Voters {
 
     /// Forgets this member's part in its group, before it enters another.
     pub(super) fn leave_group(&mut self, cx: &mut Context<'_>) {
-        if cx.standing.voter.is_some() {
+        if cx.hard_state.voter.is_some() {
             cx.forget_voter(StrongEvent::Unseated);
         }
         self.reset();
         cx.log.reset();
-        cx.standing.forget_guests();
+        cx.hard_state.forget_guests();
         cx.log.poll_now(cx.now);
     }
 }
 
 /// Whether the cluster depends on its present voters: in strong mode, during a switch, or before level 22.
 pub(crate) fn needs_quorum(view: View<'_>) -> bool {
-    view.standing.has_log()
-        || view.standing.ledger.phase != Phase::Settled
+    view.hard_state.has_log()
+        || view.hard_state.ledger.phase != Phase::Settled
         || view.is_fenced()
         || view.state.level().get() < LEVEL_0_3
 }
 
 /// Whether the voters have no quorum, and this member could begin a new group.
 pub(crate) fn is_replaceable(view: View<'_>) -> bool {
-    let (standing, state) = (view.standing, view.state);
-    let is_lost = standing.has_group() && !needs_quorum(view) && !view.has_quorum();
-    let is_out = view.has_lost_only_vote() || standing.is_superseded() || view.roster.is_leaving();
-    let is_unsure = !state.may(Duty::Vouch) || standing.left_out;
+    let (hard_state, state) = (view.hard_state, view.state);
+    let is_lost = hard_state.has_group() && !needs_quorum(view) && !view.has_quorum();
+    let is_ineligible =
+        view.has_lost_only_vote() || hard_state.is_superseded() || view.roster.is_leaving();
+    let may_lack_data = !state.may(Duty::Vouch) || hard_state.left_out;
     is_lost
-        && !is_out
-        && !is_unsure
-        && standing.ledger.is_ready(state.vector())
+        && !is_ineligible
+        && !may_lack_data
+        && hard_state.ledger.is_ready(state.vector())
         // A node that has just joined may not know the members yet.
-        && standing.ledger.voter_set.values().all(|node| view.roster.member(*node).is_some())
+        && hard_state.ledger.voter_set.values().all(|node| view.roster.member(*node).is_some())
 }
 
 /// Whether a replacement group in eventual mode is still adding voters.
 pub(crate) fn is_growing(view: View<'_>) -> bool {
-    let ledger = &view.standing.ledger;
+    let ledger = &view.hard_state.ledger;
     !ledger.replaced.is_empty()
-        && !view.standing.has_log()
-        && (has_vacancy(view) || !votes_alone(view).iter().eq(ledger.voter_set.keys()))
+        && !view.hard_state.has_log()
+        && (has_vacancy(view) || !settled_voters(view).iter().eq(ledger.voter_set.keys()))
 }

@@ -29,8 +29,10 @@ use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::strong::LOOK_INTERVAL;
-use crate::protocol::strong::context::{Answers, Context, Next, View, join, note_answer};
+use crate::protocol::strong::POLL_INTERVAL;
+use crate::protocol::strong::context::{
+    Context, FollowUp, VectorReports, View, merge_reports, record_report,
+};
 use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::ledger::Extension;
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, Opened, log_origin};
@@ -44,8 +46,8 @@ const SUCCEEDED_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct VoterRecovery {
     proposal: Proposal,
-    answers: Answers,
-    asked: Option<Time>,
+    answers: VectorReports,
+    requested_at: Option<Time>,
 }
 
 impl VoterRecovery {
@@ -58,22 +60,22 @@ impl VoterRecovery {
 
 /// Returns a strong epoch later than any that the old group can have begun, given the last known `epoch`. The lost
 /// voter may have begun the next one without notifying any member.
-fn log_after(epoch: Epoch) -> Option<Epoch> {
+fn next_log_epoch(epoch: Epoch) -> Option<Epoch> {
     epoch.0.checked_add(2).map(|later| Epoch(later | 1))
 }
 
-/// Returns the first epoch of a group whose log has the epoch `log`.
-fn begins_at(log: Epoch, mode: Mode) -> Option<Epoch> {
+/// Returns the first epoch of a group whose log has the epoch `log_epoch`.
+fn first_epoch(log_epoch: Epoch, mode: Mode) -> Option<Epoch> {
     match mode {
-        Mode::Strong => Some(log),
+        Mode::Strong => Some(log_epoch),
         // Act as if strong mode had begun and ended, so that the members' data is the base.
-        Mode::Eventual => log.0.checked_add(1).map(Epoch),
+        Mode::Eventual => log_epoch.0.checked_add(1).map(Epoch),
     }
 }
 
 impl Voters {
     /// Returns the members that this node waits for after it has lost the only vote.
-    pub(super) fn bereft_waits_for(&self, view: View<'_>) -> Vec<NodeId> {
+    pub(super) fn recovery_waits_for(&self, view: View<'_>) -> Vec<NodeId> {
         match &self.voter_recovery {
             Some(voter_recovery) => voter_recovery.waits_for(),
             None if view.has_lost_only_vote() => {
@@ -88,48 +90,50 @@ impl Voters {
     pub(crate) fn poll_voter_recovery(&mut self, cx: &mut Context<'_>) {
         if !cx.view().has_lost_only_vote() || cx.roster.is_leaving() {
             self.voter_recovery = None;
-            self.lacking.clear();
+            self.reported_blockers.clear();
             return;
         }
         let members = cx.view().members_without(&[]);
         let duty = if members.len() > 1 { Duty::Vouch } else { Duty::Consensus };
-        if !cx.state.may(duty) || cx.standing.left_out {
+        if !cx.state.may(duty) || cx.hard_state.left_out {
             self.voter_recovery = None;
-            return self.tell_lacking(cx);
+            return self.report_blockers(cx);
         }
-        if !self.proposes_to(cx.view(), &members) && !self.propose_voter_recovery(cx, members) {
-            return self.tell_lacking(cx);
+        if !self.is_proposal_current(cx.view(), &members)
+            && !self.propose_voter_recovery(cx, members)
+        {
+            return self.report_blockers(cx);
         }
         let Some(voter_recovery) = &mut self.voter_recovery else { return };
-        let is_due = voter_recovery.asked.is_none_or(|at| cx.now.since(at) >= LOOK_INTERVAL);
+        let is_due = voter_recovery.requested_at.is_none_or(|at| cx.now.since(at) >= POLL_INTERVAL);
         let have_all_answered = voter_recovery.waits_for().is_empty();
         if have_all_answered {
-            let (base, lamport) = join(&voter_recovery.answers);
+            let (base, lamport) = merge_reports(&voter_recovery.answers);
             if cx.state.has_all(&base) {
-                return self.succeed(cx, lamport);
+                return self.finish_voter_recovery(cx, lamport);
             }
         }
         if !is_due {
             return;
         }
-        voter_recovery.asked = Some(cx.now);
+        voter_recovery.requested_at = Some(cx.now);
         // Ask members that have answered too: they may have lost data since.
         let proposal = voter_recovery.proposal.clone();
         let own = cx.state.config().node;
         for node in proposal.members.iter().filter(|node| **node != own) {
             // Sync first, so that the old voter id cannot reappear after a member has been asked.
-            cx.then(Next::SayDurably(*node, StrongMessage::Succeed(proposal.clone())));
+            cx.defer(FollowUp::SendDurably(*node, StrongMessage::Succeed(proposal.clone())));
         }
         if have_all_answered {
-            cx.then(Next::Fetch(proposal.members));
+            cx.defer(FollowUp::Fetch(proposal.members));
         }
     }
 
     /// Reports the members that the recovery waits for, if they have changed.
-    fn tell_lacking(&mut self, cx: &mut Context<'_>) {
-        let nodes = self.bereft_waits_for(cx.view());
-        if self.lacking != nodes {
-            self.lacking.clone_from(&nodes);
+    fn report_blockers(&mut self, cx: &mut Context<'_>) {
+        let nodes = self.recovery_waits_for(cx.view());
+        if self.reported_blockers != nodes {
+            self.reported_blockers.clone_from(&nodes);
             if !nodes.is_empty() {
                 cx.output.tell_strong(StrongEvent::Bereft { nodes });
             }
@@ -137,11 +141,11 @@ impl Voters {
     }
 
     /// Whether the running proposal still matches the ledger and these members.
-    fn proposes_to(&self, view: View<'_>, members: &[NodeId]) -> bool {
-        let ledger = &view.standing.ledger;
+    fn is_proposal_current(&self, view: View<'_>, members: &[NodeId]) -> bool {
+        let ledger = &view.hard_state.ledger;
         self.voter_recovery.as_ref().is_some_and(|voter_recovery| {
-            let Proposal { after, members: asked, .. } = &voter_recovery.proposal;
-            *after == (ledger.epoch, ledger.slot) && asked == members
+            let Proposal { after, members: participants, .. } = &voter_recovery.proposal;
+            *after == (ledger.epoch, ledger.slot) && participants == members
         })
     }
 
@@ -149,37 +153,37 @@ impl Voters {
     /// from the request until the recovery ends.
     fn propose_voter_recovery(&mut self, cx: &mut Context<'_>, members: Vec<NodeId>) -> bool {
         self.voter_recovery = None;
-        let ledger = &cx.standing.ledger;
+        let ledger = &cx.hard_state.ledger;
         let (after, mode) = ((ledger.epoch, ledger.slot), ledger.mode());
-        let epoch = log_after(ledger.epoch).and_then(|log| begins_at(log, mode));
-        let (Some(initial_config), Some(epoch)) = (&cx.standing.initial_config, epoch) else {
+        let epoch = next_log_epoch(ledger.epoch).and_then(|log_epoch| first_epoch(log_epoch, mode));
+        let (Some(initial_config), Some(epoch)) = (&cx.hard_state.initial_config, epoch) else {
             return false;
         };
         let group = initial_config.id;
         if !members.iter().all(|node| cx.view().is_open_to(*node)) {
             return false;
         }
-        if cx.standing.voter.is_some() {
+        if cx.hard_state.voter.is_some() {
             cx.forget_voter(StrongEvent::Unseated);
         }
-        cx.be_fenced(epoch, &members);
+        cx.fence(epoch, &members);
         let proposal = Proposal { number: cx.state.rng().u64(..), group, after, epoch, members };
         let answers =
             [(cx.state.config().node, (VersionVector::default(), cx.state.lamport()))].into();
-        self.voter_recovery = Some(VoterRecovery { proposal, answers, asked: None });
+        self.voter_recovery = Some(VoterRecovery { proposal, answers, requested_at: None });
         true
     }
 
     /// Begins the new group, once all active members are fenced and this node has their data.
-    fn succeed(&mut self, cx: &mut Context<'_>, lamport: Lamport) {
+    fn finish_voter_recovery(&mut self, cx: &mut Context<'_>, lamport: Lamport) {
         let Some(VoterRecovery { proposal: Proposal { epoch, .. }, .. }) =
             self.voter_recovery.take()
         else {
             return;
         };
-        let Some(log) = log_after(cx.standing.ledger.epoch) else { return };
+        let Some(log_epoch) = next_log_epoch(cx.hard_state.ledger.epoch) else { return };
         cx.state.raise_lamport(lamport);
-        begin_log_alone(cx, log, epoch);
+        begin_log_alone(cx, log_epoch, epoch);
     }
 
     /// Records a member's consent and version vector. Returns whether they answer the running proposal.
@@ -195,17 +199,17 @@ impl Voters {
         };
         let was_asked = proposal.number == number && proposal.members.contains(&peer);
         if was_asked {
-            note_answer(answers, peer, held, lamport);
+            record_report(answers, peer, held, lamport);
         }
         was_asked
     }
 }
 
-/// Enters `epoch` as the only voter of a new group. Its log has the epoch `log` and starts from
+/// Enters `epoch` as the only voter of a new group. Its log has the epoch `log_epoch` and starts from
 /// what this node holds.
-fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
-    let old = std::mem::take(&mut cx.standing.ledger);
-    let before = cx.standing.initial_config.clone();
+fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
+    let old = std::mem::take(&mut cx.hard_state.ledger);
+    let before = cx.hard_state.initial_config.clone();
     let wanted = before.as_ref().map_or(old.wanted, |before| before.wanted);
     let mut id = [0; 16];
     cx.state.rng().fill(&mut id);
@@ -213,13 +217,13 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     let voters: BTreeMap<_, _> = [(voter, cx.state.config().node)].into();
     let mut succeeds = before.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
     succeeds.drain(..succeeds.len().saturating_sub(SUCCEEDED_MAX));
-    let origin = log_origin(&id, log);
+    let origin = log_origin(&id, log_epoch);
     let base = Digest(cx.state.vector().clone());
     let (lamport, level) = (cx.state.lamport(), cx.state.level().recorded());
     let extension = Extension::new(level, &old);
-    let opened = Opened { epoch: log, base, lamport, origin, count: 0, extension };
-    let standing = &mut *cx.standing;
-    standing.ledger = Ledger {
+    let opened = Opened { epoch: log_epoch, base, lamport, origin, count: 0, extension };
+    let hard_state = &mut *cx.hard_state;
+    hard_state.ledger = Ledger {
         epoch,
         opened: Some(opened),
         voter_set: voters.clone(),
@@ -228,57 +232,59 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
         replaced: old.replaced,
         ..Ledger::default()
     };
-    standing.consent(InitialConfig { id, voters, wanted, succeeds });
-    standing.begin_log(Some(voter));
-    standing.forget_guests();
-    cx.record_standing();
+    hard_state.consent(InitialConfig { id, voters, wanted, succeeds });
+    hard_state.begin_log(Some(voter));
+    hard_state.forget_guests();
+    cx.record_hard_state();
     cx.output.append.urgent = true;
     cx.output.tell_strong(StrongEvent::Succeeded { epoch });
-    cx.then(Next::EnterEpoch);
+    cx.defer(FollowUp::EnterEpoch);
     cx.log.poll_now(cx.now);
 }
 
 /// Handles a recovery proposal from the member that was the only voter.
 pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposal: Proposal) {
-    let standing = &*cx.standing;
-    let ledger = &standing.ledger;
+    let hard_state = &*cx.hard_state;
+    let ledger = &hard_state.ledger;
     let takes_part = |node: NodeId| proposal.members.contains(&node);
-    let cannot_tell = !cx.state.may(Duty::Vouch) || standing.left_out;
-    if !takes_part(cx.state.config().node) || !takes_part(peer) || cannot_tell {
+    let cannot_vouch = !cx.state.may(Duty::Vouch) || hard_state.left_out;
+    if !takes_part(cx.state.config().node) || !takes_part(peer) || cannot_vouch {
         return;
     }
-    let is_ours = standing.initial_config.as_ref().is_some_and(|ours| ours.id == proposal.group);
+    let is_ours = hard_state.initial_config.as_ref().is_some_and(|ours| ours.id == proposal.group);
     let knows_more = (ledger.epoch, ledger.slot) > proposal.after
         || !ledger.voter_set.values().all(|node| *node == peer);
     // This node may have just become a voter, and may hold decisions that it voted for.
-    let votes = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
-    if !is_ours || knows_more || votes || proposal.epoch <= ledger.epoch {
+    let is_voter = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
+    if !is_ours || knows_more || is_voter || proposal.epoch <= ledger.epoch {
         return cx.emit(Effect::RequestHandshake(peer));
     }
-    if standing.voter.is_some() {
+    if hard_state.voter.is_some() {
         cx.forget_voter(StrongEvent::Unseated);
     }
-    cx.be_fenced(proposal.epoch, &proposal.members);
+    cx.fence(proposal.epoch, &proposal.members);
     let (number, held, lamport) =
         (proposal.number, Digest(cx.state.vector().clone()), cx.state.lamport());
-    cx.then(Next::SayDurably(peer, StrongMessage::Consent { number, held, lamport }));
+    cx.defer(FollowUp::SendDurably(peer, StrongMessage::Consent { number, held, lamport }));
 }
 
 /// Lifts a recovery's fence if a peer's ledger shows other voters, since that recovery cannot succeed.
 pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
-    let standing = &mut *cx.standing;
-    let next = standing.ledger.epoch.0.saturating_add(1);
-    let founders: Vec<_> = standing.ledger.voter_set.values().copied().collect();
-    if standing.fenced.0 > next && !theirs.voter_set.values().all(|node| founders.contains(node)) {
-        standing.fence(Epoch(0), &[]);
+    let hard_state = &mut *cx.hard_state;
+    let next = hard_state.ledger.epoch.0.saturating_add(1);
+    let known_voters: Vec<_> = hard_state.ledger.voter_set.values().copied().collect();
+    if hard_state.fenced.0 > next
+        && !theirs.voter_set.values().all(|node| known_voters.contains(node))
+    {
+        hard_state.fence(Epoch(0), &[]);
     }
 }
 
 /// Ends a recovery: starts the log of the new generation, with this node as the only voter.
 pub(crate) fn begin_recovered_log(cx: &mut Context<'_>, mode: Mode) {
-    let log = Epoch(cx.state.epoch().0 | 1);
-    let epoch = Epoch(log.0.saturating_add(u32::from(mode == Mode::Eventual)));
-    let ledger = &mut cx.standing.ledger;
+    let log_epoch = Epoch(cx.state.epoch().0 | 1);
+    let epoch = Epoch(log_epoch.0.saturating_add(u32::from(mode == Mode::Eventual)));
+    let ledger = &mut cx.hard_state.ledger;
     ledger.wall = ledger.wall.max(cx.state.store().expiry_watermark());
-    begin_log_alone(cx, log, epoch);
+    begin_log_alone(cx, log_epoch, epoch);
 }

@@ -13,20 +13,20 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::Voters;
-use super::handshake::votes_alone;
+use super::handshake::settled_voters;
 use super::replacement::needs_quorum;
 use crate::protocol::model::config::VOTERS_DEFAULT;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::context::{Context, FollowUp, View};
 use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::{Entry, Phase, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How often a member asks to become a voter.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a removed voter keeps voting, so that its pending proposals are decided first. It would not learn their
 /// outcome afterwards, and its clients would get `-UNKNOWN`.
@@ -40,7 +40,7 @@ const REPLACED_AFTER: Duration = Duration::from_secs(5);
 const YIELD_TIME: Duration = Duration::from_secs(3);
 
 /// How long voters must be away before the set shrinks. After a quicker shutdown, any majority can start again.
-const SHED_AFTER: Duration = Duration::from_secs(10);
+const SHRINK_AFTER: Duration = Duration::from_secs(10);
 
 /// The fewest voters that absences shrink the set to: fewer tolerate no failure.
 const SHRUNK_VOTERS: usize = 3;
@@ -48,41 +48,43 @@ const SHRUNK_VOTERS: usize = 3;
 impl Voters {
     /// Whether this member has yet to vote or the voter set is changing, so that stopping a voter is unsafe.
     pub(crate) fn owes_vote(&self, view: View<'_>) -> bool {
-        let ledger = &view.standing.ledger;
+        let ledger = &view.hard_state.ledger;
 
         // Eventual mode serves without a quorum, and no voter can join then.
-        if !view.standing.has_group() || !view.standing.has_log() && !links_most_voters(view) {
+        if !view.hard_state.has_group()
+            || !view.hard_state.has_log() && !reaches_voter_majority(view)
+        {
             return false;
         }
         if !view.votes(view.state.config().node) {
-            let is_changing = !self.voting.iter().eq(ledger.voter_set.keys());
+            let is_changing = !self.effective_voters.iter().eq(ledger.voter_set.keys());
             return has_vacancy(view)
                 || ledger.voter_set.values().any(|node| !view.gossip.is_linked(view.state, *node))
                 || is_changing;
         }
-        view.log.is_behind(view.standing)
-            || !view.log.hears_what_it_puts(view.standing)
-            || !votes_alone(view).iter().eq(ledger.voter_set.keys())
+        view.log.is_behind(view.hard_state)
+            || !view.log.learns_own_outcomes(view.hard_state)
+            || !settled_voters(view).iter().eq(ledger.voter_set.keys())
     }
 
     /// Returns a voter that has been unreachable for [`REPLACED_AFTER`].
-    fn voter_of_absent(&self, view: View<'_>, now: Time) -> Option<Voter> {
+    fn absent_voter(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let away = |node: &NodeId| {
-            let since = self.away.get(node);
+            let since = self.unreachable_since.get(node);
             since.is_some_and(|since| now.since(*since) >= REPLACED_AFTER)
         };
-        let mut voter_set = view.standing.ledger.voter_set.iter();
+        let mut voter_set = view.hard_state.ledger.voter_set.iter();
         voter_set.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
     }
 
     /// Returns an absent voter whose removal helps the set to tolerate a failure again.
     fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
-        let ledger = &view.standing.ledger;
+        let ledger = &view.hard_state.ledger;
         let is_automatic = view.launched().is_some_and(|it| it.initial_voters.is_some())
             && ledger.wanted as usize == VOTERS_DEFAULT
             && !view.roster.are_voters_fixed();
         let stays_away = |node: &NodeId| {
-            self.away.get(node).is_some_and(|since| now.since(*since) >= SHED_AFTER)
+            self.unreachable_since.get(node).is_some_and(|since| now.since(*since) >= SHRINK_AFTER)
         };
         let may_stay =
             |node: &NodeId| view.votes(*node) || view.gossip.is_linked(view.state, *node);
@@ -99,63 +101,66 @@ impl Voters {
     /// Whether this voter is needed to complete a change of the voters: until the others have applied it, they
     /// depend on a quorum of the previous ones.
     pub(crate) fn is_changing_voters(&self, view: View<'_>, now: Time) -> bool {
-        let ledger = &view.standing.ledger;
+        let ledger = &view.hard_state.ledger;
         let Some(group) = view.log.group() else { return false };
         let has_former =
             |voters: &[Voter]| voters.iter().any(|it| !ledger.voter_set.contains_key(it));
         let lags = |(voter, node): (&Voter, &NodeId)| {
             view.gossip.peers().live(*node).is_some()
-                && view.log.heard(*voter).is_some_and(|it| it.1 < group.since(ledger.slot))
+                && view
+                    .log
+                    .progress_of(*voter)
+                    .is_some_and(|it| it.1 < group.configuration_start(ledger.slot))
         };
         view.votes(view.state.config().node)
             && view.has_quorum()
             && (self.voter_to_remove(view, now).is_some()
-                || group.orders(ledger.slot).any(has_former)
+                || group.configurations(ledger.slot).any(has_former)
                 || ledger.voter_set.iter().any(lags))
     }
 
     /// Records which voters are unreachable, and since when.
-    fn see_who_is_away(&mut self, cx: &mut Context<'_>) {
+    fn track_unreachable_voters(&mut self, cx: &mut Context<'_>) {
         let others =
-            cx.standing.ledger.voter_set.values().filter(|node| **node != cx.state.config().node);
+            cx.hard_state.ledger.voter_set.values().filter(|node| **node != cx.state.config().node);
         let away = others.filter(|node| cx.gossip.peers().live(**node).is_none());
-        let since = |node: &NodeId| self.away.get(node).copied().unwrap_or(cx.now);
-        self.away = away.map(|node| (*node, since(node))).collect();
+        let since = |node: &NodeId| self.unreachable_since.get(node).copied().unwrap_or(cx.now);
+        self.unreachable_since = away.map(|node| (*node, since(node))).collect();
     }
 
     /// Advances changes of the voter set, and asks to become a voter if there is a vacancy.
     pub(crate) fn poll_voter_set(&mut self, cx: &mut Context<'_>) {
-        if !cx.standing.has_group()
+        if !cx.hard_state.has_group()
             || !cx.state.may(Duty::Consensus)
             || cx.view().has_lost_only_vote()
         {
             return;
         }
         self.replace_lost_group(cx);
-        self.see_who_is_away(cx);
+        self.track_unreachable_voters(cx);
         if self.yields_since.is_some() {
             cx.log.poll_later(cx.now);
         }
         let is_recent = |at: Option<Time>, pause| at.is_some_and(|at| cx.now.since(at) < pause);
-        if is_recent(self.asked_to_vote, ASK_INTERVAL) || is_recent(self.removed_at, HANDOVER) {
+        if is_recent(self.checked_at, REQUEST_INTERVAL) || is_recent(self.removed_at, HANDOVER) {
             return;
         }
-        self.asked_to_vote = Some(cx.now);
+        self.checked_at = Some(cx.now);
         self.manage_voters(cx);
         let yields_since = self.yields_since.take().unwrap_or(cx.now);
         let abstains =
             cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config().node);
-        let ledger = &cx.standing.ledger;
+        let ledger = &cx.hard_state.ledger;
         let own = ledger.voter_of(cx.state.config().node);
-        let voter = cx.standing.voter;
+        let voter = cx.hard_state.voter;
         if own.is_some() && (own == voter || abstains) {
             return;
         }
         let may_replace = || {
-            voter_of_gone(cx.view()).or_else(|| self.voter_of_absent(cx.view(), cx.now)).is_some()
+            voter_to_replace(cx.view()).or_else(|| self.absent_voter(cx.view(), cx.now)).is_some()
         };
-        let room = !abstains && (has_vacancy(cx.view()) || may_replace());
-        if own.is_none() && !room {
+        let has_opening = !abstains && (has_vacancy(cx.view()) || may_replace());
+        if own.is_none() && !has_opening {
             // This member has been removed, or another has filled the vacancy. The log sends nothing to a non-voter.
             match cx.log.group().map(Group::is_needed) {
                 Some(false) => cx.forget_voter(StrongEvent::Unseated),
@@ -179,12 +184,12 @@ impl Voters {
             Some(voter) => voter,
             None => {
                 let voter = candidate_id(cx);
-                cx.standing.become_candidate(voter);
-                cx.record_standing();
+                cx.hard_state.become_candidate(voter);
+                cx.record_hard_state();
                 voter
             }
         };
-        let voter_set = cx.standing.ledger.voter_set.values().copied();
+        let voter_set = cx.hard_state.ledger.voter_set.values().copied();
         let others: Vec<_> = voter_set
             .filter(|node| {
                 *node != cx.state.config().node && cx.gossip.peers().live(*node).is_some()
@@ -192,16 +197,16 @@ impl Voters {
             .collect();
         // Only the managing voter fills a vacancy, and this member cannot tell which one that is.
         for node in others {
-            cx.then(Next::SayDurably(node, StrongMessage::Seat { voter }));
+            cx.defer(FollowUp::SendDurably(node, StrongMessage::Seat { voter }));
         }
     }
 
     /// Reconfigures the consensus library to match the ledger, and removes surplus voters.
     fn manage_voters(&self, cx: &mut Context<'_>) {
-        if !cx.log.follows(cx.standing) || cx.standing.ledger.phase != Phase::Settled {
+        if !cx.log.follows(cx.hard_state) || cx.hard_state.ledger.phase != Phase::Settled {
             return;
         }
-        let ledger = &cx.standing.ledger;
+        let ledger = &cx.hard_state.ledger;
         let Some(mut members) = cx.log.group().map(Group::members) else {
             return;
         };
@@ -211,19 +216,21 @@ impl Voters {
         let voter_set: Vec<Voter> = ledger.voter_set.keys().copied().collect();
         let is_left_even = voter_set.len() > voters_among(cx.view(), voter_set.len()).max(2)
             && !has_vacancy(cx.view());
-        let shed = self.voter_to_remove(cx.view(), cx.now);
-        let too_many =
-            ledger.voter_set.len() > voters_wanted(cx.view()) || is_left_even || shed.is_some();
-        let gone = voter_of_gone(cx.view()).or(shed);
+        let removable = self.voter_to_remove(cx.view(), cx.now);
+        let too_many = ledger.voter_set.len() > voters_wanted(cx.view())
+            || is_left_even
+            || removable.is_some();
+        let gone = voter_to_replace(cx.view()).or(removable);
         let can_decide = cx.view().has_quorum();
         // The next quorum may depend on the new voter. So it must be up, use this voter id, and have applied the
         // entry that added it.
-        let knows = |voter: &Voter| {
-            let heard = cx.log.heard(*voter);
+        let is_ready = |voter: &Voter| {
+            let heard = cx.log.progress_of(*voter);
             heard.is_some_and(|(_, applied)| applied >= self.reconfigured_at)
         };
         let mut joining = ledger.voter_set.iter().filter(|(voter, _)| !members.contains(voter));
-        let absent = joining.find(|(voter, _)| !knows(voter)).map(|(voter, node)| (*voter, *node));
+        let absent =
+            joining.find(|(voter, _)| !is_ready(voter)).map(|(voter, node)| (*voter, *node));
         members.sort_unstable();
         if let Some((voter, node)) = absent {
             if cx.gossip.peers().live(node).is_none() {
@@ -246,12 +253,12 @@ impl Voters {
 
     /// Handles a peer's request to be added to the voter set under the id `voter`.
     pub(crate) fn receive_candidate(&self, cx: &mut Context<'_>, peer: NodeId, voter: Voter) {
-        let ledger = &cx.standing.ledger;
+        let ledger = &cx.hard_state.ledger;
         if ledger.voter_set.get(&voter) == Some(&peer) {
             // The peer does not know yet that it is a voter.
             return cx.emit(Effect::Handshake(peer));
         }
-        if !cx.log.follows(cx.standing)
+        if !cx.log.follows(cx.hard_state)
             || ledger.phase != Phase::Settled
             || ledger.voter_set.contains_key(&voter)
         {
@@ -278,18 +285,19 @@ impl Voters {
         // Only the managing voter replaces absent voters and fills vacancies. With a link down, several would undo each
         // other's changes.
         let manages_voters = manages_voters(cx.view(), &members);
-        let away = self.voter_of_absent(cx.view(), cx.now).filter(|_| manages_voters);
-        let old = ledger.voter_of(peer).or_else(|| voter_of_gone(cx.view())).or(away);
+        let away = self.absent_voter(cx.view(), cx.now).filter(|_| manages_voters);
+        let old = ledger.voter_of(peer).or_else(|| voter_to_replace(cx.view())).or(away);
         let is_member = may_vote(cx.view(), peer);
-        let room = has_vacancy(cx.view());
-        if !is_member || old.is_none() && !(room && manages_voters) {
+        let has_opening = has_vacancy(cx.view());
+        if !is_member || old.is_none() && !(has_opening && manages_voters) {
             return;
         }
         // The only voter stays until its successor has been added, and is then removed as surplus.
         let is_only = ledger.voter_set.len() == 1;
-        let replaces = old.filter(|_| !is_only && (!room || ledger.voter_of(peer).is_some()));
-        let leaves = replaces.map(|voter| (voter, None));
-        propose_voters(cx, leaves.into_iter().chain([(voter, Some(peer))]).collect());
+        let replaces =
+            old.filter(|_| !is_only && (!has_opening || ledger.voter_of(peer).is_some()));
+        let removal = replaces.map(|voter| (voter, None));
+        propose_voters(cx, removal.into_iter().chain([(voter, Some(peer))]).collect());
     }
 
     /// Applies a decided change of the voter set, in which `None` removes a voter. Ignores it unless the ledger's count
@@ -300,28 +308,29 @@ impl Voters {
         changes: &[(Voter, Option<NodeId>)],
         after: u64,
     ) {
-        let standing = &mut *cx.standing;
+        let hard_state = &mut *cx.hard_state;
         // The voter set must not change during a switch, which counts a majority of it as drained.
-        if standing.ledger.phase != Phase::Settled || after != standing.ledger.reconfigurations {
+        if hard_state.ledger.phase != Phase::Settled || after != hard_state.ledger.reconfigurations
+        {
             return;
         }
         let changed =
-            changes.iter().filter(|(voter, node)| standing.change_voter(*voter, *node)).count();
+            changes.iter().filter(|(voter, node)| hard_state.change_voter(*voter, *node)).count();
         if changed == 0 {
             // An entry that adds an existing voter is that voter's campaign for primary.
-            if standing.voter.is_some_and(|it| changes == [(it, Some(cx.state.config().node))]) {
-                self.primary.apply_claim(cx);
+            if hard_state.voter.is_some_and(|it| changes == [(it, Some(cx.state.config().node))]) {
+                self.primary.apply_campaign(cx);
             }
             return;
         }
-        standing.ledger.reconfigurations += 1;
-        cx.standing.confirm_own_vote();
+        hard_state.ledger.reconfigurations += 1;
+        cx.hard_state.confirm_own_vote();
         // A replaced voter needs no handover: it is gone, or has forgotten its proposals.
-        let is_given_up = changes.iter().all(|(_, node)| node.is_none());
-        self.removed_at = is_given_up.then_some(cx.now);
-        self.reconfigured_at = cx.standing.ledger.slot;
-        cx.log.note_changed();
-        self.asked_to_vote = None;
+        let is_removal_only = changes.iter().all(|(_, node)| node.is_none());
+        self.removed_at = is_removal_only.then_some(cx.now);
+        self.reconfigured_at = cx.hard_state.ledger.slot;
+        cx.log.mark_hard_state_changed();
+        self.checked_at = None;
         cx.log.poll_now(cx.now);
         cx.emit(Effect::HandshakeAll);
     }
@@ -329,13 +338,13 @@ impl Voters {
     /// Sets the requested number of voters to `wanted`, if it still is `before`.
     pub(crate) fn apply_wanted(&mut self, cx: &mut Context<'_>, wanted: u32, before: u32) {
         cx.log.poll_now(cx.now);
-        let ledger = &mut cx.standing.ledger;
+        let ledger = &mut cx.hard_state.ledger;
         if ledger.wanted != before {
             return;
         }
         ledger.wanted = wanted;
-        cx.log.note_changed();
-        self.asked_to_vote = None;
+        cx.log.mark_hard_state_changed();
+        self.checked_at = None;
         cx.emit(Effect::HandshakeAll);
     }
 }
@@ -345,7 +354,7 @@ impl Voters {
 fn candidate_id(cx: &mut Context<'_>) -> Voter {
     loop {
         let voter = Voter((cx.state.rng().u32(..) ^ cx.state.config().origin.0 as u32).max(1));
-        if !cx.standing.ledger.voter_set.contains_key(&voter) {
+        if !cx.hard_state.ledger.voter_set.contains_key(&voter) {
             return voter;
         }
     }
@@ -383,55 +392,55 @@ fn voters_possible(view: View<'_>) -> usize {
 
 /// Whether the voter set should grow.
 pub(super) fn has_vacancy(view: View<'_>) -> bool {
-    view.standing.ledger.voter_set.len() < voters_possible(view)
+    view.hard_state.ledger.voter_set.len() < voters_possible(view)
 }
 
 /// Whether this member is linked with a majority of the voters in its ledger.
-pub(crate) fn links_most_voters(view: View<'_>) -> bool {
-    let ledger = &view.standing.ledger;
+pub(crate) fn reaches_voter_majority(view: View<'_>) -> bool {
+    let ledger = &view.hard_state.ledger;
     ledger.voter_set.values().filter(|node| view.gossip.is_linked(view.state, **node)).count()
         >= ledger.majority()
 }
 
 /// Returns how many voters a cluster of this size should have.
 fn voters_among(view: View<'_>, members: usize) -> usize {
-    view.log.voters_among(view.standing.ledger.wanted as usize, members)
+    view.log.voters_among(view.hard_state.ledger.wanted as usize, members)
 }
 
 /// Returns the voters whose members have left or been retired.
-fn voters_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
+fn departed_voters(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
     let gone = move |node: &NodeId| {
         view.roster.member(*node).is_some() && view.roster.active(*node).is_none()
     };
-    let voter_set = view.standing.ledger.voter_set.iter().map(|(voter, node)| (*voter, *node));
+    let voter_set = view.hard_state.ledger.voter_set.iter().map(|(voter, node)| (*voter, *node));
     voter_set.filter(move |(_, node)| gone(node))
 }
 
 /// Returns a voter to replace: a former member, or else one that abstains.
-fn voter_of_gone(view: View<'_>) -> Option<Voter> {
+fn voter_to_replace(view: View<'_>) -> Option<Voter> {
     let abstaining =
-        || view.roster.abstaining.iter().find_map(|it| view.standing.ledger.voter_of(*it));
-    voters_of_gone(view).next().map(|(voter, _)| voter).or_else(abstaining)
+        || view.roster.abstaining.iter().find_map(|it| view.hard_state.ledger.voter_of(*it));
+    departed_voters(view).next().map(|(voter, _)| voter).or_else(abstaining)
 }
 
 /// Returns the former members that still count as voters, because there is no quorum to remove them.
-pub(crate) fn votes_of_gone(view: View<'_>) -> Vec<NodeId> {
-    let gone = voters_of_gone(view).filter(|_| needs_quorum(view) && !view.has_quorum());
+pub(crate) fn unremovable_voters(view: View<'_>) -> Vec<NodeId> {
+    let gone = departed_voters(view).filter(|_| needs_quorum(view) && !view.has_quorum());
     gone.map(|(_, node)| node).collect()
 }
 
 /// Whether strong mode has fewer voters among its members than it could have.
 pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
-    let voter_set = view.standing.ledger.voter_set.len() - voters_of_gone(view).count();
-    let slot = view.standing.ledger.slot;
-    let orders = view.log.group().into_iter().flat_map(|group| group.orders(slot));
-    view.standing.has_log()
+    let voter_set = view.hard_state.ledger.voter_set.len() - departed_voters(view).count();
+    let slot = view.hard_state.ledger.slot;
+    let orders = view.log.group().into_iter().flat_map(|group| group.configurations(slot));
+    view.hard_state.has_log()
         && orders.map(<[_]>::len).fold(voter_set, usize::min) < voters_possible(view)
 }
 
 /// Whether two members vote, or are about to: see `surplus_voter`.
 pub(crate) fn has_two_voters(view: View<'_>) -> bool {
-    let ledger = &view.standing.ledger;
+    let ledger = &view.hard_state.ledger;
     ledger.voter_set.len() > 1 && ledger.wanted > 1 && view.roster.actives().count() == 2
 }
 
@@ -441,10 +450,10 @@ fn manages_voters(view: View<'_>, members: &[Voter]) -> bool {
     // A voter that the library has not added yet cannot manage: it may have restarted without its voter id.
     let is_up =
         |node: NodeId| node == view.state.config().node || view.gossip.peers().live(node).is_some();
-    let voter_set = view.standing.ledger.voter_set.iter();
-    let able = voter_set.filter(|(voter, node)| members.contains(voter) && is_up(**node));
+    let voter_set = view.hard_state.ledger.voter_set.iter();
+    let eligible = voter_set.filter(|(voter, node)| members.contains(voter) && is_up(**node));
     let stays = |(_, node): &(&Voter, &NodeId)| may_vote(view, **node);
-    let first = able.clone().find(stays).or_else(|| able.clone().next());
+    let first = eligible.clone().find(stays).or_else(|| eligible.clone().next());
     first.map(|(_, node)| *node) == Some(view.state.config().node)
 }
 
@@ -456,8 +465,8 @@ pub(crate) fn has_vote(view: View<'_>) -> bool {
 }
 
 /// Returns the absent voters, if the others would have no majority without this one.
-pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
-    let voter_set = &view.standing.ledger.voter_set;
+pub(crate) fn absent_voters_needed(view: View<'_>) -> Vec<NodeId> {
+    let voter_set = &view.hard_state.ledger.voter_set;
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
     let (up, away): (Vec<_>, Vec<_>) =
         others.partition(|node| view.gossip.peers().live(*node).is_some());
@@ -467,7 +476,7 @@ pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
 
 /// Proposes changes of the voter set. They are ignored if another change is decided first.
 pub(super) fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
-    let after = cx.standing.ledger.reconfigurations;
+    let after = cx.hard_state.ledger.reconfigurations;
     cx.log.propose_entry(cx.now, &Entry::Seats { changes, after });
 }
 
@@ -476,7 +485,7 @@ pub(super) fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<N
 /// An unreachable backup goes first, then the newest member. Among equals, another backup goes before this node, and
 /// the primary last. Two voters stay unless one was requested, because the second keeps a copy of each write.
 fn surplus_voter(view: View<'_>) -> Option<Voter> {
-    let ledger = &view.standing.ledger;
+    let ledger = &view.hard_state.ledger;
     let voter_set = &ledger.voter_set;
     if voter_set.len() < 3 && ledger.wanted > 1 {
         return None;

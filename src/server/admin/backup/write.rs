@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::RestoreError;
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::strong::event::StrongInput;
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::Requester;
 use crate::protocol::strong::{Batch, Refusal};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::moment;
@@ -66,7 +66,7 @@ async fn push_through_log(
             guard.change(|shard, now, out| {
                 shard.feed(
                     now,
-                    StrongInput::Call(Asker::Client(token, now), part.call(moment)),
+                    StrongInput::Call(Requester::Client(token, now), part.call(moment)),
                     out,
                 )
             });
