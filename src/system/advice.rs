@@ -47,14 +47,16 @@ pub(crate) fn raise_buffers(bytes: usize) -> String {
 }
 
 /// Quotes an argument for the shell, if necessary.
-pub(crate) fn quoted(word: &str) -> String {
+pub(crate) fn quoted(argument: &str) -> String {
     let plain = if cfg!(windows) { "-._/:\\" } else { "-._/:" };
-    if !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || plain.contains(it)) {
-        word.to_owned()
+    if !argument.is_empty()
+        && argument.chars().all(|it| it.is_ascii_alphanumeric() || plain.contains(it))
+    {
+        argument.to_owned()
     } else if cfg!(windows) {
-        format!("\"{}\"", word.replace('"', "\"\""))
+        format!("\"{}\"", argument.replace('"', "\"\""))
     } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
+        format!("'{}'", argument.replace('\'', r"'\''"))
     }
 }
 

@@ -97,8 +97,8 @@ pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
 pub(crate) fn locked_out_owner(file: &Path) -> Option<(PathBuf, String)> {
     let file = std::path::absolute(file).ok().filter(|_| geteuid().is_root())?;
     let (path, found) = file.ancestors().find_map(|it| Some((it, it.metadata().ok()?)))?;
-    let people = if cfg!(target_os = "macos") { 501..60_000 } else { 1000..60_000 };
-    let is_service = !people.contains(&found.uid()) && found.mode() & 0o002 == 0;
+    let human_uids = if cfg!(target_os = "macos") { 501..60_000 } else { 1000..60_000 };
+    let is_service = !human_uids.contains(&found.uid()) && found.mode() & 0o002 == 0;
     if found.uid() == 0 || (path != file && !is_service) {
         return None;
     }
