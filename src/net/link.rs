@@ -44,7 +44,7 @@ use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::estimate::Reading;
 use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5, LEVEL_0_10};
-use crate::protocol::transfer::PIECES;
+use crate::protocol::transfer::PIECE_STREAM;
 
 /// The maximum number of a link's exchanges that are being written or are waiting for a stream. It is a few times what
 /// a healthy peer needs, and bounds the tasks for a peer that never reads.
@@ -78,7 +78,7 @@ const RELAY_BYTES_MAX: usize = 512 << 10;
 /// The exchanges whose streams open with the link and never idle out. Opening one later could wait until bulk transfers
 /// return their stream credit.
 const LONG_LIVED_EXCHANGES: [u64; LONG_LIVED_EXCHANGE_COUNT] =
-    [URGENT_EXCHANGE, RELAY_EXCHANGE, PIECES.0];
+    [URGENT_EXCHANGE, RELAY_EXCHANGE, PIECE_STREAM.0];
 
 /// One connection to one peer.
 pub(super) struct Link {

@@ -14,7 +14,7 @@ use crate::protocol::overlay::Overlay;
 #[cfg(test)]
 use crate::protocol::shard::InjectedBug;
 use crate::protocol::time::{Time, WallTime};
-use crate::protocol::transfer::LinkFacts;
+use crate::protocol::transfer::LinkProperties;
 
 /// One trial in this many holds its nodes at the oldest wire level.
 const OLDEST_LEVEL_EVERY: u64 = 16;
@@ -88,9 +88,9 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    pub(super) fn link(&self, wires: &Wires, round_trip: Duration) -> LinkFacts {
+    pub(super) fn link(&self, wires: &Wires, round_trip: Duration) -> LinkProperties {
         let is_loopback = matches!(wires, Wires::Profile(it) if it.is_transparent());
-        LinkFacts { round_trip, level: self.level, is_direct: !is_loopback }
+        LinkProperties { round_trip, level: self.level, is_direct: !is_loopback }
     }
 
     /// Returns the setup for a measurement, which adds no variation to the plan.

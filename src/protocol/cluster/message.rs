@@ -12,7 +12,7 @@ use crate::msgpack;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::transfer::{Cutter, Kind, Subject};
+use crate::protocol::transfer::{Kind, MessageSplitter, Subject};
 use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
@@ -108,15 +108,15 @@ impl Message {
 
     /// Splits `frame`, this message's encoding, into parts for a large-value transfer. Returns `None` if it is sent
     /// whole.
-    pub(crate) fn cut<'a>(&self, shard: ShardId, frame: &'a Bytes) -> Option<Cutter<'a>> {
-        let (kind, id, choose): (_, _, fn(&mut Cutter<'a>, &[u8])) = match self {
-            Self::Batch(batch) => (Kind::Request, batch.id, Cutter::requests),
-            Self::Replies { batch, .. } => (Kind::Reply, *batch, Cutter::replies),
+    pub(crate) fn cut<'a>(&self, shard: ShardId, frame: &'a Bytes) -> Option<MessageSplitter<'a>> {
+        let (kind, id, choose): (_, _, fn(&mut MessageSplitter<'a>, &[u8])) = match self {
+            Self::Batch(batch) => (Kind::Request, batch.id, MessageSplitter::split_requests),
+            Self::Replies { batch, .. } => (Kind::Reply, *batch, MessageSplitter::split_replies),
             _ => return None,
         };
-        let mut cutter = Cutter::new(shard, kind, frame);
+        let mut cutter = MessageSplitter::new(shard, kind, frame);
         choose(&mut cutter, &frame[FRAME_MARK.len()..]);
-        Some(cutter.end()?.about(Subject::Requests([id].into_iter().collect())))
+        Some(cutter.split_rest()?.with_subject(Subject::Requests([id].into_iter().collect())))
     }
 
     /// Decodes a frame. Returns `None` if it is of another kind, such as a replication message.

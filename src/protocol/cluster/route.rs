@@ -600,7 +600,7 @@ impl<T> Route<T> {
                 }
                 None if !pending.awaits_copy && !may_have_late => None,
                 // The node's own replica has deadlines of its own.
-                _ => self.transfers.moved_at(),
+                _ => self.transfers.progressed_at(),
             });
         }
     }

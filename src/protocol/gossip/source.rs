@@ -11,7 +11,7 @@ use super::Gossip;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
-use crate::protocol::transfer::Budget;
+use crate::protocol::transfer::PaddingBudget;
 use crate::protocol::wire::boundary::Output;
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
@@ -82,13 +82,13 @@ impl Gossip {
         };
         monitor.expires_at = now + IDLE_TIME;
         let (source_rate, held) =
-            (state.transfers().incoming(source), *monitor.holders.get(&source)?);
+            (state.transfers().incoming_rate(source), *monitor.holders.get(&source)?);
         // A replica that has data joins the copy of one specific peer, and cannot change its source.
         let is_bound = self.source.is_some() && !state.integrity().is_resyncing();
         if monitor.has_moved
             || is_bound
             || remaining_bytes
-                < (REMAINING_SECONDS_MIN * source_rate).max(2.0 * Budget::SMALL.bytes as f32)
+                < (REMAINING_SECONDS_MIN * source_rate).max(2.0 * PaddingBudget::SMALL.bytes as f32)
         {
             return None;
         }
@@ -103,7 +103,7 @@ impl Gossip {
                 .map(|it| (it.round_trip, *peer))
         }));
         nearest.sort_unstable();
-        let mut measure = |peer| state.transfers_mut().measure(now, peer, Budget::SMALL);
+        let mut measure = |peer| state.transfers_mut().measure(now, peer, PaddingBudget::SMALL);
         let is_worth_moving = |rate: f32, current_rate: f32| {
             rate * remaining_bytes > 2.0 * current_rate * total_bytes
         };

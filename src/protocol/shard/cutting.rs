@@ -6,28 +6,29 @@ use bytes::Bytes;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::strong::group::{Purpose, batches_in, entries_in};
-use crate::protocol::transfer::{Cutter, Kind, Subject, VALUE_BYTES_MIN};
+use crate::protocol::transfer::{Kind, MessageSplitter, Subject, VALUE_BYTES_MIN};
 use crate::protocol::wire::codec::CHECKSUM_BYTES;
 use crate::protocol::wire::message::{Envelope, Message};
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// Marks the parts to cut out of `frame`, the encoding of `envelope`. Returns `None` if the frame is sent unchanged.
-pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<Cutter<'a>> {
-    if !Cutter::suits_entries(frame.len()) {
+pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSplitter<'a>> {
+    if !MessageSplitter::may_have_entry_parts(frame.len()) {
         return None;
     }
-    let cut = |kind, choose: &dyn Fn(&mut Cutter<'a>)| {
-        let mut cutter = Cutter::new(envelope.shard, kind, frame);
+    let cut = |kind, choose: &dyn Fn(&mut MessageSplitter<'a>)| {
+        let mut cutter = MessageSplitter::new(envelope.shard, kind, frame);
         choose(&mut cutter);
-        cutter.end()
+        cutter.split_rest()
     };
-    let cells =
-        |kind, writes| cut(kind, &|cutter| values(writes).for_each(|it| cutter.copy_of(it)));
+    let cells = |kind, writes| {
+        cut(kind, &|cutter| values(writes).for_each(|it| cutter.split_occurrence(it)))
+    };
     let has_values = |writes| frame.len() >= VALUE_BYTES_MIN && values(writes).next().is_some();
     let body = &frame[CHECKSUM_BYTES..];
     match &envelope.message {
         Message::Push { writes, .. } if has_values(writes) => {
-            Some(cells(Kind::Push, writes)?.about(Subject::Cells(dots(writes).collect())))
+            Some(cells(Kind::Push, writes)?.with_subject(Subject::Cells(dots(writes).collect())))
         }
         Message::Delta { chunk, .. } if has_values(&chunk.writes) => {
             cells(Kind::Delta, &chunk.writes)
@@ -39,16 +40,19 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<Cutter<'a
                 // The consensus library's message is the last field of the frame.
                 let bytes = &frame[frame.len() - bytes.len()..];
                 cut(kind, &|cutter| {
-                    _ = batches_in(bytes, |batch| cutter.batch(batch, entries_in(batch)))
+                    _ = batches_in(bytes, |batch| cutter.split_batch(batch, entries_in(batch)))
                 })
             }
             StrongMessage::Forward { calls, .. } => {
-                let cutter = cut(Kind::Request, &|cutter| cutter.requests(body))?;
-                Some(cutter.about(Subject::Requests(calls.iter().map(|it| it.0).collect())))
+                let cutter = cut(Kind::Request, &|cutter| cutter.split_requests(body))?;
+                Some(cutter.with_subject(Subject::Requests(calls.iter().map(|it| it.0).collect())))
             }
             StrongMessage::Forwarded { outcomes } => {
-                let cutter = cut(Kind::Reply, &|cutter| cutter.replies(body))?;
-                Some(cutter.about(Subject::Requests(outcomes.iter().map(|it| it.0).collect())))
+                let cutter = cut(Kind::Reply, &|cutter| cutter.split_replies(body))?;
+                Some(
+                    cutter
+                        .with_subject(Subject::Requests(outcomes.iter().map(|it| it.0).collect())),
+                )
             }
             StrongMessage::Install(install) => cells(Kind::Delta, &install.chunk.writes),
             _ => None,

@@ -454,7 +454,7 @@ impl Requests {
         let transfers = cx.state.transfers();
         self.held_progress_at = self.held_progress_at.max(match service {
             // No node takes writes meanwhile, so all of the shard's bytes are needed.
-            ServiceState::Wait(Wait::Switch | Wait::MoreVoters) => transfers.moved_at(),
+            ServiceState::Wait(Wait::Switch | Wait::MoreVoters) => transfers.progressed_at(),
             ServiceState::Wait(_) => transfers.fetched_at().max(self.forwarded.late_pending_at(cx)),
             _ => None,
         });

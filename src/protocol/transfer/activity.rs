@@ -25,9 +25,9 @@ pub(crate) struct RequestIds(Vec<(u64, u64)>);
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     /// When any transfer of each shard last made progress, on this node or on a peer.
-    pub(super) moved: BTreeMap<ShardId, Time>,
+    pub(super) last_progress: BTreeMap<ShardId, Time>,
     /// When this node last received bytes of each shard's log slots or deltas.
-    pub(super) fetched: BTreeMap<ShardId, Time>,
+    pub(super) last_fetch: BTreeMap<ShardId, Time>,
     /// When a long command last blocked each peer, or this node (`None`).
     pub(super) busy: BTreeMap<Option<NodeId>, Time>,
     /// The ID ranges of this node's requests that were in transit, waiting at a peer or being answered, each with the
@@ -65,7 +65,7 @@ impl RequestIds {
 }
 
 impl Activity {
-    pub(super) fn note_pending(&mut self, now: Time, ids: &RequestIds) {
+    pub(super) fn record_pending(&mut self, now: Time, ids: &RequestIds) {
         self.pending.extend(ids.0.iter().map(|range| (now, *range)));
         self.pending.drain(..self.pending.len().saturating_sub(RANGES_MAX));
         while self.pending.pop_front_if(|(at, _)| now.since(*at) >= GRACE).is_some() {}
@@ -79,6 +79,10 @@ impl Activity {
 
     /// Whether any activity is recent enough to extend the deadlines of the shard's requests on this node.
     pub(super) fn is_recent(&self, shard: ShardId, now: Time) -> bool {
-        self.moved.get(&shard).into_iter().chain(self.busy.values()).any(|at| now < *at + GRACE)
+        self.last_progress
+            .get(&shard)
+            .into_iter()
+            .chain(self.busy.values())
+            .any(|at| now < *at + GRACE)
     }
 }

@@ -34,7 +34,7 @@ const TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Identifies a part. Names sort by length first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(super) struct Name {
+pub(super) struct PartName {
     pub(super) bytes: usize,
     /// XXH3. It finds a cached part without the cost of `hash`, and detects damage.
     checksum: u64,
@@ -47,67 +47,67 @@ pub(super) struct Name {
 /// `Arc`.
 #[derive(Debug)]
 pub(super) struct Part {
-    pub(super) name: Name,
+    pub(super) name: PartName,
     pub(super) bytes: Bytes,
 }
 
 #[derive(Debug)]
-pub(super) struct Cached {
+pub(super) struct CachedPart {
     pub(super) part: Arc<Part>,
     /// The peers that have referred to the part in a message, or were offered it.
-    peers: SmallVec<[NodeId; 2]>,
+    holders: SmallVec<[NodeId; 2]>,
     /// Whether the part belongs to a staged log entry. The proposer sends those to all voters, so other nodes should
     /// send the part only on request.
     pub(super) is_staged: bool,
-    used: Time,
+    last_used: Time,
     expires: Time,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Cache {
-    parts: BTreeMap<Name, Cached>,
+    parts: BTreeMap<PartName, CachedPart>,
     added_bytes: usize,
     /// The node's `--max-memory`.
     pub(super) memory_limit: Option<usize>,
 }
 
-impl Name {
+impl PartName {
     /// Returns a lookup key with the length and checksum of `bytes` and a zero hash: the lowest name that they could
     /// have.
-    pub(super) fn probe(bytes: &[u8]) -> Self {
+    pub(super) fn lookup_key(bytes: &[u8]) -> Self {
         Self { bytes: bytes.len(), checksum: XxHash3_64::oneshot(bytes), hash: [0; 32] }
     }
 
-    fn fits(self, probe: Self) -> bool {
-        (self.bytes, self.checksum) == (probe.bytes, probe.checksum)
+    fn matches_checksum(self, lookup_key: Self) -> bool {
+        (self.bytes, self.checksum) == (lookup_key.bytes, lookup_key.checksum)
     }
 }
 
 impl Part {
-    pub(super) fn new(probe: Name, bytes: Bytes) -> Arc<Self> {
-        let name = Name { hash: blake3::hash(&bytes).into(), ..probe };
+    pub(super) fn new(lookup_key: PartName, bytes: Bytes) -> Arc<Self> {
+        let name = PartName { hash: blake3::hash(&bytes).into(), ..lookup_key };
         Arc::new(Self { name, bytes })
     }
 
     /// Wraps a part received from a peer, or returns `None` if its length or checksum is wrong. Members are trusted to
     /// compute the BLAKE3 hash correctly.
-    pub(super) fn received(name: Name, bytes: Bytes) -> Option<Arc<Self>> {
-        name.fits(Name::probe(&bytes)).then(|| Arc::new(Self { name, bytes }))
+    pub(super) fn received(name: PartName, bytes: Bytes) -> Option<Arc<Self>> {
+        name.matches_checksum(PartName::lookup_key(&bytes)).then(|| Arc::new(Self { name, bytes }))
     }
 }
 
-impl Cached {
+impl CachedPart {
     /// Records that `peer` has the part, or soon will. Returns false if that was already known.
-    pub(super) fn share_with(&mut self, peer: NodeId) -> bool {
-        let is_new = !self.peers.contains(&peer);
-        self.peers.extend(is_new.then_some(peer));
+    pub(super) fn add_holder(&mut self, peer: NodeId) -> bool {
+        let is_new = !self.holders.contains(&peer);
+        self.holders.extend(is_new.then_some(peer));
         is_new
     }
 }
 
 /// Returns how long to cache the parts of a message of size `bytes`, given the link's stall timeout.
-pub(super) fn lifetime(bytes: usize, stall: Duration) -> Duration {
-    stall + TIME_MAX.min(TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX))
+pub(super) fn lifetime(bytes: usize, stall_timeout: Duration) -> Duration {
+    stall_timeout + TIME_MAX.min(TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX))
 }
 
 impl Cache {
@@ -116,37 +116,46 @@ impl Cache {
         self.parts.is_empty()
     }
 
-    pub(super) fn get(&self, name: Name) -> Option<Arc<Part>> {
+    pub(super) fn get(&self, name: PartName) -> Option<Arc<Part>> {
         self.parts.get(&name).map(|it| Arc::clone(&it.part))
     }
 
     /// Returns the peers that have referred to a part in a message, or were offered it.
-    pub(super) fn holders(&self, name: Name) -> &[NodeId] {
-        self.parts.get(&name).map_or(&[], |it| &it.peers)
+    pub(super) fn holders(&self, name: PartName) -> &[NodeId] {
+        self.parts.get(&name).map_or(&[], |it| &it.holders)
     }
 
     /// Returns a cached part with the same length and checksum. The caller must compare the bytes.
-    pub(super) fn candidate(&self, probe: Name) -> Option<Arc<Part>> {
-        let (_, cached) = self.parts.range(probe..).next().filter(|(name, _)| name.fits(probe))?;
+    pub(super) fn candidate(&self, lookup_key: PartName) -> Option<Arc<Part>> {
+        let (_, cached) = self
+            .parts
+            .range(lookup_key..)
+            .next()
+            .filter(|(name, _)| name.matches_checksum(lookup_key))?;
         Some(Arc::clone(&cached.part))
     }
 
     /// Inserts a part, or extends its lifetime if it is already cached.
-    pub(super) fn keep(&mut self, now: Time, part: &Arc<Part>, lifetime: Duration) -> &mut Cached {
+    pub(super) fn insert(
+        &mut self,
+        now: Time,
+        part: &Arc<Part>,
+        lifetime: Duration,
+    ) -> &mut CachedPart {
         if self.added_bytes >= self.idle_bytes_max(0) / SWEEP_DIVISOR {
             self.sweep(now);
         }
         let cached = self.parts.entry(part.name).or_insert_with(|| {
             self.added_bytes += part.name.bytes;
-            Cached {
+            CachedPart {
                 part: Arc::clone(part),
-                peers: SmallVec::new(),
+                holders: SmallVec::new(),
                 is_staged: false,
-                used: now,
+                last_used: now,
                 expires: now,
             }
         });
-        (cached.used, cached.expires) = (now, cached.expires.max(now + lifetime));
+        (cached.last_used, cached.expires) = (now, cached.expires.max(now + lifetime));
         cached
     }
 
@@ -156,10 +165,10 @@ impl Cache {
         self.parts.retain(|name, it| {
             // The part is still in use, so restart its lifetime.
             if Arc::strong_count(&it.part) > 1 {
-                (it.used, it.expires) = (now, now + it.expires.since(it.used));
+                (it.last_used, it.expires) = (now, now + it.expires.since(it.last_used));
                 return true;
             }
-            idle.extend((now < it.expires).then_some((it.used, *name)));
+            idle.extend((now < it.expires).then_some((it.last_used, *name)));
             now < it.expires
         });
         let mut bytes: usize = idle.iter().map(|(_, name)| name.bytes).sum();
@@ -187,25 +196,26 @@ mod tests {
     use super::*;
 
     /// Passes many parts of size `bytes` through a cache. Returns its peak size, and its size after a final sweep.
-    fn fill(memory_limit: Option<usize>, bytes: usize) -> (usize, usize) {
+    fn peak_and_final_bytes(memory_limit: Option<usize>, bytes: usize) -> (usize, usize) {
         let mut cache = Cache { memory_limit, ..Cache::default() };
-        let held = |cache: &Cache| cache.parts.keys().map(|name| name.bytes).sum::<usize>();
-        let mut most = 0;
+        let cached_bytes = |cache: &Cache| cache.parts.keys().map(|name| name.bytes).sum::<usize>();
+        let mut peak = 0;
         for checksum in 0..500 {
-            let part = Part { name: Name { bytes, checksum, hash: [0; 32] }, bytes: Bytes::new() };
-            cache.keep(Time::START, &Arc::new(part), TIME_MAX);
-            most = most.max(held(&cache));
+            let part =
+                Part { name: PartName { bytes, checksum, hash: [0; 32] }, bytes: Bytes::new() };
+            cache.insert(Time::START, &Arc::new(part), TIME_MAX);
+            peak = peak.max(cached_bytes(&cache));
         }
         cache.sweep(Time::START);
-        (most, held(&cache))
+        (peak, cached_bytes(&cache))
     }
 
     #[test]
     fn the_cache_follows_the_memory_limit_and_keeps_three_large_parts() {
         const MIB: usize = 1 << 20;
-        assert_eq!(fill(None, MIB), (60 * MIB, 48 * MIB));
-        assert_eq!(fill(Some(128 * MIB), MIB), (10 * MIB, 8 * MIB));
-        assert_eq!(fill(Some(MIB), MIB), (5 * MIB, 4 * MIB));
-        assert_eq!(fill(Some(128 * MIB), 16 * MIB), (64 * MIB, 48 * MIB));
+        assert_eq!(peak_and_final_bytes(None, MIB), (60 * MIB, 48 * MIB));
+        assert_eq!(peak_and_final_bytes(Some(128 * MIB), MIB), (10 * MIB, 8 * MIB));
+        assert_eq!(peak_and_final_bytes(Some(MIB), MIB), (5 * MIB, 4 * MIB));
+        assert_eq!(peak_and_final_bytes(Some(128 * MIB), 16 * MIB), (64 * MIB, 48 * MIB));
     }
 }

@@ -40,18 +40,18 @@ const GAIN_MIN: f32 = 1.15;
 const SETTLING_ROUND_TRIPS: u32 = 4;
 
 /// A decision needs a sample in which whole copies would have delivered this many bytes per receiver. A sample above
-/// `JUDGED_BYTES_MAX` is halved, so that older data counts less.
-const JUDGED_BYTES_MIN: f32 = 100e3;
-const JUDGED_BYTES_MAX: f32 = 1e6;
+/// `SAMPLE_BYTES_MAX` is halved, so that older data counts less.
+const SAMPLE_BYTES_MIN: f32 = 100e3;
+const SAMPLE_BYTES_MAX: f32 = 1e6;
 
 /// A decision also needs this much striping time per receiver, since the windows of new forwarders have yet to grow.
-const JUDGED_TIME_MIN: Duration = Duration::from_millis(15);
+const SAMPLE_TIME_MIN: Duration = Duration::from_millis(15);
 
 /// A probed rate and a fallback decision stay valid for [`RATE_LIFETIME`], and for at least this many values.
 const LIFETIME_VALUES: u8 = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Contest {
+pub(super) struct StripeTrial {
     /// The start times of the running probe's last rounds, or `None` if no probe is running.
     probe: Option<Vec<Time>>,
     /// When the receivers should have switched to stripes after the last probe.
@@ -62,27 +62,27 @@ pub(super) struct Contest {
 
 /// The trial's measurements and result for one receiver.
 #[derive(Debug, Default)]
-pub(super) struct Score {
+pub(super) struct TrialStats {
     /// The bytes of this node's parts that have reached the receiver, directly or through forwarders, as last reported.
     arrived: u64,
     /// How many of those bytes came directly from this node. A probe cannot use `arrived`, whose first report for a
     /// value includes the forwarded end of the previous value.
     fetched: u64,
     /// The value of `fetched` at the start of each of the last two probe rounds.
-    marks: [u64; 2],
+    fetched_at_round_start: [u64; 2],
     /// While the receiver is fetching: ((time of its first report, `fetched` at that time), time of its latest report).
     fetching: Option<((Time, u64), Time)>,
     /// The receiver's rate in the last probe, in bytes per second.
     rate: Option<f32>,
     rate_lifetime: Lifetime,
-    tally: Tally,
+    sample: StripeSample,
     /// While this is valid, the receiver gets whole copies.
-    defeat: Lifetime,
+    fallback: Lifetime,
 }
 
 /// The bytes that receivers got during a period of striping.
 #[derive(Clone, Copy, Debug, Default)]
-struct Tally {
+struct StripeSample {
     striped: f32,
     /// The portion of `striped` that came directly from this node.
     direct: f32,
@@ -99,16 +99,16 @@ struct Lifetime {
 }
 
 impl Lifetime {
-    fn from(now: Time) -> Self {
+    fn starting_at(now: Time) -> Self {
         Self { until: now + RATE_LIFETIME, values: LIFETIME_VALUES }
     }
 
-    fn lasts(self, now: Time) -> bool {
+    fn is_valid(self, now: Time) -> bool {
         now < self.until || self.values > 0
     }
 }
 
-impl Tally {
+impl StripeSample {
     fn add(self, other: Self) -> Self {
         Self {
             striped: self.striped + other.striped,
@@ -125,48 +125,48 @@ impl Tally {
 
     /// Estimates the bytes that whole copies would have delivered. A short probe may underestimate the rate, so the
     /// bytes that this node sent directly are a lower bound.
-    fn whole(self) -> f32 {
+    fn whole_copy_bytes(self) -> f32 {
         self.probed.max(self.direct)
     }
 
     fn is_long_enough(self, receivers: u32) -> bool {
-        self.time >= receivers * JUDGED_TIME_MIN
+        self.time >= receivers * SAMPLE_TIME_MIN
     }
 }
 
 /// Whether the combined samples are large enough for a decision, and show a speedup below [`GAIN_MIN`].
-fn gains_too_little(tallies: impl Iterator<Item = Tally>) -> bool {
+fn gains_too_little(samples: impl Iterator<Item = StripeSample>) -> bool {
     let (count, sum) =
-        tallies.fold((0, Tally::default()), |(count, sum), it| (count + 1, sum.add(it)));
+        samples.fold((0, StripeSample::default()), |(count, sum), it| (count + 1, sum.add(it)));
     sum.is_long_enough(count)
-        && sum.whole() >= count as f32 * JUDGED_BYTES_MIN
-        && sum.striped < GAIN_MIN * sum.whole()
+        && sum.whole_copy_bytes() >= count as f32 * SAMPLE_BYTES_MIN
+        && sum.striped < GAIN_MIN * sum.whole_copy_bytes()
 }
 
-impl Score {
-    pub(super) fn has_lost(&self, now: Time) -> bool {
-        self.defeat.lasts(now)
+impl TrialStats {
+    pub(super) fn has_fallen_back(&self, now: Time) -> bool {
+        self.fallback.is_valid(now)
     }
 
     /// Discards the sample and any fallback decision, which a dead or busy forwarder may have distorted.
-    pub(super) fn annul(&mut self) {
-        (self.defeat, self.tally) = Default::default();
+    pub(super) fn discard_results(&mut self) {
+        (self.fallback, self.sample) = Default::default();
     }
 
     /// Counts a fetched value that was large enough for striping against the lifetimes of the results.
     pub(super) fn count_value(&mut self) {
-        for lifetime in [&mut self.rate_lifetime, &mut self.defeat] {
+        for lifetime in [&mut self.rate_lifetime, &mut self.fallback] {
             lifetime.values = lifetime.values.saturating_sub(1);
         }
     }
 
     pub(super) fn set_rate(&mut self, now: Time, bytes: u64, time: Duration) {
         self.rate = Some(bytes as f32 / time.as_secs_f32().max(1e-6));
-        (self.rate_lifetime, self.tally) = (Lifetime::from(now), Tally::default());
+        (self.rate_lifetime, self.sample) = (Lifetime::starting_at(now), StripeSample::default());
     }
 }
 
-impl Contest {
+impl StripeTrial {
     /// Records a piece of another node's part. Its transfer slows the stripes, but would slow whole copies too.
     pub(super) fn record_other_traffic(&mut self, now: Time) {
         self.shared_until = now + ROUND_TIME;
@@ -179,7 +179,7 @@ impl Contest {
     /// Starts a probe if a forwarder's rate is unknown or has expired. If all their links have recently been fast, the
     /// recent rates replace the first probe for one lifetime, so that a writer of only a few values never pays for
     /// probing.
-    pub(super) fn enter(
+    pub(super) fn probe_if_needed(
         &mut self,
         now: Time,
         links: &mut BTreeMap<NodeId, Sending>,
@@ -187,21 +187,21 @@ impl Contest {
     ) {
         let is_idle = !links.values().any(Sending::has_stripes);
         self.probe.take_if(|_| is_idle);
-        let mut all =
+        let mut forwarder_links =
             Vec::from_iter(links.iter_mut().filter(|it| forwarders.contains(it.0)).map(|it| it.1));
-        if all.iter().all(|it| it.recent_rate() >= FAST_RATE / forwarders.len()) {
-            for link in all.iter_mut().filter(|it| it.score.rate.is_none()) {
-                link.score.set_rate(now, link.recent_rate() as u64, Duration::from_secs(1));
+        if forwarder_links.iter().all(|it| it.recent_rate() >= FAST_RATE / forwarders.len()) {
+            for link in forwarder_links.iter_mut().filter(|it| it.trial_stats.rate.is_none()) {
+                link.trial_stats.set_rate(now, link.recent_rate() as u64, Duration::from_secs(1));
             }
         }
-        if all.iter().any(|it| !it.score.rate_lifetime.lasts(now)) {
+        if forwarder_links.iter().any(|it| !it.trial_stats.rate_lifetime.is_valid(now)) {
             self.probe.get_or_insert_default();
         }
     }
 
     /// Handles an acknowledgement of `direct` bytes, in which a receiver reports that `arrived` bytes have reached it
     /// in total. Advances the probe, or else updates and evaluates the sample.
-    pub(super) fn report(
+    pub(super) fn on_arrival_report(
         &mut self,
         now: Time,
         links: &mut BTreeMap<NodeId, Sending>,
@@ -210,114 +210,123 @@ impl Contest {
         direct: usize,
     ) {
         let Some(link) = links.get_mut(&from) else { return };
-        let (takes_part, score) = (is_contestant(link, now), &mut link.score);
-        let new = arrived.saturating_sub(score.arrived);
+        let (takes_part, trial_stats) = (is_participant(link, now), &mut link.trial_stats);
+        let new_bytes = arrived.saturating_sub(trial_stats.arrived);
         // The acknowledged bytes may belong to another node's part, which this node only forwards.
-        let direct = new.min(direct as u64);
-        score.arrived += new;
-        score.fetched += direct;
+        let direct = new_bytes.min(direct as u64);
+        trial_stats.arrived += new_bytes;
+        trial_stats.fetched += direct;
         if !takes_part {
-            return score.fetching = None;
+            return trial_stats.fetching = None;
         }
-        let (first, last) = score.fetching.unwrap_or(((now, score.fetched), now));
-        score.fetching = Some((first, now));
+        let (first, last) = trial_stats.fetching.unwrap_or(((now, trial_stats.fetched), now));
+        trial_stats.fetching = Some((first, now));
         if self.is_probing() {
             return self.advance_probe(now, links);
         }
         // Skip the first two round trips, because forwarded pieces take one more hop.
-        if let Some(rate) = score.rate.filter(|_| score.rate_lifetime.lasts(now))
+        if let Some(rate) = trial_stats.rate.filter(|_| trial_stats.rate_lifetime.is_valid(now))
             && now.since(first.0.max(self.settled_at)) > 2 * link.estimate.latest_round_trip()
         {
-            if score.tally.whole() > JUDGED_BYTES_MAX && score.tally.halved().is_long_enough(1) {
-                score.tally = score.tally.halved();
+            if trial_stats.sample.whole_copy_bytes() > SAMPLE_BYTES_MAX
+                && trial_stats.sample.halved().is_long_enough(1)
+            {
+                trial_stats.sample = trial_stats.sample.halved();
             }
             let rate = if now < self.shared_until { 0.0 } else { rate };
-            score.tally = score.tally.add(Tally {
-                striped: new as f32,
+            trial_stats.sample = trial_stats.sample.add(StripeSample {
+                striped: new_bytes as f32,
                 direct: direct as f32,
                 probed: rate * now.since(last).as_secs_f32(),
                 time: now.since(last),
             });
         }
-        judge(now, links);
+        evaluate(now, links);
     }
 
     /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and restarts the
     /// rounds, because the other receivers now get its share of the port.
-    pub(super) fn finish(&mut self, now: Time, score: &mut Score) {
-        let Some(((began, before), last)) = score.fetching.take() else { return };
+    pub(super) fn on_receiver_done(&mut self, now: Time, trial_stats: &mut TrialStats) {
+        let Some(((began, fetched_before), last)) = trial_stats.fetching.take() else { return };
         if let Some(rounds) = &mut self.probe {
             rounds.clear();
-            score.set_rate(now, score.fetched - before, last.since(began));
+            trial_stats.set_rate(now, trial_stats.fetched - fetched_before, last.since(began));
         }
     }
 
     /// Once the current round is over, ends the probe if the rate is steady, and otherwise starts another round.
     fn advance_probe(&mut self, now: Time, links: &mut BTreeMap<NodeId, Sending>) {
         let Some(rounds) = &mut self.probe else { return };
-        let [both, last] = [0, 1].map(|at| {
-            contestants(links, now)
-                .map(|it| it.score.fetched - it.score.marks[at])
+        let [two_rounds_bytes, last_round_bytes] = [0, 1].map(|at| {
+            participants(links, now)
+                .map(|it| it.trial_stats.fetched - it.trial_stats.fetched_at_round_start[at])
                 .fold(0, u64::saturating_add)
         });
-        let mut trips =
-            Vec::from_iter(contestants(links, now).map(|it| it.estimate.latest_round_trip()));
-        trips.sort_unstable();
-        let round_trip = trips.get(trips.len() / 2).copied().unwrap_or_default();
-        let length =
-            (if last < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO }).max(2 * round_trip);
+        let mut round_trips =
+            Vec::from_iter(participants(links, now).map(|it| it.estimate.latest_round_trip()));
+        round_trips.sort_unstable();
+        let round_trip = round_trips.get(round_trips.len() / 2).copied().unwrap_or_default();
+        let round_duration =
+            (if last_round_bytes < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO })
+                .max(2 * round_trip);
         match rounds[..] {
-            [.., began] if now.since(began) < length || last < ROUND_BYTES_MIN => {}
+            [.., began]
+                if now.since(began) < round_duration || last_round_bytes < ROUND_BYTES_MIN => {}
             [_, earlier, began]
                 if STEADY.contains(
-                    &(last as f32 / (both - last) as f32
+                    &(last_round_bytes as f32 / (two_rounds_bytes - last_round_bytes) as f32
                         * began.since(earlier).div_duration_f32(now.since(began))),
                 ) =>
             {
                 self.probe = None;
                 self.settled_at = now + SETTLING_ROUND_TRIPS * round_trip;
-                for Sending { score, .. } in contestants(links, now) {
-                    score.set_rate(now, both / trips.len() as u64, now.since(earlier));
-                    score.fetching = Some(((now, score.fetched), now));
+                for Sending { trial_stats, .. } in participants(links, now) {
+                    trial_stats.set_rate(
+                        now,
+                        two_rounds_bytes / round_trips.len() as u64,
+                        now.since(earlier),
+                    );
+                    trial_stats.fetching = Some(((now, trial_stats.fetched), now));
                 }
             }
             _ => {
                 rounds.drain(..rounds.len().saturating_sub(2));
                 rounds.push(now);
-                links
-                    .values_mut()
-                    .for_each(|it| it.score.marks = [it.score.marks[1], it.score.fetched]);
+                links.values_mut().for_each(|it| {
+                    it.trial_stats.fetched_at_round_start =
+                        [it.trial_stats.fetched_at_round_start[1], it.trial_stats.fetched]
+                });
             }
         }
     }
 }
 
 /// Makes the receivers that are still fetching fall back to whole copies, if striping has gained them too little.
-fn judge(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
-    if !gains_too_little(contestants(links, now).map(|it| it.score.tally)) {
+fn evaluate(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
+    if !gains_too_little(participants(links, now).map(|it| it.trial_stats.sample)) {
         return;
     }
     // A newly linked receiver may be catching up and so forward late, which says nothing about the network.
-    let is_early = contestants(links, now).any(|it| it.estimate.is_new(now));
+    let has_new_link = participants(links, now).any(|it| it.estimate.is_new(now));
     // The network may have become slower since an old probe, so probe again instead of falling back.
-    let is_stale = contestants(links, now).any(|it| it.score.rate_lifetime.until <= now);
-    for Sending { score, .. } in contestants(links, now) {
-        score.annul();
+    let is_stale = participants(links, now).any(|it| it.trial_stats.rate_lifetime.until <= now);
+    for Sending { trial_stats, .. } in participants(links, now) {
+        trial_stats.discard_results();
         if is_stale {
-            score.rate_lifetime = Lifetime::default();
-        } else if !is_early {
-            score.defeat = Lifetime::from(now);
+            trial_stats.rate_lifetime = Lifetime::default();
+        } else if !has_new_link {
+            trial_stats.fallback = Lifetime::starting_at(now);
         }
     }
 }
 
-fn is_contestant(link: &Sending, now: Time) -> bool {
-    link.has_stripes() && !link.score.has_lost(now)
+fn is_participant(link: &Sending, now: Time) -> bool {
+    link.has_stripes() && !link.trial_stats.has_fallen_back(now)
 }
 
-fn contestants(
+fn participants(
     links: &mut BTreeMap<NodeId, Sending>,
     now: Time,
 ) -> impl Iterator<Item = &mut Sending> {
-    links.values_mut().filter(move |it| is_contestant(it, now))
+    links.values_mut().filter(move |it| is_participant(it, now))
 }

@@ -10,15 +10,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::activity::RequestIds;
-use super::cache::Name;
-use super::padding::Budget;
+use super::cache::PartName;
+use super::padding::PaddingBudget;
 use super::stripes::Striping;
 use crate::msgpack;
 use crate::protocol::model::id::ShardId;
 
 /// The prefix of every frame. It cannot begin another message: MessagePack never uses its fifth byte, and a routed
 /// message has 0 as its fourth.
-const MARK: [u8; 5] = [0, 0, 0, 1, 0xc1];
+const PREFIX: [u8; 5] = [0, 0, 0, 1, 0xc1];
 
 /// The purpose of a message, which determines the requests that wait while it is in transit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -40,16 +40,16 @@ pub(super) enum Frame {
     /// Announces a message. If this frame is lost, so is the message.
     Offer(Offer),
     /// Requests parts, each starting at an offset. Repeated after a stall.
-    Want(Vec<(Name, usize)>),
+    Want(Vec<(PartName, usize)>),
     /// Carries bytes of a requested part. If it is lost, the receiver requests them again.
     Piece(Piece),
     /// Answers `Want` for parts that the sender no longer has. The receiver drops that sender's messages that need
     /// them.
-    Gone(Vec<Name>),
+    Gone(Vec<PartName>),
     /// Frees the window space of `mark`, and cancels the part `unwanted`, if any. If it is lost, the mark expires.
     Ack {
         mark: u64,
-        unwanted: Option<Name>,
+        unwanted: Option<PartName>,
         /// The total bytes of the peer's parts that have arrived over this link or from forwarders. Since wire
         /// level 28.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,10 +71,10 @@ pub(super) enum Frame {
     Striped(Offer, Striping),
     /// Requests a range of a part from the sender of the offer with this ID. Repeated after a stall. Since wire
     /// level 27.
-    WantRange(u64, Name, Range<usize>),
+    WantRange(u64, PartName, Range<usize>),
     /// Requests a stripe from its forwarder. An empty range cancels the request. If it is lost, the stripe lags and is
     /// fetched from the source. Since wire level 27.
-    Forward(Name, Range<usize>),
+    Forward(PartName, Range<usize>),
     /// Requests an `Echo` of this time, in nanoseconds on the sender's clock. Sent repeatedly. Since wire level 27.
     Ping(u64),
     Echo(u64),
@@ -82,7 +82,7 @@ pub(super) enum Frame {
     Loss(f32),
     /// Requests `Padding` frames with this request number, to measure the link's rate. If it is lost, the measured rate
     /// is 0. Since wire level 28.
-    WantPadding(u8, Budget),
+    WantPadding(u8, PaddingBudget),
     Padding {
         request: u8,
         mark: Option<u64>,
@@ -107,38 +107,38 @@ pub(super) struct Offer {
 pub(super) enum Segment {
     Inline(Bytes),
     /// A part that the receiver takes from its cache, or else fetches.
-    Named(Name),
+    Named(PartName),
     /// A part whose bytes are included in the offer.
-    Carried(Name, Bytes),
+    Carried(PartName, Bytes),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Piece {
-    pub(super) name: Name,
+    pub(super) name: PartName,
     pub(super) offset: usize,
     pub(super) mark: Option<u64>,
     pub(super) bytes: Bytes,
     /// Whether to fetch all stripes from the source. Only meaningful in a piece from the part's source; see
-    /// [`Striping::is_alone`].
+    /// [`Striping::is_source_only`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_alone: bool,
+    pub(super) is_source_only: bool,
 }
 
 /// Whether a received frame belongs to a transfer.
 pub(crate) fn is_frame(frame: &[u8]) -> bool {
-    frame.starts_with(&MARK)
+    frame.starts_with(&PREFIX)
 }
 
 impl Frame {
     pub(super) fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(256);
-        bytes.extend(MARK);
+        bytes.extend(PREFIX);
         msgpack::append(&mut bytes, self);
         bytes.into()
     }
 
     pub(super) fn decode(frame: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
-        msgpack::decode(frame.strip_prefix(&MARK).unwrap_or_default())
+        msgpack::decode(frame.strip_prefix(&PREFIX).unwrap_or_default())
     }
 }
 

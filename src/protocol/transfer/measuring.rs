@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::frame::Frame;
-use super::padding::Budget;
+use super::padding::PaddingBudget;
 use super::window::QUEUE_TIME;
 use super::{Actions, Packet, State, TICK, Transfers};
 use crate::protocol::model::estimate::{Quality, Rate, Reading};
@@ -17,14 +17,15 @@ impl Transfers {
     /// padding requests to send.
     pub(crate) fn read_links(&self, now: Time, readings: &[(NodeId, Reading)]) -> Vec<Packet> {
         let is_measuring = self.awaits_padding(now);
-        let State { links, queue, load, is_loaded, tested_until, .. } = &mut *self.0.lock();
-        if now < *tested_until {
-            queue.observe(now, QUEUE_TIME);
+        let State { links, queue_delay, load, is_loaded, link_test_until, .. } =
+            &mut *self.0.lock();
+        if now < *link_test_until {
+            queue_delay.observe(now, QUEUE_TIME);
         }
         let bytes = readings.iter().map(|(_, it)| it.sent_bytes + it.received_bytes).sum();
         let rate = links.values().filter_map(|it| it.estimate.receiving.at(now)).reduce(f32::max);
         *is_loaded = load.is_high(bytes, (rate.unwrap_or(0.0) * TICK.as_secs_f32()) as u64)
-            || queue.was_busy(now, TICK);
+            || queue_delay.was_busy(now, TICK);
         for (peer, reading) in readings {
             links
                 .get_mut(peer)
@@ -36,25 +37,30 @@ impl Transfers {
         // small messages do depends on the link's rate, so measure that.
         if rate.is_none()
             && !is_measuring
-            && !queue.was_busy(now, 4 * TICK)
-            && let Some((peer, link)) =
-                links.iter_mut().find(|(_, it)| it.estimate.has_unconfirmed_rise() && it.measures())
+            && !queue_delay.was_busy(now, 4 * TICK)
+            && let Some((peer, link)) = links
+                .iter_mut()
+                .find(|(_, it)| it.estimate.has_unconfirmed_rise() && it.supports_measurement())
         {
-            actions.say(
+            actions.send_control(
                 *peer,
-                &link.padding.ask(now, link.estimate.latest_round_trip(), Budget::SMALL),
+                &link.padding.start_measurement(
+                    now,
+                    link.estimate.latest_round_trip(),
+                    PaddingBudget::SMALL,
+                ),
             );
         }
-        for (peer, link) in links.iter_mut().filter(|(_, it)| it.knows_stripes()) {
+        for (peer, link) in links.iter_mut().filter(|(_, it)| it.supports_stripes()) {
             if link.estimate.take_echo()
-                || queue.is_gap(now) && link.estimate.has_unconfirmed_rise()
+                || queue_delay.is_between_transfers(now) && link.estimate.has_unconfirmed_rise()
             {
-                actions.say(*peer, &Frame::Ping(now.as_nanos()));
+                actions.send_control(*peer, &Frame::Ping(now.as_nanos()));
             }
-            if link.measures()
+            if link.supports_measurement()
                 && let Some(loss) = link.estimate.take_loss()
             {
-                actions.say(*peer, &Frame::Loss(loss));
+                actions.send_control(*peer, &Frame::Loss(loss));
             }
         }
         actions.send
@@ -63,7 +69,7 @@ impl Transfers {
     /// Treats the transfers of a link test as this node's own load, so that their queues on a shared medium do not
     /// raise the round-trip estimates.
     pub(crate) fn expect_load(&self, until: Time) {
-        self.0.lock().tested_until = until;
+        self.0.lock().link_test_until = until;
     }
 
     pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
@@ -76,11 +82,16 @@ impl Transfers {
     }
 
     /// Starts measuring the rate from `peer`. Returns the request to send, or `None` if the peer cannot answer it.
-    pub(crate) fn ask_padding(&self, now: Time, peer: NodeId, budget: Budget) -> Option<Packet> {
+    pub(crate) fn request_padding(
+        &self,
+        now: Time,
+        peer: NodeId,
+        budget: PaddingBudget,
+    ) -> Option<Packet> {
         let mut state = self.0.lock();
-        let link = state.links.get_mut(&peer).filter(|it| it.measures())?;
+        let link = state.links.get_mut(&peer).filter(|it| it.supports_measurement())?;
         link.estimate.receiving = Rate::default();
-        let request = link.padding.ask(now, link.estimate.round_trip()?, budget);
+        let request = link.padding.start_measurement(now, link.estimate.round_trip()?, budget);
         Some(Packet::control(peer, &request))
     }
 
@@ -91,7 +102,7 @@ impl Transfers {
             link.estimate.receiving =
                 link.padding.take_rate(now).unwrap_or(link.estimate.receiving);
         }
-        links.values().any(|it| it.padding.is_awaited())
+        links.values().any(|it| it.padding.is_measuring())
     }
 
     /// Returns the recently measured rate from `peer`, in bytes per second.

@@ -14,9 +14,9 @@
 //!
 //! - `outline`, `frame`: splitting messages, and the wire format.
 //! - `cache`: the parts that this node has.
-//! - `sending`, `queue`, `window`: offers, pieces and flow control on one link.
+//! - `sending`, `queue_delay`, `window`: offers, pieces and flow control on one link.
 //! - `receiving`: parked messages, and the parts that they wait for.
-//! - `stripes`, `contest`: receivers forward the pieces of a part to each other, where that is faster.
+//! - `stripes`, `trial`: receivers forward the pieces of a part to each other, where that is faster.
 //! - `measuring`, `padding`: estimates of each link's round trip, loss and rate.
 //! - `activity`: the work that requests may be waiting for.
 //! - `view`: one shard's interface to the transfers.
@@ -51,17 +51,17 @@ use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Lane;
 use crate::protocol::wire::message::RoundId;
 use activity::Activity;
-use cache::{Cache, Name, Part};
-use contest::Contest;
+use cache::{Cache, Part, PartName};
+use contest::StripeTrial;
 use frame::Frame;
 pub(crate) use frame::{Kind, is_frame};
-pub(crate) use outline::{Cutter, LARGE_BYTES, Outline, Subject, VALUE_BYTES_MIN};
-pub(crate) use padding::Budget;
-pub(crate) use receiving::Arrived;
+pub(crate) use outline::{LARGE_BYTES, MessageSplitter, Outline, Subject, VALUE_BYTES_MIN};
+pub(crate) use padding::PaddingBudget;
+pub(crate) use receiving::ArrivedMessage;
 use receiving::Receiving;
 pub(crate) use sending::Receipt;
 use sending::Sending;
-use stripes::Routes;
+use stripes::StripeRoutes;
 pub(crate) use view::{REPORT_INTERVAL, ShardTransfers};
 use window::{QUEUE_TIME, QueueDelay};
 
@@ -69,10 +69,10 @@ use window::{QUEUE_TIME, QueueDelay};
 pub(crate) const TICK: Duration = Duration::from_millis(500);
 
 /// Identifies the long-lived stream that carries pieces. Votes and pushes have priority over it.
-pub(crate) const PIECES: RoundId = RoundId(u64::MAX - 16);
+pub(crate) const PIECE_STREAM: RoundId = RoundId(u64::MAX - 16);
 
 /// A transfer has stalled after this time without a piece, plus 4 round trips.
-const STALL: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest that anything waits for a transfer: a full request queue takes over 3 minutes at 20 Mbit/s.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -87,7 +87,7 @@ pub(crate) struct Transfers(Arc<Mutex<State>>);
 
 /// What the transport knows about a link.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LinkFacts {
+pub(crate) struct LinkProperties {
     /// The round trip of the handshake, which is the initial estimate.
     pub(crate) round_trip: Duration,
     pub(crate) level: u8,
@@ -108,7 +108,7 @@ pub(crate) struct Packet {
 #[derive(Debug, Default)]
 pub(crate) struct Actions {
     pub(crate) send: Vec<Packet>,
-    pub(crate) arrived: Vec<Arrived>,
+    pub(crate) arrived: Vec<ArrivedMessage>,
     /// A shard to wake, because a peer has confirmed its staged entry.
     pub(crate) wake: Option<ShardId>,
 }
@@ -119,27 +119,27 @@ struct State {
     links: BTreeMap<NodeId, Sending>,
     receiving: Receiving,
     activity: Activity,
-    queue: QueueDelay,
-    contest: Contest,
+    queue_delay: QueueDelay,
+    trial: StripeTrial,
     load: Load,
     /// Whether this node's own traffic may have delayed the last readings.
     is_loaded: bool,
     /// Until when a link test may fill queues with the transfers of other members.
-    tested_until: Time,
+    link_test_until: Time,
     /// The ticks until pieces are sent again; see [`FAILOVER_TICKS`].
     paused_ticks: u8,
 }
 
 impl Transfers {
     /// Registers a new link.
-    pub(crate) fn link_up(&self, peer: NodeId, facts: LinkFacts) {
-        self.0.lock().links.entry(peer).or_default().set_link(facts);
+    pub(crate) fn link_up(&self, peer: NodeId, properties: LinkProperties) {
+        self.0.lock().links.entry(peer).or_default().set_link(properties);
     }
 
     /// Registers a link as if it had been up for a long time, as a simulated comparison assumes.
     #[cfg(any(test, feature = "cli"))]
-    pub(crate) fn assume_link(&self, peer: NodeId, facts: LinkFacts) {
-        self.link_up(peer, facts);
+    pub(crate) fn assume_link(&self, peer: NodeId, properties: LinkProperties) {
+        self.link_up(peer, properties);
         self.0.lock().links.entry(peer).or_default().estimate.assume_old();
     }
 
@@ -147,10 +147,10 @@ impl Transfers {
     pub(crate) fn link_down(&self, peer: NodeId) {
         let mut state = self.0.lock();
         state.links.remove(&peer);
-        if state.queue.is_long() && state.links.values().any(|it| !it.is_empty()) {
+        if state.queue_delay.is_long() && state.links.values().any(|it| !it.is_empty()) {
             state.paused_ticks = FAILOVER_TICKS;
         }
-        state.links.values_mut().for_each(|it| it.score.annul());
+        state.links.values_mut().for_each(|it| it.trial_stats.discard_results());
         state.activity.busy.remove(&Some(peer));
         state.receiving.link_down(peer);
     }
@@ -162,11 +162,13 @@ impl Transfers {
 
     /// Builds a message's outline by naming its parts. Hashing happens outside the lock, and a cached part's hash is
     /// reused.
-    pub(crate) fn outline(&self, cutter: Cutter<'_>) -> Outline {
-        cutter.finish(|bytes, own| {
-            let probe = Name::probe(bytes);
-            let known = self.0.lock().cache.candidate(probe);
-            known.filter(|it| it.bytes == bytes).unwrap_or_else(|| Part::new(probe, own()))
+    pub(crate) fn outline(&self, splitter: MessageSplitter<'_>) -> Outline {
+        splitter.finish(|bytes, to_owned| {
+            let lookup_key = PartName::lookup_key(bytes);
+            let known = self.0.lock().cache.candidate(lookup_key);
+            known
+                .filter(|it| it.bytes == bytes)
+                .unwrap_or_else(|| Part::new(lookup_key, to_owned()))
         })
     }
 
@@ -179,19 +181,19 @@ impl Transfers {
         outline: &Outline,
     ) -> Option<(Bytes, Receipt)> {
         let (frame, receipt) = {
-            let State { cache, links, contest, queue, .. } = &mut *self.0.lock();
+            let State { cache, links, trial, queue_delay, .. } = &mut *self.0.lock();
             let striping = match &outline.forwarders[..] {
                 _ if outline.kind == Kind::Log => {
                     (stripes::holders(now, links, cache, to, outline), false)
                 }
                 [] => (Vec::new(), false),
                 forwarders => {
-                    contest.enter(now, links, forwarders);
-                    (forwarders.to_vec(), contest.is_probing())
+                    trial.probe_if_needed(now, links, forwarders);
+                    (forwarders.to_vec(), trial.is_probing())
                 }
             };
             let link = links.entry(to).or_default();
-            link.set_queue_delay(queue.at(now));
+            link.set_queue_delay(queue_delay.at(now));
             link.offer(now, to, outline, striping, cache)?
         };
         Some((frame.encode(), receipt))
@@ -206,73 +208,84 @@ impl Transfers {
     ) -> Result<Actions, rmp_serde::decode::Error> {
         let (frame, mut actions) = (Frame::decode(frame)?, Actions::default());
         let state = &mut *self.0.lock();
-        let State { cache, links, receiving, activity, queue, contest, is_loaded, .. } = state;
+        let State { cache, links, receiving, activity, queue_delay, trial, is_loaded, .. } = state;
         let link = links.entry(from).or_default();
-        link.set_queue_delay(queue.at(now));
+        link.set_queue_delay(queue_delay.at(now));
         let mut unblocked: SmallVec<[NodeId; 1]> = smallvec![from];
         match frame {
-            Frame::Offer(offer) => {
-                receiving.offer(now, (from, link), (offer, Routes::default()), cache, &mut actions)
-            }
+            Frame::Offer(offer) => receiving.on_offer(
+                now,
+                (from, link),
+                (offer, StripeRoutes::default()),
+                cache,
+                &mut actions,
+            ),
             Frame::Striped(offer, striping) => {
                 let offer = (offer, striping.routes(links));
-                receiving.offer(now, (from, &links[&from]), offer, cache, &mut actions)
+                receiving.on_offer(now, (from, &links[&from]), offer, cache, &mut actions)
             }
             Frame::Piece(piece) => {
                 let waiting =
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
                 unblocked.extend(waiting);
-                queue.note_received_piece(now);
-                contest.record_other_traffic(now);
-                receiving.piece(now, (from, &links[&from]), piece, cache, &mut actions);
+                queue_delay.record_received_piece(now);
+                trial.record_other_traffic(now);
+                receiving.on_piece(now, (from, &links[&from]), piece, cache, &mut actions);
             }
-            Frame::Gone(names) => receiving.gone(now, from, &names, &mut actions),
+            Frame::Gone(names) => receiving.on_gone(now, from, &names, &mut actions),
             Frame::Want(parts) => {
-                let is_gone = |(name, offset): &(Name, usize)| {
-                    !link.want(now, (*name, *offset..name.bytes), None, cache)
+                let is_gone = |(name, offset): &(PartName, usize)| {
+                    !link.on_want(now, (*name, *offset..name.bytes), None, cache)
                 };
                 let gone = Vec::from_iter(parts.into_iter().filter(is_gone).map(|(name, _)| name));
                 if !gone.is_empty() {
-                    actions.say(from, &Frame::Gone(gone));
+                    actions.send_control(from, &Frame::Gone(gone));
                 }
             }
             Frame::WantRange(offer, name, range) => {
-                if !link.want(now, (name, range), Some(offer), cache) {
-                    actions.say(from, &Frame::Gone(vec![name]));
+                if !link.on_want(now, (name, range), Some(offer), cache) {
+                    actions.send_control(from, &Frame::Gone(vec![name]));
                 }
             }
-            Frame::Forward(name, range) => link.forward(now, name, range),
-            Frame::Ping(sent) => actions.say(from, &Frame::Echo(sent)),
+            Frame::Forward(name, range) => link.on_forward(now, name, range),
+            Frame::Ping(sent) => actions.send_control(from, &Frame::Echo(sent)),
             Frame::Echo(sent) => {
                 let sample = now.since(Time::from_nanos(sent));
                 // An echo sent between two transfers counts as unloaded. Otherwise a steady writer of large values,
                 // such as a camera, would hide every change in a link's round trip.
-                let is_busy = *is_loaded || queue.was_busy(now, sample);
-                link.estimate.echo(sample, is_busy && !queue.is_gap(Time::from_nanos(sent)));
+                let is_busy = *is_loaded || queue_delay.was_busy(now, sample);
+                link.estimate.echo(
+                    sample,
+                    is_busy && !queue_delay.is_between_transfers(Time::from_nanos(sent)),
+                );
             }
             Frame::Loss(loss) => link.estimate.on_loss_report(loss),
-            Frame::WantPadding(request, budget) => link.padding.owe(now, request, budget),
+            Frame::WantPadding(request, budget) => link.padding.on_request(now, request, budget),
             Frame::Padding { request, mark, is_last, bytes } => {
-                queue.observe(now, QUEUE_TIME);
+                queue_delay.observe(now, QUEUE_TIME);
                 link.padding.receive(now, request, bytes.len(), is_last);
                 if let Some(mark) = mark {
-                    actions.say(from, &Frame::Ack { mark, unwanted: None, arrived: None });
+                    actions.send_control(from, &Frame::Ack { mark, unwanted: None, arrived: None });
                 }
             }
             Frame::Ack { mark, unwanted, arrived } => {
-                let direct = link.acknowledge(now, mark, unwanted, queue);
-                arrived.into_iter().for_each(|it| contest.report(now, links, from, it, direct));
+                let direct = link.acknowledge(now, mark, unwanted, queue_delay);
+                arrived
+                    .into_iter()
+                    .for_each(|it| trial.on_arrival_report(now, links, from, it, direct));
             }
             Frame::Done(offer) => {
                 actions.wake = link.confirm(offer);
                 if !link.has_stripes() {
-                    contest.finish(now, &mut link.score);
+                    trial.on_receiver_done(now, &mut link.trial_stats);
                 }
             }
-            Frame::Moving(shards) => activity.moved.extend(shards.into_iter().map(|it| (it, now))),
-            Frame::Pending(ids) => activity.note_pending(now, &ids),
+            Frame::Moving(shards) => {
+                activity.last_progress.extend(shards.into_iter().map(|it| (it, now)))
+            }
+            Frame::Pending(ids) => activity.record_pending(now, &ids),
             Frame::Busy => drop(activity.busy.insert(Some(from), now)),
-            Frame::Withdrawn(offers) => receiving.withdrawn(from, &offers),
+            Frame::Withdrawn(offers) => receiving.on_withdrawn(from, &offers),
         }
         state.send_pieces(now, unblocked, &mut actions);
         Ok(actions)
@@ -282,8 +295,8 @@ impl Transfers {
     pub(crate) fn report_busy(&self, now: Time) -> Vec<Packet> {
         let (mut state, mut actions) = (self.0.lock(), Actions::default());
         if state.activity.busy.insert(None, now).is_none_or(|at| now.since(at) >= TICK / 2) {
-            let peers = state.links.iter().filter(|(_, link)| link.has_reports());
-            peers.for_each(|(peer, _)| actions.say(*peer, &Frame::Busy));
+            let peers = state.links.iter().filter(|(_, link)| link.supports_reports());
+            peers.for_each(|(peer, _)| actions.send_control(*peer, &Frame::Busy));
         }
         actions.send
     }
@@ -301,26 +314,30 @@ impl Transfers {
         links.values_mut().for_each(|link| link.tick(now, receiving));
         cache.sweep(now);
         for (peer, link) in links.iter() {
-            activity.note_pending(now, &link.moving_requests(now, Kind::Request));
-            let replies = link.moving_requests(now, Kind::Reply);
-            if link.has_reports() && !replies.is_empty() {
-                actions.say(*peer, &Frame::Pending(replies));
+            activity.record_pending(now, &link.active_requests(now, Kind::Request));
+            let replies = link.active_requests(now, Kind::Reply);
+            if link.supports_reports() && !replies.is_empty() {
+                actions.send_control(*peer, &Frame::Pending(replies));
             }
         }
-        let fetching = receiving.moving(now).filter(|it| matches!(it.1, Kind::Log | Kind::Delta));
-        activity.fetched.extend(fetching.map(|(shard, _)| (shard, now)));
-        let moved = &mut activity.moved;
-        let sent = || links.values().flat_map(|link| link.moving(now));
+        let fetching =
+            receiving.active_messages(now).filter(|it| matches!(it.1, Kind::Log | Kind::Delta));
+        activity.last_fetch.extend(fetching.map(|(shard, _)| (shard, now)));
+        let last_progress = &mut activity.last_progress;
+        let outgoing = || links.values().flat_map(|link| link.active_offers(now));
         // A transfer is not reported on its first tick, so a short one causes no broadcast.
-        let has_lasted =
-            |shard: &ShardId| moved.get(shard).is_some_and(|at| now.since(*at) <= 3 * TICK);
-        let awaited = sent().filter(|(shard, kind)| *kind != Kind::Push && has_lasted(shard));
+        let was_already_active =
+            |shard: &ShardId| last_progress.get(shard).is_some_and(|at| now.since(*at) <= 3 * TICK);
+        let awaited =
+            outgoing().filter(|(shard, kind)| *kind != Kind::Push && was_already_active(shard));
         let awaited = BTreeSet::from_iter(awaited.map(|(shard, _)| shard));
         if !awaited.is_empty() {
             let frame = Frame::Moving(awaited);
-            links.keys().for_each(|peer| actions.say(*peer, &frame));
+            links.keys().for_each(|peer| actions.send_control(*peer, &frame));
         }
-        moved.extend(sent().chain(receiving.moving(now)).map(|(shard, _)| (shard, now)));
+        last_progress.extend(
+            outgoing().chain(receiving.active_messages(now)).map(|(shard, _)| (shard, now)),
+        );
         actions.send
     }
 
@@ -345,16 +362,16 @@ impl State {
         if self.paused_ticks > 0 {
             return;
         }
-        let Self { cache, links, receiving, queue, contest, .. } = self;
+        let Self { cache, links, receiving, queue_delay: queue, trial, .. } = self;
         for to in peers {
             let link = links.entry(to).or_default();
             while let Some(frame) = link.next_padding(now).or_else(|| {
-                link.next_piece(now, cache, receiving, contest.is_probing()).map(Frame::Piece)
+                link.next_piece(now, cache, receiving, trial.is_probing()).map(Frame::Piece)
             }) {
-                let lane = Lane::Exchange { round: PIECES, last: false };
+                let lane = Lane::Exchange { round: PIECE_STREAM, last: false };
                 actions.send.push(Packet { to, lane, bytes: frame.encode() });
                 match frame {
-                    Frame::Piece(_) => queue.note_piece(now),
+                    Frame::Piece(_) => queue.record_piece(now),
                     _ => queue.observe(now, QUEUE_TIME),
                 }
             }
@@ -370,7 +387,7 @@ impl Packet {
 }
 
 impl Actions {
-    fn say(&mut self, to: NodeId, frame: &Frame) {
+    fn send_control(&mut self, to: NodeId, frame: &Frame) {
         self.send.push(Packet::control(to, frame));
     }
 }

@@ -12,7 +12,7 @@ use memchr::memmem;
 use rmp::Marker;
 
 use super::activity::RequestIds;
-use super::cache::{Name, Part};
+use super::cache::{Part, PartName};
 use super::frame::Kind;
 use crate::protocol::command::operation::Operation;
 use crate::protocol::model::id::{NodeId, ShardId};
@@ -55,18 +55,18 @@ pub(crate) struct Outline {
 
 /// Chooses the parts of a message, from front to back. Slices passed to its methods must point into the message unless
 /// stated otherwise.
-pub(crate) struct Cutter<'a> {
+pub(crate) struct MessageSplitter<'a> {
     shard: ShardId,
     kind: Kind,
     subject: Subject,
     message: &'a Bytes,
     parts: Vec<Range<usize>>,
     /// Everything before this offset has been processed.
-    done: usize,
+    position: usize,
 }
 
 impl Outline {
-    pub(super) fn names(&self) -> impl Iterator<Item = Name> {
+    pub(super) fn names(&self) -> impl Iterator<Item = PartName> {
         self.parts.iter().map(|(_, part)| part.name)
     }
 
@@ -75,86 +75,96 @@ impl Outline {
         Self { forwarders: forwarders.to_vec(), ..self }
     }
 
-    /// Returns the lane for the offer. Gossip stays on `whole`, the lane of the unsplit message, because the message
+    /// Returns the lane for the offer. Gossip stays on `original_lane`, the lane of the unsplit message, because the message
     /// may be the one that ends its stream.
-    pub(crate) fn lane(&self, whole: Lane) -> Lane {
-        if matches!(self.kind, Kind::Push | Kind::Delta) { whole } else { Lane::Vote }
+    pub(crate) fn lane(&self, original_lane: Lane) -> Lane {
+        if matches!(self.kind, Kind::Push | Kind::Delta) { original_lane } else { Lane::Vote }
     }
 }
 
-impl<'a> Cutter<'a> {
+impl<'a> MessageSplitter<'a> {
     pub(crate) fn new(shard: ShardId, kind: Kind, message: &'a Bytes) -> Self {
-        Self { shard, kind, subject: Subject::Other, message, parts: Vec::new(), done: 0 }
+        Self { shard, kind, subject: Subject::Other, message, parts: Vec::new(), position: 0 }
     }
 
-    pub(crate) fn about(self, subject: Subject) -> Self {
+    pub(crate) fn with_subject(self, subject: Subject) -> Self {
         Self { subject, ..self }
     }
 
     /// Whether a consensus message of this size can have parts.
-    pub(crate) fn suits_entries(bytes: usize) -> bool {
+    pub(crate) fn may_have_entry_parts(bytes: usize) -> bool {
         bytes >= ENTRY_BYTES_MIN
     }
 
     /// Splits a log slot's batch. Consecutive small entries form one part.
-    pub(crate) fn batch<'b>(&mut self, batch: &'b [u8], entries: impl Iterator<Item = &'b [u8]>) {
+    pub(crate) fn split_batch<'b>(
+        &mut self,
+        batch: &'b [u8],
+        entries: impl Iterator<Item = &'b [u8]>,
+    ) {
         if batch.len() >= ENTRY_BYTES_MIN {
             let start = self.offset(batch);
-            self.cut(start, LARGE_BYTES);
-            entries.for_each(|entry| self.entry(entry));
-            self.cut(start + batch.len(), ENTRY_BYTES_MIN);
+            self.split_at(start, LARGE_BYTES);
+            entries.for_each(|entry| self.split_entry(entry));
+            self.split_at(start + batch.len(), ENTRY_BYTES_MIN);
         }
     }
 
     /// Splits a log entry. The parts are the same in every message that contains the entry.
-    pub(super) fn entry(&mut self, entry: &[u8]) {
+    pub(super) fn split_entry(&mut self, entry: &[u8]) {
         if entry.len() >= ENTRY_BYTES_MIN {
             let start = self.offset(entry);
-            self.cut(start, ENTRY_BYTES_MIN);
-            arguments(entry).for_each(|value| self.value(value, ENTRY_BYTES_MIN));
-            self.cut(start + entry.len(), ENTRY_BYTES_MIN);
+            self.split_at(start, ENTRY_BYTES_MIN);
+            arguments(entry).for_each(|value| self.split_value(value, ENTRY_BYTES_MIN));
+            self.split_at(start + entry.len(), ENTRY_BYTES_MIN);
         }
     }
 
     /// Splits MessagePack that holds encoded operations, making each large argument a part.
-    pub(crate) fn requests(&mut self, bytes: &[u8]) {
-        arguments(bytes).for_each(|value| self.value(value, LARGE_BYTES));
+    pub(crate) fn split_requests(&mut self, bytes: &[u8]) {
+        arguments(bytes).for_each(|value| self.split_value(value, LARGE_BYTES));
     }
 
     /// Splits MessagePack that holds answers, making each large string a part.
-    pub(crate) fn replies(&mut self, bytes: &[u8]) {
-        strings(bytes).for_each(|value| self.value(value, LARGE_BYTES));
+    pub(crate) fn split_replies(&mut self, bytes: &[u8]) {
+        strings(bytes).for_each(|value| self.split_value(value, LARGE_BYTES));
     }
 
     /// Makes the next occurrence of `value` in the message a part. `value` itself points outside the message.
-    pub(crate) fn copy_of(&mut self, value: &[u8]) {
-        let rest = &self.message[self.done..];
+    pub(crate) fn split_occurrence(&mut self, value: &[u8]) {
+        let rest = &self.message[self.position..];
         let guess = memmem::find(rest, &value[..value.len().min(32)]);
         let found =
             guess.filter(|at| rest[*at..].starts_with(value)).or_else(|| memmem::find(rest, value));
         if let Some(at) = found {
-            self.value(&rest[at..at + value.len()], LARGE_BYTES);
+            self.split_value(&rest[at..at + value.len()], LARGE_BYTES);
         }
     }
 
     /// Processes the rest of the message. Returns `None` if the message has no parts, and so is sent unchanged.
-    pub(crate) fn end(mut self) -> Option<Self> {
-        self.cut(self.message.len(), LARGE_BYTES);
+    pub(crate) fn split_rest(mut self) -> Option<Self> {
+        self.split_at(self.message.len(), LARGE_BYTES);
         (!self.parts.is_empty()).then_some(self)
     }
 
     /// Builds the outline. The callback creates each part from its bytes, and gets a function that returns them as
     /// owned `Bytes`.
-    pub(super) fn finish(self, name: impl Fn(&[u8], &dyn Fn() -> Bytes) -> Arc<Part>) -> Outline {
-        let (Self { shard, kind, message, .. }, mut done) = (&self, 0);
+    pub(super) fn finish(
+        self,
+        make_part: impl Fn(&[u8], &dyn Fn() -> Bytes) -> Arc<Part>,
+    ) -> Outline {
+        let (Self { shard, kind, message, .. }, mut position) = (&self, 0);
         let parts = Vec::from_iter(self.parts.iter().map(|range| {
             let bytes = &message[range.clone()];
             // Copy the part unless it is most of the message, because a slice keeps the whole message in memory.
-            let own = || match bytes.len() > message.len() / 8 * 7 {
+            let to_owned = || match bytes.len() > message.len() / 8 * 7 {
                 true => message.slice_ref(bytes),
                 false => Bytes::copy_from_slice(bytes),
             };
-            (message.slice(std::mem::replace(&mut done, range.end)..range.start), name(bytes, &own))
+            (
+                message.slice(std::mem::replace(&mut position, range.end)..range.start),
+                make_part(bytes, &to_owned),
+            )
         }));
         Outline {
             shard: *shard,
@@ -162,21 +172,21 @@ impl<'a> Cutter<'a> {
             subject: self.subject.clone(),
             bytes: message.len(),
             parts,
-            tail: message.slice(done..),
+            tail: message.slice(position..),
             forwarders: Vec::new(),
         }
     }
 
     /// Makes `value` a part. The unprocessed bytes before it form another if there are at least `gap_bytes_min`.
-    fn value(&mut self, value: &[u8], gap_bytes_min: usize) {
+    fn split_value(&mut self, value: &[u8], gap_bytes_min: usize) {
         let start = self.offset(value);
-        self.cut(start, gap_bytes_min);
-        self.cut(start + value.len(), 1);
+        self.split_at(start, gap_bytes_min);
+        self.split_at(start + value.len(), 1);
     }
 
     /// Advances to `end`. The bytes passed become a part if there are at least `bytes_min`, and otherwise stay inline.
-    fn cut(&mut self, end: usize, bytes_min: usize) {
-        let range = std::mem::replace(&mut self.done, end)..end;
+    fn split_at(&mut self, end: usize, bytes_min: usize) {
+        let range = std::mem::replace(&mut self.position, end)..end;
         self.parts.extend((range.len() >= bytes_min).then_some(range));
     }
 

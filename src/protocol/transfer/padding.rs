@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::STALL;
+use super::STALL_TIMEOUT;
 use super::frame::Frame;
 use super::window::Window;
 use crate::protocol::model::estimate::Rate;
@@ -17,7 +17,7 @@ use crate::protocol::model::time::Time;
 
 /// The limits of one padding request. The peer stops sending when it reaches either.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Budget {
+pub(crate) struct PaddingBudget {
     pub(crate) bytes: usize,
     pub(crate) time: Duration,
 }
@@ -26,14 +26,14 @@ pub(crate) struct Budget {
 #[derive(Debug, Default)]
 pub(super) struct Padding {
     /// The peer's open request: its number, the bytes left to send, and when to stop.
-    owed: Option<(u8, usize, Time)>,
+    peer_request: Option<(u8, usize, Time)>,
     /// The number of this node's last request.
-    asked: u8,
-    awaited: Option<Awaited>,
+    last_request: u8,
+    measurement: Option<PaddingMeasurement>,
 }
 
 #[derive(Debug)]
-struct Awaited {
+struct PaddingMeasurement {
     /// The earliest time at which the first byte can arrive.
     began: Time,
     /// When the measurement times out, or when its last frame arrived.
@@ -41,7 +41,7 @@ struct Awaited {
     bytes: u64,
 }
 
-impl Budget {
+impl PaddingBudget {
     /// The longest time for which a peer may request padding.
     pub(crate) const TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -50,41 +50,50 @@ impl Budget {
 }
 
 impl Padding {
-    pub(super) fn ask(&mut self, now: Time, round_trip: Duration, budget: Budget) -> Frame {
-        let (began, deadline) = (now + round_trip, now + budget.time + 2 * round_trip + STALL);
-        self.awaited = Some(Awaited { began, deadline, bytes: 0 });
-        self.asked = self.asked.wrapping_add(1);
-        Frame::WantPadding(self.asked, budget)
+    pub(super) fn start_measurement(
+        &mut self,
+        now: Time,
+        round_trip: Duration,
+        budget: PaddingBudget,
+    ) -> Frame {
+        let (began, deadline) =
+            (now + round_trip, now + budget.time + 2 * round_trip + STALL_TIMEOUT);
+        self.measurement = Some(PaddingMeasurement { began, deadline, bytes: 0 });
+        self.last_request = self.last_request.wrapping_add(1);
+        Frame::WantPadding(self.last_request, budget)
     }
 
-    pub(super) fn is_awaited(&self) -> bool {
-        self.awaited.is_some()
+    pub(super) fn is_measuring(&self) -> bool {
+        self.measurement.is_some()
     }
 
     pub(super) fn receive(&mut self, now: Time, request: u8, bytes: usize, is_last: bool) {
         if let Some(it) =
-            self.awaited.as_mut().filter(|it| now < it.deadline && request == self.asked)
+            self.measurement.as_mut().filter(|it| now < it.deadline && request == self.last_request)
         {
             it.bytes += bytes as u64;
-            it.deadline = if is_last { now } else { it.deadline.max(now + STALL) };
+            it.deadline = if is_last { now } else { it.deadline.max(now + STALL_TIMEOUT) };
         }
     }
 
     /// Ends the measurement if it is complete or overdue, and returns its rate.
     pub(super) fn take_rate(&mut self, now: Time) -> Option<Rate> {
-        let it = self.awaited.take_if(|it| it.deadline <= now)?;
-        Some(Rate::of(it.bytes, it.deadline.since(it.began), now))
+        let measurement = self.measurement.take_if(|measurement| measurement.deadline <= now)?;
+        Some(Rate::of(measurement.bytes, measurement.deadline.since(measurement.began), now))
     }
 
-    pub(super) fn owe(&mut self, now: Time, request: u8, budget: Budget) {
-        self.owed = Some((request, budget.bytes, now + budget.time.min(Budget::TIME_MAX)));
+    pub(super) fn on_request(&mut self, now: Time, request: u8, budget: PaddingBudget) {
+        self.peer_request =
+            Some((request, budget.bytes, now + budget.time.min(PaddingBudget::TIME_MAX)));
     }
 
     pub(super) fn next_frame(&mut self, now: Time, window: &mut Window) -> Option<Frame> {
-        let (request, rest, until) = self.owed.take_if(|_| window.in_flight() < window.bytes())?;
+        let (request, rest, until) =
+            self.peer_request.take_if(|_| window.in_flight() < window.bytes())?;
         let length = rest.min(window.bytes() / 4);
-        self.owed = (length < rest && now < until).then_some((request, rest - length, until));
-        let (mark, is_last) = (window.send(now, length, length), self.owed.is_none());
+        self.peer_request =
+            (length < rest && now < until).then_some((request, rest - length, until));
+        let (mark, is_last) = (window.send(now, length, length), self.peer_request.is_none());
         Some(Frame::Padding { request, mark, is_last, bytes: Bytes::from(vec![0; length]) })
     }
 }
@@ -95,10 +104,10 @@ mod tests {
 
     /// Returns the Mbit/s measured by the second of two requests. Each frame has 16 kB, and is given as (request
     /// number, arrival time in ms, `is_last`).
-    fn measured(frames: &[(u8, u64, bool)]) -> f32 {
+    fn measured_mbit(frames: &[(u8, u64, bool)]) -> f32 {
         let (mut padding, at) = (Padding::default(), |ms| Time::START + Duration::from_millis(ms));
-        let budget = Budget { bytes: usize::MAX, time: Duration::from_millis(700) };
-        (0..2).for_each(|_| drop(padding.ask(Time::START, Duration::ZERO, budget)));
+        let budget = PaddingBudget { bytes: usize::MAX, time: Duration::from_millis(700) };
+        (0..2).for_each(|_| drop(padding.start_measurement(Time::START, Duration::ZERO, budget)));
         for (request, ms, is_last) in frames {
             padding.receive(at(*ms), *request, 16_000, *is_last);
         }
@@ -106,13 +115,13 @@ mod tests {
     }
 
     #[test]
-    fn stale_bunched_and_missing_frames_do_not_beat_a_link_of_1_mbit() {
+    fn stale_bunched_and_missing_frames_do_not_inflate_the_rate() {
         let even = Vec::from_iter((1..=9).map(|it| (2, 128 * it, it == 9)));
         let stale = [&[(1, 50, true)], &even[..]].concat();
         let bunched = Vec::from_iter(even.iter().map(|it| (it.0, it.1.max(400), it.2)));
         for frames in [even, stale, bunched] {
-            assert!((0.99..1.01).contains(&measured(&frames)), "{frames:?}");
+            assert!((0.99..1.01).contains(&measured_mbit(&frames)), "{frames:?}");
         }
-        assert!(measured(&[(2, 50, false)]) < 1.0);
+        assert!(measured_mbit(&[(2, 50, false)]) < 1.0);
     }
 }

@@ -7,25 +7,25 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::cache::{Name, Part};
+use super::cache::{Part, PartName};
 
 /// Identifies a range by its part's name and its end offset.
-pub(super) type Key = (Name, usize);
+pub(super) type Key = (PartName, usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// The ranges to send, the shortest part first.
-    ready: BTreeMap<Key, Queued>,
+    ready: BTreeMap<Key, QueuedRange>,
     /// The keys of `ready`, ordered by rank.
     order: BTreeMap<(u64, u64), Key>,
     /// The stripes whose next bytes have yet to arrive here.
-    waiting: BTreeMap<Key, Queued>,
+    suspended: BTreeMap<Key, QueuedRange>,
     /// Whether the last piece sent overtook an older range.
-    has_passed: bool,
+    has_overtaken: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Queued {
+pub(super) struct QueuedRange {
     /// The sending order, lowest first. The first number is the ID of the range's offer or request, or `u64::MAX` for a
     /// forwarded stripe. The second is the ID of its request.
     pub(super) rank: (u64, u64),
@@ -35,7 +35,7 @@ pub(super) struct Queued {
     pub(super) part: Option<Arc<Part>>,
 }
 
-fn keys_of(name: Name) -> RangeInclusive<Key> {
+fn keys_of(name: PartName) -> RangeInclusive<Key> {
     (name, 0)..=(name, usize::MAX)
 }
 
@@ -47,27 +47,27 @@ impl Queue {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.ready.len() + self.waiting.len()
+        self.ready.len() + self.suspended.len()
     }
 
-    pub(super) fn contains(&self, name: Name) -> bool {
+    pub(super) fn contains(&self, name: PartName) -> bool {
         self.ready.range(keys_of(name)).next().is_some()
     }
 
     /// Queues a range. If it is already queued, it keeps the earlier of the two ranks.
-    pub(super) fn insert(&mut self, key: Key, mut queued: Queued) {
+    pub(super) fn insert(&mut self, key: Key, mut queued: QueuedRange) {
         queued.rank = self.remove(key).map_or(queued.rank, |it| it.rank.min(queued.rank));
         self.order.insert(queued.rank, key);
         self.ready.insert(key, queued);
     }
 
-    pub(super) fn remove(&mut self, key: Key) -> Option<Queued> {
-        let queued = self.ready.remove(&key).or_else(|| self.waiting.remove(&key))?;
+    pub(super) fn remove(&mut self, key: Key) -> Option<QueuedRange> {
+        let queued = self.ready.remove(&key).or_else(|| self.suspended.remove(&key))?;
         self.order.remove(&queued.rank);
         Some(queued)
     }
 
-    pub(super) fn remove_part(&mut self, name: Name) {
+    pub(super) fn remove_part(&mut self, name: PartName) {
         self.resume(name);
         for (_, queued) in self.ready.extract_if(keys_of(name), |_, _| true) {
             self.order.remove(&queued.rank);
@@ -76,16 +76,16 @@ impl Queue {
 
     /// Returns the range to send from next. The oldest range alternates with a range of the shortest part, if that part
     /// is much shorter.
-    pub(super) fn front(&self) -> Option<(Key, &Queued)> {
+    pub(super) fn front(&self) -> Option<(Key, &QueuedRange)> {
         let (oldest, shortest) = (self.order.values().next()?, self.ready.keys().next()?);
-        let passes = !self.has_passed && shortest.0.bytes <= oldest.0.bytes / 4;
-        let key = *if passes { shortest } else { oldest };
+        let overtakes = !self.has_overtaken && shortest.0.bytes <= oldest.0.bytes / 4;
+        let key = *if overtakes { shortest } else { oldest };
         Some((key, self.ready.get(&key)?))
     }
 
     /// Records that a range was sent up to offset `next`, and removes it if it is complete.
     pub(super) fn advance(&mut self, key @ (_, end): Key, next: usize) {
-        self.has_passed = self.order.values().next() != Some(&key);
+        self.has_overtaken = self.order.values().next() != Some(&key);
         match self.ready.get_mut(&key) {
             Some(queued) if next < end => queued.next = next,
             _ => drop(self.remove(key)),
@@ -95,23 +95,23 @@ impl Queue {
     /// Sets a stripe aside until [`Self::resume`].
     pub(super) fn suspend(&mut self, key: Key) {
         if let Some(queued) = self.remove(key) {
-            self.waiting.insert(key, queued);
+            self.suspended.insert(key, queued);
         }
     }
 
     /// Requeues the suspended stripes of a part after more of it has arrived. Returns whether there were any.
-    pub(super) fn resume(&mut self, name: Name) -> bool {
-        let before = self.waiting.len();
-        for (key, queued) in self.waiting.extract_if(keys_of(name), |_, _| true) {
+    pub(super) fn resume(&mut self, name: PartName) -> bool {
+        let before = self.suspended.len();
+        for (key, queued) in self.suspended.extract_if(keys_of(name), |_, _| true) {
             self.order.insert(queued.rank, key);
             self.ready.insert(key, queued);
         }
-        self.waiting.len() < before
+        self.suspended.len() < before
     }
 
-    /// Drops the suspended stripes whose part is not arriving. Requests with an ID above `recent` are kept, because
+    /// Drops the suspended stripes whose part is not arriving. Requests with an ID above `id_at_last_tick` are kept, because
     /// they may have overtaken the source's offer to this node.
-    pub(super) fn sweep(&mut self, recent: u64, is_arriving: impl Fn(Name) -> bool) {
-        self.waiting.retain(|(name, _), it| it.rank.1 > recent || is_arriving(*name));
+    pub(super) fn sweep(&mut self, id_at_last_tick: u64, is_arriving: impl Fn(PartName) -> bool) {
+        self.suspended.retain(|(name, _), it| it.rank.1 > id_at_last_tick || is_arriving(*name));
     }
 }

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::cache::{Cache, Name, Part, lifetime};
+use super::cache::{Cache, Part, PartName, lifetime};
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
 use super::sending::{CLIENT_BYTES_MAX, OFFERS_MAX, Sending};
-use super::stripes::{Assembly, Routes};
+use super::stripes::{Assembly, StripeRoutes};
 use super::{Actions, WAIT_MAX};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
@@ -28,11 +28,11 @@ const MESSAGE_BYTES_MAX: usize = 72 << 20;
 const PARKED_BYTES_MAX: usize = 2 * CLIENT_BYTES_MAX;
 
 /// How long to wait for the last pieces of a forwarded stripe before the next tick requests them from the source.
-const FORWARDER_PATIENCE: Duration = Duration::from_millis(100);
+const FORWARDER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A complete message.
 #[derive(Debug)]
-pub(crate) struct Arrived {
+pub(crate) struct ArrivedMessage {
     pub(crate) from: NodeId,
     pub(crate) kind: Kind,
     segments: Vec<Bytes>,
@@ -41,29 +41,29 @@ pub(crate) struct Arrived {
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
     /// The incomplete messages, keyed in order of arrival.
-    parked: BTreeMap<u64, Parked>,
+    parked: BTreeMap<u64, ParkedMessage>,
     parked_bytes: usize,
     last_key: u64,
-    fetches: BTreeMap<Name, Fetch>,
+    fetches: BTreeMap<PartName, Fetch>,
     /// When each peer last sent a piece.
-    heard: BTreeMap<NodeId, Time>,
+    last_piece_at: BTreeMap<NodeId, Time>,
     /// The total bytes received of each source's parts, directly or through forwarders.
     arrived: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Debug)]
-struct Parked {
+struct ParkedMessage {
     from: NodeId,
     /// The time without a piece after which the sender counts as stalled. Other peers are tried after half this time.
-    stall: Duration,
-    knows_stripes: bool,
+    stall_timeout: Duration,
+    supports_stripes: bool,
     lifetime: Duration,
     since: Time,
     /// This message's share of `parked_bytes`.
     bytes: usize,
     offer: Offer,
-    parts: BTreeMap<Name, Arc<Part>>,
-    missing: BTreeSet<Name>,
+    parts: BTreeMap<PartName, Arc<Part>>,
+    missing: BTreeSet<PartName>,
 }
 
 /// The download of one missing part.
@@ -73,12 +73,12 @@ struct Fetch {
     source: NodeId,
     began: Time,
     /// When the part was last requested, or a piece of it last arrived.
-    asked: Time,
+    last_activity: Time,
     /// The keys of the parked messages that need the part.
     waiters: BTreeSet<u64>,
 }
 
-impl Arrived {
+impl ArrivedMessage {
     pub(crate) fn bytes(&self) -> usize {
         self.segments.iter().map(Bytes::len).sum()
     }
@@ -89,21 +89,21 @@ impl Arrived {
     }
 }
 
-impl Parked {
+impl ParkedMessage {
     fn is_delta_of(&self, shard: ShardId) -> bool {
         (self.offer.shard, self.offer.kind) == (shard, Kind::Delta)
     }
 
     fn add(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache) {
-        let cached = cache.keep(now, part, self.lifetime);
-        cached.share_with(self.from);
+        let cached = cache.insert(now, part, self.lifetime);
+        cached.add_holder(self.from);
         cached.is_staged |= self.offer.kind == Kind::Stage;
         self.parts.insert(part.name, Arc::clone(&cached.part));
         self.missing.remove(&part.name);
     }
 
     fn confirm(&self, actions: &mut Actions) {
-        self.offer.id.into_iter().for_each(|id| actions.say(self.from, &Frame::Done(id)));
+        self.offer.id.into_iter().for_each(|id| actions.send_control(self.from, &Frame::Done(id)));
     }
 
     fn deliver(self, actions: &mut Actions) {
@@ -118,7 +118,7 @@ impl Parked {
         if kind != Kind::Stage
             && let Some(segments) = segments.into_iter().map(restore).collect()
         {
-            actions.arrived.push(Arrived { from, kind, segments });
+            actions.arrived.push(ArrivedMessage { from, kind, segments });
         }
     }
 }
@@ -126,27 +126,30 @@ impl Parked {
 impl Fetch {
     /// Returns the ID of the source's offer for use in `WantRange`, if the part is striped and the source supports
     /// stripes.
-    fn striped_offer(&self, parked: &BTreeMap<u64, Parked>) -> Option<u64> {
+    fn striped_offer(&self, parked: &BTreeMap<u64, ParkedMessage>) -> Option<u64> {
         let waiters = self.waiters.iter().filter_map(|key| parked.get(key));
-        let mut own = waiters.filter(|it| it.from == self.source && it.knows_stripes);
-        own.find_map(|it| it.offer.id).filter(|_| self.assembly.is_striped())
+        let mut from_source = waiters.filter(|it| it.from == self.source && it.supports_stripes);
+        from_source.find_map(|it| it.offer.id).filter(|_| self.assembly.is_striped())
     }
 
     /// Returns the missing ranges that are expected from the source.
-    fn due(&self) -> impl Iterator<Item = Range<usize>> {
-        self.assembly.open().filter(|it| it.forwarder.is_none()).map(|it| it.missing.clone())
+    fn ranges_from_source(&self) -> impl Iterator<Item = Range<usize>> {
+        self.assembly
+            .incomplete_stripes()
+            .filter(|it| it.forwarder.is_none())
+            .map(|it| it.missing.clone())
     }
 
     /// Returns when the fetch began or last received bytes, or when its source last sent a piece of any part, whichever
     /// is latest.
-    fn moved(&self, heard: &BTreeMap<NodeId, Time>) -> Time {
-        let grown = self.assembly.grown();
-        heard.get(&self.source).map_or(grown, |at| grown.max(*at))
+    fn last_progress(&self, last_piece_at: &BTreeMap<NodeId, Time>) -> Time {
+        let last_received = self.assembly.last_received();
+        last_piece_at.get(&self.source).map_or(last_received, |at| last_received.max(*at))
     }
 }
 
 impl Receiving {
-    pub(super) fn assembly(&self, name: Name) -> Option<&Assembly> {
+    pub(super) fn assembly(&self, name: PartName) -> Option<&Assembly> {
         self.fetches.get(&name).map(|it| &it.assembly)
     }
 
@@ -156,16 +159,16 @@ impl Receiving {
     }
 
     /// Handles an offer: delivers its message if all parts are included or cached, and otherwise parks it.
-    pub(super) fn offer(
+    pub(super) fn on_offer(
         &mut self,
         now: Time,
         (from, link): (NodeId, &Sending),
-        (mut offer, routes): (Offer, Routes),
+        (mut offer, routes): (Offer, StripeRoutes),
         cache: &mut Cache,
         actions: &mut Actions,
     ) {
         if let Some(mark) = offer.mark {
-            actions.say(from, &Frame::Ack { mark, unwanted: None, arrived: None });
+            actions.send_control(from, &Frame::Ack { mark, unwanted: None, arrived: None });
         }
         let length = offer.segments.iter().map(Segment::bytes).fold(0, usize::saturating_add);
         if length > MESSAGE_BYTES_MAX {
@@ -187,12 +190,12 @@ impl Receiving {
             missing.insert(name);
             present.extend(part);
         }
-        let (stall, knows_stripes) = (link.stall(), link.knows_stripes());
-        let (lifetime, parts) = (lifetime(length, stall), BTreeMap::new());
-        let mut parked = Parked {
+        let (stall_timeout, supports_stripes) = (link.stall_timeout(), link.supports_stripes());
+        let (lifetime, parts) = (lifetime(length, stall_timeout), BTreeMap::new());
+        let mut parked = ParkedMessage {
             from,
-            stall,
-            knows_stripes,
+            stall_timeout,
+            supports_stripes,
             lifetime,
             since: now,
             bytes,
@@ -212,7 +215,13 @@ impl Receiving {
 
     /// Parks a message, and requests the missing parts that are not being fetched yet. Drops the message if too much is
     /// parked.
-    fn park(&mut self, now: Time, mut parked: Parked, routes: &Routes, actions: &mut Actions) {
+    fn park(
+        &mut self,
+        now: Time,
+        mut parked: ParkedMessage,
+        routes: &StripeRoutes,
+        actions: &mut Actions,
+    ) {
         let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
         let mut others =
             fetch.into_iter().flat_map(|it| &it.waiters).filter_map(|key| self.parked.get(key));
@@ -226,8 +235,11 @@ impl Receiving {
             return;
         }
         let is_silent = |it: &Fetch| {
-            now.since(self.heard.get(&it.source).map_or(it.asked, |at| it.asked.max(*at)))
-                >= parked.stall / 2
+            now.since(
+                self.last_piece_at
+                    .get(&it.source)
+                    .map_or(it.last_activity, |at| it.last_activity.max(*at)),
+            ) >= parked.stall_timeout / 2
         };
         let replaces_source =
             parked.missing.iter().filter_map(|name| self.fetches.get(name)).any(is_silent);
@@ -238,18 +250,18 @@ impl Receiving {
                 wanted.push(*name);
                 parked.bytes += name.bytes;
                 let (assembly, waiters) = (Assembly::new(now, name.bytes, routes), BTreeSet::new());
-                Fetch { assembly, source: parked.from, began: now, asked: now, waiters }
+                Fetch { assembly, source: parked.from, began: now, last_activity: now, waiters }
             });
             fetch.waiters.insert(self.last_key);
         }
         let source = parked.from;
         self.parked_bytes += parked.bytes;
         self.parked.insert(self.last_key, parked);
-        self.ask(source, &wanted, actions);
+        self.request_parts(source, &wanted, actions);
         for name in wanted {
-            for stripe in self.assembly(name).into_iter().flat_map(Assembly::open) {
+            for stripe in self.assembly(name).into_iter().flat_map(Assembly::incomplete_stripes) {
                 if let Some(forwarder) = stripe.forwarder {
-                    actions.say(forwarder, &Frame::Forward(name, stripe.missing.clone()));
+                    actions.send_control(forwarder, &Frame::Forward(name, stripe.missing.clone()));
                 }
             }
         }
@@ -260,35 +272,40 @@ impl Receiving {
 
     /// Requests the outstanding ranges of these parts from `source`. A source that does not support stripes sends
     /// everything from the first gap on.
-    fn ask(&self, source: NodeId, names: &[Name], actions: &mut Actions) {
-        let mut whole = Vec::new();
+    fn request_parts(&self, source: NodeId, names: &[PartName], actions: &mut Actions) {
+        let mut unstriped = Vec::new();
         for (name, fetch) in names.iter().filter_map(|it| self.fetches.get_key_value(it)) {
             if let Some(offer) = fetch.striped_offer(&self.parked) {
-                fetch.due().for_each(|it| actions.say(source, &Frame::WantRange(offer, *name, it)));
+                fetch.ranges_from_source().for_each(|it| {
+                    actions.send_control(source, &Frame::WantRange(offer, *name, it))
+                });
             } else {
-                whole.extend(fetch.assembly.open().map(|it| (*name, it.missing.start)).min());
+                unstriped.extend(
+                    fetch.assembly.incomplete_stripes().map(|it| (*name, it.missing.start)).min(),
+                );
             }
         }
-        if !whole.is_empty() {
-            actions.say(source, &Frame::Want(whole));
+        if !unstriped.is_empty() {
+            actions.send_control(source, &Frame::Want(unstriped));
         }
     }
 
     /// Requests a lagging forwarder's stripe from the source instead, so that the source does not sit idle.
-    fn dismiss_laggard(&mut self, now: Time, name: Name, actions: &mut Actions) {
+    fn reassign_lagging_stripe(&mut self, now: Time, name: PartName, actions: &mut Actions) {
         if let Some(fetch) = self.fetches.get_mut(&name)
             && let Some(offer) = fetch.striped_offer(&self.parked)
-            && let Some((laggard, rest)) = fetch.assembly.dismiss_laggard(now, FORWARDER_PATIENCE)
+            && let Some((forwarder, rest)) =
+                fetch.assembly.reassign_lagging_stripe(now, FORWARDER_TIMEOUT)
         {
-            fetch.asked = now;
-            actions.say(laggard, &Frame::Forward(name, rest.end..rest.end));
-            actions.say(fetch.source, &Frame::WantRange(offer, name, rest));
+            fetch.last_activity = now;
+            actions.send_control(forwarder, &Frame::Forward(name, rest.end..rest.end));
+            actions.send_control(fetch.source, &Frame::WantRange(offer, name, rest));
         }
     }
 
     /// Stores and acknowledges a piece, reroutes stripes if the source says so, and delivers the messages that are now
     /// complete.
-    pub(super) fn piece(
+    pub(super) fn on_piece(
         &mut self,
         now: Time,
         (from, link): (NodeId, &Sending),
@@ -296,41 +313,44 @@ impl Receiving {
         cache: &mut Cache,
         actions: &mut Actions,
     ) {
-        let Piece { name, offset, mark, bytes, is_alone } = piece;
+        let Piece { name, offset, mark, bytes, is_source_only } = piece;
         let mut fetch = self.fetches.get_mut(&name);
         let is_wanted = fetch.as_ref().is_some_and(|it| {
-            it.source == from || it.assembly.open().any(|it| it.forwarder == Some(from))
+            it.source == from
+                || it.assembly.incomplete_stripes().any(|it| it.forwarder == Some(from))
         });
         let added = fetch.as_mut().map_or(0, |it| it.assembly.add(now, offset, &bytes));
         if let Some(fetch) = &fetch {
             *self.arrived.entry(fetch.source).or_default() += added as u64;
         }
-        self.heard.insert(from, now);
+        self.last_piece_at.insert(from, now);
         if let Some(mark) = mark {
-            let arrived = self.arrived.get(&from).copied().filter(|_| link.measures());
-            actions
-                .say(from, &Frame::Ack { mark, unwanted: (!is_wanted).then_some(name), arrived });
+            let arrived = self.arrived.get(&from).copied().filter(|_| link.supports_measurement());
+            actions.send_control(
+                from,
+                &Frame::Ack { mark, unwanted: (!is_wanted).then_some(name), arrived },
+            );
         }
         let Some(fetch) = fetch.filter(|_| added > 0) else { return };
-        fetch.asked = now;
+        fetch.last_activity = now;
         if let Some(offer) = fetch.striped_offer(&self.parked).filter(|_| fetch.source == from) {
-            for (forwarder, rest) in fetch.assembly.set_alone(now, is_alone) {
+            for (forwarder, rest) in fetch.assembly.set_source_only(now, is_source_only) {
                 let cancel = Frame::Forward(name, rest.end..rest.end);
-                let (for_source, for_forwarder) = match is_alone {
+                let (for_source, for_forwarder) = match is_source_only {
                     true => (Frame::WantRange(offer, name, rest), cancel),
                     false => (cancel, Frame::Forward(name, rest)),
                 };
-                actions.say(from, &for_source);
-                actions.say(forwarder, &for_forwarder);
+                actions.send_control(from, &for_source);
+                actions.send_control(forwarder, &for_forwarder);
             }
         }
         let (source, is_striped) = (fetch.source, fetch.assembly.is_striped());
         match fetch.assembly.finish(now).map(|bytes| Part::received(name, bytes)) {
             Some(Some(part)) => self.complete(now, &part, cache, actions),
             // The part is damaged. If a forwarder may be at fault, fetch all of it from the source.
-            Some(None) if is_striped => self.ask(source, &[name], actions),
-            Some(None) => self.gone(now, source, &[name], actions),
-            None => self.dismiss_laggard(now, name, actions),
+            Some(None) if is_striped => self.request_parts(source, &[name], actions),
+            Some(None) => self.on_gone(now, source, &[name], actions),
+            None => self.reassign_lagging_stripe(now, name, actions),
         }
     }
 
@@ -348,12 +368,18 @@ impl Receiving {
         }
     }
 
-    pub(super) fn gone(&mut self, now: Time, from: NodeId, names: &[Name], actions: &mut Actions) {
+    pub(super) fn on_gone(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        names: &[PartName],
+        actions: &mut Actions,
+    ) {
         self.drop_where(|it| it.from == from && names.iter().any(|name| it.missing.contains(name)));
         self.tick(now, actions);
     }
 
-    pub(super) fn withdrawn(&mut self, from: NodeId, offers: &BTreeSet<u64>) {
+    pub(super) fn on_withdrawn(&mut self, from: NodeId, offers: &BTreeSet<u64>) {
         self.drop_where(|it| it.from == from && it.offer.id.is_some_and(|id| offers.contains(&id)));
     }
 
@@ -361,7 +387,11 @@ impl Receiving {
     pub(super) fn awaited_delta(&self, shard: ShardId) -> Option<(NodeId, usize, usize)> {
         let parked = self.parked.values().find(|it| it.is_delta_of(shard))?;
         let (name, fetch) = self.fetches.get_key_value(parked.missing.last()?)?;
-        Some((fetch.source, name.bytes, fetch.assembly.open().map(|it| it.missing.len()).sum()))
+        Some((
+            fetch.source,
+            name.bytes,
+            fetch.assembly.incomplete_stripes().map(|it| it.missing.len()).sum(),
+        ))
     }
 
     /// Drops the parked chunks of a peer's deltas.
@@ -372,19 +402,19 @@ impl Receiving {
         shard: ShardId,
         actions: &mut Actions,
     ) {
-        let is_dropped = |it: &Parked| it.from == from && it.is_delta_of(shard);
+        let is_dropped = |it: &ParkedMessage| it.from == from && it.is_delta_of(shard);
         self.parked.values().filter(|it| is_dropped(it)).for_each(|it| it.confirm(actions));
         self.drop_where(is_dropped);
         self.tick(now, actions);
     }
 
     pub(super) fn link_down(&mut self, peer: NodeId) {
-        self.heard.remove(&peer);
+        self.last_piece_at.remove(&peer);
         self.arrived.remove(&peer);
         self.drop_where(|it| it.from == peer);
     }
 
-    fn drop_where(&mut self, is_lost: impl Fn(&Parked) -> bool) {
+    fn drop_where(&mut self, is_lost: impl Fn(&ParkedMessage) -> bool) {
         let lost = self.parked.extract_if(.., |_, it| is_lost(it));
         self.parked_bytes -= lost.map(|(_, it)| it.bytes).sum::<usize>();
         self.fetches.retain(|_, fetch| {
@@ -399,10 +429,12 @@ impl Receiving {
         let mut wanted = BTreeMap::<_, Vec<_>>::new();
         for (name, fetch) in &mut self.fetches {
             let waiters = || fetch.waiters.iter().filter_map(|key| self.parked.get(key));
-            let heard = self.heard.get(&fetch.source);
-            let silence = now.since(heard.map_or(fetch.asked, |at| fetch.asked.max(*at)));
-            match waiters().find(|it| it.from == fetch.source && silence < it.stall / 2) {
-                Some(it) if now.since(fetch.asked) < 3 * it.stall => continue,
+            let last_piece_at = self.last_piece_at.get(&fetch.source);
+            let silence = now.since(
+                last_piece_at.map_or(fetch.last_activity, |at| fetch.last_activity.max(*at)),
+            );
+            match waiters().find(|it| it.from == fetch.source && silence < it.stall_timeout / 2) {
+                Some(it) if now.since(fetch.last_activity) < 3 * it.stall_timeout => continue,
                 // The source is sending other parts, but a request or a piece of this part may have been lost.
                 Some(_) => {}
                 None => {
@@ -412,25 +444,30 @@ impl Receiving {
                     fetch.source = next.unwrap_or(fetch.source);
                 }
             }
-            fetch.asked = now;
+            fetch.last_activity = now;
             wanted.entry(fetch.source).or_default().push((fetch.began, *name));
         }
         for (peer, mut parts) in wanted {
             parts.sort_unstable();
-            self.ask(peer, &Vec::from_iter(parts.into_iter().map(|(_, name)| name)), actions);
+            self.request_parts(
+                peer,
+                &Vec::from_iter(parts.into_iter().map(|(_, name)| name)),
+                actions,
+            );
         }
         for name in Vec::from_iter(self.fetches.keys().copied()) {
-            self.dismiss_laggard(now, name, actions);
+            self.reassign_lagging_stripe(now, name, actions);
         }
     }
 
     /// Returns the shard and kind of each parked message whose largest missing part comes from a peer that is sending
     /// pieces.
-    pub(super) fn moving(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
+    pub(super) fn active_messages(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
         self.parked.values().filter_map(move |parked| {
             let fetch = self.fetches.get(parked.missing.last()?)?;
-            let moved = fetch.moved(&self.heard);
-            (now.since(moved) < parked.stall / 2).then_some((parked.offer.shard, parked.offer.kind))
+            let last_progress = fetch.last_progress(&self.last_piece_at);
+            (now.since(last_progress) < parked.stall_timeout / 2)
+                .then_some((parked.offer.shard, parked.offer.kind))
         })
     }
 }

@@ -15,16 +15,16 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::activity::RequestIds;
-use super::cache::{Cache, Name, Part, lifetime};
-use super::contest::Score;
+use super::cache::{Cache, Part, PartName, lifetime};
+use super::contest::TrialStats;
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
 use super::outline::{LARGE_BYTES, Outline, Subject};
 use super::padding::Padding;
-use super::queue::{Queue, Queued};
+use super::queue::{Queue, QueuedRange};
 use super::receiving::Receiving;
 use super::stripes::{STRIPED_BYTES_MIN, Striping};
 use super::window::{QueueDelay, Window};
-use super::{LinkFacts, STALL};
+use super::{LinkProperties, STALL_TIMEOUT};
 use crate::protocol::model::estimate::Estimate;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::{LEVEL_0_7, LEVEL_0_8, LEVEL_0_9};
@@ -53,7 +53,7 @@ pub(super) const CLIENT_BYTES_MAX: usize = 1 << 30;
 pub(super) const OFFERS_MAX: usize = 16_384;
 
 /// How long an offer stays open on an idle link. The peer may be fetching its parts elsewhere.
-const OFFER_TIME: Duration = Duration::from_secs(30);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A piece of a stripe may arrive twice, so its size is limited to this fraction of its part or to `SHORT_PIECE_BYTES`,
 /// whichever is larger.
@@ -61,10 +61,10 @@ const PIECE_DIVISOR: usize = 32;
 const SHORT_PIECE_BYTES: usize = 16 << 10;
 
 /// The time that striping costs in addition to its round trips.
-const QUICK_TIME: Duration = Duration::from_millis(4);
+const STRIPING_OVERHEAD: Duration = Duration::from_millis(4);
 
 /// A receiver counts as keeping up while it is fetching fewer striped pushes than this.
-const BEGUN_PUSHES_MAX: usize = 3;
+const STARTED_PUSHES_MAX: usize = 3;
 
 /// Says whether a peer has all parts of a staged entry.
 #[derive(Clone, Debug, Default)]
@@ -76,41 +76,41 @@ pub(super) struct Sending {
     level: u8,
     is_direct: bool,
     pub(super) estimate: Estimate,
-    pub(super) score: Score,
+    pub(super) trial_stats: TrialStats,
     pub(super) padding: Padding,
     /// The IDs of the open offers whose receivers forward stripes to each other.
     striped: BTreeSet<u64>,
     window: Window,
     queue_delay: Duration,
-    offers: BTreeMap<u64, Open>,
+    offers: BTreeMap<u64, OpenOffer>,
     offered_bytes: usize,
     queue: Queue,
     /// The parts that can still be withdrawn: only one push refers to them, and none of their bytes have been sent.
-    untouched: BTreeSet<Name>,
-    /// The last ID assigned to an offer or a request. `ticked_id` is its value at the last tick.
+    withdrawable: BTreeSet<PartName>,
+    /// The last ID assigned to an offer or a request. `id_at_last_tick` is its value at the last tick.
     last_id: u64,
-    ticked_id: u64,
+    id_at_last_tick: u64,
     /// When the peer last acknowledged bytes, or requested some while none were queued.
-    moved: Option<Time>,
+    last_progress: Option<Time>,
 }
 
 /// An offer that the peer has yet to confirm.
 #[derive(Debug)]
-struct Open {
+struct OpenOffer {
     shard: ShardId,
     kind: Kind,
     subject: Subject,
     /// Keeps the parts in the cache.
     parts: Vec<Arc<Part>>,
     /// The parts that the peer is not known to have, and will probably request.
-    new: Vec<Name>,
+    new_parts: Vec<PartName>,
     sent: Time,
     receipt: Receipt,
 }
 
-impl Open {
+impl OpenOffer {
     fn new_bytes(&self) -> usize {
-        self.new.iter().map(|it| it.bytes).sum()
+        self.new_parts.iter().map(|it| it.bytes).sum()
     }
 }
 
@@ -126,27 +126,30 @@ impl Receipt {
 }
 
 impl Sending {
-    pub(super) fn set_link(&mut self, LinkFacts { round_trip, level, is_direct }: LinkFacts) {
+    pub(super) fn set_link(
+        &mut self,
+        LinkProperties { round_trip, level, is_direct }: LinkProperties,
+    ) {
         (self.level, self.is_direct) = (level, is_direct);
         self.estimate.begin(round_trip);
     }
 
-    pub(super) fn knows_stripes(&self) -> bool {
+    pub(super) fn supports_stripes(&self) -> bool {
         self.level >= LEVEL_0_8
     }
 
     pub(super) fn allows_stripes(&self) -> bool {
-        self.knows_stripes() && self.is_direct
+        self.supports_stripes() && self.is_direct
     }
 
     /// Whether the peer reports arrivals and loss, and sends padding.
-    pub(super) fn measures(&self) -> bool {
+    pub(super) fn supports_measurement(&self) -> bool {
         self.level >= LEVEL_0_9
     }
 
     /// Whether striping may be faster for this peer, and the trial could detect if it is not.
-    pub(super) fn suits_stripes(&self, now: Time) -> bool {
-        self.measures() && self.is_direct && !self.score.has_lost(now)
+    pub(super) fn should_stripe(&self, now: Time) -> bool {
+        self.supports_measurement() && self.is_direct && !self.trial_stats.has_fallen_back(now)
     }
 
     pub(super) fn has_stripes(&self) -> bool {
@@ -160,7 +163,7 @@ impl Sending {
     /// Returns the size up to which a part is sent so quickly that striping it, or waiting for a request, would only
     /// add round trips.
     pub(super) fn quick_bytes(&self) -> usize {
-        self.window.bytes_in(QUICK_TIME + 4 * self.round_trip())
+        self.window.bytes_in(STRIPING_OVERHEAD + 4 * self.round_trip())
     }
 
     /// Returns the bytes per second that the link has recently delivered, alongside this node's other traffic.
@@ -169,7 +172,7 @@ impl Sending {
     }
 
     /// Whether the peer knows the frames `Pending`, `Busy` and `Withdrawn`.
-    pub(super) fn has_reports(&self) -> bool {
+    pub(super) fn supports_reports(&self) -> bool {
         self.level >= LEVEL_0_7
     }
 
@@ -178,8 +181,8 @@ impl Sending {
     }
 
     /// Returns the time without progress after which a transfer on this link counts as stalled.
-    pub(super) fn stall(&self) -> Duration {
-        STALL + 4 * (self.round_trip() + self.queue_delay)
+    pub(super) fn stall_timeout(&self) -> Duration {
+        STALL_TIMEOUT + 4 * (self.round_trip() + self.queue_delay)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -201,7 +204,7 @@ impl Sending {
         now: Time,
         to: NodeId,
         outline: &Outline,
-        (forwarders, is_alone): (Vec<NodeId>, bool),
+        (forwarders, is_source_only): (Vec<NodeId>, bool),
         cache: &mut Cache,
     ) -> Option<(Frame, Receipt)> {
         let Outline { shard, kind, .. } = *outline;
@@ -215,28 +218,34 @@ impl Sending {
         if self.offered_bytes >= bytes_max || self.offers.len() >= OFFERS_MAX {
             return None;
         }
-        let (room, lifetime, is_stage) =
-            (self.room(), lifetime(outline.bytes, self.stall()), kind == Kind::Stage);
-        let (mut segments, mut named, mut new, mut carried) =
+        let (carried_bytes_max, lifetime, is_stage) = (
+            self.carried_bytes_max(),
+            lifetime(outline.bytes, self.stall_timeout()),
+            kind == Kind::Stage,
+        );
+        let (mut segments, mut named, mut new_parts, mut carried) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
-        let own = forwarders.iter().position(|it| *it == to && self.knows_stripes());
+        let receiver_index = forwarders.iter().position(|it| *it == to && self.supports_stripes());
         // Other receivers depend on this receiver's stripe, so do not include a whole copy of a striped part.
-        let room =
-            if own.is_some() && kind != Kind::Log { room.min(STRIPED_BYTES_MIN - 1) } else { room };
+        let carried_bytes_max = if receiver_index.is_some() && kind != Kind::Log {
+            carried_bytes_max.min(STRIPED_BYTES_MIN - 1)
+        } else {
+            carried_bytes_max
+        };
         for (before, part) in &outline.parts {
-            let (cached, name) = (cache.keep(now, part, lifetime), part.name);
-            let is_new = cached.share_with(to);
+            let (cached, name) = (cache.insert(now, part, lifetime), part.name);
+            let is_new = cached.add_holder(to);
             segments.extend((!before.is_empty()).then(|| Segment::Inline(before.clone())));
             // A delta's parts are never included, because another peer may already be sending them.
             let may_carry = is_stage || !cached.is_staged && kind != Kind::Delta;
-            if is_new && may_carry && carried + name.bytes <= room {
+            if is_new && may_carry && carried + name.bytes <= carried_bytes_max {
                 carried += name.bytes;
                 segments.push(Segment::Carried(name, part.bytes.clone()));
             } else {
-                new.extend(is_new.then_some(name));
+                new_parts.extend(is_new.then_some(name));
                 match is_new && kind == Kind::Push {
-                    true => self.untouched.insert(name),
-                    false => self.untouched.remove(&name),
+                    true => self.withdrawable.insert(name),
+                    false => self.withdrawable.remove(&name),
                 };
                 named.push(Arc::clone(&cached.part));
                 segments.push(Segment::Named(name));
@@ -244,23 +253,27 @@ impl Sending {
         }
         segments.push(Segment::Inline(outline.tail.clone()));
         let receipt = Receipt::default();
-        let is_contested = own.is_some()
+        let is_in_trial = receiver_index.is_some()
             && kind != Kind::Log
-            && new.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
-        let id =
-            (is_stage || !new.is_empty() || outline.bytes - carried > LARGE_BYTES).then(|| {
+            && new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
+        let id = (is_stage || !new_parts.is_empty() || outline.bytes - carried > LARGE_BYTES).then(
+            || {
                 self.last_id += 1;
                 let (subject, receipt) = (outline.subject.clone(), receipt.clone());
-                let open = Open { shard, kind, subject, parts: named, new, sent: now, receipt };
+                let open =
+                    OpenOffer { shard, kind, subject, parts: named, new_parts, sent: now, receipt };
                 self.offered_bytes += open.new_bytes();
                 self.offers.insert(self.last_id, open);
                 self.last_id
-            });
-        self.striped.extend(id.filter(|_| is_contested));
+            },
+        );
+        self.striped.extend(id.filter(|_| is_in_trial));
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
         let offer = Offer { id, mark, shard, kind, segments };
-        let frame = match own {
-            Some(own) => Frame::Striped(offer, Striping { forwarders, own, is_alone }),
+        let frame = match receiver_index {
+            Some(receiver_index) => {
+                Frame::Striped(offer, Striping { forwarders, receiver_index, is_source_only })
+            }
             None => Frame::Offer(offer),
         };
         Some((frame, receipt))
@@ -269,19 +282,19 @@ impl Sending {
     /// Whether the offers that no request waits for total at least `bytes_max`, not counting the largest.
     fn is_backlogged(&self, bytes_max: usize) -> bool {
         let is_awaited =
-            |it: &Open| it.receipt.is_open() || matches!(it.kind, Kind::Request | Kind::Reply);
-        let sizes = self.offers.values().filter(|it| !is_awaited(it)).map(Open::new_bytes);
+            |it: &OpenOffer| it.receipt.is_open() || matches!(it.kind, Kind::Request | Kind::Reply);
+        let sizes = self.offers.values().filter(|it| !is_awaited(it)).map(OpenOffer::new_bytes);
         self.offered_bytes >= bytes_max
             && sizes.clone().sum::<usize>() - sizes.max().unwrap_or(0) >= bytes_max
     }
 
     /// Returns how many bytes of parts an offer may include. A long offer would delay this node's requests to other
     /// senders.
-    fn room(&self) -> usize {
+    fn carried_bytes_max(&self) -> usize {
         let (window, used) = (self.window.bytes(), self.window.in_flight());
-        let most = self.quick_bytes().max(CARRIED_BYTES_MAX);
+        let bytes_max = self.quick_bytes().max(CARRIED_BYTES_MAX);
         if used < 2 * window {
-            window.saturating_sub(used).clamp(CARRIED_BYTES_MIN, most)
+            window.saturating_sub(used).clamp(CARRIED_BYTES_MIN, bytes_max)
         } else {
             0
         }
@@ -289,10 +302,10 @@ impl Sending {
 
     /// Queues a requested range of a part. Returns false if the part is no longer cached or the range is invalid. A
     /// stripe is ranked by its `offer`, so it goes ahead of later values.
-    pub(super) fn want(
+    pub(super) fn on_want(
         &mut self,
         now: Time,
-        (name, range): (Name, Range<usize>),
+        (name, range): (PartName, Range<usize>),
         offer: Option<u64>,
         cache: &Cache,
     ) -> bool {
@@ -303,7 +316,7 @@ impl Sending {
     }
 
     /// Queues a stripe of another node's part, behind all parts of this node. An empty range cancels it.
-    pub(super) fn forward(&mut self, now: Time, name: Name, range: Range<usize>) {
+    pub(super) fn on_forward(&mut self, now: Time, name: PartName, range: Range<usize>) {
         if range.is_empty() {
             self.queue.remove((name, range.end));
         } else {
@@ -314,7 +327,7 @@ impl Sending {
     fn enqueue(
         &mut self,
         now: Time,
-        (name, range): (Name, Range<usize>),
+        (name, range): (PartName, Range<usize>),
         offer: Option<u64>,
         part: Option<Arc<Part>>,
     ) {
@@ -323,16 +336,17 @@ impl Sending {
             return;
         }
         if self.queue.is_idle() {
-            self.moved = Some(now);
+            self.last_progress = Some(now);
         }
         self.last_id += 1;
         let rank = (offer.unwrap_or(self.last_id), self.last_id);
         let is_stripe = offer.is_some();
-        self.queue.insert((name, range.end), Queued { rank, next: range.start, is_stripe, part });
+        self.queue
+            .insert((name, range.end), QueuedRange { rank, next: range.start, is_stripe, part });
     }
 
     /// Resumes forwarding a part after more of it has arrived. Returns whether the peer was waiting for it.
-    pub(super) fn resume(&mut self, name: Name) -> bool {
+    pub(super) fn resume(&mut self, name: PartName) -> bool {
         self.queue.resume(name)
     }
 
@@ -352,39 +366,39 @@ impl Sending {
             let (key @ (name, end), queued) = self.queue.front()?;
             let (offset, is_stripe) = (queued.next, queued.is_stripe);
             let part = queued.part.clone().or_else(|| cache.get(name));
-            let here = match &part {
+            let available = match &part {
                 Some(part) => part.bytes.get(offset..end),
-                None => receiving.assembly(name).and_then(|it| it.after(offset)),
+                None => receiving.assembly(name).and_then(|it| it.bytes_from(offset)),
             };
-            let Some(here) = here else {
+            let Some(available) = available else {
                 self.queue.suspend(key);
                 continue;
             };
-            let rest = here.len().min(end - offset);
-            let is_contested = is_stripe && self.striped.contains(&queued.rank.0);
-            let has_lost = is_contested && self.score.has_lost(now);
+            let rest = available.len().min(end - offset);
+            let is_in_trial = is_stripe && self.striped.contains(&queued.rank.0);
+            let has_fallen_back = is_in_trial && self.trial_stats.has_fallen_back(now);
             let bytes_max = if is_stripe {
                 SHORT_PIECE_BYTES.max(name.bytes / PIECE_DIVISOR)
             } else {
                 usize::MAX
             };
             // A receiver that has fallen back to whole copies does not forward its pieces, so it gets the full window.
-            let (length, mark) = if is_stripe && !has_lost {
-                let piece = self.window.stripe_piece(self.round_trip(), bytes_max)?;
-                let length = if rest < piece + piece / 2 { rest } else { piece };
+            let (length, mark) = if is_stripe && !has_fallen_back {
+                let piece_bytes = self.window.stripe_piece_bytes(self.round_trip(), bytes_max)?;
+                let length = if rest < piece_bytes + piece_bytes / 2 { rest } else { piece_bytes };
                 (length, Some(self.window.send_stripe(now, length)))
             } else {
-                let piece = bytes_max.min(self.window.bytes() / 4);
-                (rest.min(piece), self.window.send(now, rest.min(piece), piece))
+                let piece_bytes = bytes_max.min(self.window.bytes() / 4);
+                (rest.min(piece_bytes), self.window.send(now, rest.min(piece_bytes), piece_bytes))
             };
             let bytes = match &part {
-                Some(part) => part.bytes.slice_ref(&here[..length]),
-                None => Bytes::copy_from_slice(&here[..length]),
+                Some(part) => part.bytes.slice_ref(&available[..length]),
+                None => Bytes::copy_from_slice(&available[..length]),
             };
-            self.untouched.remove(&name);
+            self.withdrawable.remove(&name);
             self.queue.advance(key, offset + length);
-            let is_alone = has_lost || is_contested && is_probing;
-            return Some(Piece { name, offset, mark, bytes, is_alone });
+            let is_source_only = has_fallen_back || is_in_trial && is_probing;
+            return Some(Piece { name, offset, mark, bytes, is_source_only });
         }
         None
     }
@@ -394,45 +408,46 @@ impl Sending {
         &mut self,
         now: Time,
         mark: u64,
-        unwanted: Option<Name>,
-        queue: &mut QueueDelay,
+        unwanted: Option<PartName>,
+        queue_delay: &mut QueueDelay,
     ) -> usize {
-        self.moved = Some(now);
+        self.last_progress = Some(now);
         unwanted.into_iter().for_each(|name| self.queue.remove_part(name));
-        self.window.acknowledge(now, mark, &self.estimate, queue)
+        self.window.acknowledge(now, mark, &self.estimate, queue_delay)
     }
 
     /// Closes an offer that the peer has confirmed. For a staged entry, returns the shard that waits for the receipt.
     pub(super) fn confirm(&mut self, id: u64) -> Option<ShardId> {
         let open = self.close(id)?;
         open.receipt.0.store(true, Ordering::Release);
-        if open.new.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN) {
-            self.score.count_value();
+        if open.new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN) {
+            self.trial_stats.count_value();
         }
         (open.kind == Kind::Stage).then_some(open.shard)
     }
 
-    fn close(&mut self, id: u64) -> Option<Open> {
+    fn close(&mut self, id: u64) -> Option<OpenOffer> {
         let open = self.offers.remove(&id)?;
         self.striped.remove(&id);
         self.offered_bytes -= open.new_bytes();
-        for name in &open.new {
-            self.untouched.remove(name);
+        for name in &open.new_parts {
+            self.withdrawable.remove(name);
         }
         Some(open)
     }
 
     /// Returns the parts of open striped offers that have started sending.
-    pub(super) fn begun(&self) -> impl Iterator<Item = Name> {
-        let parts = self.striped.iter().filter_map(|id| self.offers.get(id)).flat_map(|it| &it.new);
-        parts.copied().filter(|it| !self.untouched.contains(it))
+    pub(super) fn started_parts(&self) -> impl Iterator<Item = PartName> {
+        let parts =
+            self.striped.iter().filter_map(|id| self.offers.get(id)).flat_map(|it| &it.new_parts);
+        parts.copied().filter(|it| !self.withdrawable.contains(it))
     }
 
     /// Protects from withdrawal the striped parts that have started sending to other receivers, unless this receiver
     /// lags.
-    pub(super) fn join(&mut self, begun: &BTreeSet<Name>) {
-        if self.has_stripes() && self.begun().nth(BEGUN_PUSHES_MAX - 1).is_none() {
-            self.untouched.retain(|it| !begun.contains(it));
+    pub(super) fn mark_started(&mut self, started_parts: &BTreeSet<PartName>) {
+        if self.has_stripes() && self.started_parts().nth(STARTED_PUSHES_MAX - 1).is_none() {
+            self.withdrawable.retain(|it| !started_parts.contains(it));
         }
     }
 
@@ -443,49 +458,50 @@ impl Sending {
         shard: ShardId,
         is_kept: impl Fn(Dot) -> bool,
     ) -> BTreeSet<u64> {
-        let waits = |name: &Name| self.untouched.contains(name) && self.queue.contains(*name);
-        let is_stale = |(_, it): &(&u64, &Open)| {
+        let is_queued_unsent =
+            |name: &PartName| self.withdrawable.contains(name) && self.queue.contains(*name);
+        let is_stale = |(_, it): &(&u64, &OpenOffer)| {
             it.shard == shard
-                && !it.new.is_empty()
-                && it.new.iter().all(waits)
+                && !it.new_parts.is_empty()
+                && it.new_parts.iter().all(is_queued_unsent)
                 && matches!(&it.subject, Subject::Cells(dots) if !dots.iter().any(|it| is_kept(*it)))
         };
         let stale = BTreeSet::from_iter(self.offers.iter().filter(is_stale).map(|(id, _)| *id));
         for id in &stale {
             self.close(*id)
                 .into_iter()
-                .flat_map(|it| it.new)
+                .flat_map(|it| it.new_parts)
                 .for_each(|name| self.queue.remove_part(name));
         }
         stale
     }
 
     /// Whether a later [`Self::withdraw`] could find anything.
-    pub(super) fn has_untouched(&self) -> bool {
-        !self.untouched.is_empty()
+    pub(super) fn has_withdrawable(&self) -> bool {
+        !self.withdrawable.is_empty()
     }
 
     /// Whether the link is active: the peer has acknowledged or requested bytes within the stall timeout.
-    pub(super) fn is_moving(&self, now: Time) -> bool {
-        self.moved.is_some_and(|at| now.since(at) < self.stall())
+    pub(super) fn is_active(&self, now: Time) -> bool {
+        self.last_progress.is_some_and(|at| now.since(at) < self.stall_timeout())
     }
 
     /// Whether the link is active, and the peer has yet to receive this part.
-    pub(super) fn is_moving_part(&self, now: Time, name: Name) -> bool {
+    pub(super) fn is_sending_part(&self, now: Time, name: PartName) -> bool {
         let mut offered = self.offers.values().flat_map(|it| &it.parts);
-        self.is_moving(now) && (self.queue.contains(name) || offered.any(|it| it.name == name))
+        self.is_active(now) && (self.queue.contains(name) || offered.any(|it| it.name == name))
     }
 
     /// Returns the shard and kind of each open offer, or nothing if the link is not active.
-    pub(super) fn moving(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
-        let is_moving = self.is_moving(now);
-        self.offers.values().take_while(move |_| is_moving).map(|it| (it.shard, it.kind))
+    pub(super) fn active_offers(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
+        let is_active = self.is_active(now);
+        self.offers.values().take_while(move |_| is_active).map(|it| (it.shard, it.kind))
     }
 
     /// Returns the request IDs in the open offers of one kind, or none if the link is not active.
-    pub(super) fn moving_requests(&self, now: Time, kind: Kind) -> RequestIds {
-        let (mut all, is_moving) = (RequestIds::default(), self.is_moving(now));
-        for open in self.offers.values().take_while(|_| is_moving).filter(|it| it.kind == kind) {
+    pub(super) fn active_requests(&self, now: Time, kind: Kind) -> RequestIds {
+        let (mut all, is_active) = (RequestIds::default(), self.is_active(now));
+        for open in self.offers.values().take_while(|_| is_active).filter(|it| it.kind == kind) {
             if let Subject::Requests(ids) = &open.subject {
                 all.add(ids);
             }
@@ -494,15 +510,15 @@ impl Sending {
     }
 
     pub(super) fn tick(&mut self, now: Time, receiving: &Receiving) {
-        let recent = std::mem::replace(&mut self.ticked_id, self.last_id);
-        self.queue.sweep(recent, |name| receiving.assembly(name).is_some());
-        self.window.expire(now, 3 * self.stall());
-        if self.moved.is_some_and(|at| now.since(at) >= OFFER_TIME) {
+        let id_at_last_tick = std::mem::replace(&mut self.id_at_last_tick, self.last_id);
+        self.queue.sweep(id_at_last_tick, |name| receiving.assembly(name).is_some());
+        self.window.expire(now, 3 * self.stall_timeout());
+        if self.last_progress.is_some_and(|at| now.since(at) >= OFFER_TIMEOUT) {
             self.queue = Queue::default();
         }
         while self.queue.is_idle()
             && let Some((&id, oldest)) = self.offers.first_key_value()
-            && now.since(oldest.sent) >= OFFER_TIME
+            && now.since(oldest.sent) >= OFFER_TIMEOUT
         {
             self.close(id);
         }

@@ -43,18 +43,18 @@ const HEAD_START_IGNORED: Duration = Duration::from_millis(20);
 pub(super) struct Striping {
     pub(super) forwarders: Vec<NodeId>,
     /// The receiver's index in `forwarders`.
-    pub(super) own: usize,
+    pub(super) receiver_index: usize,
     /// Whether the receiver must fetch all stripes from the source, until a piece says otherwise. Since wire level 28.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_alone: bool,
+    pub(super) is_source_only: bool,
 }
 
 /// A `Striping` with `None` in place of each forwarder that this node cannot fetch from. The default has no stripes.
 #[derive(Debug, Default)]
-pub(super) struct Routes {
+pub(super) struct StripeRoutes {
     forwarders: Vec<Option<NodeId>>,
-    own: usize,
-    is_alone: bool,
+    receiver_index: usize,
+    is_source_only: bool,
 }
 
 /// The reassembly buffer of an incoming part. A part that is not striped has a single stripe.
@@ -65,9 +65,9 @@ pub(super) struct Assembly {
     bytes: Vec<u8>,
     stripes: Vec<Stripe>,
     /// When this node began to fetch all stripes from the source, or `None` while it may use forwarders.
-    alone_since: Option<Time>,
+    source_only_since: Option<Time>,
     /// Until this time no forwarder counts as lagging, because the source had a head start.
-    excused_until: Time,
+    grace_until: Time,
 }
 
 /// A range of a part, which arrives from front to back.
@@ -78,8 +78,8 @@ pub(super) struct Stripe {
     /// The peer that the stripe is being fetched from, or `None` for the part's source.
     pub(super) forwarder: Option<NodeId>,
     /// The forwarder that the source assigned.
-    planned: Option<NodeId>,
-    grown: Time,
+    planned_forwarder: Option<NodeId>,
+    last_received: Time,
 }
 
 /// Returns the receivers that should exchange a part of size `bytes`, or none if striping would gain nothing.
@@ -93,9 +93,10 @@ pub(super) fn forwarders(
         return Vec::new();
     }
     let linked = receivers.iter().filter_map(|peer| links.get_key_value(peer));
-    let able = linked.filter(|(_, link)| link.suits_stripes(now));
-    let gains = able.clone().filter(|(_, link)| bytes > link.quick_bytes()).count() >= 2;
-    able.filter(|_| gains).map(|(peer, _)| *peer).collect()
+    let eligible = linked.filter(|(_, link)| link.should_stripe(now));
+    let is_worthwhile =
+        eligible.clone().filter(|(_, link)| bytes > link.quick_bytes()).count() >= 2;
+    eligible.filter(|_| is_worthwhile).map(|(peer, _)| *peer).collect()
 }
 
 /// Returns the forwarders for a voter that has missed log entries: the voter itself, and the peers that should still
@@ -108,24 +109,25 @@ pub(super) fn holders(
     outline: &Outline,
 ) -> Vec<NodeId> {
     let large = outline.names().filter(|it| it.bytes >= STRIPED_BYTES_MIN);
-    let suits = |peer: &NodeId| links.get(peer).is_some_and(|it| it.suits_stripes(now));
+    let is_eligible = |peer: &NodeId| links.get(peer).is_some_and(|it| it.should_stripe(now));
     let holders = BTreeSet::from_iter(
-        large.flat_map(|it| cache.holders(it)).filter(|it| **it != to && suits(it)),
+        large.flat_map(|it| cache.holders(it)).filter(|it| **it != to && is_eligible(it)),
     );
-    if holders.is_empty() || !suits(&to) {
+    if holders.is_empty() || !is_eligible(&to) {
         return Vec::new();
     }
     [&to].into_iter().chain(holders).copied().take(STRIPES_MAX).collect()
 }
 
 impl Striping {
-    pub(super) fn routes(self, links: &BTreeMap<NodeId, Sending>) -> Routes {
-        let Self { forwarders, own, is_alone } = self;
-        let usable = |(at, peer)| {
-            (at != own && links.get(&peer).is_some_and(Sending::allows_stripes)).then_some(peer)
+    pub(super) fn routes(self, links: &BTreeMap<NodeId, Sending>) -> StripeRoutes {
+        let Self { forwarders, receiver_index, is_source_only } = self;
+        let usable = |(index, peer)| {
+            (index != receiver_index && links.get(&peer).is_some_and(Sending::allows_stripes))
+                .then_some(peer)
         };
         let forwarders = forwarders.into_iter().take(STRIPES_MAX).enumerate().map(usable).collect();
-        Routes { forwarders, own, is_alone }
+        StripeRoutes { forwarders, receiver_index, is_source_only }
     }
 }
 
@@ -134,25 +136,27 @@ impl Assembly {
     pub(super) fn new(
         now: Time,
         length: usize,
-        Routes { forwarders, own, is_alone }: &Routes,
+        StripeRoutes { forwarders, receiver_index, is_source_only }: &StripeRoutes,
     ) -> Self {
         let count = if length < STRIPED_BYTES_MIN { 1 } else { forwarders.len().max(1) };
-        let edge = |at: usize| length.min(at * length.div_ceil(count));
-        let planned = |at: usize| forwarders.get(at).copied().flatten().filter(|_| count > 1);
-        let stripe = |at| Stripe {
-            start: edge(at),
-            missing: edge(at)..edge(at + 1),
-            forwarder: planned(at).filter(|_| !is_alone),
-            planned: planned(at),
-            grown: now,
+        let boundary = |index: usize| length.min(index * length.div_ceil(count));
+        let planned_forwarder =
+            |index: usize| forwarders.get(index).copied().flatten().filter(|_| count > 1);
+        let stripe = |index| Stripe {
+            start: boundary(index),
+            missing: boundary(index)..boundary(index + 1),
+            forwarder: planned_forwarder(index).filter(|_| !is_source_only),
+            planned_forwarder: planned_forwarder(index),
+            last_received: now,
         };
-        let stripes = (0..count).map(|at| stripe((at + own % count) % count)).collect();
+        let stripes =
+            (0..count).map(|index| stripe((index + receiver_index % count) % count)).collect();
         Self {
             length,
             bytes: Vec::new(),
             stripes,
-            alone_since: is_alone.then_some(now),
-            excused_until: now,
+            source_only_since: is_source_only.then_some(now),
+            grace_until: now,
         }
     }
 
@@ -161,11 +165,11 @@ impl Assembly {
     }
 
     /// Returns when the assembly began or last received bytes.
-    pub(super) fn grown(&self) -> Time {
-        self.stripes.iter().map(|it| it.grown).max().unwrap_or_default()
+    pub(super) fn last_received(&self) -> Time {
+        self.stripes.iter().map(|it| it.last_received).max().unwrap_or_default()
     }
 
-    pub(super) fn open(&self) -> impl Iterator<Item = &Stripe> {
+    pub(super) fn incomplete_stripes(&self) -> impl Iterator<Item = &Stripe> {
         self.stripes.iter().filter(|it| !it.missing.is_empty())
     }
 
@@ -176,33 +180,40 @@ impl Assembly {
         for stripe in self.stripes.iter_mut().filter(|it| piece.contains(&it.missing.start)) {
             let (start, end) = (stripe.missing.start, stripe.missing.end.min(piece.end));
             self.bytes[start..end].copy_from_slice(&bytes[start - offset..end - offset]);
-            (stripe.missing.start, stripe.grown) = (end, now);
+            (stripe.missing.start, stripe.last_received) = (end, now);
             added += end - start;
         }
         added
     }
 
-    /// Reassigns the incomplete stripes to the source if `is_alone`, and otherwise to their forwarders. Returns the
+    /// Reassigns the incomplete stripes to the source if `is_source_only`, and otherwise to their forwarders. Returns the
     /// forwarder and the missing range of each reassigned stripe.
-    pub(super) fn set_alone(&mut self, now: Time, is_alone: bool) -> Vec<(NodeId, Range<usize>)> {
-        if self.alone_since.is_some() == is_alone {
+    pub(super) fn set_source_only(
+        &mut self,
+        now: Time,
+        is_source_only: bool,
+    ) -> Vec<(NodeId, Range<usize>)> {
+        if self.source_only_since.is_some() == is_source_only {
             return Vec::new();
         }
-        if let Some(since) = std::mem::replace(&mut self.alone_since, is_alone.then_some(now)) {
-            self.excused_until = now + 2 * now.since(since).saturating_sub(HEAD_START_IGNORED);
+        if let Some(since) =
+            std::mem::replace(&mut self.source_only_since, is_source_only.then_some(now))
+        {
+            self.grace_until = now + 2 * now.since(since).saturating_sub(HEAD_START_IGNORED);
         }
-        let moved = self
+        let reassigned = self
             .stripes
             .iter_mut()
-            .filter(|it| !it.missing.is_empty() && it.forwarder.is_some() == is_alone);
-        Vec::from_iter(moved.filter_map(|it| {
-            (it.forwarder, it.grown) = (it.planned.filter(|_| !is_alone), now);
-            Some((it.planned?, it.missing.clone()))
+            .filter(|it| !it.missing.is_empty() && it.forwarder.is_some() == is_source_only);
+        Vec::from_iter(reassigned.filter_map(|it| {
+            (it.forwarder, it.last_received) =
+                (it.planned_forwarder.filter(|_| !is_source_only), now);
+            Some((it.planned_forwarder?, it.missing.clone()))
         }))
     }
 
     /// Returns the received bytes that start at `offset`, within one stripe.
-    pub(super) fn after(&self, offset: usize) -> Option<&[u8]> {
+    pub(super) fn bytes_from(&self, offset: usize) -> Option<&[u8]> {
         let stripe =
             self.stripes.iter().find(|it| (it.start..it.missing.start).contains(&offset))?;
         self.bytes.get(offset..stripe.missing.start)
@@ -211,26 +222,27 @@ impl Assembly {
     /// Takes the part's bytes if they are complete. The assembly is reset to a single stripe, so that a part that
     /// proves damaged is fetched again entirely from a source.
     pub(super) fn finish(&mut self, now: Time) -> Option<Bytes> {
-        let is_complete = self.open().next().is_none();
+        let is_complete = self.incomplete_stripes().next().is_none();
         is_complete.then(|| {
-            std::mem::replace(self, Self::new(now, self.length, &Routes::default())).bytes.into()
+            std::mem::replace(self, Self::new(now, self.length, &StripeRoutes::default()))
+                .bytes
+                .into()
         })
     }
 
     /// If nothing is outstanding from the source, reassigns one stripe to it: the one with the most missing bytes among
-    /// those that lag or have been silent for `patience`. Returns the stripe's former forwarder and its missing range.
-    pub(super) fn dismiss_laggard(
+    /// those that lag or have been silent for `timeout`. Returns the stripe's former forwarder and its missing range.
+    pub(super) fn reassign_lagging_stripe(
         &mut self,
         now: Time,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<(NodeId, Range<usize>)> {
-        if self.open().any(|it| it.forwarder.is_none()) {
+        if self.incomplete_stripes().any(|it| it.forwarder.is_none()) {
             return None;
         }
         let lags = |it: &&mut Stripe| {
-            it.missing.len() > (it.missing.end - it.start) / LAG_DIVISOR
-                && self.excused_until <= now
-                || !it.missing.is_empty() && now.since(it.grown) >= patience
+            it.missing.len() > (it.missing.end - it.start) / LAG_DIVISOR && self.grace_until <= now
+                || !it.missing.is_empty() && now.since(it.last_received) >= timeout
         };
         let stripe = self.stripes.iter_mut().filter(lags).max_by_key(|it| it.missing.len())?;
         Some((stripe.forwarder.take()?, stripe.missing.clone()))

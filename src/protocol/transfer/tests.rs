@@ -21,7 +21,7 @@ struct Mesh {
     now: Time,
     /// The frames in flight, as (sender, receiver, frame).
     frames: VecDeque<(usize, usize, Bytes)>,
-    bytes: usize,
+    delivered_bytes: usize,
     /// Whether the writer measures the rate of whole copies before it uses stripes.
     probes: bool,
     arrived: Vec<Vec<u8>>,
@@ -29,32 +29,32 @@ struct Mesh {
 
 impl Mesh {
     fn offer(&mut self, from: usize, message: &Bytes) -> Receipt {
-        let mut cutter = Cutter::new(SHARD, Kind::Reply, message);
-        cutter.replies(message);
-        let outline = self.nodes[from].outline(cutter.end().unwrap());
+        let mut splitter = MessageSplitter::new(SHARD, Kind::Reply, message);
+        splitter.split_replies(message);
+        let outline = self.nodes[from].outline(splitter.split_rest().unwrap());
         let (frame, receipt) = self.nodes[from].offer(self.now, NodeId(0), &outline).unwrap();
         self.frames.push_back((from, 0, frame));
         receipt
     }
 
     /// Links all nodes and pushes `message` from node 0. The receivers exchange stripes where their links allow it.
-    fn push(&mut self, message: &Bytes, facts: impl Fn(usize, usize) -> LinkFacts) {
+    fn push(&mut self, message: &Bytes, properties: impl Fn(usize, usize) -> LinkProperties) {
         for (one, other) in (0..NODES).flat_map(|one| (0..one).map(move |other| (other, one))) {
-            self.nodes[one].link_up(NodeId(other as u128), facts(one, other));
-            self.nodes[other].link_up(NodeId(one as u128), facts(one, other));
+            self.nodes[one].link_up(NodeId(other as u128), properties(one, other));
+            self.nodes[other].link_up(NodeId(one as u128), properties(one, other));
         }
         let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
         // Preset a whole-copy rate of 0, so that stripes are always faster and no probe is needed.
         for link in writer.0.lock().links.values_mut().filter(|_| !self.probes) {
-            link.score.set_rate(self.now, 0, TICK);
+            link.trial_stats.set_rate(self.now, 0, TICK);
         }
         // Time spent in the mesh's single queue must count as queueing delay, not as round-trip time.
-        writer.0.lock().queue.observe(self.now, QUEUE_TIME);
+        writer.0.lock().queue_delay.observe(self.now, QUEUE_TIME);
         let forwarders =
             ShardTransfers::new(writer, SHARD).forwarders(self.now, &receivers, message.len());
-        let mut cutter = Cutter::new(SHARD, Kind::Push, message);
-        cutter.replies(message);
-        let outline = writer.outline(cutter.end().unwrap()).striped(&forwarders);
+        let mut splitter = MessageSplitter::new(SHARD, Kind::Push, message);
+        splitter.split_replies(message);
+        let outline = writer.outline(splitter.split_rest().unwrap()).striped(&forwarders);
         for to in receivers {
             self.frames.push_back((
                 0,
@@ -64,20 +64,20 @@ impl Mesh {
         }
     }
 
-    /// Runs until all nodes have freed their transfer state. `fate` maps a sender and its frame to the frames that are
+    /// Runs until all nodes have freed their transfer state. `intercept` maps a sender and its frame to the frames that are
     /// delivered instead.
-    fn run(&mut self, mut fate: impl FnMut(usize, Bytes) -> Vec<Bytes>) {
+    fn run(&mut self, mut intercept: impl FnMut(usize, Bytes) -> Vec<Bytes>) {
         let deadline = self.now + 2 * WAIT_MAX;
         while !self.nodes.iter().all(Transfers::is_idle) {
             while let Some((from, to, frame)) = self.frames.pop_front() {
                 self.now = self.now + Duration::from_millis(1);
-                for frame in fate(from, frame) {
-                    self.bytes += frame.len();
+                for frame in intercept(from, frame) {
+                    self.delivered_bytes += frame.len();
                     let actions = self.nodes[to]
                         .receive(self.now, NodeId(from as u128), &frame)
                         .unwrap_or_default();
                     self.send(to, actions.send);
-                    self.arrived.extend(actions.arrived.into_iter().map(Arrived::restore));
+                    self.arrived.extend(actions.arrived.into_iter().map(ArrivedMessage::restore));
                 }
             }
             self.now = self.now + TICK;
@@ -91,8 +91,8 @@ impl Mesh {
     }
 }
 
-fn link(level: u8) -> LinkFacts {
-    LinkFacts { round_trip: Duration::ZERO, level, is_direct: true }
+fn link(level: u8) -> LinkProperties {
+    LinkProperties { round_trip: Duration::ZERO, level, is_direct: true }
 }
 
 fn value(seed: u64, bytes: usize) -> Bytes {
@@ -106,7 +106,7 @@ fn message(number: usize, values: &[Bytes]) -> Bytes {
 }
 
 #[test]
-fn a_value_arrives_once_whoever_names_it_also_if_its_source_freezes() {
+fn a_value_offered_by_several_peers_is_sent_once_even_if_its_source_freezes() {
     for mut frames_left in [usize::MAX, 20] {
         let (mut mesh, values) = (Mesh::default(), [value(1, 1_000_000)]);
         let messages = Vec::from_iter((0..6).map(|number| message(number, &values)));
@@ -118,7 +118,7 @@ fn a_value_arrives_once_whoever_names_it_also_if_its_source_freezes() {
             Vec::from_iter((from != 1 || frames_left > 0).then_some(frame))
         });
         assert!(mesh.arrived == messages && receipts.iter().all(Receipt::is_confirmed));
-        assert!(mesh.bytes < 1_020_000, "{} bytes", mesh.bytes);
+        assert!(mesh.delivered_bytes < 1_020_000, "{} bytes", mesh.delivered_bytes);
     }
 }
 
@@ -130,9 +130,10 @@ fn offers_to_a_silent_peer_follow_the_memory_limit() {
     let mut offer = |kind, mebibytes: usize| {
         number += 1;
         let message = message(0, &[vec![number; mebibytes << 20].into()]);
-        let mut cutter = Cutter::new(SHARD, kind, &message);
-        cutter.replies(&message);
-        node.offer(Time::START, NodeId(0), &node.outline(cutter.end().unwrap())).map(|it| it.1)
+        let mut splitter = MessageSplitter::new(SHARD, kind, &message);
+        splitter.split_replies(&message);
+        node.offer(Time::START, NodeId(0), &node.outline(splitter.split_rest().unwrap()))
+            .map(|it| it.1)
     };
     // Neither an entry that is being staged nor the largest value counts against the limit.
     let staged = offer(Kind::Stage, 9).unwrap();
@@ -142,7 +143,7 @@ fn offers_to_a_silent_peer_follow_the_memory_limit() {
 }
 
 #[test]
-fn a_short_value_passes_a_long_one() {
+fn a_short_value_overtakes_a_long_one() {
     let mut mesh = Mesh::default();
     let [long, short] = [3_000_000, 100_000].map(|bytes| message(0, &[value(1, bytes)]));
     mesh.offer(1, &long);
@@ -196,7 +197,7 @@ fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
 fn old_peers_and_relayed_links_carry_no_stripes() {
     let (mut mesh, mut sent) = (Mesh::default(), [0; NODES]);
     let message = message(0, &[value(1, 900_000)]);
-    mesh.push(&message, |one, other| LinkFacts {
+    mesh.push(&message, |one, other| LinkProperties {
         is_direct: (one, other) != (1, 2),
         ..link(if other == 4 { 26 } else { 28 })
     });
@@ -213,7 +214,7 @@ fn old_peers_and_relayed_links_carry_no_stripes() {
 }
 
 #[test]
-fn a_part_that_a_forwarder_damages_comes_from_its_source() {
+fn a_part_damaged_by_a_forwarder_is_refetched_from_its_source() {
     let (mut mesh, message) = (Mesh::default(), message(0, &[value(1, 200_000)]));
     mesh.push(&message, |_, _| link(28));
     mesh.run(|from, frame| match Frame::decode(&frame).unwrap() {
@@ -228,11 +229,11 @@ fn a_part_that_a_forwarder_damages_comes_from_its_source() {
 #[test]
 fn only_a_directly_linked_voter_fetches_missed_entries_from_the_other_holders() {
     let (node, message) = (Transfers::default(), message(0, &[value(1, 200_000)]));
-    let mut cutter = Cutter::new(SHARD, Kind::Log, &message);
-    cutter.replies(&message);
-    let outline = node.outline(cutter.end().unwrap());
+    let mut splitter = MessageSplitter::new(SHARD, Kind::Log, &message);
+    splitter.split_replies(&message);
+    let outline = node.outline(splitter.split_rest().unwrap());
     let is_striped = [(1, true), (2, false), (3, true)].map(|(peer, is_direct)| {
-        node.link_up(NodeId(peer), LinkFacts { is_direct, ..link(28) });
+        node.link_up(NodeId(peer), LinkProperties { is_direct, ..link(28) });
         let (frame, _) = node.offer(at(1), NodeId(peer), &outline).unwrap();
         matches!(Frame::decode(&frame), Ok(Frame::Striped(..)))
     });
@@ -240,7 +241,7 @@ fn only_a_directly_linked_voter_fetches_missed_entries_from_the_other_holders() 
 }
 
 #[test]
-fn an_entry_is_on_its_way_only_while_its_own_parts_move() {
+fn an_entry_is_in_transit_only_while_its_own_parts_are_being_sent() {
     let (node, peer) = (Transfers::default(), NodeId(1));
     let mut shard = ShardTransfers::new(&node, SHARD);
     let [own, other] = [1, 2].map(|seed| {
@@ -250,13 +251,13 @@ fn an_entry_is_on_its_way_only_while_its_own_parts_move() {
     shard.stage(at(1), peer, &own).unwrap();
     let want = Transfers::default().receive(at(1), NodeId(0), &shard.take_packets()[0].bytes);
     node.receive(at(1), peer, &want.unwrap().send[0].bytes).unwrap();
-    let moves = [(&own, 1), (&other, 1), (&own, 9)]
+    let is_sending = [(&own, 1), (&other, 1), (&own, 9)]
         .map(|(it, now)| shard.is_sending_parts(it, peer, at(now)));
-    assert_eq!(moves, [true, false, false]);
+    assert_eq!(is_sending, [true, false, false]);
 }
 
 #[test]
-fn nothing_stays_of_stripes_whose_writer_dies_halfway() {
+fn stripes_are_freed_if_their_writer_dies_halfway() {
     let (mut mesh, mut sent) = (Mesh::default(), 0);
     mesh.push(&message(0, &[value(1, 400_000)]), |_, _| link(28));
     let nodes = mesh.nodes.clone();
@@ -272,7 +273,7 @@ fn nothing_stays_of_stripes_whose_writer_dies_halfway() {
 }
 
 #[test]
-fn a_damaged_part_loses_its_message() {
+fn a_message_with_a_damaged_part_is_dropped() {
     let mut mesh = Mesh::default();
     mesh.offer(1, &message(0, &[value(1, 200_000)]));
     mesh.run(|_, frame| match Frame::decode(&frame).unwrap() {
@@ -305,12 +306,12 @@ fn at(seconds: u64) -> Time {
 }
 
 #[test]
-fn a_deadline_waits_for_its_own_work_and_long_commands_only() {
+fn only_awaited_work_and_long_commands_extend_a_deadline() {
     let node = Transfers::default();
     let shard = ShardTransfers::new(&node, SHARD);
     node.receive(at(400), NodeId(1), &Frame::Moving([SHARD].into()).encode()).unwrap();
-    assert_eq!(ShardTransfers::new(&node, ShardId(1)).moved_at(), None);
-    let own = shard.moved_at();
+    assert_eq!(ShardTransfers::new(&node, ShardId(1)).progressed_at(), None);
+    let own = shard.progressed_at();
     assert!(!shard.is_overdue(at(390), own, at(404)) && shard.is_overdue(at(390), None, at(404)));
     assert!(shard.is_overdue(at(390), own, at(405)) && shard.is_overdue(at(100), own, at(400)));
     node.report_busy(at(404));
@@ -318,40 +319,45 @@ fn a_deadline_waits_for_its_own_work_and_long_commands_only() {
 }
 
 #[test]
-fn a_forwarded_request_is_excused_by_its_own_report_or_a_busy_peer() {
-    let [(asker, old), (voter, other)] = [(NodeId(0), NodeId(3)), (NodeId(1), NodeId(2))];
-    let [here, there] = [Transfers::default(), Transfers::default()];
-    for (node, peer, level) in [(&here, voter, 26), (&here, other, 26), (&here, old, 25)]
-        .into_iter()
-        .chain([(&there, asker, 26), (&there, old, 25)])
+fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
+    let [(requester, old), (voter, other)] = [(NodeId(0), NodeId(3)), (NodeId(1), NodeId(2))];
+    let [requester_node, voter_node] = [Transfers::default(), Transfers::default()];
+    for (node, peer, level) in
+        [(&requester_node, voter, 26), (&requester_node, other, 26), (&requester_node, old, 25)]
+            .into_iter()
+            .chain([(&voter_node, requester, 26), (&voter_node, old, 25)])
     {
         node.link_up(peer, link(level));
         node.receive(at(10), peer, &Frame::Moving([SHARD].into()).encode()).unwrap();
     }
-    let [ours, mut theirs] = [&here, &there].map(|it| ShardTransfers::new(it, SHARD));
+    let [requester_shard, mut voter_shard] =
+        [&requester_node, &voter_node].map(|it| ShardTransfers::new(it, SHARD));
     let deliver = |now, packets: Vec<Packet>| {
-        assert!(packets.iter().map(|it| it.to).eq([asker]), "an old peer gets no report");
-        here.receive(now, voter, &packets[0].bytes).unwrap();
+        assert!(packets.iter().map(|it| it.to).eq([requester]), "an old peer gets no report");
+        requester_node.receive(now, voter, &packets[0].bytes).unwrap();
     };
-    theirs.report_pending(at(11), [(asker, 7), (asker, 8), (old, 9), (asker, 10)].into_iter());
-    deliver(at(11), theirs.take_packets());
-    let reported = [6, 7, 8, 9, 10].map(|id| ours.pending_at(voter, id).is_some());
+    voter_shard.report_pending(
+        at(11),
+        [(requester, 7), (requester, 8), (old, 9), (requester, 10)].into_iter(),
+    );
+    deliver(at(11), voter_shard.take_packets());
+    let reported = [6, 7, 8, 9, 10].map(|id| requester_shard.pending_at(voter, id).is_some());
     assert_eq!(reported, [false, true, true, false, true]);
-    assert_eq!(ours.pending_at(old, 9), Some(at(10)));
-    deliver(at(12), there.report_busy(at(12)));
-    assert_eq!([voter, other].map(|it| ours.pending_at(it, 9)), [Some(at(12)), None]);
+    assert_eq!(requester_shard.pending_at(old, 9), Some(at(10)));
+    deliver(at(12), voter_node.report_busy(at(12)));
+    assert_eq!([voter, other].map(|it| requester_shard.pending_at(it, 9)), [Some(at(12)), None]);
 }
 
 #[test]
-fn an_overwritten_push_is_withdrawn_unless_it_has_begun_or_is_named_again() {
+fn an_overwritten_push_is_withdrawn_unless_it_has_started_or_its_part_is_offered_again() {
     let mut mesh = Mesh::default();
     mesh.nodes[1].link_up(NodeId(0), link(26));
     let messages = Vec::from_iter((0..4).map(|it| message(0, &[value(it, 500_000)])));
     for (seq, message) in (0..).zip(&messages) {
         let cells = Subject::Cells([Dot { origin: Origin(1), seq }].into());
-        let mut cutter = Cutter::new(SHARD, Kind::Push, message).about(cells);
-        cutter.replies(message);
-        let outline = mesh.nodes[1].outline(cutter.end().unwrap());
+        let mut splitter = MessageSplitter::new(SHARD, Kind::Push, message).with_subject(cells);
+        splitter.split_replies(message);
+        let outline = mesh.nodes[1].outline(splitter.split_rest().unwrap());
         let (frame, _) = mesh.nodes[1].offer(mesh.now, NodeId(0), &outline).unwrap();
         mesh.frames.push_back((1, 0, frame));
     }
@@ -363,7 +369,7 @@ fn an_overwritten_push_is_withdrawn_unless_it_has_begun_or_is_named_again() {
         withdrawn.into_iter().map(|it| it.bytes).chain([frame]).collect()
     });
     assert!(mesh.arrived == [0, 2, 2, 3].map(|it| messages[it].clone()));
-    assert!(mesh.bytes < 1_520_000, "{} bytes", mesh.bytes);
+    assert!(mesh.delivered_bytes < 1_520_000, "{} bytes", mesh.delivered_bytes);
 }
 
 #[test]
@@ -373,8 +379,8 @@ fn a_lost_request_is_repeated_while_its_source_sends_other_parts() {
     let node = &mesh.nodes[0];
     let lost = node.receive(mesh.now, NodeId(1), &mesh.frames[0].2).unwrap().send;
     let other = Frame::Piece(Piece {
-        is_alone: false,
-        name: Name::probe(b"xy"),
+        is_source_only: false,
+        name: PartName::lookup_key(b"xy"),
         offset: 0,
         mark: None,
         bytes: "x".into(),

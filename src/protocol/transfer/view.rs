@@ -11,9 +11,10 @@ use bytes::Bytes;
 
 use super::activity::{GRACE, RequestIds};
 use super::frame::Frame;
-use super::window::BYTES_FIRST;
+use super::window::INITIAL_WINDOW_BYTES;
 use super::{
-    Actions, Budget, Cutter, Kind, Outline, Packet, Receipt, State, Transfers, WAIT_MAX, stripes,
+    Actions, Kind, MessageSplitter, Outline, Packet, PaddingBudget, Receipt, State, Transfers,
+    WAIT_MAX, stripes,
 };
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Dot;
@@ -25,7 +26,7 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a large request may go without transfer progress before it is also sent to another node. A peer reports
 /// progress within 1 s.
-const SILENCE: Duration = Duration::from_secs(2);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct ShardTransfers {
@@ -43,43 +44,48 @@ impl ShardTransfers {
         self.node.is_some()
     }
 
-    /// Whether a request's deadline, with any extension, has passed. `excused` is when the work that the request waits
+    /// Whether a request's deadline, with any extension, has passed. `last_progress` is when the work that the request waits
     /// for was last seen, as returned by one of the `*_at` methods below. A long command on this node extends every
     /// deadline.
-    pub(crate) fn is_overdue(&self, deadline: Time, excused: Option<Time>, now: Time) -> bool {
-        let busy = || self.ask(|state, _| state.activity.busy.get(&None).copied());
+    pub(crate) fn is_overdue(
+        &self,
+        deadline: Time,
+        last_progress: Option<Time>,
+        now: Time,
+    ) -> bool {
+        let busy = || self.with_state(|state, _| state.activity.busy.get(&None).copied());
         deadline <= now
             && (deadline + WAIT_MAX <= now
-                || excused.max(busy()).is_none_or(|at| at + GRACE <= now))
+                || last_progress.max(busy()).is_none_or(|at| at + GRACE <= now))
     }
 
     /// Returns when any transfer of the shard last made progress, here or between other nodes. Used for waits that
     /// block the whole shard.
-    pub(crate) fn moved_at(&self) -> Option<Time> {
-        self.ask(|state, shard| state.activity.moved.get(&shard).copied())
+    pub(crate) fn progressed_at(&self) -> Option<Time> {
+        self.with_state(|state, shard| state.activity.last_progress.get(&shard).copied())
     }
 
     /// Returns when this node last received bytes of log slots or deltas. Used by requests that wait for the node to
     /// catch up.
     pub(crate) fn fetched_at(&self) -> Option<Time> {
-        self.ask(|state, shard| state.activity.fetched.get(&shard).copied())
+        self.with_state(|state, shard| state.activity.last_fetch.get(&shard).copied())
     }
 
     /// Returns when a long command last blocked `peer`.
     pub(crate) fn busy_at(&self, peer: NodeId) -> Option<Time> {
-        self.ask(|state, _| state.activity.busy.get(&Some(peer)).copied())
+        self.with_state(|state, _| state.activity.busy.get(&Some(peer)).copied())
     }
 
     /// Returns when a request to `peer` was last known to be in transit, waiting there, or being answered. A peer below
     /// wire level 26 does not report this, so progress of any of the shard's transfers counts instead.
     pub(crate) fn pending_at(&self, peer: NodeId, id: u64) -> Option<Time> {
-        let (has_reports, reported) = self.ask(|state, _| {
+        let (supports_reports, reported) = self.with_state(|state, _| {
             (
-                state.links.get(&peer).is_some_and(|it| it.has_reports()),
+                state.links.get(&peer).is_some_and(|it| it.supports_reports()),
                 state.activity.pending_at(id),
             )
         });
-        if has_reports { reported.max(self.busy_at(peer)) } else { self.moved_at() }
+        if supports_reports { reported.max(self.busy_at(peer)) } else { self.progressed_at() }
     }
 
     /// Reports to peers which of their requests are waiting here, if those may take longer than usual.
@@ -88,13 +94,15 @@ impl ShardTransfers {
         now: Time,
         requests: impl Iterator<Item = (NodeId, u64)>,
     ) {
-        if !self.ask(|state, shard| state.activity.is_recent(shard, now)) {
+        if !self.with_state(|state, shard| state.activity.is_recent(shard, now)) {
             return;
         }
         let mut reports = BTreeMap::<_, RequestIds>::new();
         requests.for_each(|(peer, id)| reports.entry(peer).or_default().extend([id]));
         for (peer, ids) in reports {
-            if self.ask(|state, _| state.links.get(&peer).is_some_and(|it| it.has_reports())) {
+            if self.with_state(|state, _| {
+                state.links.get(&peer).is_some_and(|it| it.supports_reports())
+            }) {
                 self.outbox.push(Packet::control(peer, &Frame::Pending(ids)));
             }
         }
@@ -103,75 +111,77 @@ impl ShardTransfers {
     /// Withdraws the unsent pushes in which no cell satisfies `is_kept`. Returns whether other unsent pushes remain.
     pub(crate) fn withdraw_pushes(&mut self, is_kept: impl Fn(Dot) -> bool) -> bool {
         let Some((transfers, shard)) = &self.node else { return false };
-        let mut waits = false;
+        let mut has_withdrawable = false;
         let links = &mut transfers.0.lock().links;
-        let begun = BTreeSet::from_iter(links.values().flat_map(|it| it.begun()));
-        for (peer, link) in links.iter_mut().filter(|it| it.1.has_reports()) {
-            link.join(&begun);
+        let started_parts = BTreeSet::from_iter(links.values().flat_map(|it| it.started_parts()));
+        for (peer, link) in links.iter_mut().filter(|it| it.1.supports_reports()) {
+            link.mark_started(&started_parts);
             let offers = link.withdraw(*shard, &is_kept);
             if !offers.is_empty() {
                 self.outbox.push(Packet::control(*peer, &Frame::Withdrawn(offers)));
             }
-            waits |= link.has_untouched();
+            has_withdrawable |= link.has_withdrawable();
         }
-        waits
+        has_withdrawable
     }
 
     /// Whether a large request that was sent at `sent` is probably still on its way to the voters.
-    pub(crate) fn excuses(&self, sent: Time, now: Time) -> bool {
-        now < sent.max(self.moved_at().unwrap_or(sent)) + SILENCE
+    pub(crate) fn is_likely_in_transit(&self, sent: Time, now: Time) -> bool {
+        now < sent.max(self.progressed_at().unwrap_or(sent)) + PROGRESS_TIMEOUT
     }
 
     /// Whether a message of one of these kinds is arriving.
     pub(crate) fn is_receiving(&self, kinds: &[Kind], now: Time) -> bool {
-        self.ask(|state, shard| {
-            state.receiving.moving(now).any(|it| it.0 == shard && kinds.contains(&it.1))
+        self.with_state(|state, shard| {
+            state.receiving.active_messages(now).any(|it| it.0 == shard && kinds.contains(&it.1))
         })
     }
 
     /// Whether a message of this kind is being sent.
     pub(crate) fn is_sending(&self, kind: Kind, now: Time) -> bool {
-        self.ask(|state, shard| {
-            state.links.values().flat_map(|it| it.moving(now)).any(|it| it == (shard, kind))
+        self.with_state(|state, shard| {
+            state.links.values().flat_map(|it| it.active_offers(now)).any(|it| it == (shard, kind))
         })
     }
 
     /// Whether this node's transfers to `peer` are making progress.
     pub(crate) fn is_sending_to(&self, peer: NodeId, now: Time) -> bool {
-        self.ask(|state, _| state.links.get(&peer).is_some_and(|it| it.is_moving(now)))
+        self.with_state(|state, _| state.links.get(&peer).is_some_and(|it| it.is_active(now)))
     }
 
     /// Whether transfers to `peer` are making progress, and it has yet to receive some part of `outline`.
     pub(crate) fn is_sending_parts(&self, outline: &Outline, peer: NodeId, now: Time) -> bool {
-        self.ask(|state, _| {
+        self.with_state(|state, _| {
             state
                 .links
                 .get(&peer)
-                .is_some_and(|link| outline.names().any(|it| link.is_moving_part(now, it)))
+                .is_some_and(|link| outline.names().any(|it| link.is_sending_part(now, it)))
         })
     }
 
     /// Returns the queueing delay that the node's transfers, for any shard, may currently add to a round trip.
-    pub(crate) fn delay(&self, now: Time) -> Duration {
-        self.ask(|state, _| state.queue.at(now))
+    pub(crate) fn queue_delay(&self, now: Time) -> Duration {
+        self.with_state(|state, _| state.queue_delay.at(now))
     }
 
     /// Returns how many bytes may be in flight to `peer`.
     pub(crate) fn window_bytes(&self, peer: NodeId) -> usize {
-        self.ask(|state, _| state.links.get(&peer).map_or(BYTES_FIRST, |it| it.window_bytes()))
+        self.with_state(|state, _| {
+            state.links.get(&peer).map_or(INITIAL_WINDOW_BYTES, |it| it.window_bytes())
+        })
     }
 
     /// Returns the `receivers` that should exchange a value of size `bytes` among themselves, if any.
     pub(crate) fn forwarders(&self, now: Time, receivers: &[NodeId], bytes: usize) -> Vec<NodeId> {
-        self.ask(|state, _| stripes::forwarders(now, &state.links, receivers, bytes))
+        self.with_state(|state, _| stripes::forwarders(now, &state.links, receivers, bytes))
     }
 
     /// Prepares a log entry for [`Self::stage`].
     pub(crate) fn outline(&self, now: Time, entry: &Bytes, voters: &[NodeId]) -> Option<Outline> {
         let (transfers, shard) = self.node.as_ref()?;
-        let mut cutter = Cutter::new(*shard, Kind::Stage, entry);
-        cutter.entry(entry);
-        let outline = transfers.outline(cutter.end()?);
+        let mut splitter = MessageSplitter::new(*shard, Kind::Stage, entry);
+        splitter.split_entry(entry);
+        let outline = transfers.outline(splitter.split_rest()?);
         let largest = outline.names().map(|it| it.bytes).max()?;
         Some(outline.striped(&self.forwarders(now, voters, largest)))
     }
@@ -188,7 +198,7 @@ impl ShardTransfers {
     }
 
     /// Schedules pings to `peer` if its round-trip estimate may be too low or, with `too_high`, too high.
-    pub(crate) fn refine(&self, peer: NodeId, too_high: bool) {
+    pub(crate) fn refine_round_trip(&self, peer: NodeId, too_high: bool) {
         if let Some((transfers, _)) = &self.node
             && let Some(link) = transfers.0.lock().links.get_mut(&peer)
         {
@@ -206,24 +216,29 @@ impl ShardTransfers {
     }
 
     /// Returns the bytes per second that are arriving from `peer`, for all shards.
-    pub(crate) fn incoming(&self, peer: NodeId) -> f32 {
-        self.ask(|state, _| state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming()))
+    pub(crate) fn incoming_rate(&self, peer: NodeId) -> f32 {
+        self.with_state(|state, _| state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming()))
     }
 
     /// Returns the measured rate from `peer`. If it is unknown, starts a measurement, unless the node is already
     /// measuring a link.
-    pub(crate) fn measure(&mut self, now: Time, peer: NodeId, budget: Budget) -> Option<f32> {
+    pub(crate) fn measure(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        budget: PaddingBudget,
+    ) -> Option<f32> {
         let (transfers, _) = self.node.as_ref()?;
         let (is_busy, rate) = (transfers.awaits_padding(now), transfers.rate_from(now, peer));
         if rate.is_none() && !is_busy {
-            self.outbox.extend(transfers.ask_padding(now, peer, budget));
+            self.outbox.extend(transfers.request_padding(now, peer, budget));
         }
         rate
     }
 
     /// Returns (source, size, missing bytes) of the largest part that the oldest parked delta lacks.
     pub(crate) fn awaited_delta(&self) -> Option<(NodeId, usize, usize)> {
-        self.ask(|state, shard| state.receiving.awaited_delta(shard))
+        self.with_state(|state, shard| state.receiving.awaited_delta(shard))
     }
 
     /// Stops fetching the parts of a peer's deltas.
@@ -239,10 +254,10 @@ impl ShardTransfers {
     }
 
     /// Reads the node's transfer state under its lock, or returns the default if none is attached.
-    fn ask<T: Default>(&self, ask: impl FnOnce(&State, ShardId) -> T) -> T {
+    fn with_state<T: Default>(&self, read: impl FnOnce(&State, ShardId) -> T) -> T {
         self.node
             .as_ref()
-            .map(|(transfers, shard)| ask(&transfers.0.lock(), *shard))
+            .map(|(transfers, shard)| read(&transfers.0.lock(), *shard))
             .unwrap_or_default()
     }
 }

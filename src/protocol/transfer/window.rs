@@ -23,7 +23,7 @@ pub(super) const QUEUE_TIME: Duration = Duration::from_millis(20);
 const SHARE_BYTES: usize = 16 << 10;
 
 const BYTES_MIN: usize = 32 << 10;
-pub(super) const BYTES_FIRST: usize = 64 << 10;
+pub(super) const INITIAL_WINDOW_BYTES: usize = 64 << 10;
 
 /// Twice QUIC's stream window.
 const BYTES_MAX: usize = 2 << 20;
@@ -35,10 +35,10 @@ const PIECE_SHARE_BYTES: usize = 3 << 10;
 const PIECE_TIME: Duration = Duration::from_millis(6);
 
 /// The seconds per byte assumed for a new link, which corresponds to a tenth of a 20 Mbit/s port.
-const PACE_FIRST: f32 = 4e-6;
+const INITIAL_SECONDS_PER_BYTE: f32 = 4e-6;
 
 /// The rate assumed for the bandwidth-delay product of a link's first stripes, in bytes per second.
-const RATE_FIRST: f32 = 1e6;
+const INITIAL_RATE: f32 = 1e6;
 
 /// Below this round trip, two pieces in flight keep the link busy. More would only queue ahead of other links' pieces.
 const NEAR_ROUND_TRIP: Duration = Duration::from_millis(1);
@@ -55,7 +55,7 @@ pub(super) struct QueueDelay {
     last_piece: Option<Time>,
     /// The shortest acknowledgement time on any link since the node was last idle. The first piece met no queue, so a
     /// high value reveals a rise in round trips before the estimates do.
-    quickest: Option<Duration>,
+    shortest_ack_time: Option<Duration>,
 }
 
 impl QueueDelay {
@@ -66,22 +66,22 @@ impl QueueDelay {
         }
     }
 
-    pub(super) fn note_piece(&mut self, now: Time) {
+    pub(super) fn record_piece(&mut self, now: Time) {
         self.observe(now, QUEUE_TIME);
         if self.last_piece.replace(now).is_none_or(|it| now.since(it) > 5 * QUEUE_TIME) {
-            self.quickest = None;
+            self.shortest_ack_time = None;
         }
     }
 
     /// Records a piece from a peer. Other nodes are then filling the queues too, so a late acknowledgement does not
     /// prove that a round trip has risen.
-    pub(super) fn note_received_piece(&mut self, now: Time) {
-        self.note_piece(now);
-        self.quickest = Some(Duration::ZERO);
+    pub(super) fn record_received_piece(&mut self, now: Time) {
+        self.record_piece(now);
+        self.shortest_ack_time = Some(Duration::ZERO);
     }
 
     /// Whether `time` is shortly after the end of a transfer, but late enough for the queues to have drained.
-    pub(super) fn is_gap(&self, time: Time) -> bool {
+    pub(super) fn is_between_transfers(&self, time: Time) -> bool {
         self.last_piece
             .is_some_and(|it| (it + 2 * self.delay..it + 2 * super::TICK).contains(&time))
     }
@@ -112,10 +112,10 @@ pub(super) struct Window {
     unmarked: (usize, Time),
     last_mark: u64,
     /// The link's smoothed seconds per byte, measured alongside this node's other traffic.
-    pace: f32,
+    seconds_per_byte: f32,
     /// The bandwidth-delay product for stripes: the bytes in flight that only cover the round trip. All links queue the
     /// same amount beyond it, so near and far peers get equal shares of a port.
-    travelling: Option<usize>,
+    bandwidth_delay_bytes: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -124,7 +124,7 @@ struct Mark {
     bytes: usize,
     sent: Time,
     /// The bytes in flight when the mark was sent, including its own.
-    behind: usize,
+    in_flight_at_send: usize,
     /// Whether most of the mark's bytes were sent at once, so that its acknowledgement time shows the link's rate.
     is_sample: bool,
     is_stripe: bool,
@@ -133,13 +133,13 @@ struct Mark {
 impl Default for Window {
     fn default() -> Self {
         Self {
-            bytes: BYTES_FIRST,
+            bytes: INITIAL_WINDOW_BYTES,
             marks: VecDeque::new(),
             marked_bytes: 0,
             unmarked: (0, Time::START),
             last_mark: 0,
-            pace: PACE_FIRST,
-            travelling: None,
+            seconds_per_byte: INITIAL_SECONDS_PER_BYTE,
+            bandwidth_delay_bytes: None,
         }
     }
 }
@@ -155,19 +155,24 @@ impl Window {
 
     /// Returns the bytes that the link delivers in `time` at its recent rate.
     pub(super) fn bytes_in(&self, time: Duration) -> usize {
-        (time.as_secs_f32() / self.pace) as usize
+        (time.as_secs_f32() / self.seconds_per_byte) as usize
     }
 
     /// Returns the size of the next piece of a stripe, up to `bytes_max`, or `None` while two pieces are in flight in
-    /// addition to `travelling`.
-    pub(super) fn stripe_piece(&mut self, round_trip: Duration, bytes_max: usize) -> Option<usize> {
-        let travelling =
-            *self.travelling.get_or_insert((RATE_FIRST * round_trip.as_secs_f32()) as usize);
+    /// addition to `bandwidth_delay_bytes`.
+    pub(super) fn stripe_piece_bytes(
+        &mut self,
+        round_trip: Duration,
+        bytes_max: usize,
+    ) -> Option<usize> {
+        let bandwidth_delay_bytes = *self
+            .bandwidth_delay_bytes
+            .get_or_insert((INITIAL_RATE * round_trip.as_secs_f32()) as usize);
         // Grow the pieces before adding more, since a third piece would give this link 50 % more than the others.
-        let short = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
-        let piece = (short + travelling / 2).min(bytes_max);
+        let base_bytes = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
+        let piece = (base_bytes + bandwidth_delay_bytes / 2).min(bytes_max);
         let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
-        (in_flight + piece / 2 < 2 * short + travelling).then_some(piece)
+        (in_flight + piece / 2 < 2 * base_bytes + bandwidth_delay_bytes).then_some(piece)
     }
 
     /// Counts a piece of a stripe, and returns its mark.
@@ -195,7 +200,7 @@ impl Window {
             id: self.last_mark,
             bytes,
             sent: now,
-            behind: self.marked_bytes,
+            in_flight_at_send: self.marked_bytes,
             is_sample,
             is_stripe,
         });
@@ -209,36 +214,48 @@ impl Window {
         now: Time,
         id: u64,
         estimate: &Estimate,
-        queue: &mut QueueDelay,
+        queue_delay: &mut QueueDelay,
     ) -> usize {
-        let at = self.marks.iter().position(|mark| mark.id == id);
-        let Some(mark) = at.and_then(|at| self.marks.remove(at)) else { return 0 };
+        let index = self.marks.iter().position(|mark| mark.id == id);
+        let Some(mark) = index.and_then(|index| self.marks.remove(index)) else { return 0 };
         self.marked_bytes -= mark.bytes;
         let round_trip = estimate.round_trip().unwrap_or_default();
-        let (took, goal) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
+        let (elapsed, target_delay) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
         // Scale the bytes that were in flight to the target delay, at most doubling them.
-        let fitting =
-            (mark.behind as f32 * goal.div_duration_f32(took).min(2.0)) as usize + SHARE_BYTES;
-        let bytes =
-            if took <= goal { self.bytes.max(fitting) } else { (3 * self.bytes + fitting) / 4 };
+        let target_bytes = (mark.in_flight_at_send as f32
+            * target_delay.div_duration_f32(elapsed).min(2.0)) as usize
+            + SHARE_BYTES;
+        let bytes = if elapsed <= target_delay {
+            self.bytes.max(target_bytes)
+        } else {
+            (3 * self.bytes + target_bytes) / 4
+        };
         self.bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
-        let quickest = *queue.quickest.insert(queue.quickest.map_or(took, |it| it.min(took)));
-        if let Some(travelling) = self.travelling.as_mut().filter(|_| mark.is_stripe) {
-            let distance = estimate.latest_round_trip().max(quickest.saturating_sub(PIECE_TIME));
-            let distance = if distance < NEAR_ROUND_TRIP { Duration::ZERO } else { distance };
-            let needed = (mark.behind as f32 * distance.div_duration_f32(took).min(1.0)) as usize;
-            let was_queued = took > distance * 5 / 4 + PIECE_TIME.min(distance / 2);
-            *travelling = if was_queued {
-                (3 * *travelling + needed) / 4
+        let shortest_ack_time = *queue_delay
+            .shortest_ack_time
+            .insert(queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed)));
+        if let Some(bandwidth_delay_bytes) =
+            self.bandwidth_delay_bytes.as_mut().filter(|_| mark.is_stripe)
+        {
+            let path_delay =
+                estimate.latest_round_trip().max(shortest_ack_time.saturating_sub(PIECE_TIME));
+            let path_delay = if path_delay < NEAR_ROUND_TRIP { Duration::ZERO } else { path_delay };
+            let needed = (mark.in_flight_at_send as f32
+                * path_delay.div_duration_f32(elapsed).min(1.0)) as usize;
+            let was_queued = elapsed > path_delay * 5 / 4 + PIECE_TIME.min(path_delay / 2);
+            *bandwidth_delay_bytes = if was_queued {
+                (3 * *bandwidth_delay_bytes + needed) / 4
             } else {
-                (2 * needed).max(*travelling)
+                (2 * needed).max(*bandwidth_delay_bytes)
             };
         }
         if mark.is_sample {
-            self.pace = (3.0 * self.pace + took.as_secs_f32() / mark.behind as f32) / 4.0;
+            self.seconds_per_byte = (3.0 * self.seconds_per_byte
+                + elapsed.as_secs_f32() / mark.in_flight_at_send as f32)
+                / 4.0;
         }
-        if took > goal {
-            queue.observe(now, took - round_trip);
+        if elapsed > target_delay {
+            queue_delay.observe(now, elapsed - round_trip);
         }
         mark.bytes
     }

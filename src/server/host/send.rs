@@ -14,7 +14,7 @@ use crate::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
 use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::shard::cutting::cut;
 use crate::protocol::stamp::Epoch;
-use crate::protocol::transfer::{Cutter, LinkFacts, Packet};
+use crate::protocol::transfer::{LinkProperties, MessageSplitter, Packet};
 
 /// Longer messages are not copied out of the buffer that they were encoded in.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
@@ -40,7 +40,7 @@ impl Host {
     pub(in crate::server) fn on_link_up(&self, net: &Net, peer: NodeId, round_trip: Duration) {
         let level = net.level(peer).unwrap_or_default();
         let is_direct = net.is_direct_network_link(peer);
-        self.transfers.link_up(peer, LinkFacts { round_trip, level, is_direct });
+        self.transfers.link_up(peer, LinkProperties { round_trip, level, is_direct });
     }
 
     /// Sends frames of transfers.
@@ -64,7 +64,11 @@ impl Host {
     }
 
     /// Returns the frame that offers a routed message as a transfer, or `None` if the message must be sent whole.
-    pub(in crate::server) fn offer(&self, to: NodeId, cutter: Cutter<'_>) -> Option<Bytes> {
+    pub(in crate::server) fn offer(
+        &self,
+        to: NodeId,
+        cutter: MessageSplitter<'_>,
+    ) -> Option<Bytes> {
         self.net.get()?.level(to).filter(|level| *level >= LEVEL_0_6)?;
         Some(self.transfers.offer(self.now(), to, &self.transfers.outline(cutter))?.0)
     }

@@ -7,7 +7,7 @@ use async_std::task;
 
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
-use crate::protocol::transfer::Budget;
+use crate::protocol::transfer::PaddingBudget;
 use crate::server::host::Host;
 use crate::server::rpc::probe::{Echoes, LEASE, OPERATIONS_MAX, Outcome, PING_TIME_MAX, Refusal};
 
@@ -76,8 +76,9 @@ pub(super) async fn ping(
 
 /// Measures the throughput from a peer, in bytes per second.
 pub(super) async fn fetch(host: &Host, peer: NodeId, time: Duration) -> Option<f32> {
-    let budget = Budget { bytes: u32::MAX as usize, time: time.min(Budget::TIME_MAX) };
-    host.send_packets(vec![host.transfers.ask_padding(host.now(), peer, budget)?]);
+    let budget =
+        PaddingBudget { bytes: u32::MAX as usize, time: time.min(PaddingBudget::TIME_MAX) };
+    host.send_packets(vec![host.transfers.request_padding(host.now(), peer, budget)?]);
     while host.transfers.awaits_padding(host.now()) {
         task::sleep(POLL_INTERVAL).await;
     }

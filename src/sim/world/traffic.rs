@@ -10,7 +10,7 @@ use crate::protocol::codec;
 use crate::protocol::message::{Envelope, Message};
 use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::shard::cutting::cut;
-use crate::protocol::transfer::{Actions, Cutter, Outline, Packet, TICK};
+use crate::protocol::transfer::{Actions, MessageSplitter, Outline, Packet, TICK};
 use crate::sim::happening::{Happening, SimEvent};
 use crate::sim::network::Sending;
 use crate::sim::plan::{Delivery, id_of};
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    fn outline(&self, node: usize, cutter: Option<Cutter<'_>>) -> Option<Outline> {
+    fn outline(&self, node: usize, cutter: Option<MessageSplitter<'_>>) -> Option<Outline> {
         Some(self.host(node)?.transfers.outline(cutter.filter(|_| self.setup.level >= LEVEL_0_6)?))
     }
 

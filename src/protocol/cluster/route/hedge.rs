@@ -55,7 +55,7 @@ impl<T> Route<T> {
         if self.pending.is_empty() || self.transfers.is_receiving(&[Kind::Reply], now) {
             return self.hedges_soon = false;
         }
-        let limit = self.silence.limit(self.transfers.delay(now));
+        let limit = self.silence.limit(self.transfers.queue_delay(now));
         let is_silent = |it: &Pending<T>, limit| {
             self.epoch.is_strong()
                 && !it.hedge.was_attempted
@@ -63,7 +63,7 @@ impl<T> Route<T> {
                 && it.target.is_some_and(|(to, at)| {
                     to != self.me
                         && now.since(at) >= limit
-                        && !(it.bytes > LARGE_BYTES && self.transfers.excuses(at, now))
+                        && !(it.bytes > LARGE_BYTES && self.transfers.is_likely_in_transit(at, now))
                 })
         };
         let due = Vec::from_iter(self.pending.extract_if(.., |_, it| is_silent(it, limit)));

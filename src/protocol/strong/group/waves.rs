@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::protocol::model::time::Time;
-use crate::protocol::transfer::Cutter;
+use crate::protocol::transfer::MessageSplitter;
 
 /// The most messages that wait for the next wave: the entries that 9 voters may have in flight, with room to spare.
 const WAITING_MAX: usize = 256;
@@ -75,7 +75,9 @@ impl Bundle {
             false => (BUNDLE_PREFIX.to_vec(), &[earlier, next][..]),
         };
         for message in added {
-            if Cutter::suits_entries(message.len()) || bundle.len() >= BUNDLE_BYTES_MAX {
+            if MessageSplitter::may_have_entry_parts(message.len())
+                || bundle.len() >= BUNDLE_BYTES_MAX
+            {
                 return None;
             }
             bundle.extend(u16::try_from(message.len()).ok()?.to_le_bytes());

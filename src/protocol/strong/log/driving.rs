@@ -47,7 +47,7 @@ impl Log {
         let Some(group) = self.role.group_mut() else { return };
         let (timing, transfers) = (Self::link_timing(peers, hard_state), state.transfers());
         group.retime(if state.uses_transfers() {
-            timing.with_transfers(transfers.delay(now))
+            timing.with_transfers(transfers.queue_delay(now))
         } else {
             timing
         });

@@ -118,7 +118,7 @@ impl Log {
         hard_state: &Standing,
         (proposed, applied): (Time, Time),
     ) -> Option<MajorityTime> {
-        let (now, delay) = (state.now(), state.transfers().delay(state.now()));
+        let (now, delay) = (state.now(), state.transfers().queue_delay(state.now()));
         let bound = |node, reading: &Reading| {
             let round_trip = peers.live(node).map(|it| it.round_trip).unwrap_or_default();
             // A reply that took unusually long could hide a pause, so a second reading is required then.

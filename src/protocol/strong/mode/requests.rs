@@ -439,7 +439,7 @@ pub(crate) fn conclude(
     let deadline = request.deadline + cx.gossip.peers().slack.times(REQUEST_ROUND_TRIPS, cx.now);
     let (transfers, ledger) = (cx.state.transfers(), &cx.hard_state.ledger);
     let is_draining = ledger.phase != Phase::Settled || cx.hard_state.fenced > ledger.epoch;
-    let progress_at = if is_draining { transfers.moved_at() } else { transfers.fetched_at() };
+    let progress_at = if is_draining { transfers.progressed_at() } else { transfers.fetched_at() };
     let is_late = transfers.is_overdue(deadline, progress_at, cx.now);
     let Some(outcome) = outcome.or(is_late.then_some(Switched::Unknown)) else {
         return Some(request);

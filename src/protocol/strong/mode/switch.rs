@@ -154,7 +154,7 @@ impl Switch {
         let (transfers, deadline) =
             (cx.state.transfers(), drive.began + SWITCH_TIMEOUT + ROUND_TRIPS_MAX * slack);
         // Fenced members make no writes, so all of the shard's bytes belong to the base.
-        if transfers.is_overdue(deadline, transfers.moved_at(), cx.now) {
+        if transfers.is_overdue(deadline, transfers.progressed_at(), cx.now) {
             if !has_recent_proposal {
                 self.propose_end(cx, &Entry::Abort { epoch });
             }

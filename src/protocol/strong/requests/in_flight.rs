@@ -110,7 +110,7 @@ impl Forwarded {
         self.is_new_to(voter)
             && !(self.is_large
                 && self.has(Attempt::Open)
-                && cx.state.transfers().excuses(self.sent, cx.now))
+                && cx.state.transfers().is_likely_in_transit(self.sent, cx.now))
     }
 
     /// Returns false if no reply of this voter is awaited.
@@ -214,7 +214,7 @@ impl InFlight {
     pub(super) fn silent_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
         let (voter, since) = self.target.filter(|_| !self.is_empty())?;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
-        Some(since + self.silence.limit(round_trip + cx.state.transfers().delay(cx.now)))
+        Some(since + self.silence.limit(round_trip + cx.state.transfers().queue_delay(cx.now)))
     }
 
     /// Whether any request has no voter left that could reply.

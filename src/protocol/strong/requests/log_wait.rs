@@ -34,7 +34,7 @@ impl LogDelay {
             && cx.log.follows(cx.hard_state)
             && cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
         let bytes =
-            if is_stalled_everywhere { transfers.moved_at() } else { transfers.fetched_at() };
+            if is_stalled_everywhere { transfers.progressed_at() } else { transfers.fetched_at() };
         let command = ledger.voter_set.values().filter_map(|it| transfers.busy_at(*it)).max();
         let begun = applied.max(cx.log.group().map_or(ledger.slot, |it| it.recorded_end()));
         let queued = LARGE_ENTRIES_MAX * ledger.voter_set.len();

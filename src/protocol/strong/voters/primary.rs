@@ -196,7 +196,7 @@ cx.roster.label(cx.state.config().node),
         let mut peers = Vec::from_iter(cx.hard_state.ledger.voter_set.values().copied());
         peers.retain(|it| cx.gossip.peers().live(*it).is_some());
         let may_be_far = is_clearly_longer(cost, Duration::ZERO);
-        peers.iter().for_each(|it| cx.state.transfers().refine(*it, may_be_far));
+        peers.iter().for_each(|it| cx.state.transfers().refine_round_trip(*it, may_be_far));
         let reported = *reported;
         if self.is_far(cx.state.config().node) {
             peers.iter().for_each(|it| cx.state.transfers().watch_for_fall(*it));
