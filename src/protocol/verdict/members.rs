@@ -68,10 +68,13 @@ impl Members {
 
     /// Returns a finding that names the linked peers of another cluster, if there are any.
     pub(super) fn split(&self) -> Option<Finding> {
-        let (who, verb) = (self.listed(&self.separate, "and"), is_or_are(self.separate.len()));
+        let (names, verb) =
+            (self.format_list(&self.separate, "and"), is_or_are(self.separate.len()));
         (!self.separate.is_empty()).then(|| Finding {
             service: Service::Degraded,
-            what: format!("{who} {verb} in a separate cluster, which never merges with this one"),
+            description: format!(
+                "{names} {verb} in a separate cluster, which never merges with this one"
+            ),
             step: Some(Step::Reunite),
         })
     }
@@ -87,7 +90,7 @@ impl Members {
         let opening = match (linked, absent) {
             (0, _) => "Serving alone".to_owned(),
             _ if !self.syncing.is_empty() => {
-                format!("Syncing with {}", self.listed(&self.syncing, "and"))
+                format!("Syncing with {}", self.format_list(&self.syncing, "and"))
             }
             (_, 0) => format!("{relation} with {}", counted(linked, "peer")),
             _ => format!("{relation} with {linked} of {} peers", linked + absent),
@@ -96,20 +99,20 @@ impl Members {
             let rest = if self.awaits_round { ": recent writes may wait for a round" } else { "" };
             return (Service::Normal, format!("{opening}, {mode}{rest}"), None);
         }
-        let (who, verb) = (self.listed(&self.absent, "and"), is_or_are(absent));
-        (Service::Degraded, format!("{opening}, {mode}: {who} {verb} unreachable"), None)
+        let (names, verb) = (self.format_list(&self.absent, "and"), is_or_are(absent));
+        (Service::Degraded, format!("{opening}, {mode}: {names} {verb} unreachable"), None)
     }
 
     /// Formats a choice of `count` among `nodes`: `bob or cy`, `bob and cy`, or `2 of bob, cy and dee`.
-    pub(super) fn choice(&self, count: usize, nodes: &[NodeId]) -> String {
+    pub(super) fn format_choice(&self, count: usize, nodes: &[NodeId]) -> String {
         match count {
-            _ if count >= nodes.len() => self.listed(nodes, "and"),
-            1 => self.listed(nodes, "or"),
-            _ => format!("{count} of {}", self.listed(nodes, "and")),
+            _ if count >= nodes.len() => self.format_list(nodes, "and"),
+            1 => self.format_list(nodes, "or"),
+            _ => format!("{count} of {}", self.format_list(nodes, "and")),
         }
     }
 
-    pub(super) fn listed(&self, nodes: &[NodeId], conjunction: &str) -> String {
+    pub(super) fn format_list(&self, nodes: &[NodeId], conjunction: &str) -> String {
         let mut names = Vec::from_iter(nodes.iter().map(|node| self.name(*node)));
         names.sort();
         if names.len() > NAMED_MAX {

@@ -1,7 +1,7 @@
 //! Diagnoses a node: one sentence on whether it serves, and what to do if it does not.
 //!
-//! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Verdict`]. `replica` checks one
-//! replica, `shards` checks the placement of a partitioned cluster, and [`Judge`] picks the most serious finding. The
+//! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Diagnosis`]. `replica` checks one
+//! replica, `shards` checks the placement of a partitioned cluster, and [`Diagnoser`] picks the most serious finding. The
 //! advice is a [`Step`], so that a test can follow it.
 
 mod members;
@@ -50,7 +50,7 @@ pub(crate) enum Step {
 
 /// A description of a node's state, for operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Verdict {
+pub(crate) struct Diagnosis {
     pub(crate) service: Service,
     /// A sentence with the facts.
     pub(crate) situation: String,
@@ -58,19 +58,19 @@ pub(crate) struct Verdict {
     /// The step as a sentence, or empty.
     pub(crate) advice: String,
     /// The situation without the parts that change with every write, such as the wait for a round.
-    pub(crate) lasting: String,
+    pub(crate) stable_situation: String,
 }
 
 /// What is wrong with one replica or shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Finding {
     service: Service,
-    what: String,
+    description: String,
     step: Option<Step>,
 }
 
 /// Collects the facts about a node. Each call needs only one replica's lock.
-pub(crate) struct Judge {
+pub(crate) struct Diagnoser {
     members: Members,
     now: Time,
     /// `None` while the shards switch.
@@ -83,14 +83,14 @@ pub(crate) struct Judge {
     caution: Option<&'static str>,
 }
 
-impl Judge {
+impl Diagnoser {
     /// Starts a diagnosis from the home replica and, in a partitioned cluster, the overview.
     pub(crate) fn new(home: &Shard, overview: Option<&Overview>, now: Time) -> Self {
         let members = Members::of(home, now);
         let (mode, shards, mut findings) = match overview {
-            Some(it) => (it.mode(), it.layout.shards(), shards::judge(it, home, &members)),
+            Some(it) => (it.mode(), it.layout.shards(), shards::diagnose(it, home, &members)),
             None => {
-                let finding = replica::judge(home, &members).map(|it| (None, it));
+                let finding = replica::diagnose(home, &members).map(|it| (None, it));
                 (Some(home.ledger().mode()), 0, Vec::from_iter(finding))
             }
         };
@@ -104,24 +104,28 @@ impl Judge {
         let shard = Some(replica.config().shard);
         self.members.add_lag(replica, self.now);
         self.findings.retain(|(of, _)| *of != shard);
-        self.findings.extend(replica::judge(replica, &self.members).map(|it| (shard, it)));
+        self.findings.extend(replica::diagnose(replica, &self.members).map(|it| (shard, it)));
     }
 
-    /// Returns the diagnosis. `only` says what the disk limits the node to, and why, as in "reads: the disk failed".
-    pub(crate) fn conclude(mut self, only: Option<&str>) -> Verdict {
+    /// Returns the diagnosis. `disk_restriction` says what the disk limits the node to, and why, as in "reads: the disk failed".
+    pub(crate) fn conclude(mut self, disk_restriction: Option<&str>) -> Diagnosis {
         let mode = self.mode.map_or("switching the mode".to_owned(), |it| format!("{it} mode"));
-        let (service, situation, step) = match (self.worst(), only) {
+        let (service, situation, step) = match (self.worst(), disk_restriction) {
             (Some((scope, it)), _) if it.service >= Service::Waiting => {
                 let yet = if it.service == Service::Waiting { " yet" } else { "" };
-                (it.service, format!("Not serving{scope}{yet}: {}", it.what), it.step)
+                (it.service, format!("Not serving{scope}{yet}: {}", it.description), it.step)
             }
-            (_, Some(only)) => (Service::Blocked, format!("Serving only {only}"), None),
-            (Some((_, it)), None) => (it.service, format!("Serving, {mode}: {}", it.what), it.step),
+            (_, Some(disk_restriction)) => {
+                (Service::Blocked, format!("Serving only {disk_restriction}"), None)
+            }
+            (Some((_, it)), None) => {
+                (it.service, format!("Serving, {mode}: {}", it.description), it.step)
+            }
             (None, None) => self.members.summary(&mode),
         };
-        let is_summary = self.findings.is_empty() && only.is_none();
+        let is_summary = self.findings.is_empty() && disk_restriction.is_none();
         self.members.awaits_round = false;
-        let lasting = match only {
+        let stable_situation = match disk_restriction {
             _ if is_summary => self.members.summary(&mode).1,
             // Drop the digits: the reason contains a figure that changes with every write of a peer.
             Some(_) => situation.replace(|it: char| it.is_ascii_digit(), ""),
@@ -131,12 +135,12 @@ impl Judge {
             (Some(advice), Some(caution)) => format!("{advice} {caution}."),
             (advice, _) => advice.unwrap_or_default(),
         };
-        Verdict {
+        Diagnosis {
             service,
             situation: format!("{}.", situation.trim_end_matches('.')),
             step,
             advice,
-            lasting,
+            stable_situation,
         }
     }
 
@@ -161,7 +165,7 @@ impl Judge {
             absent.sort_unstable();
             absent.dedup();
             finding.step = Step::start(absent.len(), absent).or(finding.step);
-            finding.what = format!("in shard {}, {}", shard?, finding.what);
+            finding.description = format!("in shard {}, {}", shard?, finding.description);
         }
         Some((scope, finding))
     }
@@ -169,16 +173,16 @@ impl Judge {
     fn advice(&self, step: &Step) -> String {
         match step {
             Step::Start(count, nodes) => {
-                let who = self.members.choice(*count, nodes);
+                let names = self.members.format_choice(*count, nodes);
                 match self.members.up.len() {
-                    1 => format!("Check this node's network, or start {who}."),
-                    _ => format!("Start or reconnect {who}."),
+                    1 => format!("Check this node's network, or start {names}."),
+                    _ => format!("Start or reconnect {names}."),
                 }
             }
             Step::Add(count) => format!("Start {}.", counted(*count, "more node")),
             Step::Restart(count, nodes, to) => format!(
                 "Restart {} with `--consistency {to}`, or run `quorumor mode {to}`.",
-                self.members.choice(*count, nodes)
+                self.members.format_choice(*count, nodes)
             ),
             Step::Reunite => "To reunite them, run `quorumor backup FILE` on the side that you give up, and stop its \
                 nodes. Start each with a new --data directory and `--join CODE`, then run `quorumor restore FILE --as-new`."
@@ -196,19 +200,19 @@ impl Step {
 }
 
 impl Finding {
-    fn waiting(what: impl Into<String>) -> Self {
-        Self { service: Service::Waiting, what: what.into(), step: None }
+    fn waiting(description: impl Into<String>) -> Self {
+        Self { service: Service::Waiting, description: description.into(), step: None }
     }
 
-    fn blocked(what: impl Into<String>, step: Option<Step>) -> Self {
-        Self { service: Service::Blocked, what: what.into(), step }
+    fn blocked(description: impl Into<String>, step: Option<Step>) -> Self {
+        Self { service: Service::Blocked, description: description.into(), step }
     }
 
     /// Reports that `needed` of `all` nodes must be reachable, while those in `absent` are not.
     fn too_few(noun: &str, all: usize, needed: usize, absent: Vec<NodeId>) -> Self {
         let up = all.saturating_sub(absent.len());
-        let what = format!("{up} of {} {} reachable", counted(all, noun), is_or_are(up));
-        Self::blocked(what, Step::start(needed.saturating_sub(up), absent))
+        let description = format!("{up} of {} {} reachable", counted(all, noun), is_or_are(up));
+        Self::blocked(description, Step::start(needed.saturating_sub(up), absent))
     }
 
     /// Reports that `what` needs `missing` nodes in addition to the `up` reachable ones.
@@ -218,32 +222,32 @@ impl Finding {
         Self::blocked(what, Some(Step::Add(missing)))
     }
 
-    /// Reports that `asking` members have restarted with a changed flag, and that `missing` of the `others` must
+    /// Reports that `restarted` members have restarted with a changed flag, and that `missing` of the `others` must
     /// follow.
-    fn restarts(to: Mode, asking: usize, missing: usize, others: Vec<NodeId>) -> Self {
-        let all = counted(asking + others.len(), "member");
+    fn restarts(to: Mode, restarted: usize, missing: usize, others: Vec<NodeId>) -> Self {
+        let all = counted(restarted + others.len(), "member");
         Self {
             service: Service::Degraded,
-            what: format!(
-                "{asking} of {all} restarted with `--consistency {to}`, and a switch takes {}",
-                asking + missing
+            description: format!(
+                "{restarted} of {all} restarted with `--consistency {to}`, and a switch takes {}",
+                restarted + missing
             ),
             step: Some(Step::Restart(missing, others, to)),
         }
     }
 }
 
-impl Verdict {
+impl Diagnosis {
     /// Reports that the network thread has not run for `time`, so the node's view of its peers is out of date.
     pub(crate) fn stalled(time: Duration) -> Self {
         const ADVICE: &str = "Restart this node if that lasts";
-        let lasting = "Not replicating: the network thread is stalled".to_owned();
+        let stable_situation = "Not replicating: the network thread is stalled".to_owned();
         Self {
             service: Service::Blocked,
-            situation: format!("{lasting}, and has not run for {} s.", time.as_secs()),
+            situation: format!("{stable_situation}, and has not run for {} s.", time.as_secs()),
             step: Some(Step::Other(ADVICE)),
             advice: format!("{ADVICE}."),
-            lasting,
+            stable_situation,
         }
     }
 
@@ -252,7 +256,7 @@ impl Verdict {
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(format!("{} {}", self.situation, self.advice).trim_end())
     }

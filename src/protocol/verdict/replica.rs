@@ -9,8 +9,8 @@ use crate::protocol::strong::mode::SwitchBlocker;
 
 const RECOVER: Step = Step::Other("Run `quorumor recover --dry-run`");
 
-pub(super) fn judge(shard: &Shard, members: &Members) -> Option<Finding> {
-    if let Some(finding) = stopped(shard) {
+pub(super) fn diagnose(shard: &Shard, members: &Members) -> Option<Finding> {
+    if let Some(finding) = check_stopped(shard) {
         return Some(finding);
     }
     let wait = match shard.replica_state().admit(Need::Value) {
@@ -20,13 +20,13 @@ pub(super) fn judge(shard: &Shard, members: &Members) -> Option<Finding> {
     let needs_voters = shard.has_log() || wait == Some(Wait::Switch);
     let quorum = needs_voters.then(|| quorum(shard, members)).flatten();
     quorum.or_else(|| match wait {
-        None => flag(shard, members, Service::Degraded),
-        Some(wait) => Some(held(shard, members, wait)),
+        None => check_flag_switch(shard, members, Service::Degraded),
+        Some(wait) => Some(explain_wait(shard, members, wait)),
     })
 }
 
 /// Returns a finding if the replica will not serve again before its next start.
-pub(super) fn stopped(shard: &Shard) -> Option<Finding> {
+pub(super) fn check_stopped(shard: &Shard) -> Option<Finding> {
     let superseded = || {
         let step = Step::Other("Move its data directory aside and start it empty");
         shard
@@ -42,12 +42,12 @@ pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     {
         return None;
     }
-    let short = shard.voter_sets().find_map(|voters| {
+    let unreachable_majority = shard.voter_sets().find_map(|voters| {
         let (all, absent) = (voters.len(), members.absent_among(voters));
         (all - absent.len() < majority_of(all))
             .then(|| Finding::too_few("voter", all, majority_of(all), absent))
     });
-    short.or_else(|| {
+    unreachable_majority.or_else(|| {
         // Enough voters are linked, so one has lost its vote or has not completed its handshake with this replica.
         let voters = || shard.ledger().voter_set.values().copied();
         let (absent, has_lost) = (members.absent_among(voters()), shard.knows_lost_votes());
@@ -58,16 +58,16 @@ pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
 }
 
 /// Explains why the replica holds requests.
-fn held(shard: &Shard, members: &Members, wait: Wait) -> Finding {
+fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     let status = shard.strong_status();
     let absent = members.absent_among(status.waiting_for);
     let awaited = |what: &str, absent: Vec<_>| {
-        let who = members.listed(&absent, "and");
+        let names = members.format_list(&absent, "and");
         let step = Step::start(absent.len(), absent)?;
-        Some(Finding::blocked(format!("{what} waits for {who}"), Some(step)))
+        Some(Finding::blocked(format!("{what} waits for {names}"), Some(step)))
     };
     let specific = match wait {
-        Wait::StrongStart => flag(shard, members, Service::Blocked)
+        Wait::StrongStart => check_flag_switch(shard, members, Service::Blocked)
             .or_else(|| awaited("strong mode", absent))
             .or_else(|| {
                 let missing = status.missing_to_start;
@@ -91,14 +91,14 @@ fn held(shard: &Shard, members: &Members, wait: Wait) -> Finding {
 }
 
 /// Returns a finding if a switch by `--consistency` is blocked. `service` is what clients get meanwhile.
-fn flag(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
-    let (to, obstacle): (Mode, _) = shard.flag_blocker()?;
-    let finding = match obstacle {
+fn check_flag_switch(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
+    let (to, blocker): (Mode, _) = shard.flag_blocker()?;
+    let finding = match blocker {
         SwitchBlocker::Contact => {
             let (all, up) = (members.up.len() + members.absent.len(), members.up.len());
             let few = Finding::too_few("member", all, majority_of(all), members.absent.clone());
             (up < majority_of(all)).then(|| Finding {
-                what: format!("{}, too few for a switch to {to} mode", few.what),
+                description: format!("{}, too few for a switch to {to} mode", few.description),
                 ..few
             })?
         }
@@ -107,10 +107,10 @@ fn flag(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
         }
         SwitchBlocker::Members(nodes) => {
             let absent = members.absent_among(nodes);
-            let (who, verb) = (members.listed(&absent, "and"), is_or_are(absent.len()));
+            let (names, verb) = (members.format_list(&absent, "and"), is_or_are(absent.len()));
             let step = Step::start(absent.len(), absent)?;
             Finding::blocked(
-                format!("the switch to {to} mode waits for {who}, which {verb} unreachable"),
+                format!("the switch to {to} mode waits for {names}, which {verb} unreachable"),
                 Some(step),
             )
         }

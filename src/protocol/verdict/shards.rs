@@ -8,22 +8,23 @@ use crate::protocol::model::id::ShardId;
 use crate::protocol::model::majority::{Tally, majority_of};
 use crate::protocol::shard::Shard;
 
-pub(super) fn judge(
+pub(super) fn diagnose(
     overview: &Overview,
     control: &Shard,
     members: &Members,
 ) -> Vec<(Option<ShardId>, Finding)> {
     let unformed =
-        || overview.table().shards.is_empty().then(|| forming(overview, control, members));
-    if let Some(finding) = replica::stopped(control).or_else(unformed) {
+        || overview.table().shards.is_empty().then(|| explain_forming(overview, control, members));
+    if let Some(finding) = replica::check_stopped(control).or_else(unformed) {
         return vec![(None, finding)];
     }
     let shards = overview.table().placements();
-    let shards = shards.filter_map(|(id, it)| Some((Some(id), shard(overview, members, it)?)));
-    shards.chain(switch(overview, members).map(|it| (None, it))).collect()
+    let shards =
+        shards.filter_map(|(id, it)| Some((Some(id), check_shard(overview, members, it)?)));
+    shards.chain(check_switch(overview, members).map(|it| (None, it))).collect()
 }
 
-fn forming(overview: &Overview, control: &Shard, members: &Members) -> Finding {
+fn explain_forming(overview: &Overview, control: &Shard, members: &Members) -> Finding {
     let absent = || members.absent.clone();
     match overview.layout.replicas().saturating_sub(members.up.len()) {
         0 => {
@@ -37,7 +38,7 @@ fn forming(overview: &Overview, control: &Shard, members: &Members) -> Finding {
     }
 }
 
-fn shard(overview: &Overview, members: &Members, placement: &Placement) -> Option<Finding> {
+fn check_shard(overview: &Overview, members: &Members, placement: &Placement) -> Option<Finding> {
     if placement.is_lost(&overview.gone) {
         let step = Step::Other("See `quorumor shards`");
         return Some(Finding::blocked("no member has a copy", Some(step)));
@@ -58,21 +59,21 @@ fn shard(overview: &Overview, members: &Members, placement: &Placement) -> Optio
 }
 
 /// Returns a finding if a mode switch is blocked while the shards still serve.
-fn switch(overview: &Overview, members: &Members) -> Option<Finding> {
+fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
     let table = overview.table();
     if overview.mode().is_none() {
         let unsettled = table.shards.iter().filter(|it| !it.is_settled);
         let holds = |node: &_| unsettled.clone().any(|it| it.role(*node).is_some());
         let absent = Vec::from_iter(members.absent.iter().copied().filter(holds));
-        let what = format!("the switch waits for {}", members.listed(&absent, "and"));
+        let what = format!("the switch waits for {}", members.format_list(&absent, "and"));
         let step = Step::start(absent.len(), absent)?;
-        return Some(Finding { service: Service::Degraded, what, step: Some(step) });
+        return Some(Finding { service: Service::Degraded, description: what, step: Some(step) });
     }
     let is_change = |to: &Mode| *to != table.mode && table.flag != Some(*to);
     let to = table.nodes.get(&overview.me)?.flag.filter(is_change)?;
-    let asks = |node: &_| table.nodes[node].flag == Some(to);
-    let tally = Tally::of(table.nodes.keys(), |node| overview.resting.contains(node), asks);
-    let others = Vec::from_iter(table.nodes.keys().copied().filter(|node| !asks(node)));
-    let asking = table.nodes.len() - others.len();
-    (!tally.switches_mode()).then(|| Finding::restarts(to, asking, tally.missing(), others))
+    let has_flag = |node: &_| table.nodes[node].flag == Some(to);
+    let tally = Tally::of(table.nodes.keys(), |node| overview.resting.contains(node), has_flag);
+    let others = Vec::from_iter(table.nodes.keys().copied().filter(|node| !has_flag(node)));
+    let restarted = table.nodes.len() - others.len();
+    (!tally.switches_mode()).then(|| Finding::restarts(to, restarted, tally.missing(), others))
 }

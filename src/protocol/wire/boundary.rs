@@ -238,7 +238,7 @@ pub struct Output {
     /// Unused; kept for programs written against 0.1.0.
     pub unsaid: Option<u64>,
     /// Allows batching of pushes. The caller then calls `Shard::finish` again at
-    /// [`Shard::speaks_at`](crate::protocol::shard::Shard::speaks_at).
+    /// [`Shard::speaks_at`](crate::protocol::check_shard::Shard::speaks_at).
     pub comes_back: bool,
 }
 

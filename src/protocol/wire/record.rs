@@ -1,7 +1,7 @@
 //! Journal records: the encoded state from which a shard recovers after a restart.
 //!
 //! A shard writes records into its output (`Output::append`). The caller makes them durable in order, in *pieces*: byte
-//! ranges that are each written atomically. [`crate::protocol::shard::recovery`] rebuilds a shard from them. Snapshots
+//! ranges that are each written atomically. [`crate::protocol::check_shard::recovery`] rebuilds a shard from them. Snapshots
 //! and backups consist of the same records, written by `Shard::export`.
 //!
 //! - A cell that wins its merge is recorded in full. A cell that loses on arrival is recorded as lost, without its

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::Admin;
 use crate::net::{stalled_for, tick};
-use crate::protocol::verdict::{Judge, Service, Verdict};
+use crate::protocol::verdict::{Diagnoser, Diagnosis, Service};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::wall;
 
@@ -23,20 +23,21 @@ pub(crate) struct DiagnosisStatus {
     advice: String,
 }
 
-impl From<Verdict> for DiagnosisStatus {
-    fn from(diagnosis: Verdict) -> Self {
-        let (text, Verdict { service, situation, advice, .. }) = (diagnosis.to_string(), diagnosis);
+impl From<Diagnosis> for DiagnosisStatus {
+    fn from(diagnosis: Diagnosis) -> Self {
+        let (text, Diagnosis { service, situation, advice, .. }) =
+            (diagnosis.to_string(), diagnosis);
         Self { service, text, situation, advice }
     }
 }
 
 /// Computes the current diagnosis. Takes the locks of the replicas, one at a time.
-pub(crate) fn of(admin: &Admin) -> Verdict {
+pub(crate) fn of(admin: &Admin) -> Diagnosis {
     if let Some(time) = stalled_for() {
-        return Verdict::stalled(time);
+        return Diagnosis::stalled(time);
     }
     let (home, overview) = (&admin.replicas.home, admin.procedures.overview());
-    let mut diagnoser = Judge::new(home.lock().shard(), overview.as_ref(), admin.host.now());
+    let mut diagnoser = Diagnoser::new(home.lock().shard(), overview.as_ref(), admin.host.now());
     for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
         diagnoser.add_replica(replica.lock().shard());
     }
@@ -68,7 +69,7 @@ pub(crate) async fn log_changes(admin: Weak<Admin>) {
         let diagnosis = of(&admin);
         admin.replicas.alert_watches(&mut clock, diagnosis.is_serving());
         let current =
-            Some((diagnosis.service, diagnosis.lasting.clone(), diagnosis.advice.clone()));
+            Some((diagnosis.service, diagnosis.stable_situation.clone(), diagnosis.advice.clone()));
         if last != current {
             let level = if diagnosis.service == Service::Blocked {
                 log::Level::Warn

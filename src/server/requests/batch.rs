@@ -233,7 +233,7 @@ impl<'a> Batch<'a> {
         Ok(Submitted::new(token, guard.submit(submission)))
     }
 
-    /// See [`Shard::set`](crate::protocol::shard::Shard::set).
+    /// See [`Shard::set`](crate::protocol::check_shard::Shard::set).
     #[inline]
     pub(crate) fn set(
         &mut self,

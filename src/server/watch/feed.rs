@@ -17,7 +17,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::operation::{Moment, Operation};
 use crate::protocol::store::Kind;
 use crate::protocol::time::WallTime;
-use crate::protocol::verdict::{Judge, Service};
+use crate::protocol::verdict::{Diagnoser, Service};
 use crate::server::admin::Admin;
 use crate::server::admin::backup::fitness;
 use crate::server::host::change_queues::ChangeQueue;
@@ -114,7 +114,7 @@ impl Feed {
                 return Some(format!("a replica has only part of the data, because {gap}"));
             }
             let guard = replica.lock();
-            let diagnosis = Judge::new(guard.shard(), None, host.now()).conclude(None);
+            let diagnosis = Diagnoser::new(guard.shard(), None, host.now()).conclude(None);
             let resync = guard.shard().is_filling().then(|| "a replica is resyncing".to_owned());
             (diagnosis.service >= limit).then(|| diagnosis.to_string()).or(resync)
         });

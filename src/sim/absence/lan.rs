@@ -30,7 +30,7 @@ use crate::protocol::stamp::Epoch;
 use crate::protocol::store::Cursor;
 use crate::protocol::strong::{Posture, SwitchOrder};
 use crate::protocol::time::{Time, WallTime};
-use crate::protocol::verdict::{Judge, Service, Step};
+use crate::protocol::verdict::{Diagnoser, Service, Step};
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::strong_message::StrongEvent;
 use crate::sim::happening::{Happening, SimEvent};
@@ -527,7 +527,7 @@ impl Lan {
         self.advance_unobserved(DAYS);
         let group = |shard: &Shard| shard.hard_state().initial_config.as_ref().map(|it| it.id);
         let diagnose =
-            |world: &World, shard: &Shard| Judge::new(shard, None, world.now()).conclude(None);
+            |world: &World, shard: &Shard| Diagnoser::new(shard, None, world.now()).conclude(None);
         let misses_split = |(_, shard): &(usize, &Shard)| {
             let diagnosis = diagnose(&self.world, shard);
             let words = Vec::from_iter(diagnosis.situation.split([' ', ',']));

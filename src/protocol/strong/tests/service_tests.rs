@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::strong::requests::Requester;
-use crate::protocol::verdict::{Judge, Service};
+use crate::protocol::verdict::{Diagnoser, Service};
 use crate::protocol::wire::ledger::Call;
 
 /// The node that waits.
@@ -112,7 +112,7 @@ fn every_wait_is_reached_and_explained() {
             // The listener holds these requests, and adds its own code.
             Wait::CatchUp => ("", "fetching from its peers"),
         };
-        let diagnosis = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
+        let diagnosis = Diagnoser::new(cluster.shard(at), None, cluster.now).conclude(None);
         let has_remedy = !diagnosis.advice.is_empty() || diagnosis.service == Service::Waiting;
         assert!(!diagnosis.is_serving() && has_remedy, "{wait:?}: {diagnosis}");
         let text = if code.is_empty() { wait.to_string() } else { refusal(&mut cluster, at) };

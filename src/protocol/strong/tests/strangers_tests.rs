@@ -2,7 +2,7 @@
 //! of a voter, and forged or replayed consensus messages.
 
 use super::*;
-use crate::protocol::verdict::{Judge, Service, Step};
+use crate::protocol::verdict::{Diagnoser, Service, Step};
 
 /// Two halves of three nodes each that have never met.
 fn halves(configure: fn(&mut Config)) -> Cluster {
@@ -47,7 +47,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
             assert!(cluster.events.iter().any(reports_other_cluster), "at {at}");
         }
         for at in 0..6 {
-            let diagnosis = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
+            let diagnosis = Diagnoser::new(cluster.shard(at), None, cluster.now).conclude(None);
             assert_eq!(
                 (diagnosis.service, diagnosis.step),
                 (Service::Degraded, Some(Step::Reunite))
@@ -56,7 +56,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
         // Cut the links, so that the next iteration checks a reconnection.
         let all: Vec<_> = (0..3).flat_map(|one| (3..6).map(move |other| (one, other))).collect();
         all.iter().for_each(|(one, other)| cluster.set_cut(*one, *other, true));
-        assert_eq!(Judge::new(cluster.shard(0), None, cluster.now).conclude(None).step, None);
+        assert_eq!(Diagnoser::new(cluster.shard(0), None, cluster.now).conclude(None).step, None);
     }
     cluster.write(1, "k", "still of the first");
     assert_eq!(cluster.value(4, "k").as_deref(), Some("of the second"));

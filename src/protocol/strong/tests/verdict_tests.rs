@@ -3,13 +3,13 @@
 
 use super::operator_tests::Fleet;
 use super::*;
-use crate::protocol::verdict::{Judge, Service, Step, Verdict};
+use crate::protocol::verdict::{Diagnoser, Diagnosis, Service, Step};
 
 /// Longer than a switch waits for an absent member.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 
-fn diagnosis(fleet: &Fleet, machine: usize) -> Verdict {
-    Judge::new(fleet.shard(machine), None, fleet.cluster.now).conclude(None)
+fn diagnosis(fleet: &Fleet, machine: usize) -> Diagnosis {
+    Diagnoser::new(fleet.shard(machine), None, fleet.cluster.now).conclude(None)
 }
 
 /// Follows one machine's advice until it has none. Returns the number of steps.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::table::Role;
-use crate::protocol::verdict::{Judge, Service, Step, Verdict};
+use crate::protocol::verdict::{Diagnoser, Diagnosis, Service, Step};
 use crate::sim::load::Links;
 
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -11,12 +11,12 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Enough keys to hit every shard.
 const WRITES: usize = 24;
 
-fn diagnose(cluster: &Cluster, node: usize) -> Verdict {
+fn diagnose(cluster: &Cluster, node: usize) -> Diagnosis {
     let (host, world) = (cluster.world.host(node).unwrap(), &cluster.world);
     let (home, stored) = (host.home().unwrap(), host.stored());
     let overview =
         world.setup.layout.map(|it| Overview::of(home, stored.clone(), it, Mode::Eventual));
-    let mut diagnoser = Judge::new(home, overview.as_ref(), world.now());
+    let mut diagnoser = Diagnoser::new(home, overview.as_ref(), world.now());
     for (id, replica) in host.data_shards() {
         if stored.table.placement(id).and_then(|it| it.role(id_of(node))) == Some(Role::Serving) {
             diagnoser.add_replica(replica);
