@@ -309,7 +309,7 @@ impl ShardGuard<'_> {
 /// Returns the dot of a write, or its failure as the released error type.
 fn written(outcome: Outcome) -> Result<Option<Dot>, WriteError> {
     let dot = outcome.last_write().map(|(_, dot)| dot);
-    outcome.checked().map(|_| dot).map_err(|failure| match failure.bare() {
+    outcome.checked().map(|_| dot).map_err(|failure| match failure.without_details() {
         Failure::Command(why) => why.into(),
         Failure::Refused(why) => why.into(),
         Failure::OutOfMemory => Refusal::OutOfMemory.into(),

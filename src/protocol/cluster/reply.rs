@@ -58,7 +58,9 @@ impl Reply {
 
     pub(super) fn into_outcome(self, shard: ShardId) -> Outcome {
         match self {
-            Self::Executed { answer, written } => Relayed::Executed { answer, written }.open(shard),
+            Self::Executed { answer, written } => {
+                Relayed::Executed { answer, written }.into_outcome(shard)
+            }
             Self::Refused(why) => Outcome::failed(why),
             Self::Waited(why, wait) => Outcome::failed(Failure::ShardWaited(why, wait, shard)),
             Self::TicketUnused | Self::TicketExpired | Self::Void(_) => {

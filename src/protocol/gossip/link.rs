@@ -60,9 +60,10 @@ impl Gossip {
         (link.floor, link.is_stale) = (handshake.digest.0.floor(), false);
         let before = (link.accepts_writes, link.sends_writes);
         let has_resumed_sending =
-            std::mem::replace(&mut link.withholds, !handshake.gives()) && handshake.gives();
+            std::mem::replace(&mut link.withholds, !handshake.shares_writes())
+                && handshake.shares_writes();
         let cleared = clearance == Clearance::Active;
-        let knows_us = handshake.standing_of(state.config().origin) == Some(Clearance::Active);
+        let knows_us = handshake.clearance_of(state.config().origin) == Some(Clearance::Active);
         link.accepts_writes = cleared && !handshake.filling;
         // If part of the journal is lost, this node's vector may list writes that it no longer has.
         let may_send = state.may(Duty::Vouch) && state.store().late().is_none();
@@ -102,7 +103,7 @@ impl Gossip {
         if self.peers.live(peer).is_some_and(|link| link.floor != handshake.digest.0.floor()) {
             self.lag.forget(peer);
         }
-        match clearance == Clearance::Active && handshake.gives() {
+        match clearance == Clearance::Active && handshake.shares_writes() {
             true => self.lag.observe(peer, &handshake.digest.0, state.vector()),
             false => self.lag.forget(peer),
         }

@@ -89,7 +89,7 @@ impl Gossip {
                     state.touch(&cell.key);
                     if state.keeps_records() {
                         output.append.repaired(write.stamp, dot.seq, cell);
-                        output.append.settle();
+                        output.append.allow_split();
                     }
                 }
                 self.exchanges.on_displaced(state.store().displaced(), dot..=dot);

@@ -511,7 +511,7 @@ impl Expiry {
     ) {
         state.counters_mut().keys_expired += keys.len() as u64;
         if state.keeps_records() {
-            output.append.forgotten(&keys);
+            output.append.purged(&keys);
         }
         for (key, stamp) in keys {
             state.store_mut().purge(&key, stamp);

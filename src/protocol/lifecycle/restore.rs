@@ -141,7 +141,7 @@ pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
         match record? {
             Record::Cells(run) => cells.extend(run.into_iter().map(BackedUp)),
             // These describe the backed-up node's replication state, which is not restored.
-            Record::Held(_) | Record::Counter(_) | Record::Horizon(_) | Record::Doubted => {}
+            Record::Held(_) | Record::Counter(_) | Record::Horizon(_) | Record::Damaged => {}
             _ => return Err(RecordError::Impossible),
         }
     }

@@ -169,7 +169,7 @@ impl Shard {
             let vector = &handshake.digest.0;
             let is_comparable =
                 epoch == self.state.epoch() && vector.marker() == self.state.vector().marker();
-            if self.hard_state().has_late_writes && handshake.gives() && is_comparable {
+            if self.hard_state().has_late_writes && handshake.shares_writes() && is_comparable {
                 self.expire_late_keys(vector, self.state.fold().cloned(), output);
             }
             self.open_link(now, from, &handshake, clearance, is_new_incarnation, output);
@@ -234,7 +234,7 @@ impl Shard {
         handshake: &Handshake,
         output: &mut Output,
     ) -> Option<bool> {
-        match handshake.standing_of(self.state.config().origin) {
+        match handshake.clearance_of(self.state.config().origin) {
             Some(Clearance::Unknown)
                 if self.roster.must_enroll(
                     &self.state,
@@ -411,7 +411,7 @@ impl Shard {
         self.gossip.close_all(&mut self.state, output);
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();
-        output.append.hold();
+        output.append.begin_unit();
         let multi_key_guard = self.state.store().reader().begin_multi_cell_write();
         let highest = |(key, dots): &(Key, VersionVector)| {
             let store = self.state.store();
@@ -437,7 +437,7 @@ impl Shard {
             output.append.urgent = true;
         }
         self.feed(now, StrongInput::Joined(orphans), output);
-        output.append.release();
+        output.append.end_unit();
         self.resync.end();
 
         self.state.counters_mut().rebuilds += u64::from(need.is_none());

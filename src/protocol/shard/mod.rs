@@ -47,7 +47,7 @@ use crate::protocol::wire::event::{Conflict, Distrust};
 use crate::protocol::wire::message::{Envelope, Message, Scope};
 use crate::protocol::wire::outcome::{Refusal, Token};
 use crate::protocol::wire::record::Append;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::write::WritePath;
 
 #[cfg(test)]
@@ -130,7 +130,7 @@ impl Shard {
     pub fn new(config: Config) -> Self {
         let mut state = Replicated::empty(config);
         let strong =
-            Strong::new(&mut state, Standing::default(), (0, Vec::new()), Orphans::default());
+            Strong::new(&mut state, HardState::default(), (0, Vec::new()), Orphans::default());
         Self::recovered(state, None, strong)
     }
 

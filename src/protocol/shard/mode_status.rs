@@ -13,7 +13,7 @@ use crate::protocol::strong::{LogRecords, StrongStatus};
 use crate::protocol::strong::{Posture, mode, voters};
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::record::Append;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 impl Shard {
     /// Computes the current service state. [`Self::replica_state`] returns the state as of the last input, and is
@@ -79,7 +79,7 @@ impl Shard {
     }
 
     /// This member's vote, fence and copy of the ledger.
-    pub(crate) fn hard_state(&self) -> &Standing {
+    pub(crate) fn hard_state(&self) -> &HardState {
         self.strong.hard_state()
     }
 

@@ -42,8 +42,8 @@ use crate::protocol::strong::late::holds_orphans;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record;
-use crate::protocol::wire::record::{Append, Begin, Record, RecordError, Recorded};
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::record::{Append, Begin, Record, RecordError, RecordedCell};
+use crate::protocol::wire::standing::HardState;
 
 /// A shard that is being rebuilt from records. See the module's documentation.
 pub struct Recovery {
@@ -60,14 +60,14 @@ pub struct Recovery {
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
     last_delete: Option<Stamp>,
-    /// The state before an `Emptied` record, until the matching `Filled` record is read.
+    /// The state before an `Emptied` record, until the matching `Resynced` record is read.
     stashed: Option<Box<StashedState>>,
     hash_seed: u64,
     /// Whether part of the records was lost.
     is_damaged: bool,
     /// Whether records of the replicated log are missing.
     has_holes: bool,
-    hard_state: Standing,
+    hard_state: HardState,
     /// The number of the last record of the replicated log, and the records.
     group: (u64, Vec<Bytes>),
     orphans: Orphans,
@@ -123,7 +123,7 @@ impl Recovery {
             hash_seed,
             is_damaged: false,
             has_holes: false,
-            hard_state: Standing::default(),
+            hard_state: HardState::default(),
             group: (0, Vec::new()),
             orphans: Orphans::default(),
             decoder: Decoder::default(),
@@ -156,7 +156,7 @@ impl Recovery {
 
     /// The second half of [`Self::apply`], for a caller that decodes on another thread.
     pub(crate) fn apply_piece(&mut self, Piece(records): Piece) {
-        if records.first().is_some_and(|first| *first != Record::UnitGoesOn) {
+        if records.first().is_some_and(|first| *first != Record::UnitContinues) {
             // Discard an unfinished unit from before this piece. It was never acknowledged.
             self.unit = None;
         }
@@ -191,7 +191,7 @@ impl Recovery {
     fn apply_record(&mut self, record: Record, next: Option<&Record>) {
         self.shut_down_cleanly = false;
         match record {
-            Record::UnitBegins | Record::UnitGoesOn | Record::UnitEnds => {}
+            Record::UnitBegins | Record::UnitContinues | Record::UnitEnds => {}
             Record::Begin(begin_record) => {
                 self.incarnations.push(begin_record.incarnation);
                 // A snapshot names the incarnation in which it was made.
@@ -208,8 +208,9 @@ impl Recovery {
             Record::Cell(cell) => {
                 self.mark_dots(&cell);
                 self.collect_tombstones_over(&cell);
-                let Recorded { stamp, seq, cell: CellWrite { key, field, content, seen }, .. } =
-                    cell;
+                let RecordedCell {
+                    stamp, seq, cell: CellWrite { key, field, content, seen }, ..
+                } = cell;
                 let is_last = !matches!(next, Some(Record::Cell(next)) if next.cell.key == key);
                 self.store.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last);
             }
@@ -217,7 +218,7 @@ impl Recovery {
                 self.mark_dots(&cell);
                 self.store.merge_loser(cell.stamp, cell.seq, cell.cell);
             }
-            Record::Mended(cell) => {
+            Record::Repaired(cell) => {
                 self.mark_dots(&cell);
                 self.store.repair(cell.stamp, cell.seq, &cell.cell);
             }
@@ -234,8 +235,8 @@ impl Recovery {
             Record::Held(held) => self.vector.merge(&held),
             Record::Horizon(horizon) => self.horizon.merge(&horizon),
             Record::Emptied => self.stash_state(),
-            Record::Doubted => self.is_damaged = true,
-            Record::Filled => (self.stashed, self.is_damaged) = (None, false),
+            Record::Damaged => self.is_damaged = true,
+            Record::Resynced => (self.stashed, self.is_damaged) = (None, false),
             // Skip a record that appears in both the snapshot and the journal after it.
             Record::Group(number, ..) if number <= self.group.0 => {}
             Record::Group(number, replace, records) => {
@@ -246,9 +247,9 @@ impl Recovery {
                 }
                 self.group.1.extend(records);
             }
-            Record::Standing(hard_state) => self.hard_state = *hard_state,
+            Record::HardState(hard_state) => self.hard_state = *hard_state,
             Record::Applied(applied) => self.hard_state.apply(applied),
-            Record::Forgotten(keys) => {
+            Record::Purged(keys) => {
                 keys.iter().for_each(|(key, last)| self.store.purge(key, *last));
             }
             Record::Orphan(orphan) | Record::Pending(orphan) => self.orphans.keep(*orphan),
@@ -260,7 +261,7 @@ impl Recovery {
 
     /// Before a cell is replayed, removes the tombstones above it that had already been collected when it was first
     /// merged.
-    fn collect_tombstones_over(&mut self, Recorded { stamp, seq, cell, .. }: &Recorded) {
+    fn collect_tombstones_over(&mut self, RecordedCell { stamp, seq, cell, .. }: &RecordedCell) {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
         if self.last_delete > Some(floor) {
             for dot in self.store.covering_tombstones(*stamp, *seq, cell) {
@@ -280,7 +281,7 @@ impl Recovery {
         }
     }
 
-    /// Handles `Emptied`: starts over with an empty state, and keeps the current state until `Filled`.
+    /// Handles `Emptied`: starts over with an empty state, and keeps the current state until `Resynced`.
     fn stash_state(&mut self) {
         self.restore_stashed_state();
         let store = std::mem::replace(&mut self.store, Store::new(self.hash_seed));
@@ -310,7 +311,7 @@ impl Recovery {
         Some(had_data)
     }
 
-    fn mark_dots(&mut self, cell: &Recorded) {
+    fn mark_dots(&mut self, cell: &RecordedCell) {
         let first = cell.seq - u64::from(cell.covers);
         self.vector.insert_all(cell.stamp.origin, first, cell.seq);
         self.observe_stamp(cell.stamp);
@@ -363,7 +364,7 @@ impl Recovery {
         append.begin(Begin { incarnation });
         append.counter(self.lamport);
         if self.is_damaged {
-            append.doubted();
+            append.damaged();
         }
         // Reserve counters now, so that the next incarnation's stamps are above this one's, however early it crashes.
         let mut reservation = LamportReservation::default();
@@ -398,7 +399,7 @@ impl Recovery {
             hard_state.forget_slots();
             self.group = (self.group.0 + 1, Vec::new());
             append.group(self.group.0, true, &[]);
-            append.standing(&hard_state);
+            append.hard_state(&hard_state);
         }
         if !hard_state.has_initial_config() {
             // Data restored from another cluster may have stamps of later epochs.

@@ -7,7 +7,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record::{Append, Begin};
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 impl Replicated {
     /// Returns the dots that this node may report to others as durably held. Without a journal, that is all of them.
@@ -56,9 +56,9 @@ impl Replicated {
     }
 
     /// Appends the hard state to the journal.
-    pub(crate) fn record_hard_state(&self, hard_state: &Standing, output: &mut Output) {
+    pub(crate) fn record_hard_state(&self, hard_state: &HardState, output: &mut Output) {
         if self.keeps_records() {
-            output.append.standing(hard_state);
+            output.append.hard_state(hard_state);
         }
     }
 
@@ -72,7 +72,7 @@ impl Replicated {
     pub(crate) fn export_head(&self, append: &mut Append) {
         append.counter(self.lamport);
         if self.integrity.is_damaged() {
-            append.doubted();
+            append.damaged();
         }
         append.held(&self.vector);
         append.horizon(&self.horizon);

@@ -70,11 +70,11 @@ impl Replicated {
             keeps_records && !self.has_injected_bug(super::InjectedBug::LosesMerges);
         let mut marker = VersionVector::default();
         marker.insert(fold.parameters.marker);
-        output.append.hold();
+        output.append.begin_unit();
         if fold.merges_cells() {
             self.store.merge_dropped(&fold, |stamp, seq, cell| {
                 if keeps_records {
-                    output.append.go_on();
+                    output.append.continue_unit();
                     output.append.cell(stamp, seq, 0, cell);
                 }
             });
@@ -82,7 +82,7 @@ impl Replicated {
         self.hold_exactly(&marker, output);
         marker.merge(&fold.parameters.cut);
         self.advance_horizon(&marker, output);
-        output.append.release();
+        output.append.end_unit();
         self.reset_durable();
         self.adopt_fold(fold);
     }

@@ -76,13 +76,13 @@ impl Replicated {
         let Some(last) = cells.iter().map(|(stamp, ..)| *stamp).max() else { return };
         let keeps_records = self.keeps_records();
         if keeps_records {
-            output.append.go_on();
-            output.append.forgotten(&[(key.clone(), last)]);
+            output.append.continue_unit();
+            output.append.purged(&[(key.clone(), last)]);
         }
         self.store.purge(key, last);
         for (stamp, dot, cell) in cells.into_iter().filter(|(_, dot, _)| !dots.contains(*dot)) {
             if keeps_records {
-                output.append.go_on();
+                output.append.continue_unit();
                 output.append.cell(stamp, dot.seq, 0, &cell);
             }
             self.store.merge(stamp, dot.seq, cell);
@@ -110,7 +110,7 @@ impl Replicated {
             output.append.horizon(&self.horizon);
         }
         if self.keeps_records() {
-            output.append.filled();
+            output.append.resynced();
         }
     }
 
@@ -119,14 +119,14 @@ impl Replicated {
         if !self.keeps_records() {
             return;
         }
-        output.append.hold();
+        output.append.begin_unit();
         output.append.emptied();
         self.export_head(&mut output.append);
         let mut cursor = Some(Cursor::default());
         while let Some(from) = cursor {
-            output.append.go_on();
+            output.append.continue_unit();
             cursor = self.export_cells(&from, REWRITE_BYTES, &mut output.append);
         }
-        output.append.release();
+        output.append.end_unit();
     }
 }

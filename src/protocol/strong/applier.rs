@@ -21,14 +21,14 @@ use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::ledger::{Call, CallRef, Header, Rewind};
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::outcome::{Outcome, Written};
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::ticket::Ticket;
 use crate::protocol::write::WritePath;
 
 /// The components that a decided entry touches.
 pub(crate) struct Applier<'a> {
     pub(crate) writer: WritePath<'a>,
-    pub(crate) hard_state: &'a mut Standing,
+    pub(crate) hard_state: &'a mut HardState,
     pub(crate) log: &'a mut Log,
     pub(crate) requests: &'a mut Requests,
     pub(crate) now: Time,

@@ -20,7 +20,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// Read access to the replica's data, links, roster and log.
@@ -30,7 +30,7 @@ pub(crate) struct View<'a> {
     pub(crate) gossip: &'a Gossip,
     pub(crate) roster: &'a Roster,
     pub(crate) startup: Option<&'a Startup>,
-    pub(super) hard_state: &'a Standing,
+    pub(super) hard_state: &'a HardState,
     pub(super) log: &'a Log,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Context<'a> {
     pub(crate) gossip: &'a mut Gossip,
     pub(crate) roster: &'a Roster,
     pub(crate) startup: Option<&'a Startup>,
-    pub(crate) hard_state: &'a mut Standing,
+    pub(crate) hard_state: &'a mut HardState,
     pub(crate) log: &'a mut Log,
     pub(crate) requests: &'a mut Requests,
     pub(crate) output: &'a mut Output,
@@ -224,7 +224,7 @@ impl Context<'_> {
             // A repair would change cells after this member has reported them.
             self.gossip.give_up_repair();
             self.record_hard_state();
-            self.output.tell_strong(StrongEvent::Fenced { epoch });
+            self.output.emit_strong(StrongEvent::Fenced { epoch });
         }
     }
 
@@ -252,7 +252,7 @@ pub(crate) mod fixture {
 
     pub(crate) struct Parts {
         pub(crate) now: Time,
-        pub(crate) hard_state: Standing,
+        pub(crate) hard_state: HardState,
         pub(crate) output: Output,
         state: Replicated,
         gossip: Gossip,
@@ -268,7 +268,7 @@ pub(crate) mod fixture {
             let state = Replicated::empty(Config::new(OWN, Origin(1), 7));
             Self {
                 now: Time::START,
-                hard_state: Standing::default(),
+                hard_state: HardState::default(),
                 output: Output::default(),
                 roster: Roster::load(state.config(), state.store()),
                 state,

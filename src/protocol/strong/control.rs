@@ -92,7 +92,7 @@ impl Control {
                 let Some(next) = Log::epoch_after_abort(cx.hard_state, epoch) else { return };
                 switch.record_blockers(switch.waits_for(cx.view(), voters));
                 (cx.hard_state.ledger.epoch, cx.hard_state.ledger.phase) = (next, Phase::Settled);
-                cx.output.tell_strong(StrongEvent::Aborted { epoch: next });
+                cx.output.emit_strong(StrongEvent::Aborted { epoch: next });
                 cx.defer(FollowUp::EnterEpoch);
             }
             _ => {}

@@ -27,7 +27,7 @@ use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::lineage::{Generation, Kind, Lineage};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::record::Append;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use recover::epoch_after;
 
 mod recover;
@@ -83,10 +83,10 @@ impl BackupSource {
         }
         let has_old_roster = kind == Kind::Restored;
         let lineage = Lineage { has_old_roster, ..Lineage::new(generation, None) };
-        let mut hard_state = Standing { lineage, ..Standing::default() };
+        let mut hard_state = HardState { lineage, ..HardState::default() };
         hard_state.begin_at(epoch);
         append.begin(crate::protocol::wire::record::Begin { incarnation: 0 });
-        append.standing(&hard_state);
+        append.hard_state(&hard_state);
     }
 }
 

@@ -31,7 +31,7 @@ use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::{Call, Ledger};
 use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 pub(crate) use batch::LateBatch;
 use batch::{BATCH_BYTES, TEARS_STREAM, is_late, tears_stream};
 pub(crate) use expired::delete_expired;
@@ -62,7 +62,7 @@ pub(crate) struct LateWrites {
 
 /// Checks this replica's data against the base of a strong epoch that is new to it. Records in the hard state whether
 /// the replica has late writes or needs a resync.
-pub(crate) fn find(state: &Replicated, hard_state: &mut Standing) {
+pub(crate) fn find(state: &Replicated, hard_state: &mut HardState) {
     let ledger = &hard_state.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|it| it.epoch > state.epoch()) else { return };
     // A collected tombstone leaves no cell to merge.
@@ -119,14 +119,14 @@ pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector 
 
 impl LateWrites {
     /// Starts catching up (step 2 above), if the hard state says that there are late writes.
-    pub(crate) fn track(&mut self, state: &mut Replicated, hard_state: &Standing) {
+    pub(crate) fn track(&mut self, state: &mut Replicated, hard_state: &HardState) {
         let late = hard_state.has_late_writes.then(|| beyond_base(state, &hard_state.ledger));
         state.store_mut().set_late(late);
         *self = Self { sent: self.sent.take(), ..Self::default() };
     }
 
     /// Like `track`, after a join, which has already set aside the writes that would delete only part of a stream.
-    pub(crate) fn track_joined(&mut self, state: &mut Replicated, hard_state: &Standing) {
+    pub(crate) fn track_joined(&mut self, state: &mut Replicated, hard_state: &HardState) {
         self.track(state, hard_state);
         self.has_checked_streams = true;
     }
@@ -139,7 +139,7 @@ impl LateWrites {
         handshake: &Handshake,
     ) {
         let theirs = &handshake.digest.0;
-        if handshake.gives()
+        if handshake.shares_writes()
             && !cx.hard_state.has_late_writes
             && has_unlogged_writes(cx, peer, theirs)
         {
@@ -151,11 +151,11 @@ impl LateWrites {
         if cx.hard_state.has_late_writes && needs_our_copy(cx, peer, theirs) {
             return resync(cx);
         }
-        if !cx.hard_state.has_late_writes || !handshake.gives() {
+        if !cx.hard_state.has_late_writes || !handshake.shares_writes() {
             return;
         }
         cx.state.store_mut().remove_late(theirs);
-        let knows_us = handshake.standing_of(cx.state.config().origin) == Some(Clearance::Active);
+        let knows_us = handshake.clearance_of(cx.state.config().origin) == Some(Clearance::Active);
         if self.target.is_none()
             && knows_us
             && has_base(cx, theirs)

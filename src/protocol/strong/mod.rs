@@ -65,7 +65,7 @@ use crate::protocol::strong::control::Control;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::outcome::Answered;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use requests::Requests;
 
 pub use crate::protocol::wire::ledger::Call;
@@ -96,7 +96,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The log and the mode at one member. [`Strong::handle`] changes it, and `status` answers questions about it.
 #[derive(Debug)]
 pub(crate) struct Strong {
-    hard_state: Standing,
+    hard_state: HardState,
     log: log::Log,
     requests: Requests,
     orphans: Orphans,
@@ -108,7 +108,7 @@ impl Strong {
     /// and the records.
     pub(crate) fn new(
         state: &mut Replicated,
-        hard_state: Standing,
+        hard_state: HardState,
         records: (u64, Vec<Bytes>),
         orphans: Orphans,
     ) -> Self {

@@ -134,16 +134,16 @@ impl Orphans {
         }
         state.counters_mut().orphans += count as u64;
         if count > 0 {
-            output.tell_strong(StrongEvent::Orphaned { count });
+            output.emit_strong(StrongEvent::Orphaned { count });
         }
     }
 
     /// Keeps and records an orphan. A join may produce very many, so they are not recorded atomically.
     fn record(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
         if state.keeps_records() {
-            output.append.go_on();
+            output.append.continue_unit();
             output.append.orphan(&orphan);
-            output.append.settle();
+            output.append.allow_split();
         }
         self.keep(orphan);
         state.charge_orphans(self.memory_bytes());
@@ -173,7 +173,7 @@ impl Orphans {
             }
             bytes += orphan.cell.bytes();
             append.orphan(orphan);
-            append.settle();
+            append.allow_split();
         }
         None
     }

@@ -121,7 +121,7 @@ impl Recall {
                 for (number, outcomes) in entries {
                     let (requesters, lease) = requests.decided(number);
                     for (requester, outcome) in requesters.into_iter().zip(outcomes) {
-                        let outcome = outcome.open(cx.state.config().shard);
+                        let outcome = outcome.into_outcome(cx.state.config().shard);
                         // The client's next write may run locally, and needs a later stamp.
                         if let Some((stamp, _)) = outcome.last_write()
                             && !cx.state.is_runaway(stamp.lamport)

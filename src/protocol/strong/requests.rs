@@ -43,7 +43,7 @@ use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, Phase};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 pub(crate) use leases::Lease;
 use log_wait::LogDelay;
 use proposing::{EntryDraft, Proposed};
@@ -120,7 +120,7 @@ impl Requester {
 pub(crate) struct RequestContext<'a> {
     pub(crate) state: &'a mut Replicated,
     pub(crate) peers: &'a Peers,
-    pub(crate) hard_state: &'a Standing,
+    pub(crate) hard_state: &'a HardState,
     pub(crate) log: &'a mut Log,
     pub(crate) now: Time,
     pub(crate) output: &'a mut Output,

@@ -13,7 +13,7 @@ use crate::protocol::strong::generation::Generations;
 use crate::protocol::strong::log::Log;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::strong::requests::Requests;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 impl Strong {
     /// Combines this component's state with the replica's other components, for queries that need both.
@@ -27,7 +27,7 @@ impl Strong {
         View { state, gossip, roster, startup, hard_state: &self.hard_state, log: &self.log }
     }
 
-    pub(crate) fn hard_state(&self) -> &Standing {
+    pub(crate) fn hard_state(&self) -> &HardState {
         &self.hard_state
     }
 

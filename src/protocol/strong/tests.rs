@@ -270,7 +270,7 @@ impl crate::protocol::shard::Shard {
         self.strong().view(self.state(), self.gossip(), self.roster(), None)
     }
 
-    pub(crate) fn hard_state_mut(&mut self) -> &mut Standing {
+    pub(crate) fn hard_state_mut(&mut self) -> &mut HardState {
         &mut self.strong_mut().hard_state
     }
 }

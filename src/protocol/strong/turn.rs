@@ -27,13 +27,13 @@ use crate::protocol::strong::requests::{RequestContext, Requester, Requests};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::{Outcome, Refusal};
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::switch::Switched;
 use crate::protocol::write::WritePath;
 
 /// The parts of [`Strong`] and of its [`Env`], borrowed for one input.
 struct InputHandler<'a> {
-    hard_state: &'a mut Standing,
+    hard_state: &'a mut HardState,
     log: &'a mut Log,
     requests: &'a mut Requests,
     control: &'a mut Control,

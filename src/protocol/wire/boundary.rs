@@ -286,7 +286,7 @@ pub struct Counters {
 
 impl Output {
     /// Emits an event of strong mode.
-    pub(crate) fn tell_strong(&mut self, event: super::strong_message::StrongEvent) {
+    pub(crate) fn emit_strong(&mut self, event: super::strong_message::StrongEvent) {
         self.events.push(Event::Strong(Box::new(event)));
     }
 
@@ -328,16 +328,16 @@ impl Sender {
         mut write: Write,
         output: &mut Output,
     ) {
-        let more = write.bytes();
+        let write_bytes = write.bytes();
         let has_room = |send: &&mut Send| {
             send.lane == Lane::Push
-                && send.bytes + more <= PUSH_BYTES_MAX
+                && send.bytes + write_bytes <= PUSH_BYTES_MAX
                 && send.envelope.epoch == self.epoch
                 && (Arc::ptr_eq(&send.to, to) || send.to == *to)
         };
         for send in output.send.iter_mut().rev().filter(has_room) {
             match &mut send.envelope.message {
-                Message::Push { writes, relay: theirs } if *theirs == relay => {
+                Message::Push { writes, relay: queued_relay } if *queued_relay == relay => {
                     if let Some(last) = writes.last_mut()
                         && write.cover(last)
                     {
@@ -346,20 +346,20 @@ impl Sender {
                     } else {
                         writes.push(write);
                     }
-                    send.bytes += more;
+                    send.bytes += write_bytes;
                     return;
                 }
                 _ => {}
             }
         }
-        let lane = if more <= PUSH_BYTES_MAX {
+        let lane = if write_bytes <= PUSH_BYTES_MAX {
             Lane::Push
         } else {
             // Derive the stream's id from the write's dot, so that no random number is needed.
             Lane::Exchange { round: RoundId(write.stamp.origin.0 ^ write.seq), last: true }
         };
         let message = Message::Push { writes: vec![write], relay };
-        output.send.push(self.wrap(Arc::clone(to), lane, message, more));
+        output.send.push(self.wrap(Arc::clone(to), lane, message, write_bytes));
     }
 
     fn wrap(self, to: Arc<[NodeId]>, lane: Lane, message: Message, bytes: usize) -> Send {
@@ -377,7 +377,7 @@ impl Sender {
 impl From<Outcome> for Reply {
     fn from(outcome: Outcome) -> Self {
         let written = outcome.last_write();
-        let answer = match outcome.answer.map_err(Failure::bare) {
+        let answer = match outcome.answer.map_err(Failure::without_details) {
             Ok(answer) => answer,
             Err(Failure::Refused(why)) => return Self::Refused(why),
             Err(Failure::OutOfMemory) => return Self::OutOfMemory,

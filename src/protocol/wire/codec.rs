@@ -71,10 +71,10 @@ pub fn decode(frame: &[u8]) -> Result<Envelope, DecodeError> {
 
 /// Like [`decode`], for a node that speaks `levels`.
 pub(crate) fn decode_within(frame: &[u8], levels: Levels) -> Result<Envelope, DecodeError> {
-    let Some((theirs, bytes)) = frame.split_first_chunk::<CHECKSUM_BYTES>() else {
+    let Some((sent_checksum, bytes)) = frame.split_first_chunk::<CHECKSUM_BYTES>() else {
         return Err(DecodeError::Damaged { bytes: frame.len() });
     };
-    if *theirs != checksum(bytes) {
+    if *sent_checksum != checksum(bytes) {
         return Err(DecodeError::Damaged { bytes: frame.len() });
     }
     // An envelope is an array whose first element is the version, however the later elements have changed.

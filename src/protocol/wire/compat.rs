@@ -41,7 +41,7 @@ impl Relayed {
     }
 
     /// Converts a reply from a replica of `shard` back into an outcome.
-    pub(crate) fn open(self, shard: ShardId) -> Outcome {
+    pub(crate) fn into_outcome(self, shard: ShardId) -> Outcome {
         let (mut answer, written) = match self {
             Self::Executed { answer, written } => (answer, written),
             Self::Refused(why) => return Outcome::failed(why),
@@ -63,7 +63,7 @@ impl Relayed {
 impl From<Outcome> for Relayed {
     fn from(mut outcome: Outcome) -> Self {
         let (written, effects) = (outcome.last_write(), outcome.effects.take());
-        let mut answer = match outcome.answer.map_err(Failure::bare) {
+        let mut answer = match outcome.answer.map_err(Failure::without_details) {
             Ok(answer) => answer,
             Err(Failure::Refused(why)) => return Self::Refused(why),
             Err(Failure::OutOfMemory) => return Self::Refused(Refusal::OutOfMemory),
@@ -80,7 +80,7 @@ impl From<Outcome> for Relayed {
 
 impl Failure {
     /// Strips the advice and details that the released forms cannot carry.
-    pub(crate) fn bare(self) -> Self {
+    pub(crate) fn without_details(self) -> Self {
         match self {
             Self::Advised(failure, _) => *failure,
             Self::Void(_) => Refusal::Busy.into(),
@@ -108,6 +108,6 @@ mod tests {
         let answer = Answer::Pairs(vec![packed, Answer::Ok]);
         let relayed = Relayed::from(outcome.clone());
         assert_eq!(relayed, Relayed::Executed { answer, written: None });
-        assert_eq!(relayed.open(ShardId(0)), outcome);
+        assert_eq!(relayed.into_outcome(ShardId(0)), outcome);
     }
 }

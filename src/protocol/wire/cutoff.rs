@@ -45,10 +45,10 @@ pub(crate) struct Cutoffs {
 impl Term {
     /// Moves past the term in which a write was sent that has now been given up.
     pub(crate) fn give_up(&mut self, sent_in: Self) {
-        self.reach(Self { give_ups: sent_in.give_ups.saturating_add(1), ..sent_in });
+        self.advance_to(Self { give_ups: sent_in.give_ups.saturating_add(1), ..sent_in });
     }
 
-    pub(crate) fn reach(&mut self, other: Self) {
+    pub(crate) fn advance_to(&mut self, other: Self) {
         *self = other.max(*self);
     }
 
@@ -98,7 +98,7 @@ mod tests {
             let term = Term { down: (Epoch(1), rng.u64(..=slot)), give_ups: rng.u32(..3) };
             let node = rng.u64(..600);
             cutoffs.raise(Author { node, term });
-            model.entry(node).or_default().reach(term);
+            model.entry(node).or_default().advance_to(term);
             let is_exact = model.len() <= CUTOFFS_MAX;
             assert!(
                 model

@@ -70,7 +70,7 @@ pub(crate) enum Phase {
 
 /// The last strong epoch, which may be the present one.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Opened {
+pub(crate) struct StrongEpoch {
     pub(crate) epoch: Epoch,
     /// The writes that the epoch began with.
     pub(crate) base: Digest,
@@ -84,7 +84,7 @@ pub(crate) struct Opened {
     pub(crate) extension: Extension,
 }
 
-/// The fields that wire level 24 adds to [`Opened`]. Empty at lower levels.
+/// The fields that wire level 24 adds to [`StrongEpoch`]. Empty at lower levels.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Extension {
     /// The wire level at which the epoch began; `None` below 24, where its commands ignore late writes.
@@ -114,7 +114,7 @@ pub(crate) struct Ledger {
     /// The present epoch.
     pub(crate) epoch: Epoch,
     pub(crate) phase: Phase,
-    pub(crate) opened: Option<Opened>,
+    pub(crate) opened: Option<StrongEpoch>,
     /// The voters, and the node of each.
     #[serde(rename = "seats")]
     pub(crate) voter_set: BTreeMap<Voter, NodeId>,
@@ -361,8 +361,9 @@ impl Ledger {
         if self.mode() == Mode::Strong {
             return true;
         }
-        let log = held.origin(opened.origin).map_or(0, |log| log.dense());
-        log >= opened.count && held.covers_across_folds(&opened.base.0)
+        let log_cells_held =
+            held.origin(opened.origin).map_or(0, |log_cells_held| log_cells_held.dense());
+        log_cells_held >= opened.count && held.covers_across_folds(&opened.base.0)
     }
 
     /// Returns a node's voter id, if it votes.
@@ -394,8 +395,9 @@ impl<'a> Entry<'a> {
     /// Encodes the entry for the log.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let calls = if let Self::Calls { calls, .. } = self { &calls[..] } else { &[] };
-        let room: usize = calls.iter().map(|call| call.operation.len() + CALL_BYTES_EXTRA).sum();
-        let mut bytes = Vec::with_capacity(room + CALL_BYTES_EXTRA);
+        let calls_bytes: usize =
+            calls.iter().map(|call| call.operation.len() + CALL_BYTES_EXTRA).sum();
+        let mut bytes = Vec::with_capacity(calls_bytes + CALL_BYTES_EXTRA);
         msgpack::append(&mut bytes, self);
         bytes
     }

@@ -120,12 +120,12 @@ pub struct Handshake {
 
 impl Handshake {
     /// Whether the sender is willing to send its writes to the receiver.
-    pub(crate) fn gives(&self) -> bool {
-        !self.filling && self.knows.as_ref().is_none_or(|knows| !knows.has_late_writes)
+    pub(crate) fn shares_writes(&self) -> bool {
+        !self.filling && self.knows.as_ref().is_none_or(|group_info| !group_info.has_late_writes)
     }
 
     /// Returns the receiver's clearance at the sender, if it refers to the receiver's current `origin`.
-    pub(crate) fn standing_of(&self, origin: Origin) -> Option<Clearance> {
+    pub(crate) fn clearance_of(&self, origin: Origin) -> Option<Clearance> {
         self.you.filter(|(you, _)| *you == origin).map(|(_, clearance)| clearance)
     }
 }

@@ -207,33 +207,37 @@ pub enum Message {
 impl Message {
     /// Estimates the encoded size in bytes, erring on the high side.
     pub fn bytes(&self) -> usize {
-        let rest = 64;
-        let of_writes = |writes: &[Write]| writes.iter().map(Write::bytes).sum::<usize>();
-        let of_vector = |vector: &VersionVector| 16 * vector.len() + 8 * vector.ranges();
-        let of_digest = |digest: &Option<Digest>| digest.as_ref().map_or(0, |it| of_vector(&it.0));
-        rest + match self {
-            Self::Push { writes, .. } => of_writes(writes),
-            Self::Open { digest, .. } => of_digest(digest),
-            Self::Digest { digest, .. } => of_vector(&digest.0),
-            Self::Delta { chunk, digest, .. } => {
-                let captured = chunk.captured.as_ref();
-                let captured = captured.map_or(0, |captured| {
-                    of_vector(&captured.vector) + captured.horizon.as_ref().map_or(0, of_vector)
-                });
-                of_writes(&chunk.writes) + captured + of_digest(digest)
+        let overhead = 64;
+        let writes_bytes = |writes: &[Write]| writes.iter().map(Write::bytes).sum::<usize>();
+        let vector_bytes = |vector: &VersionVector| 16 * vector.len() + 8 * vector.ranges();
+        let digest_bytes =
+            |digest: &Option<Digest>| digest.as_ref().map_or(0, |it| vector_bytes(&it.0));
+        overhead
+            + match self {
+                Self::Push { writes, .. } => writes_bytes(writes),
+                Self::Open { digest, .. } => digest_bytes(digest),
+                Self::Digest { digest, .. } => vector_bytes(&digest.0),
+                Self::Delta { chunk, digest, .. } => {
+                    let captured = chunk.captured.as_ref();
+                    let captured = captured.map_or(0, |captured| {
+                        vector_bytes(&captured.vector)
+                            + captured.horizon.as_ref().map_or(0, vector_bytes)
+                    });
+                    writes_bytes(&chunk.writes) + captured + digest_bytes(digest)
+                }
+                Self::Greet(handshake) => {
+                    100 + vector_bytes(&handshake.digest.0)
+                        + handshake.entry.as_ref().map_or(0, Write::bytes)
+                }
+                Self::Report { vector, .. } => digest_bytes(vector),
+                Self::Strong(message) => message.bytes(),
+                Self::Members { members } => 64 * members.len(),
+                Self::Publish { messages } => messages.iter().map(Published::bytes).sum(),
+                Self::Credit { .. }
+                | Self::Decline { .. }
+                | Self::Ask { .. }
+                | Self::Answer { .. } => 0,
             }
-            Self::Greet(handshake) => {
-                100 + of_vector(&handshake.digest.0)
-                    + handshake.entry.as_ref().map_or(0, Write::bytes)
-            }
-            Self::Report { vector, .. } => of_digest(vector),
-            Self::Strong(word) => word.bytes(),
-            Self::Members { members } => 64 * members.len(),
-            Self::Publish { messages } => messages.iter().map(Published::bytes).sum(),
-            Self::Credit { .. } | Self::Decline { .. } | Self::Ask { .. } | Self::Answer { .. } => {
-                0
-            }
-        }
     }
 
     /// Whether the message has cells to be applied.

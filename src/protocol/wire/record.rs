@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::orphan::Orphan;
-use super::standing::{Applied, Standing};
+use super::standing::{Applied, HardState};
 use crate::msgpack;
 use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
 use crate::protocol::model::id::Origin;
@@ -33,14 +33,14 @@ use crate::protocol::model::version::VersionVector;
 pub const RECORD_VERSION: u32 = 3;
 
 /// The largest buffer that is kept for reuse. It is many times the size of a batch of clients' writes.
-const KEPT_BYTES_MAX: usize = 1 << 20;
+const REUSED_BYTES_MAX: usize = 1 << 20;
 
-/// The size limit of a `Run`, give or take one cell. It is far below the limit of a record.
+/// The size limit of a `CellRun`, give or take one cell. It is far below the limit of a record.
 const RUN_BYTES_MAX: usize = 1 << 20;
 
 /// The size from which a piece is ended at the next opportunity. So a piece is hardly longer than this, or than one
 /// write.
-const SETTLED_BYTES_MIN: usize = 1 << 20;
+const PIECE_BYTES_MIN: usize = 1 << 20;
 
 /// The maximum size of a piece, and so of one append to the journal: the largest cell plus the rest of its piece.
 pub const PIECE_BYTES_MAX: usize = 72 << 20;
@@ -58,11 +58,11 @@ const UNIT_PIECE_BYTES: usize = 4 << 20;
 const RECORD_RANGES_MAX: usize = 64 << 10;
 
 /// The length of a record's header.
-const HEAD_BYTES: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 /// The kinds of the bodiless records that delimit a unit of several pieces.
 const UNIT_BEGINS: u8 = 20;
-const UNIT_GOES_ON: u8 = 21;
+const UNIT_CONTINUES: u8 = 21;
 const UNIT_ENDS: u8 = 22;
 
 /// The records that an output needs made durable. If replies wait for durability, that output's replies wait for these
@@ -82,9 +82,9 @@ pub struct Append {
     /// The stamp and sequence number of the last cell, relative to which the next cell is encoded.
     last: Option<(Stamp, u64)>,
     /// The end offsets of the completed pieces.
-    settled: Vec<usize>,
+    piece_ends: Vec<usize>,
     /// The nesting depth of open units.
-    holds: u32,
+    unit_depth: u32,
     /// The offset at which the open unit begins, and whether the unit spans several pieces.
     unit: (usize, bool),
 }
@@ -130,28 +130,28 @@ pub(crate) enum Record {
     /// The value that the Lamport counter had reached.
     Counter(Lamport),
     /// A cell that won its merge.
-    Cell(Recorded),
+    Cell(RecordedCell),
     /// A cell that lost its merge, without its value.
-    Lost(Recorded),
+    Lost(RecordedCell),
     /// A repair replaced a corrupt cell with this one, perhaps under the same stamp.
-    Mended(Recorded),
+    Repaired(RecordedCell),
     /// Stored cells of one origin and epoch.
     Cells(Vec<KeptCell>),
     /// Dots to add to the version vector.
     Held(VersionVector),
     /// Tombstones with these dots have been collected, or may be.
     Horizon(VersionVector),
-    /// The cells, vector and horizon start over. Until `Filled` follows, the earlier ones remain valid too, and a
+    /// The cells, vector and horizon start over. Until `Resynced` follows, the earlier ones remain valid too, and a
     /// resync is due.
     Emptied,
     /// The data before `Emptied` is obsolete.
-    Filled,
+    Resynced,
     /// Some records were lost, so the version vector may include cells that the node lacks.
-    Doubted,
+    Damaged,
     /// Consensus records: the number of the last one, whether they replace all earlier ones, and the records.
     Group(u64, bool, Vec<Bytes>),
     /// The node's vote, fence and ledger.
-    Standing(Box<Standing>),
+    HardState(Box<HardState>),
     /// How far the log has been applied.
     Applied(Applied),
     /// A write that was set aside as an orphan.
@@ -163,11 +163,11 @@ pub(crate) enum Record {
     /// All orphans so far were discarded.
     Dismissed,
     /// Each key's cells up to the given stamp were purged, because the key had expired or a join removed them.
-    Forgotten(Vec<(Key, Stamp)>),
+    Purged(Vec<(Key, Stamp)>),
     /// Begins a unit of several pieces. Its records take effect only if the unit is complete.
     UnitBegins,
     /// Begins a piece that continues the previous piece's unit.
-    UnitGoesOn,
+    UnitContinues,
     /// Completes the unit.
     UnitEnds,
 }
@@ -180,7 +180,7 @@ pub(crate) struct Begin {
 
 /// A journaled cell with its stamp and sequence number.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
-pub(crate) struct Recorded {
+pub(crate) struct RecordedCell {
     pub(crate) stamp: Stamp,
     pub(crate) seq: u64,
     /// How many directly preceding dots are marked as held along with the cell's own.
@@ -191,15 +191,15 @@ pub(crate) struct Recorded {
 /// Cells of one origin and epoch, in dot order. Their counters and sequence numbers are stored as differences, to save
 /// space.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-struct Run {
+struct CellRun {
     epoch: Epoch,
     origin: u64,
-    cells: Vec<Kept>,
+    cells: Vec<RunCell>,
 }
 
-/// A cell in a `Run`.
+/// A cell in a `CellRun`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-struct Kept {
+struct RunCell {
     /// The difference from the previous cell's sequence number, or from 0 for the first cell.
     seq_step: u64,
     lamport_step: u64,
@@ -213,29 +213,29 @@ struct Kept {
 impl Append {
     /// Clears the records and flags. Keeps the buffer for reuse unless it is large.
     pub fn reuse(&mut self) {
-        if self.records.capacity() > KEPT_BYTES_MAX {
+        if self.records.capacity() > REUSED_BYTES_MAX {
             self.records = Vec::new();
         }
         self.records.clear();
         self.awaited = false;
         self.urgent = false;
-        self.holds = 0;
+        self.unit_depth = 0;
         self.unit = (0, false);
         self.tell = None;
         self.last = None;
-        self.settled.clear();
+        self.piece_ends.clear();
     }
 
     fn add(&mut self, kind: u8, body: &impl Serialize) {
         let head = self.records.len();
-        self.records.extend(head_of(kind));
+        self.records.extend(header(kind));
         msgpack::append(&mut self.records, body);
         self.set_length(head);
     }
 
     /// Fills in the length of the last record, which begins at offset `head`.
     fn set_length(&mut self, head: usize) {
-        let body = self.records.len() - head - HEAD_BYTES;
+        let body = self.records.len() - head - HEADER_BYTES;
         let length = u32::try_from(body).expect("a record has less than 4 GiB");
         self.records[head..head + 4].copy_from_slice(&length.to_le_bytes());
     }
@@ -271,13 +271,13 @@ impl Append {
         }
     }
 
-    /// Returns the current position, for [rolling back](Self::take_back) the records added after it.
+    /// Returns the current position, for [rolling back](Self::roll_back) the records added after it.
     pub(crate) fn mark(&self) -> Mark {
         Mark { end: self.records.len(), last: self.last }
     }
 
     /// Removes the records added since `mark`.
-    pub(crate) fn take_back(&mut self, mark: Mark) {
+    pub(crate) fn roll_back(&mut self, mark: Mark) {
         self.records.truncate(mark.end);
         self.last = mark.last;
     }
@@ -303,31 +303,39 @@ impl Append {
     /// Records stored cells, which may be given in any order.
     pub(crate) fn cells(&mut self, mut cells: Vec<KeptCell>) {
         cells.sort_unstable_by_key(|kept| (kept.stamp.epoch, kept.stamp.origin, kept.seq));
-        let mut run = Run::default();
+        let mut run = CellRun::default();
         let (mut seq, mut lamport) = (0, 0);
         let mut bytes = 0;
-        for KeptCell { stamp, seq: own, cell, known } in cells {
+        for KeptCell { stamp, seq: cell_seq, cell, known } in cells {
             bytes += cell.bytes();
             let fits = (run.epoch, run.origin) == (stamp.epoch, stamp.origin.0);
             if run.cells.is_empty() || !fits || bytes > RUN_BYTES_MAX {
                 self.run(&run);
                 bytes = cell.bytes();
-                run = Run { epoch: stamp.epoch, origin: stamp.origin.0, cells: Vec::new() };
+                run = CellRun { epoch: stamp.epoch, origin: stamp.origin.0, cells: Vec::new() };
                 (seq, lamport) = (0, 0);
             }
             let CellWrite { key, field, content, seen } = cell;
             let lamport_step = stamp.lamport.0.wrapping_sub(lamport);
-            let kept = Kept { seq_step: own - seq, lamport_step, key, field, content, seen, known };
+            let kept = RunCell {
+                seq_step: cell_seq - seq,
+                lamport_step,
+                key,
+                field,
+                content,
+                seen,
+                known,
+            };
             run.cells.push(kept);
-            (seq, lamport) = (own, stamp.lamport.0);
+            (seq, lamport) = (cell_seq, stamp.lamport.0);
         }
         self.run(&run);
     }
 
-    fn run(&mut self, run: &Run) {
+    fn run(&mut self, run: &CellRun) {
         if !run.cells.is_empty() {
             self.add(6, run);
-            self.settle();
+            self.allow_split();
         }
     }
 
@@ -351,21 +359,21 @@ impl Append {
         self.add(11, &());
     }
 
-    pub(crate) fn doubted(&mut self) {
+    pub(crate) fn damaged(&mut self) {
         self.add(14, &());
     }
 
     /// Adds consensus records, the last of which has `number`. They follow the earlier ones, or `replace` them.
     pub(crate) fn group(&mut self, number: u64, replace: bool, records: &[Bytes]) {
         self.add(15, &(number, replace, records));
-        self.settle();
+        self.allow_split();
     }
 
     /// Records the node's hard state.
-    pub(crate) fn standing(&mut self, standing: &Standing) {
+    pub(crate) fn hard_state(&mut self, hard_state: &HardState) {
         let head = self.records.len();
-        self.add(16, standing);
-        if standing.is_unsynced {
+        self.add(16, hard_state);
+        if hard_state.is_unsynced {
             msgpack::append(&mut self.records, &true);
             self.set_length(head);
         }
@@ -387,78 +395,78 @@ impl Append {
     }
 
     /// Records that each key's cells up to the given stamp were purged.
-    pub(crate) fn forgotten(&mut self, keys: &[(Key, Stamp)]) {
+    pub(crate) fn purged(&mut self, keys: &[(Key, Stamp)]) {
         self.add(19, &keys);
     }
 
-    pub(crate) fn filled(&mut self) {
+    pub(crate) fn resynced(&mut self) {
         self.add(12, &());
     }
 
     /// Marks a point at which a piece may end. Ends the piece here if it is large enough and no unit is open.
-    pub(crate) fn settle(&mut self) {
-        if self.holds > 0 {
+    pub(crate) fn allow_split(&mut self) {
+        if self.unit_depth > 0 {
             return;
         }
-        let last = self.settled.last().copied().unwrap_or_default();
-        if self.records.len() - last >= SETTLED_BYTES_MIN {
-            self.cut();
+        let last = self.piece_ends.last().copied().unwrap_or_default();
+        if self.records.len() - last >= PIECE_BYTES_MIN {
+            self.end_piece();
         }
     }
 
-    /// Begins a unit: the records added until [`Self::release`] become durable atomically. Calls may nest.
-    pub(crate) fn hold(&mut self) {
-        if self.holds == 0 {
-            self.settle();
+    /// Begins a unit: the records added until [`Self::end_unit`] become durable atomically. Calls may nest.
+    pub(crate) fn begin_unit(&mut self) {
+        if self.unit_depth == 0 {
+            self.allow_split();
             self.unit = (self.records.len(), false);
         }
-        self.holds += 1;
+        self.unit_depth += 1;
     }
 
     /// Continues the open unit in a new piece if the current piece is long. Call it before adding more to a unit.
     #[inline]
-    pub(crate) fn go_on(&mut self) {
-        let (begin, spans) = self.unit;
-        let piece = self.settled.last().copied().unwrap_or_default().max(begin);
-        if self.holds == 0 || self.records.len() - piece < UNIT_PIECE_BYTES {
+    pub(crate) fn continue_unit(&mut self) {
+        let (begin, spans_pieces) = self.unit;
+        let piece = self.piece_ends.last().copied().unwrap_or_default().max(begin);
+        if self.unit_depth == 0 || self.records.len() - piece < UNIT_PIECE_BYTES {
             return;
         }
-        if !spans {
+        if !spans_pieces {
             // Only now is it known that the unit needs a start marker. Inserting it moves the unit's records, once.
-            self.records.splice(begin..begin, head_of(UNIT_BEGINS));
+            self.records.splice(begin..begin, header(UNIT_BEGINS));
             self.unit.1 = true;
         }
-        self.cut();
-        self.records.extend(head_of(UNIT_GOES_ON));
+        self.end_piece();
+        self.records.extend(header(UNIT_CONTINUES));
     }
 
     /// Ends a piece here. A snapshot may begin between two pieces, so replay may start at the next one, which must
     /// therefore not refer to earlier cells.
-    fn cut(&mut self) {
-        self.settled.push(self.records.len());
+    fn end_piece(&mut self) {
+        self.piece_ends.push(self.records.len());
         self.last = None;
     }
 
-    /// Ends the unit that [`Self::hold`] began.
+    /// Ends the unit that [`Self::begin_unit`] began.
     #[inline]
-    pub(crate) fn release(&mut self) {
-        self.holds -= 1;
-        if self.holds > 0 {
+    pub(crate) fn end_unit(&mut self) {
+        self.unit_depth -= 1;
+        if self.unit_depth > 0 {
             return;
         }
         if std::mem::take(&mut self.unit.1) {
-            self.records.extend(head_of(UNIT_ENDS));
+            self.records.extend(header(UNIT_ENDS));
         }
-        self.settle();
+        self.allow_split();
     }
 
     /// Takes the buffer if it is a single piece of more than `bytes_min` bytes, so that it can be passed on without a
     /// copy.
     pub fn take_large(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
-        let is_one = self.settled.last().is_none_or(|end| *end == self.records.len());
-        let is_one = is_one && self.settled.len() <= 1;
-        (is_one && self.records.len() > bytes_min).then(|| {
-            self.settled.clear();
+        let is_single_piece = self.piece_ends.last().is_none_or(|end| *end == self.records.len());
+        let is_single_piece = is_single_piece && self.piece_ends.len() <= 1;
+        (is_single_piece && self.records.len() > bytes_min).then(|| {
+            self.piece_ends.clear();
             std::mem::take(&mut self.records)
         })
     }
@@ -467,7 +475,7 @@ impl Append {
     ///
     /// A piece exceeds its longest record by a few megabytes at most, and never exceeds [`PIECE_BYTES_MAX`].
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        let ends = self.settled.iter().copied().chain([self.records.len()]);
+        let ends = self.piece_ends.iter().copied().chain([self.records.len()]);
         let mut from = 0;
         ends.filter_map(move |end| {
             let piece = &self.records[from..end];
@@ -482,23 +490,23 @@ impl Append {
     /// so large that a real journal would refuse them.
     ///
     /// # Panics
-    /// If a piece is too long, which means that some code added many records without calling `settle` or `go_on`.
+    /// If a piece is too long, which means that some code added many records without calling `allow_split` or `continue_unit`.
     pub fn check_pieces(&self) {
         for piece in self.pieces() {
             let mut rest = piece;
             let lengths = std::iter::from_fn(|| {
                 let (_, body, more) = split(rest)?;
                 rest = more;
-                Some(HEAD_BYTES + body.len())
+                Some(HEADER_BYTES + body.len())
             });
-            let most = lengths.max().unwrap_or(0).saturating_add(PIECE_BYTES_EXTRA);
-            let (bytes, most) = (piece.len(), most.min(PIECE_BYTES_MAX));
-            assert!(bytes <= most, "a piece of {bytes} bytes, where it may have {most}");
+            let limit = lengths.max().unwrap_or(0).saturating_add(PIECE_BYTES_EXTRA);
+            let (bytes, limit) = (piece.len(), limit.min(PIECE_BYTES_MAX));
+            assert!(bytes <= limit, "a piece of {bytes} bytes, where it may have {limit}");
         }
     }
 }
 
-impl Run {
+impl CellRun {
     /// Returns the cells with their absolute stamps and sequence numbers.
     fn into_cells(self) -> Result<Vec<KeptCell>, RecordError> {
         let origin = Origin(self.origin);
@@ -506,7 +514,7 @@ impl Run {
         let cells = self.cells.into_iter().map(|kept| {
             seq = seq.checked_add(kept.seq_step).ok_or(RecordError::Impossible)?;
             lamport = lamport.wrapping_add(kept.lamport_step);
-            let Kept { key, field, content, seen, known, .. } = kept;
+            let RunCell { key, field, content, seen, known, .. } = kept;
             let stamp = Stamp { epoch: self.epoch, lamport: Lamport(lamport), origin };
             let cell = CellWrite { key, field, content, seen };
             match seq > 0 && seq <= lamport {
@@ -518,14 +526,14 @@ impl Run {
     }
 }
 
-impl Recorded {
-    fn of(body: &[u8]) -> Result<Self, RecordError> {
-        of::<Self>(body)?.checked()
+impl RecordedCell {
+    fn decode_body(body: &[u8]) -> Result<Self, RecordError> {
+        decode_body::<Self>(body)?.checked()
     }
 
     /// Decodes a cell whose counter and sequence number are stored relative to the previous cell's.
-    fn after((last, last_seq): (Stamp, u64), body: &[u8]) -> Result<Self, RecordError> {
-        let (lamport_step, seq_step, covers, cell): (u64, u64, u32, CellWrite) = of(body)?;
+    fn decode_relative((last, last_seq): (Stamp, u64), body: &[u8]) -> Result<Self, RecordError> {
+        let (lamport_step, seq_step, covers, cell): (u64, u64, u32, CellWrite) = decode_body(body)?;
         let lamport = last.lamport.0.checked_add(lamport_step).ok_or(RecordError::Impossible)?;
         let seq = last_seq.checked_add(seq_step).ok_or(RecordError::Impossible)?;
         let stamp = Stamp { lamport: Lamport(lamport), ..last };
@@ -565,7 +573,7 @@ pub(crate) fn read<'a>(
 }
 
 /// Returns the header for a record of this kind, with the length still zero.
-fn head_of(kind: u8) -> [u8; HEAD_BYTES] {
+fn header(kind: u8) -> [u8; HEADER_BYTES] {
     [0, 0, 0, 0, kind]
 }
 
@@ -580,47 +588,49 @@ fn split(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 
 fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, RecordError> {
     Ok(match kind {
-        1 => match of(body)? {
+        1 => match decode_body(body)? {
             (1..=RECORD_VERSION, begin) => Record::Begin(begin),
             (other, _) => return Err(RecordError::Version(other)),
         },
         2 => Record::End,
-        3 => Record::Ceiling(of(body)?),
-        4 => Record::Counter(of(body)?),
-        5 => Record::Cell(Recorded::of(body)?),
-        6 => Record::Cells(of::<Run>(body)?.into_cells()?),
-        7 => Record::Held(of(body)?),
-        8 => Record::Lost(Recorded::of(body)?),
-        9 => Record::Cell(Recorded::after(last.ok_or(RecordError::Impossible)?, body)?),
-        10 => Record::Horizon(of(body)?),
+        3 => Record::Ceiling(decode_body(body)?),
+        4 => Record::Counter(decode_body(body)?),
+        5 => Record::Cell(RecordedCell::decode_body(body)?),
+        6 => Record::Cells(decode_body::<CellRun>(body)?.into_cells()?),
+        7 => Record::Held(decode_body(body)?),
+        8 => Record::Lost(RecordedCell::decode_body(body)?),
+        9 => {
+            Record::Cell(RecordedCell::decode_relative(last.ok_or(RecordError::Impossible)?, body)?)
+        }
+        10 => Record::Horizon(decode_body(body)?),
         11 => Record::Emptied,
-        12 => Record::Filled,
-        14 => Record::Doubted,
-        13 => Record::Mended(Recorded::of(body)?),
+        12 => Record::Resynced,
+        14 => Record::Damaged,
+        13 => Record::Repaired(RecordedCell::decode_body(body)?),
         15 => {
-            let (number, replace, records) = of(body)?;
+            let (number, replace, records) = decode_body(body)?;
             Record::Group(number, replace, records)
         }
         16 => {
             let mut rest = body;
-            let mut standing: Standing = msgpack::take(&mut rest)?;
-            standing.set_unsynced(!rest.is_empty() && of(rest)?);
-            Record::Standing(Box::new(standing))
+            let mut hard_state: HardState = msgpack::take(&mut rest)?;
+            hard_state.set_unsynced(!rest.is_empty() && decode_body(rest)?);
+            Record::HardState(Box::new(hard_state))
         }
-        17 => Record::Applied(of(body)?),
-        18 => Record::Orphan(Box::new(of(body)?)),
-        19 => Record::Forgotten(of(body)?),
+        17 => Record::Applied(decode_body(body)?),
+        18 => Record::Orphan(Box::new(decode_body(body)?)),
+        19 => Record::Purged(decode_body(body)?),
         UNIT_BEGINS => Record::UnitBegins,
-        UNIT_GOES_ON => Record::UnitGoesOn,
+        UNIT_CONTINUES => Record::UnitContinues,
         UNIT_ENDS => Record::UnitEnds,
         23 => Record::Dismissed,
-        24 => Record::Pending(Box::new(of(body)?)),
-        25 => Record::Reapplied(of(body)?),
+        24 => Record::Pending(Box::new(decode_body(body)?)),
+        25 => Record::Reapplied(decode_body(body)?),
         kind => return Err(RecordError::Kind(kind)),
     })
 }
 
-fn of<T: DeserializeOwned>(body: &[u8]) -> Result<T, RecordError> {
+fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, RecordError> {
     Ok(msgpack::decode(body)?)
 }
 
@@ -632,7 +642,7 @@ mod tests {
     /// `check_pieces` detects records without piece boundaries long before the journal would refuse them. It accepts
     /// any amount of records with boundaries.
     #[test]
-    fn a_piece_that_grows_without_end_is_seen() {
+    fn check_pieces_detects_an_unbounded_piece() {
         let cell = |bytes| CellWrite::whole_key("key", Content::from(&vec![7; bytes][..]));
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(20), origin: Origin(1) };
         let check = |bytes, add: fn(&mut Append)| {
@@ -644,7 +654,7 @@ mod tests {
             }
             std::panic::catch_unwind(|| append.check_pieces()).is_ok()
         };
-        assert!(check(1 << 20, Append::settle) && check(8 << 20, Append::settle));
+        assert!(check(1 << 20, Append::allow_split) && check(8 << 20, Append::allow_split));
         assert!(!check(1 << 20, |_| ()) && check(1_000, |_| ()));
         let mut append = Append::default();
         append.cell(stamp, 1, 0, &cell(PIECE_BYTES_MAX));

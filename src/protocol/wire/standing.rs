@@ -1,6 +1,6 @@
 //! A node's hard state: its durable voter id, fence and copy of the ledger.
 //!
-//! Only this file changes a [`Standing`], apart from its ledger, which the log's entries change. A *group* is one log
+//! Only this file changes a [`HardState`], apart from its ledger, which the log's entries change. A *group* is one log
 //! with its voters. "Level N" marks what exists from that wire level on.
 
 use std::collections::BTreeMap;
@@ -17,11 +17,11 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::wire::ticket::Sessions;
 
 /// How many former voters are remembered, so that their remaining requests can be answered.
-pub(crate) const GUESTS_MAX: usize = 32;
+pub(crate) const FORMER_VOTERS_MAX: usize = 32;
 
 /// A member's durable view of its group, and of its own role in it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct HardState {
     #[serde(rename = "charter")]
     pub(crate) initial_config: Option<InitialConfig>,
     /// This member's voter id, if it is a voter or a candidate.
@@ -38,7 +38,7 @@ pub(crate) struct Standing {
     #[serde(rename = "seated")]
     pub(crate) is_confirmed: bool,
     /// The nodes of recently removed voters.
-    pub(crate) guests: BTreeMap<Voter, NodeId>,
+    pub(crate) former_voters: BTreeMap<Voter, NodeId>,
     pub(crate) ledger: Ledger,
     /// The last `--consistency`; absent in directories of 0.1.0.
     #[serde(default)]
@@ -54,7 +54,7 @@ pub(crate) struct Standing {
     pub(crate) is_unsynced: bool,
 }
 
-impl Standing {
+impl HardState {
     /// Whether the node has consented to a group.
     pub(crate) fn has_initial_config(&self) -> bool {
         self.initial_config.is_some()
@@ -88,13 +88,13 @@ impl Standing {
 
     /// Returns the node of a current, initial or recently removed voter.
     pub(crate) fn node_of(&self, voter: Voter) -> Option<NodeId> {
-        let voter_id = self.ledger.voter_set.get(&voter);
-        let first = || {
+        let current = self.ledger.voter_set.get(&voter);
+        let initial = || {
             self.initial_config
                 .as_ref()
                 .and_then(|initial_config| initial_config.voters.get(&voter))
         };
-        voter_id.or_else(first).or_else(|| self.guests.get(&voter)).copied()
+        current.or_else(initial).or_else(|| self.former_voters.get(&voter)).copied()
     }
 
     /// Sets `is_confirmed` if this member's voter id is in the voter set.
@@ -118,8 +118,8 @@ impl Standing {
     }
 
     /// Forgets the former voters of a log that has ended.
-    pub(crate) fn forget_guests(&mut self) {
-        self.guests.clear();
+    pub(crate) fn clear_former_voters(&mut self) {
+        self.former_voters.clear();
     }
 
     /// Sets the id under which this member asks to be added to the voter set.
@@ -178,7 +178,7 @@ impl Standing {
         let (epoch, wall) = (self.lineage.generation.epoch, self.ledger.wall);
         self.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
         (self.initial_config, self.left_out, self.fenced) = (None, false, Epoch(0));
-        self.forget_guests();
+        self.clear_former_voters();
         epoch
     }
 
@@ -219,17 +219,17 @@ impl Standing {
     /// A full set takes no further voter, and the last voter is never removed.
     pub(crate) fn change_voter(&mut self, voter: Voter, node: Option<NodeId>) -> bool {
         let ledger = &mut self.ledger;
-        let voter_set = ledger.voter_set.len();
+        let voter_count = ledger.voter_set.len();
         let Some(node) = node else {
-            let left = if voter_set < 2 { None } else { ledger.voter_set.remove(&voter) };
-            let Some(node) = left else { return false };
-            if self.guests.len() >= GUESTS_MAX {
-                self.guests.pop_first();
+            let removed = if voter_count < 2 { None } else { ledger.voter_set.remove(&voter) };
+            let Some(node) = removed else { return false };
+            if self.former_voters.len() >= FORMER_VOTERS_MAX {
+                self.former_voters.pop_first();
             }
-            self.guests.insert(voter, node);
+            self.former_voters.insert(voter, node);
             return true;
         };
-        let is_full = voter_set > 1 && voter_set >= ledger.voters_max();
+        let is_full = voter_count > 1 && voter_count >= ledger.voters_max();
         if is_full || ledger.voter_of(node).is_some() {
             return false;
         }

@@ -187,16 +187,16 @@ pub enum StrongMessage {
 impl StrongMessage {
     /// Returns the approximate encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let of_vector = |vector: &VersionVector| 16 * vector.len() + 8 * vector.ranges();
+        let vector_bytes = |vector: &VersionVector| 16 * vector.len() + 8 * vector.ranges();
         match self {
             Self::Core { bytes, .. } => bytes.len(),
             Self::Fence { members, .. } | Self::Succeed(Proposal { members, .. }) => {
                 20 * members.len() + 60
             }
             Self::Fenced { held, .. } | Self::Catch { held } | Self::Consent { held, .. } => {
-                of_vector(&held.0)
+                vector_bytes(&held.0)
             }
-            Self::Drain { base, .. } => of_vector(&base.0),
+            Self::Drain { base, .. } => vector_bytes(&base.0),
             Self::Install(install) => install.bytes(),
             Self::Forward { calls, .. } => {
                 calls.iter().map(|(_, call)| call.operation.len() + 80).sum()
@@ -343,13 +343,13 @@ pub struct Knows {
     /// The group's ledger, if its log has begun.
     pub(crate) ledger: Option<Ledger>,
     /// The receiver's voter id, and the number of the last consensus record that the sender has seen from it.
-    pub(crate) heard: Option<(Voter, u64)>,
+    pub(crate) last_seen: Option<(Voter, u64)>,
     /// The sender's wall-clock time.
     pub(crate) wall: WallTime,
     /// The primary, as far as the sender knows.
     pub(crate) primary: Option<Voter>,
     /// The voters of the next and later slots. Empty while earlier slots may still need a former voter.
-    pub(crate) votes: BTreeSet<Voter>,
+    pub(crate) settled_voters: BTreeSet<Voter>,
     /// The sender's generation.
     pub(crate) lineage: Lineage,
     /// The sender's id in the voter set, if it has lost that voter's records.

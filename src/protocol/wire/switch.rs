@@ -34,8 +34,8 @@ impl SwitchOrder {
         let Phase::Preparing { without, .. } = &ledger.phase else {
             return Some(Switched::Underway);
         };
-        let as_many = self.voters.is_none_or(|voters| voters == ledger.wanted);
-        if self.to != Mode::Strong || self.dry_run || !as_many {
+        let keeps_voter_count = self.voters.is_none_or(|voters| voters == ledger.wanted);
+        if self.to != Mode::Strong || self.dry_run || !keeps_voter_count {
             return Some(Switched::Underway);
         }
         let wanted: BTreeSet<_> = self.without.iter().copied().collect();

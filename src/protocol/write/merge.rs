@@ -51,11 +51,11 @@ impl WritePath<'_> {
         let whole =
             cells.len() > 1 && !apart || cells.first().is_some_and(|cell| is_marks_key(&cell.key));
         let several = whole.then(|| self.state.store().reader().begin_multi_cell_write());
-        output.append.hold();
+        output.append.begin_unit();
         let mut cells = (0..).zip(cells).peekable();
         while let Some((more, mut cell)) = cells.next() {
             let hint = cell.seen.take_event();
-            output.append.go_on();
+            output.append.continue_unit();
             let dot = Dot { origin: stamp.origin, seq: first + more };
             if !self.state.hold_dot(dot) && !is_join {
                 stands = false;
@@ -94,7 +94,7 @@ impl WritePath<'_> {
             let merged = store.merge_cell(&key, &field, new, is_last);
             match (lost, &merged) {
                 (Some(seen), Merged::Ended { .. }) => {
-                    append.take_back(mark);
+                    append.roll_back(mark);
                     // Journal the cell as a tombstone: the expiry that covers it may be collected before the journal is
                     // replayed.
                     let (key, field) = (key.clone(), field.clone());
@@ -102,7 +102,7 @@ impl WritePath<'_> {
                     append.cell(stamp, dot.seq, covers, &cell);
                 }
                 (Some(seen), Merged::Lost { .. } | Merged::Known) => {
-                    append.take_back(mark);
+                    append.roll_back(mark);
                     append.lost(stamp, dot.seq, covers, &key, &field, &seen);
                 }
                 (None, _) | (_, Merged::Won { .. }) => {}
@@ -153,7 +153,7 @@ impl WritePath<'_> {
                 Merged::Known => stands = false,
             }
         }
-        output.append.release();
+        output.append.end_unit();
         drop(several);
         self.gossip.on_displaced(self.state, dots);
         match (missing, stands) {

@@ -222,7 +222,7 @@ impl Oracle {
         let (mut earlier, mut purged) = (VersionVector::default(), BTreeSet::new());
         for piece in world.nodes[node].disk.records(from) {
             for record in record::read(piece, &mut None) {
-                if let Ok(Record::Forgotten(keys)) = &record {
+                if let Ok(Record::Purged(keys)) = &record {
                     purged.extend(keys.iter().map(|(key, _)| key.clone()));
                 }
                 if let Ok(Record::Held(held)) = &record {

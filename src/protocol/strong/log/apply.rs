@@ -27,9 +27,9 @@ use crate::protocol::state::Replicated;
 
 use crate::protocol::strong::restoring::Batch;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::ledger::{Call, CallRef, Entry, Opened, Phase, log_origin};
+use crate::protocol::wire::ledger::{Call, CallRef, Entry, Phase, StrongEpoch, log_origin};
 use crate::protocol::wire::outcome::Outcome;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// The most decided slots that a voter buffers while it does not follow the log.
 const PENDING_SLOTS_MAX: usize = 4_096;
@@ -86,7 +86,7 @@ impl Log {
     /// Takes a decided slot. Returns its entries if it is to be applied now.
     pub(crate) fn commit(
         &mut self,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         slot: u64,
         entries: Vec<Bytes>,
@@ -120,7 +120,7 @@ impl Log {
     pub(crate) fn next_pending(
         &mut self,
         state: &Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         output: &mut Output,
     ) -> Option<(u64, Vec<Bytes>)> {
         while self.follows(hard_state) {
@@ -167,7 +167,7 @@ impl Log {
     pub(crate) fn next_write(
         &mut self,
         state: &mut Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         cells: &mut Peekable<impl Iterator<Item = CellWrite>>,
     ) -> Option<Write> {
         let epoch = hard_state.ledger.epoch;
@@ -195,7 +195,7 @@ impl Log {
     /// Applies [`Entry::Prepare`]. Returns whether a switch has begun.
     pub(crate) fn prepare(
         &mut self,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         epoch: Epoch,
         phase: Phase,
     ) -> bool {
@@ -214,7 +214,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         roster: &Roster,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         entry: Entry<'_>,
     ) -> Option<(BaseStatus, Vec<(NodeId, u64)>)> {
         let Entry::Open { epoch, base, lamport, fingerprint, level } = entry else { return None };
@@ -228,7 +228,7 @@ impl Log {
         let origin = log_origin(&initial_config.id, epoch);
         let has_base = state.vector().covers(&base.0) && state.may(Duty::Consensus);
         let extension = Extension::new(level, ledger);
-        let opened = Opened { epoch, base, lamport, origin, count: 0, extension };
+        let opened = StrongEpoch { epoch, base, lamport, origin, count: 0, extension };
         let held = match has_base {
             false => BaseStatus::Missing,
             true if state.store().clients_fingerprint() != fingerprint => BaseStatus::Differs,
@@ -247,7 +247,7 @@ impl Log {
 
     /// Returns the eventual epoch that begins if the switch to `epoch` is aborted, or `None` if that switch is not in
     /// progress.
-    pub(crate) fn epoch_after_abort(hard_state: &Standing, epoch: Epoch) -> Option<Epoch> {
+    pub(crate) fn epoch_after_abort(hard_state: &HardState, epoch: Epoch) -> Option<Epoch> {
         let ledger = &hard_state.ledger;
         let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
         if !matches!(ledger.phase, Phase::Preparing { .. }) || !follows {
@@ -257,7 +257,7 @@ impl Log {
     }
 
     /// Whether [`Entry::Relax`] begins this eventual epoch.
-    pub(crate) fn relaxes(hard_state: &Standing, epoch: Epoch) -> bool {
+    pub(crate) fn relaxes(hard_state: &HardState, epoch: Epoch) -> bool {
         let ledger = &hard_state.ledger;
         ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
@@ -265,7 +265,7 @@ impl Log {
     /// Whether the orphan of an [`Entry::Adopt`] is to be written. Outside a strong epoch it never is.
     pub(crate) fn adopts(
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         stamp: Stamp,
         dot: Dot,
         cell: &CellWrite,
@@ -287,7 +287,7 @@ impl Log {
     pub(crate) fn begin_slot<'a>(
         &mut self,
         state: &mut Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         slot: u64,
         entries: &'a [Bytes],
         output: &mut Output,
@@ -299,7 +299,7 @@ impl Log {
                 return None;
             }
         };
-        output.append.hold();
+        output.append.begin_unit();
         self.applier.slot_bytes = 0;
 
         hard_state.ledger.slot = slot + 1;
@@ -310,7 +310,7 @@ impl Log {
     pub(crate) fn end_slot(
         &mut self,
         state: &Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         slot: u64,
         output: &mut Output,
     ) {
@@ -322,7 +322,7 @@ impl Log {
             true => state.record_hard_state(hard_state, output),
             false => Self::record_applied(state, hard_state, output),
         }
-        output.append.release();
+        output.append.end_unit();
     }
 
     /// Whether the slot that is being applied may write more.
@@ -336,7 +336,7 @@ impl Log {
     }
 
     /// Gives calls the log's time if they were timed before a rewind.
-    pub(crate) fn follow_rewinds(hard_state: &Standing, rewinds: u32, calls: &mut [CallRef<'_>]) {
+    pub(crate) fn follow_rewinds(hard_state: &HardState, rewinds: u32, calls: &mut [CallRef<'_>]) {
         let ledger = &hard_state.ledger;
         if rewinds != ledger.rewinds {
             calls.iter_mut().for_each(|call| call.moment.wall = ledger.wall);
@@ -347,7 +347,7 @@ impl Log {
     pub(crate) fn begin_call(
         &mut self,
         state: &Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         moment: Moment,
     ) -> Option<(Origin, Moment)> {
         let origin = Self::origin(hard_state)?;

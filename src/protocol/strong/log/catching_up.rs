@@ -34,7 +34,7 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::Install;
 
 /// The most bytes of cells in a state transfer. Gossip rounds close a larger gap first.
@@ -63,7 +63,7 @@ pub(super) struct CatchUp {
 
 impl Log {
     /// The log's origin in the current or last strong epoch.
-    pub(super) fn origin(hard_state: &Standing) -> Option<Origin> {
+    pub(super) fn origin(hard_state: &HardState) -> Option<Origin> {
         hard_state.ledger.opened.as_ref().map(|opened| opened.origin)
     }
 
@@ -71,7 +71,7 @@ impl Log {
     pub(crate) fn stop_following(
         &mut self,
         state: &Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         output: &mut Output,
     ) {
         if !hard_state.stop_following() {
@@ -79,14 +79,14 @@ impl Log {
         }
         self.applier.changed = true;
         state.record_hard_state(hard_state, output);
-        output.tell_strong(StrongEvent::Lagging);
+        output.emit_strong(StrongEvent::Lagging);
     }
 
     /// Removes the writes that this replica must not accept by gossip, and returns their dots. A voter accepts the
     /// log's writes and late writes only from the log. Below wire level 24, no member accepts late writes in strong
     /// mode.
     pub(crate) fn filter_gossiped_writes(
-        hard_state: &Standing,
+        hard_state: &HardState,
         writes: &mut Vec<Write>,
     ) -> VersionVector {
         let (ledger, mut refused) = (&hard_state.ledger, VersionVector::default());
@@ -109,7 +109,7 @@ impl Log {
     /// The log's dots in a peer's vector, if this voter has yet to apply some of them.
     pub(crate) fn missing_writes(
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         theirs: &VersionVector,
     ) -> VersionVector {
         let mut missing = VersionVector::default();
@@ -129,7 +129,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         now: Time,
         output: &mut Output,
     ) -> bool {
@@ -185,7 +185,7 @@ impl Log {
     }
 
     /// Whether the cells exactly match the log at the ledger's slot, and no later slot has been missed.
-    fn matches_ledger_slot(&self, state: &Replicated, hard_state: &Standing) -> bool {
+    fn matches_ledger_slot(&self, state: &Replicated, hard_state: &HardState) -> bool {
         let Ledger { opened, slot, .. } = &hard_state.ledger;
         let is_exact = opened.as_ref().is_none_or(|opened| {
             let log = state.vector().origin(opened.origin);
@@ -210,12 +210,17 @@ impl Log {
     }
 
     /// Resumes following the log at the ledger's slot.
-    fn follow_again(&mut self, state: &Replicated, hard_state: &mut Standing, output: &mut Output) {
+    fn follow_again(
+        &mut self,
+        state: &Replicated,
+        hard_state: &mut HardState,
+        output: &mut Output,
+    ) {
         hard_state.follow();
 
         state.record_hard_state(hard_state, output);
         let slot = hard_state.ledger.slot;
-        output.tell_strong(StrongEvent::CaughtUp { slot });
+        output.emit_strong(StrongEvent::CaughtUp { slot });
     }
 
     /// Answers a request for a state transfer, if this voter is up to date and the missing cells fit into one message.
@@ -223,7 +228,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         Remote { peer, epoch, .. }: Remote,
         held: &VersionVector,
         output: &mut Output,
@@ -274,7 +279,7 @@ impl Log {
     pub(crate) fn accepts_install(
         &self,
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         epoch: Epoch,
         ledger: &Ledger,
         theirs: &VersionVector,
@@ -304,7 +309,7 @@ impl Log {
     pub(crate) fn install(
         &mut self,
         state: &Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         now: Time,
         Install { ledger, core, fingerprint, .. }: Install,
         output: &mut Output,
@@ -333,17 +338,17 @@ impl Log {
     pub(crate) fn enter(
         &mut self,
         state: &mut Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         output: &mut Output,
     ) {
         let (epoch, mode) = (hard_state.ledger.epoch, hard_state.ledger.mode());
         self.applier.changed = true;
         state.begin_epoch(epoch);
 
-        output.tell_strong(StrongEvent::Entered { epoch, mode });
+        output.emit_strong(StrongEvent::Entered { epoch, mode });
     }
 }
 
-fn is_alone_in_group(state: &Replicated, hard_state: &Standing) -> bool {
+fn is_alone_in_group(state: &Replicated, hard_state: &HardState) -> bool {
     hard_state.ledger.voter_set.values().all(|node| *node == state.config().node)
 }

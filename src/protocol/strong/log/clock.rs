@@ -12,7 +12,7 @@ use super::progress::TRACKED_VOTERS_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// The smallest difference that counts as a clock being set, rather than as delay.
 pub(crate) const STEP_MILLISECONDS_MIN: u64 = 1_000;
@@ -53,7 +53,7 @@ impl Log {
     pub(crate) fn on_clock_report(
         &mut self,
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         peer: NodeId,
         wall: WallTime,
     ) {
@@ -70,7 +70,12 @@ impl Log {
     }
 
     /// The known clocks of the voters, latest first.
-    fn voters_clocks(&self, state: &Replicated, hard_state: &Standing, now: Time) -> Vec<WallTime> {
+    fn voters_clocks(
+        &self,
+        state: &Replicated,
+        hard_state: &HardState,
+        now: Time,
+    ) -> Vec<WallTime> {
         let ledger = &hard_state.ledger;
         let clock = |node: &NodeId| match *node == state.config().node {
             true => Some(state.wall()).filter(|wall| *wall > WallTime(0)),
@@ -85,7 +90,7 @@ impl Log {
     fn voters_time(
         &self,
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
     ) -> Option<WallTime> {
         self.voters_clocks(state, hard_state, now).get(hard_state.ledger.majority() - 1).copied()
@@ -95,7 +100,7 @@ impl Log {
     pub(crate) fn clocks_behind_log(
         &self,
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
     ) -> Option<WallTime> {
         let limit = WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
@@ -120,7 +125,7 @@ impl Log {
     pub(crate) fn proposal_time(
         &self,
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
     ) -> Option<WallTime> {
         let majority_time = self.voters_time(state, hard_state, now)?;

@@ -15,7 +15,7 @@ use crate::protocol::strong::POLL_INTERVAL;
 use crate::protocol::strong::group::{Group, GroupOutput, RecordBatch, Timing};
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// The records and messages that wait for a sync.
@@ -31,7 +31,7 @@ pub(super) struct Syncs {
 
 impl Log {
     /// The timing that suits the links to the other voters now.
-    pub(super) fn link_timing(peers: &Peers, hard_state: &Standing) -> Timing {
+    pub(super) fn link_timing(peers: &Peers, hard_state: &HardState) -> Timing {
         let links = hard_state.ledger.voter_set.values().filter_map(|node| peers.live(*node));
         Timing::from_round_trips(links.map(|link| link.round_trip).collect())
     }
@@ -41,7 +41,7 @@ impl Log {
         &mut self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
     ) {
         let Some(group) = self.role.group_mut() else { return };
@@ -59,7 +59,7 @@ impl Log {
 
     /// The most small entries in flight, if the log is pipelined. It is 1 if the links only seemed slow at the
     /// handshake, so that writes are still batched.
-    pub(crate) fn pipeline_depth(&self, peers: &Peers, hard_state: &Standing) -> Option<usize> {
+    pub(crate) fn pipeline_depth(&self, peers: &Peers, hard_state: &HardState) -> Option<usize> {
         let is_pipelined = self.group()?.is_pipelined();
         is_pipelined.then(|| Self::link_timing(peers, hard_state).entries_in_flight() as usize)
     }
@@ -70,7 +70,7 @@ impl Log {
     }
 
     /// Makes the next poll sync the log's writes that arrived by gossip, just as it syncs a voter's decisions.
-    pub(crate) fn on_gossiped_writes(&mut self, hard_state: &Standing, output: &Output) {
+    pub(crate) fn on_gossiped_writes(&mut self, hard_state: &HardState, output: &Output) {
         let is_unsynced = !output.append.records.is_empty() && !output.append.urgent;
         self.syncs.needs_sync |= is_unsynced && hard_state.has_log() && !hard_state.following;
     }
@@ -89,7 +89,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         output: &mut Output,
     ) {
@@ -167,7 +167,7 @@ impl Log {
     }
 
     /// Whether this voter is the primary, and a change of the voters waits for slots to pass.
-    pub(crate) fn awaits_reconfiguration(&self, hard_state: &Standing) -> bool {
+    pub(crate) fn awaits_reconfiguration(&self, hard_state: &HardState) -> bool {
         let is_changing =
             |group: &Group| group.configurations(hard_state.ledger.slot).nth(1).is_some();
         self.group().is_some_and(is_changing)

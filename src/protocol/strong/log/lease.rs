@@ -23,7 +23,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::VOTERS_MAX;
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// The time between two requests while there are enough readings.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -68,7 +68,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         since: Time,
         output: &mut Output,
     ) -> bool {
@@ -87,7 +87,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
     ) -> Option<WallTime> {
         #[cfg(test)]
         if state.has_injected_bug(crate::protocol::state::InjectedBug::StartsTtlsEarly) {
@@ -115,7 +115,7 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         (proposed, applied): (Time, Time),
     ) -> Option<MajorityTime> {
         let (now, delay) = (state.now(), state.transfers().queue_delay(state.now()));
@@ -136,7 +136,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         applied: Time,
         output: &mut Output,
     ) {
@@ -145,7 +145,7 @@ impl Log {
         self.request_readings(state, peers, hard_state, interval, output);
     }
 
-    fn start_max(&self, state: &Replicated, hard_state: &Standing) -> Option<WallTime> {
+    fn start_max(&self, state: &Replicated, hard_state: &HardState) -> Option<WallTime> {
         let expiry =
             self.proposal_time(state, hard_state, state.now())?.max(hard_state.ledger.wall);
         Some(WallTime(expiry.0.saturating_add(LEAD_MILLISECONDS_MAX)))
@@ -157,7 +157,7 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         since: Time,
         bound: impl Fn(NodeId, &Reading) -> Option<WallTime>,
     ) -> Option<MajorityTime> {

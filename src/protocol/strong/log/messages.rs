@@ -12,7 +12,7 @@ use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::{Message, RoundId};
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// The most messages that wait for a sync. Further ones are dropped, and peers ask again.
@@ -67,7 +67,7 @@ impl Log {
     pub(crate) fn send_side_message(
         &mut self,
         state: &mut Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         node: NodeId,
         (prefix, message): (&[u8], &impl serde::Serialize),
         output: &mut Output,
@@ -104,7 +104,7 @@ impl Log {
     pub(crate) fn check_sender(
         &mut self,
         state: &mut Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         peer: NodeId,
         (from, records): (Voter, u64),
         applied: u64,
@@ -128,7 +128,7 @@ impl Log {
     pub(crate) fn receive(
         &mut self,
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         peer: NodeId,
         to: Voter,
@@ -174,7 +174,7 @@ impl Log {
     pub(crate) fn send(
         &mut self,
         state: &mut Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         Packet { to, bytes }: Packet,
         output: &mut Output,

@@ -55,7 +55,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX, Voter};
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::StrongEvent;
 use apply::Applier;
 pub(crate) use apply::decode_entry;
@@ -133,18 +133,18 @@ impl Log {
     }
 
     /// Whether this voter applies what the log decides.
-    pub(crate) fn follows(&self, hard_state: &Standing) -> bool {
+    pub(crate) fn follows(&self, hard_state: &HardState) -> bool {
         self.group().is_some() && hard_state.following
     }
 
     /// Whether this voter will learn the outcome of a proposal made now. A joining or leaving voter may not.
-    pub(crate) fn learns_own_outcomes(&self, hard_state: &Standing) -> bool {
+    pub(crate) fn learns_own_outcomes(&self, hard_state: &HardState) -> bool {
         let votes = |group: &Group| group.votes_on(hard_state.ledger.slot);
         self.group().is_some_and(votes) && hard_state.is_voter_in(&hard_state.ledger)
     }
 
     /// The ledger's voters, and the library's, which can differ during a reconfiguration.
-    pub(crate) fn voter_sets(&self, hard_state: &Standing) -> impl Iterator<Item = Vec<NodeId>> {
+    pub(crate) fn voter_sets(&self, hard_state: &HardState) -> impl Iterator<Item = Vec<NodeId>> {
         let configurations =
             self.group().into_iter().flat_map(|group| group.configurations(hard_state.ledger.slot));
         let known = configurations
@@ -157,7 +157,7 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
     ) -> bool {
         let ledger = &hard_state.ledger;
         let is_up = |node: NodeId| node == state.config().node || peers.live(node).is_some();
@@ -174,7 +174,7 @@ impl Log {
             && !hard_state.is_superseded()
     }
 
-    pub(crate) fn require_voters(&mut self, hard_state: &Standing, voters_min: usize) {
+    pub(crate) fn require_voters(&mut self, hard_state: &HardState, voters_min: usize) {
         // The ledger has a removal before the library does.
         let present =
             self.fewest_voters(hard_state).map(|it| it.min(hard_state.ledger.voter_set.len()));
@@ -192,11 +192,11 @@ impl Log {
     }
 
     /// The size of the smallest voter set that has slots to decide.
-    fn fewest_voters(&self, hard_state: &Standing) -> Option<usize> {
+    fn fewest_voters(&self, hard_state: &HardState) -> Option<usize> {
         self.group()?.configurations(hard_state.ledger.slot).map(<[_]>::len).min()
     }
 
-    pub(crate) fn lacks_voters(&self, hard_state: &Standing) -> bool {
+    pub(crate) fn lacks_voters(&self, hard_state: &HardState) -> bool {
         self.voters_to_serve > 1
             && self.fewest_voters(hard_state).is_some_and(|it| it < self.voters_to_serve)
     }
@@ -237,7 +237,7 @@ impl Log {
     pub(crate) fn forget_voter(
         &mut self,
         state: &Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         why: StrongEvent,
         output: &mut Output,
     ) {
@@ -250,7 +250,7 @@ impl Log {
             output.append.group(number + 1, true, &[]);
         }
         state.record_hard_state(hard_state, output);
-        output.tell_strong(why);
+        output.emit_strong(why);
     }
 
     /// Forgets the other voters and all messages for them, as a recovery replaces the group.
@@ -265,7 +265,7 @@ impl Log {
     }
 
     /// Whether this voter refuses the log's writes from gossip, as it does even while it waits to vote again.
-    fn takes_writes_from_log_only(hard_state: &Standing) -> bool {
+    fn takes_writes_from_log_only(hard_state: &HardState) -> bool {
         hard_state.voter.is_some() && hard_state.following
     }
 
@@ -275,7 +275,7 @@ impl Log {
         &mut self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         now: Time,
     ) {
         let ledger = &mut hard_state.ledger;
@@ -308,7 +308,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         entropy: [u8; 32],
     ) {
@@ -348,14 +348,14 @@ impl Log {
     }
 
     /// The peers that get the log's writes by push: members that do not vote.
-    pub(crate) fn learners(peers: &Peers, hard_state: &Standing) -> Arc<[NodeId]> {
+    pub(crate) fn learners(peers: &Peers, hard_state: &HardState) -> Arc<[NodeId]> {
         let voter_set = &hard_state.ledger.voter_set;
         let votes = |peer: &NodeId| voter_set.values().any(|node| node == peer);
         peers.receivers().filter(|peer| !votes(peer)).collect()
     }
 
     /// Whether anything in the log needs polling.
-    pub(crate) fn needs_poll(&self, state: &Replicated, hard_state: &Standing) -> bool {
+    pub(crate) fn needs_poll(&self, state: &Replicated, hard_state: &HardState) -> bool {
         hard_state.votes() && (!hard_state.following || hard_state.ledger.phase != Phase::Settled)
             || !hard_state.ledger.is_ready(state.vector())
             || hard_state.ledger.voter_of(state.config().node) != hard_state.voter

@@ -16,7 +16,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::{StrongMessage, Voter};
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// The interval of progress reports, for the status and for voters that missed the last slots.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -67,7 +67,7 @@ impl Log {
     }
 
     /// Whether other voters have applied more slots than this one.
-    pub(crate) fn is_behind(&self, hard_state: &Standing) -> bool {
+    pub(crate) fn is_behind(&self, hard_state: &HardState) -> bool {
         self.progress.ahead > hard_state.ledger.slot
     }
 
@@ -85,14 +85,14 @@ impl Log {
     }
 
     /// Whether this voter is replaying an epoch that a linked peer has left.
-    pub(crate) fn is_in_past_epoch(&self, peers: &Peers, hard_state: &Standing) -> bool {
+    pub(crate) fn is_in_past_epoch(&self, peers: &Peers, hard_state: &HardState) -> bool {
         let is_later =
             |(epoch, peer)| epoch > hard_state.ledger.epoch && peers.live(peer).is_some();
         hard_state.following && self.progress.latest.is_some_and(is_later)
     }
 
     /// Records that another voter has applied `slots` slots.
-    pub(crate) fn record_peer_slots(&mut self, hard_state: &Standing, slots: u64) {
+    pub(crate) fn record_peer_slots(&mut self, hard_state: &HardState, slots: u64) {
         if self.follows(hard_state) {
             self.progress.ahead = self.progress.ahead.max(slots);
         }
@@ -101,7 +101,7 @@ impl Log {
     /// Records another voter's last record number and its count of applied slots.
     pub(crate) fn record_progress(
         &mut self,
-        hard_state: &Standing,
+        hard_state: &HardState,
         voter: Voter,
         records: u64,
         applied: u64,
@@ -132,7 +132,7 @@ impl Log {
     pub(crate) fn supplies(
         &self,
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         peer: NodeId,
         theirs: &VersionVector,
@@ -148,7 +148,7 @@ impl Log {
     pub(crate) fn skip_delta(
         &mut self,
         state: &mut Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         peer: NodeId,
         output: &mut Output,
@@ -164,7 +164,7 @@ impl Log {
     fn report_to(
         &mut self,
         state: &mut Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         node: NodeId,
         output: &mut Output,
     ) {
@@ -183,7 +183,7 @@ impl Log {
     pub(crate) fn is_stuck(
         &mut self,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         has_no_proposals: bool,
     ) -> bool {
@@ -207,7 +207,7 @@ impl Log {
     }
 
     /// The number of applied slots, or 0 while this voter does not follow.
-    pub(super) fn slots_applied(&self, hard_state: &Standing) -> u64 {
+    pub(super) fn slots_applied(&self, hard_state: &HardState) -> u64 {
         if self.follows(hard_state) { hard_state.ledger.slot } else { 0 }
     }
 
@@ -216,7 +216,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         output: &mut Output,
     ) {
@@ -241,7 +241,7 @@ impl Log {
     }
 
     /// Whether this voter is the primary, as far as it knows.
-    pub(crate) fn is_primary(&self, hard_state: &Standing) -> bool {
+    pub(crate) fn is_primary(&self, hard_state: &HardState) -> bool {
         self.progress.primary.is_some() && self.progress.primary == hard_state.voter
     }
 

@@ -22,7 +22,7 @@ use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 pub(super) const PREFIX: &[u8] = b"QT\x01";
 
@@ -197,7 +197,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         interval: Duration,
         output: &mut Output,
     ) {
@@ -215,7 +215,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         output: &mut Output,
     ) {
         self.readings.waiting_requests.extend(linked_voters(peers, hard_state));
@@ -240,7 +240,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         output: &mut Output,
     ) {
         let Some(since) = self.readings.recheck_since else { return };
@@ -261,7 +261,7 @@ impl Log {
     pub(crate) fn receive_probe(
         &mut self,
         state: &mut Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         peer: NodeId,
         probe: ClockProbe,
         output: &mut Output,
@@ -294,7 +294,7 @@ impl Log {
 
     /// Invalidates the reading of a peer whose link has ended. The cause may be that this machine was paused, with all
     /// its clocks.
-    pub(crate) fn invalidate_reading(&mut self, hard_state: &Standing, peer: NodeId) {
+    pub(crate) fn invalidate_reading(&mut self, hard_state: &HardState, peer: NodeId) {
         let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
         by_voter.entry(peer).and_modify(|it| it.is_current = false);
         by_voter.retain(|node, _| hard_state.ledger.voter_of(*node).is_some());
@@ -305,7 +305,7 @@ impl Log {
     fn request_reading(
         &mut self,
         state: &mut Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
         node: NodeId,
         output: &mut Output,
     ) {
@@ -317,7 +317,7 @@ impl Log {
 }
 
 /// The other voters that have a link.
-pub(crate) fn linked_voters(peers: &Peers, hard_state: &Standing) -> impl Iterator<Item = NodeId> {
+pub(crate) fn linked_voters(peers: &Peers, hard_state: &HardState) -> impl Iterator<Item = NodeId> {
     hard_state.ledger.voter_set.values().copied().filter(|it| peers.live(*it).is_some())
 }
 

@@ -9,7 +9,7 @@ use super::Log;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record::Append;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// The target size of a journal record of consensus records. A single consensus record may be much larger.
 const PART_BYTES: usize = 1 << 20;
@@ -37,7 +37,7 @@ impl LogRecords {
         }
         for (at, part) in (1..).zip(parts) {
             append.group(number - count + at, at == 1, part);
-            append.settle();
+            append.allow_split();
         }
     }
 }
@@ -60,7 +60,7 @@ pub(crate) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
 
 impl Log {
     /// Records the applied marker.
-    pub(super) fn record_applied(state: &Replicated, hard_state: &Standing, output: &mut Output) {
+    pub(super) fn record_applied(state: &Replicated, hard_state: &HardState, output: &mut Output) {
         if state.keeps_records() {
             output.append.applied(hard_state.applied());
         }
@@ -71,17 +71,17 @@ impl Log {
     pub(super) fn record_group(number: u64, replace: bool, records: &[Bytes], output: &mut Output) {
         let parts = parts(records);
         let before = number - parts.len() as u64;
-        output.append.hold();
+        output.append.begin_unit();
         for (at, part) in (1..).zip(parts) {
-            output.append.go_on();
+            output.append.continue_unit();
             output.append.group(before + at, replace && at == 1, part);
         }
-        output.append.release();
+        output.append.end_unit();
     }
 
     /// Writes the hard state to a snapshot, without orphans. Returns the current consensus records, to be added later.
-    pub(crate) fn export(&self, hard_state: &Standing, append: &mut Append) -> LogRecords {
-        append.standing(hard_state);
+    pub(crate) fn export(&self, hard_state: &HardState, append: &mut Append) -> LogRecords {
+        append.hard_state(hard_state);
         let (number, records) = self.role.records();
         LogRecords { number, records: records.to_vec() }
     }

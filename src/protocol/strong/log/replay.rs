@@ -14,7 +14,7 @@ use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::ledger::Ledger;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// How many slots or written cells count as far behind: twice the deepest pipeline. Under load, few slots hold many cells.
 const BEHIND_MIN: u64 = 128;
@@ -39,7 +39,7 @@ impl Log {
     pub(crate) fn plan_replay(
         &mut self,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         peer: NodeId,
         theirs: &Ledger,
@@ -67,7 +67,7 @@ impl Log {
     }
 
     /// Whether this voter waits for the slots of a replay.
-    pub(crate) fn is_replaying(&self, hard_state: &Standing, now: Time) -> bool {
+    pub(crate) fn is_replaying(&self, hard_state: &HardState, now: Time) -> bool {
         self.replay.as_ref().is_some_and(|it| {
             Self::takes_writes_from_log_only(hard_state)
                 && hard_state.ledger.slot < it.target
@@ -78,7 +78,7 @@ impl Log {
     /// Whether to send the library's request for missing slots.
     pub(super) fn admits_catch_up(
         &mut self,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
         to: NodeId,
         request: &Bytes,

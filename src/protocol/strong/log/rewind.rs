@@ -25,7 +25,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::index::Slot;
 use crate::protocol::wire::ledger::{Entry, Rewind};
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// How long the log must be ahead before a rewind, so that a delayed message cannot cause one.
 const CONFIRMATION: Duration = Duration::from_secs(2);
@@ -62,7 +62,7 @@ impl Log {
     /// Moves the log's time forward to `wall`, if that is later.
     pub(super) fn advance_log_time(
         &mut self,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         now: Time,
         wall: WallTime,
     ) {
@@ -90,7 +90,7 @@ impl Log {
         &mut self,
         state: &Replicated,
         roster: &Roster,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         now: Time,
         service: ServiceState,
     ) -> Option<WallTime> {
@@ -124,7 +124,7 @@ impl Log {
     pub(crate) fn rewind(
         &mut self,
         state: &Replicated,
-        hard_state: &mut Standing,
+        hard_state: &mut HardState,
         now: Time,
         rewind: Rewind,
     ) -> Option<(Vec<CellWrite>, Notice)> {

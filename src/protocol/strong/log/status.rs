@@ -11,7 +11,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::group::Group;
 use crate::protocol::strong::{Posture, Voter};
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// One voter, as seen from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,7 +71,7 @@ impl Log {
     pub(crate) fn applied_state(
         &self,
         state: &Replicated,
-        hard_state: &Standing,
+        hard_state: &HardState,
     ) -> Option<(Epoch, u64, Fingerprint)> {
         let ledger = &hard_state.ledger;
         let is_comparable = self.follows(hard_state) && ledger.mode() == Mode::Strong;
@@ -80,7 +80,7 @@ impl Log {
     }
 
     /// The log's time, at a following voter in strong mode.
-    pub(crate) fn wall(&self, hard_state: &Standing) -> Option<WallTime> {
+    pub(crate) fn wall(&self, hard_state: &HardState) -> Option<WallTime> {
         (hard_state.has_log() && self.follows(hard_state)).then_some(hard_state.ledger.wall)
     }
 
@@ -91,7 +91,7 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         count: usize,
     ) -> bool {
         let voter_set = &hard_state.ledger.voter_set;
@@ -112,7 +112,7 @@ impl Log {
         &self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
     ) -> Vec<VoterStatus> {
         let ledger = &hard_state.ledger;
         let votes = |group: &Group, voter| {
@@ -132,7 +132,7 @@ impl Log {
     }
 
     /// The node of the primary, as far as this member knows.
-    pub(crate) fn primary_node(&self, hard_state: &Standing) -> Option<NodeId> {
+    pub(crate) fn primary_node(&self, hard_state: &HardState) -> Option<NodeId> {
         let voter_set = &hard_state.ledger.voter_set;
         let only = || voter_set.keys().next().copied().filter(|_| voter_set.len() == 1);
         hard_state
@@ -140,14 +140,14 @@ impl Log {
     }
 
     /// How many slots this member knows to be decided.
-    pub(crate) fn committed(&self, hard_state: &Standing) -> u64 {
+    pub(crate) fn committed(&self, hard_state: &HardState) -> u64 {
         let reported =
             self.progress.reported.values().map(|(_, applied)| *applied).max().unwrap_or(0);
         self.group().map_or(reported.max(hard_state.ledger.slot), Group::committed)
     }
 
     /// How many cells the log has written, and how many of them are held here without a gap.
-    pub(crate) fn cell_counts(state: &Replicated, hard_state: &Standing) -> (u64, u64) {
+    pub(crate) fn cell_counts(state: &Replicated, hard_state: &HardState) -> (u64, u64) {
         let Some(opened) = &hard_state.ledger.opened else { return (0, 0) };
         let cells = state.vector().origin(opened.origin);
         let (last, held) = cells.map_or((0, 0), |cells| (cells.last(), cells.dense()));

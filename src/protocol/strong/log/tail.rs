@@ -14,7 +14,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::Voter;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// The slots of a long tail, and so the most that a voter can miss without a state transfer.
 const LONG_TAIL_SLOTS: u64 = 4_096;
@@ -59,7 +59,7 @@ impl Log {
         &mut self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
     ) -> bool {
         let follows = self.follows(hard_state) && self.applier.pending.is_empty();

@@ -12,7 +12,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::ledger::Entry;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 
 /// The slots of one attempt: enough to pass over four voters that are down.
 const SLOTS_MAX: u64 = 4 * 80;
@@ -63,7 +63,7 @@ impl Log {
         &mut self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         now: Time,
     ) -> bool {
         self.refresh_primary();

@@ -8,9 +8,10 @@ use crate::protocol::wire::ledger::InitialConfig;
 
 const NOW: Time = Time::START;
 
-fn only_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, Standing) {
+fn only_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, HardState) {
     let mut state = Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
-    let mut hard_state = Standing { voter: Some(Voter(9)), following: true, ..Standing::default() };
+    let mut hard_state =
+        HardState { voter: Some(Voter(9)), following: true, ..HardState::default() };
     hard_state.ledger.voter_set.insert(Voter(9), NodeId(1));
     let voters = hard_state.ledger.voter_set.clone();
     hard_state.initial_config =

@@ -158,7 +158,7 @@ impl Switch {
         let is_new = self.starting.last_reported.as_ref() != Some(&waits_for);
         if is_new && waits_for != (0, Vec::new()) {
             let (missing, nodes) = waits_for.clone();
-            cx.output.tell_strong(StrongEvent::Awaits { missing, nodes });
+            cx.output.emit_strong(StrongEvent::Awaits { missing, nodes });
         }
         self.starting.last_reported = Some(waits_for);
     }
@@ -175,7 +175,7 @@ impl Switch {
     pub(crate) fn on_peer_start(&mut self, cx: &mut Context<'_>, peer: NodeId, start: Start) {
         if start == Start::Eventual && cx.hard_state.ledger.opened.is_none() {
             if self.awaits_first_strong(cx.view()) {
-                cx.output.tell_strong(StrongEvent::StaysEventual { peer });
+                cx.output.emit_strong(StrongEvent::StaysEventual { peer });
             }
             if !self.starting.is_declined {
                 self.decline_strong_start(cx);

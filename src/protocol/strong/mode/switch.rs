@@ -43,7 +43,7 @@ use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::voters::{Voters, fault_tolerance};
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How long the first voter waits before it takes over an unfinished switch. The second waits twice as long, and so
@@ -178,7 +178,7 @@ impl Switch {
         };
         let nodes: Vec<_> = lacking.iter().copied().filter(is_away).collect();
         if !nodes.is_empty() {
-            cx.output.tell_strong(StrongEvent::Away { nodes: nodes.clone() });
+            cx.output.emit_strong(StrongEvent::Away { nodes: nodes.clone() });
             self.abort_switch(cx, nodes);
             return None;
         }
@@ -196,7 +196,7 @@ impl Switch {
         if nodes.is_empty() || self.drive.is_none() {
             return false;
         }
-        cx.output.tell_strong(StrongEvent::Joined { nodes: nodes.clone() });
+        cx.output.emit_strong(StrongEvent::Joined { nodes: nodes.clone() });
         self.abort_switch(cx, nodes);
         true
     }
@@ -278,7 +278,7 @@ impl Switch {
         }
         drained.insert(peer, fingerprint);
         if drained.values().any(|other| *other != fingerprint) {
-            cx.output.tell_strong(StrongEvent::Differing);
+            cx.output.emit_strong(StrongEvent::Differing);
             return self.abort_switch(cx, Vec::new());
         }
         self.open(cx);
@@ -343,7 +343,7 @@ impl Switch {
     }
 
     /// Starts driving or watching the switch that the log has prepared. Returns false if there is none.
-    pub(crate) fn on_prepared(&mut self, hard_state: &Standing, peers: &Peers, now: Time) -> bool {
+    pub(crate) fn on_prepared(&mut self, hard_state: &HardState, peers: &Peers, now: Time) -> bool {
         let ledger = &hard_state.ledger;
         let Phase::Preparing { by, .. } = &ledger.phase else { return false };
         let Some(epoch) = ledger.epoch.0.checked_add(1).map(Epoch) else { return false };

@@ -23,7 +23,7 @@ use crate::protocol::transfer::{Kind, REPORT_INTERVAL};
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::outcome::Failure;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// How long a voter is avoided after a refusal or silence.
@@ -102,7 +102,7 @@ impl Requests {
         &self,
         state: &Replicated,
         peers: &Peers,
-        hard_state: &Standing,
+        hard_state: &HardState,
         log: &Log,
     ) -> Vec<NodeId> {
         let links = hard_state.ledger.voter_set.values().filter_map(|it| peers.live(*it));
@@ -269,7 +269,9 @@ impl Requests {
             {
                 self.keep_returned(number, &request, call);
             }
-            outcome => self.answer(request.requester, outcome.open(cx.state.config().shard)),
+            outcome => {
+                self.answer(request.requester, outcome.into_outcome(cx.state.config().shard))
+            }
         }
         is_first
     }

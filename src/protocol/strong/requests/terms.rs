@@ -18,7 +18,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::linked_voters;
 use crate::protocol::wire::cutoff::{Author, CUTOFFS_MAX, Term};
 use crate::protocol::wire::ledger::Ledger;
-use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::ticket::Ticket;
 
 /// How long a voter that was itself away waits for its other links, before it considers their nodes down.
@@ -77,7 +77,7 @@ impl Terms {
         if term.down > self.own.down {
             self.returned_at = Some(state.now());
         }
-        self.own.reach(term);
+        self.own.advance_to(term);
     }
 
     /// Ends the author's term, because one of its writes was answered with `UNKNOWN`.
@@ -92,12 +92,12 @@ impl Terms {
         // Any other term was learned from the log, so a query sees it.
         let is_ahead = term.give_ups > 0 && term > cx.hard_state.ledger.cutoff(node);
         if is_ahead {
-            self.awaited.entry(node).or_default().reach(term);
+            self.awaited.entry(node).or_default().advance_to(term);
         }
         is_ahead
     }
 
-    pub(super) fn holds_reads(&mut self, hard_state: &Standing) -> bool {
+    pub(super) fn holds_reads(&mut self, hard_state: &HardState) -> bool {
         drop_settled(&mut self.awaited, hard_state);
         self.awaited_since.take_if(|_| self.awaited.is_empty());
         !self.awaited.is_empty()
@@ -127,7 +127,7 @@ impl Terms {
     pub(crate) fn receive(&mut self, CutoffRequest(authors): CutoffRequest) {
         let room = CUTOFFS_MAX.saturating_sub(self.requested.len());
         for Author { node, term } in authors.into_iter().take(room) {
-            self.requested.entry(node).or_default().reach(term);
+            self.requested.entry(node).or_default().advance_to(term);
         }
     }
 
@@ -197,6 +197,6 @@ fn authors<'a>(terms: impl Iterator<Item = (&'a u64, &'a Term)>) -> Vec<Author> 
 
 /// Removes the terms that the ledger's cutoffs have reached. Outside strong mode it removes all, because the log
 /// applies no write.
-fn drop_settled(terms: &mut BTreeMap<u64, Term>, hard_state: &Standing) {
+fn drop_settled(terms: &mut BTreeMap<u64, Term>, hard_state: &HardState) {
     terms.retain(|node, term| hard_state.has_log() && *term > hard_state.ledger.cutoff(*node));
 }

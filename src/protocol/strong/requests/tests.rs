@@ -12,7 +12,7 @@ fn call(bytes: usize) -> Call {
 #[test]
 fn held_requests_time_out_in_order() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
-    let (peers, hard_state, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let (peers, hard_state, log) = (&Peers::default(), &HardState::default(), &mut Log::default());
     let (mut requests, mut output) = (Requests::default(), Output::default());
     let cx = &mut RequestContext {
         state,
@@ -54,7 +54,7 @@ fn a_peers_requests_are_returned_until_it_acknowledges_the_return() {
 fn requests_go_to_the_voter_whose_handshake_is_complete() {
     let state = Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     let voters = [NodeId(2), NodeId(3)];
-    let mut hard_state = Standing::default();
+    let mut hard_state = HardState::default();
     hard_state.ledger.voter_set = (1..).map(Voter).zip(voters).collect();
     for open in voters {
         let mut peers = Peers::default();
@@ -83,7 +83,7 @@ fn a_large_message_goes_to_the_next_voter_whole() {
         "a session would list the small write"
     );
 
-    let (peers, hard_state, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let (peers, hard_state, log) = (&Peers::default(), &HardState::default(), &mut Log::default());
     let cx = &RequestContext {
         state,
         peers,
@@ -108,7 +108,7 @@ fn two_voters_never_share_a_run_of_reads() {
     let requests =
         Vec::from([1, 1, 1, 2].map(|run| (Requester::Internal, Call { run, ..read.clone() })));
     let first = forwarded.send(state, Time::START, voters[0], None, requests)[0].0;
-    let (peers, hard_state, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let (peers, hard_state, log) = (&Peers::default(), &HardState::default(), &mut Log::default());
     let (now, output) = (Time::START, &mut Output::default());
     let cx = &RequestContext { state, peers, hard_state, log, now, output };
     assert_eq!(forwarded.resend(cx, &voters).unwrap().0, voters[1]);

@@ -384,7 +384,7 @@ fn a_large_checkpoint_is_recovered_atomically() {
 /// Returns the range of journal pieces of each atomic unit that spans more than one piece.
 fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
     let is_continuation = |piece: &Vec<u8>| {
-        matches!(record::read(piece, &mut None).next(), Some(Ok(Record::UnitGoesOn)))
+        matches!(record::read(piece, &mut None).next(), Some(Ok(Record::UnitContinues)))
     };
     let continuations: Vec<bool> = disk.iter().map(is_continuation).chain([false]).collect();
     let starts = (0..disk.len())

@@ -42,7 +42,7 @@ impl InputHandler<'_> {
             relation = Relation::Split;
             if !self.control.generations.is_foreign(peer) {
                 let (ours, theirs) = (ours.voters(), theirs.voters());
-                self.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
+                self.output.emit_strong(StrongEvent::Strangers { peer, ours, theirs });
                 self.state.counters_mut().quarantined += 1;
                 // The peer may have seen only an earlier handshake, and both sides must know of the split.
                 self.effects.push(Effect::Handshake(peer));
@@ -62,7 +62,7 @@ impl InputHandler<'_> {
         let Some(merging) = self.hard_state.lineage.merging.clone() else {
             return self.announce_hard_state();
         };
-        self.output.append.hold();
+        self.output.append.begin_unit();
         self.step(|it, cx| it.reset(cx, merging.wanted));
         if merging.coordinator != self.state.config().node {
             return self.enter_generation();
@@ -82,13 +82,13 @@ impl InputHandler<'_> {
             self.enter_epoch();
         }
         self.announce_hard_state();
-        self.output.append.release();
+        self.output.append.end_unit();
     }
 
     /// Step 2, at the coordinator: merges the survivors' data, and then retires the other members.
     pub(super) fn poll_recovery(&mut self) {
         let Some(mode) = self.step(|it, cx| it.generations.merge_survivors(cx)) else { return };
-        self.output.append.hold();
+        self.output.append.begin_unit();
         // Only a log can delete the keys of an unfinished flush while clients write.
         let now = self.now;
         for cells in flush::remainder(self.state.store(), self.hard_state.ledger.wall) {
@@ -106,7 +106,7 @@ impl InputHandler<'_> {
     pub(super) fn begin_recovered_log(&mut self, mode: Mode) {
         self.step(Control::end_merging);
         self.step(|_, cx| voters::begin_recovered_log(cx, mode));
-        self.output.append.release();
+        self.output.append.end_unit();
     }
 
     /// Journals the hard state urgently, and sends a handshake to every peer.

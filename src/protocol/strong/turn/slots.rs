@@ -83,7 +83,7 @@ impl InputHandler<'_> {
             }
             GroupOutput::Reconfigured(voters) => {
                 let nodes = voters.iter().filter_map(|voter| self.hard_state.node_of(*voter));
-                self.output.tell_strong(StrongEvent::Seated { nodes: nodes.collect() });
+                self.output.emit_strong(StrongEvent::Seated { nodes: nodes.collect() });
                 self.with_requests(|requests, cx| requests.send_read_query(cx));
             }
         }
@@ -196,10 +196,10 @@ impl InputHandler<'_> {
         {
             return;
         }
-        self.output.append.hold();
+        self.output.append.begin_unit();
         for write in writes {
             if self.state.validate_write(&write).is_err() {
-                return self.output.append.release();
+                return self.output.append.end_unit();
             }
             self.state.raise_lamport(write.stamp.lamport);
             self.write(|writer, output| writer.merge(write, output));
@@ -207,7 +207,7 @@ impl InputHandler<'_> {
         self.state.hold(&captured.vector, self.output);
         let installed =
             self.log.install(self.state, self.hard_state, self.now, install, self.output);
-        self.output.append.release();
+        self.output.append.end_unit();
         if installed == Installed::Differs {
             return self.effects.push(Effect::DiffersFrom(peer));
         }

@@ -232,7 +232,7 @@ pub(super) fn begin_group(cx: &mut Context<'_>, initial_config: &InitialConfig) 
     hard_state.begin_log(voter);
     cx.record_hard_state();
     cx.output.append.urgent = true;
-    cx.output.tell_strong(StrongEvent::Founded);
+    cx.output.emit_strong(StrongEvent::Founded);
 }
 
 fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {

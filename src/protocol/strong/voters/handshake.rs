@@ -33,7 +33,7 @@ impl Voters {
         group_info: Knows,
         action: Option<GroupAction>,
     ) {
-        let Knows { initial_config, ledger, heard: last_seen, primary, votes: settled, .. } =
+        let Knows { initial_config, ledger, last_seen, primary, settled_voters: settled, .. } =
             group_info;
         let Some(initial_config) = initial_config else { return adopt_epoch(cx, epoch) };
         check_lost_records(cx, peer, last_seen);
@@ -125,10 +125,10 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     Some(Box::new(Knows {
         initial_config,
         ledger,
-        heard: last_seen,
+        last_seen,
         wall,
         primary,
-        votes: settled,
+        settled_voters: settled,
         lineage,
         lost_vote,
         has_late_writes: hard_state.has_late_writes,

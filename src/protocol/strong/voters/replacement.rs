@@ -75,7 +75,7 @@ impl Voters {
         }
         self.reset();
         cx.log.reset();
-        cx.hard_state.forget_guests();
+        cx.hard_state.clear_former_voters();
         cx.log.poll_now(cx.now);
     }
 }

@@ -35,7 +35,7 @@ use crate::protocol::strong::context::{
 };
 use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::ledger::Extension;
-use crate::protocol::wire::ledger::{InitialConfig, Ledger, Opened, log_origin};
+use crate::protocol::wire::ledger::{InitialConfig, Ledger, StrongEpoch, log_origin};
 use crate::protocol::wire::strong_message::{Proposal, StrongEvent, StrongMessage};
 
 /// How many predecessors an initial configuration names at most, since every handshake carries them all. A member
@@ -135,7 +135,7 @@ impl Voters {
         if self.reported_blockers != nodes {
             self.reported_blockers.clone_from(&nodes);
             if !nodes.is_empty() {
-                cx.output.tell_strong(StrongEvent::Bereft { nodes });
+                cx.output.emit_strong(StrongEvent::Bereft { nodes });
             }
         }
     }
@@ -221,7 +221,7 @@ fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
     let base = Digest(cx.state.vector().clone());
     let (lamport, level) = (cx.state.lamport(), cx.state.level().recorded());
     let extension = Extension::new(level, &old);
-    let opened = Opened { epoch: log_epoch, base, lamport, origin, count: 0, extension };
+    let opened = StrongEpoch { epoch: log_epoch, base, lamport, origin, count: 0, extension };
     let hard_state = &mut *cx.hard_state;
     hard_state.ledger = Ledger {
         epoch,
@@ -234,10 +234,10 @@ fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
     };
     hard_state.consent(InitialConfig { id, voters, wanted, succeeds });
     hard_state.begin_log(Some(voter));
-    hard_state.forget_guests();
+    hard_state.clear_former_voters();
     cx.record_hard_state();
     cx.output.append.urgent = true;
-    cx.output.tell_strong(StrongEvent::Succeeded { epoch });
+    cx.output.emit_strong(StrongEvent::Succeeded { epoch });
     cx.defer(FollowUp::EnterEpoch);
     cx.log.poll_now(cx.now);
 }
