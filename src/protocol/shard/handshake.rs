@@ -159,7 +159,7 @@ impl Shard {
             && (covered || handshake.filling)
             && let Some(entry) = handshake.entry.take()
         {
-            self.writer().take_entry(peer, origin, entry, output);
+            self.writer().merge_roster_entry(peer, origin, entry, output);
         }
         self.read_clocks(now);
         let clearance = self.roster.clearance(peer, origin, &handshake, covered);
@@ -455,7 +455,7 @@ impl Shard {
             self.enroll_self(now, output);
         }
         if let Some(watermark) = self.expiry.adopt_claim(&self.state, source, need.is_none()) {
-            self.writer().make_claim(now, watermark, output);
+            self.writer().write_watermark(now, watermark, output);
         }
         self.expiry.restore_agreed(&mut self.state);
         output

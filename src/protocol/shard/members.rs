@@ -84,7 +84,7 @@ impl Shard {
         };
         let levels = if is_own { self.state.level().declared() } else { self.roster.levels(node) };
         let cell = entry_cell(&self.state, node, &member, declaration.as_ref().zip(Some(levels)));
-        let Some((stamp, dot)) = self.writer().write_own(now, [cell], output) else {
+        let Some((stamp, dot)) = self.writer().write_internal(now, [cell], output) else {
             return Reply::Exhausted;
         };
         if is_own {

@@ -194,7 +194,7 @@ impl Shard {
         if let Some(watermark) =
             self.expiry.advance(&mut self.state, cluster, stable, has_expired_keys, output)
         {
-            self.writer().make_claim(now, watermark, output);
+            self.writer().write_watermark(now, watermark, output);
         }
     }
 
@@ -227,7 +227,7 @@ impl Shard {
                     collection.exchange_reports(state, gossip, roster, peer, true, output);
                 }
             }
-            Step::Write(cell) => match self.writer().write_own(now, [cell], output) {
+            Step::Write(cell) => match self.writer().write_internal(now, [cell], output) {
                 Some((stamp, _)) => self.folding.record_written(&self.state, stamp),
                 None => self.folding.give_up(),
             },

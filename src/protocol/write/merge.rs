@@ -44,24 +44,24 @@ impl WritePath<'_> {
     ) -> Merge {
         let dots = write.dot()..=write.last_dot();
         self.state.hold_covered(&write);
-        let Write { stamp, seq: first, cells, covers, apart } = write;
+        let Write { stamp, seq: first_seq, cells, covers, apart } = write;
         let keeps_records = self.state.keeps_records();
-        let (mut missing, mut stands) = (false, true);
+        let (mut has_new_cell, mut all_won) = (false, true);
         // Readers must not see half of an atomic write or of a flush.
-        let whole =
+        let is_atomic =
             cells.len() > 1 && !apart || cells.first().is_some_and(|cell| is_marks_key(&cell.key));
-        let several = whole.then(|| self.state.store().reader().begin_multi_cell_write());
+        let atomic_write = is_atomic.then(|| self.state.store().reader().begin_multi_cell_write());
         output.append.begin_unit();
         let mut cells = (0..).zip(cells).peekable();
-        while let Some((more, mut cell)) = cells.next() {
+        while let Some((offset, mut cell)) = cells.next() {
             let hint = cell.seen.take_event();
             output.append.continue_unit();
-            let dot = Dot { origin: stamp.origin, seq: first + more };
+            let dot = Dot { origin: stamp.origin, seq: first_seq + offset };
             if !self.state.hold_dot(dot) && !is_join {
-                stands = false;
+                all_won = false;
                 continue;
             }
-            missing = true;
+            has_new_cell = true;
             if role::is_filler(&cell) {
                 if keeps_records {
                     output.append.lost(stamp, dot.seq, covers, &cell.key, &cell.field, &cell.seen);
@@ -114,7 +114,7 @@ impl WritePath<'_> {
                     }
                     Merged::Won { .. } if is_marks_key(&key) => {}
                     Merged::Won { .. } => self.roster.apply_entry(&field, stamp, &content),
-                    Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => stands = false,
+                    Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => all_won = false,
                 }
                 continue;
             }
@@ -135,28 +135,28 @@ impl WritePath<'_> {
                             self.state.store_mut().withdraw_loss(loser.dot);
                         }
                     }
-                    if let Some((change, was_there)) = change {
-                        self.state.emit_change(stamp, &key, change, was_there, output);
+                    if let Some((change, existed)) = change {
+                        self.state.emit_change(stamp, &key, change, existed, output);
                     }
                     if self.state.config().trace {
                         output.events.push(Event::Visible { key, stamp, dot });
                     }
                 }
                 Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
-                    stands = false;
+                    all_won = false;
                     let store = Some(self.state.store()).filter(|_| is_new_value);
                     let own = || store?.own_replacement(&key, &field, stamp);
                     if let Some(winner) = concurrent_with.or_else(own) {
                         self.state.conflict(key, field, winner, stamp, output);
                     }
                 }
-                Merged::Known => stands = false,
+                Merged::Known => all_won = false,
             }
         }
         output.append.end_unit();
-        drop(several);
+        drop(atomic_write);
         self.gossip.on_displaced(self.state, dots);
-        match (missing, stands) {
+        match (has_new_cell, all_won) {
             (true, true) => Merge::Applied,
             (true, false) => Merge::PartlyApplied,
             (false, _) => Merge::Known,
@@ -204,17 +204,17 @@ impl WritePath<'_> {
         peer: NodeId,
         carrier: Carrier,
         writes: Vec<Write>,
-        may_pass_on: bool,
+        may_forward: bool,
         output: &mut Output,
     ) -> Option<Vec<Merge>> {
-        let incoming = self.gossip.before_merge(self.state, peer, carrier, &writes, may_pass_on);
+        let incoming = self.gossip.before_merge(self.state, peer, carrier, &writes, may_forward);
         let merged = self.apply(peer, writes, output)?;
         self.gossip.after_merge(self.state, incoming, &merged, output);
         Some(merged)
     }
 
     /// Merges the roster entry in a peer's handshake.
-    pub(crate) fn take_entry(
+    pub(crate) fn merge_roster_entry(
         &mut self,
         peer: NodeId,
         origin: Origin,
@@ -258,13 +258,13 @@ impl WritePath<'_> {
     ) {
         self.gossip.drop_fragmenting_writes(self.state, &mut writes);
         // The span shrinks with every hop, so a write cannot circulate.
-        let passed_on = relay.map(|span| (span, writes.clone()));
+        let relayed = relay.map(|span| (span, writes.clone()));
         let Some(merged) =
             self.receive(peer, Carrier::Push, writes, relay.is_none() && !has_log, output)
         else {
             return;
         };
-        let Some((span, writes)) = passed_on else { return };
+        let Some((span, writes)) = relayed else { return };
         self.gossip.relay(self.state, now, span, writes, merged, output);
     }
 }

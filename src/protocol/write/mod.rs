@@ -55,7 +55,7 @@ impl WritePath<'_> {
             true => self.write_if_room(now, cells, output),
             // One write has a size limit, and a flush has none.
             false if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() => {
-                let _several = self.state.store().reader().begin_multi_cell_write();
+                let _atomic_write = self.state.store().reader().begin_multi_cell_write();
                 cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
                     let written = self.write(now, slice.into(), output);
                     written.map_err(|why| last.map_or(why, |_| Failure::FlushInterrupted))
@@ -110,7 +110,7 @@ impl WritePath<'_> {
     ///
     /// # Panics
     /// If the write is malformed, so that peers would refuse it.
-    pub(crate) fn write_own(
+    pub(crate) fn write_internal(
         &mut self,
         now: Time,
         cells: impl Into<Cells>,
@@ -140,11 +140,16 @@ impl WritePath<'_> {
     }
 
     /// Writes this node's expiry watermark, the time up to which it treats TTLs as expired (`lifecycle::expiry`).
-    pub(crate) fn make_claim(&mut self, now: Time, claim: ExpiryClaim, output: &mut Output) {
-        let Some((claim, cell)) = claim_cell(self.state, claim, output) else { return };
-        if let Some((stamp, dot)) = self.write_own(now, [cell], output) {
+    pub(crate) fn write_watermark(
+        &mut self,
+        now: Time,
+        watermark: ExpiryClaim,
+        output: &mut Output,
+    ) {
+        let Some((watermark, cell)) = claim_cell(self.state, watermark, output) else { return };
+        if let Some((stamp, dot)) = self.write_internal(now, [cell], output) {
             output.events.push(Event::Claimed { dot });
-            self.expiry.record_claim(self.state, now, claim, stamp);
+            self.expiry.record_claim(self.state, now, watermark, stamp);
         }
     }
 

@@ -19,7 +19,7 @@ impl WritePath<'_> {
         counts: &mut Restored,
         output: &mut Output,
     ) -> Result<(), RestoreRefused> {
-        let (mut beginning, mut missing) = missing(
+        let (mut leading_cells, mut missing) = missing(
             self.state,
             self.expiry.evaluation_time(self.state, self.state.wall()),
             cells,
@@ -27,18 +27,18 @@ impl WritePath<'_> {
         );
         // A key goes into one write if it fits, so that no peer shows a part of it.
         while !missing.is_empty() {
-            let together = next_write(&mut missing);
-            let beginning = std::mem::take(&mut beginning);
-            counts.restored += self.write_again(now, beginning, together, output)?;
+            let batch = next_write(&mut missing);
+            let leading_cells = std::mem::take(&mut leading_cells);
+            counts.restored += self.rewrite(now, leading_cells, batch, output)?;
         }
         Ok(())
     }
 
-    /// Writes `beginning` and then `cells` under a new stamp. Returns the number of `cells`.
-    fn write_again(
+    /// Writes `leading_cells` and then `cells` under a new stamp. Returns the number of `cells`.
+    fn rewrite(
         &mut self,
         now: Time,
-        beginning: Vec<CellWrite>,
+        leading_cells: Vec<CellWrite>,
         cells: Vec<KeptCell>,
         output: &mut Output,
     ) -> Result<u64, RestoreRefused> {
@@ -50,13 +50,13 @@ impl WritePath<'_> {
         }
         self.state.raise_lamport(greatest.lamport);
         let count = cells.len() as u64;
-        let anew = cells.into_iter().map(|KeptCell { cell, .. }| {
+        let rewritten = cells.into_iter().map(|KeptCell { cell, .. }| {
             let CellWrite { key, field, content, .. } = cell;
             let (key, seen) = self.state.store().prepare(&key, &field, self.state.config().origin);
             CellWrite { key, field, content, seen }
         });
-        let anew = beginning.into_iter().chain(anew).collect();
-        match self.write_if_room(now, anew, output) {
+        let rewritten = leading_cells.into_iter().chain(rewritten).collect();
+        match self.write_if_room(now, rewritten, output) {
             Ok(Some(_)) => Ok(count),
             Err(Failure::OutOfMemory) => Err(RestoreRefused::OutOfMemory),
             Err(Failure::Exhausted) => Err(RestoreRefused::Exhausted),

@@ -93,7 +93,7 @@ impl InputHandler<'_> {
         let now = self.now;
         for cells in flush::remainder(self.state.store(), self.hard_state.ledger.wall) {
             for slice in cells.chunks(flush::AT_ONCE_MAX) {
-                self.write(|writer, output| writer.write_own(now, slice, output));
+                self.write(|writer, output| writer.write_internal(now, slice, output));
             }
         }
         for node in self.control.generations.left_behind(self.view()) {
