@@ -1,7 +1,7 @@
 //! `quorumor node`: resolves the settings, starts one node with its listeners, and shuts it down cleanly.
 
 mod banner;
-pub(super) mod earlier;
+pub(super) mod last_directory;
 mod notify;
 pub(super) mod occupied;
 pub(super) mod siblings;
@@ -121,7 +121,7 @@ pub async fn run(args: NodeArgs) -> Exit {
     disable_purge_delay_if_low_memory(opened.node.config().memory_bytes_max);
     siblings::announce(&opened.node, &settings);
     // Keep running even if the banner cannot be printed.
-    print(&banner::text(&opened, &settings, &start_context, earlier::replace(&settings)));
+    print(&banner::text(&opened, &settings, &start_context, last_directory::replace(&settings)));
     // Flush first, because scripts read the banner as soon as the ready file exists.
     crate::task::spawn_blocking(super::terminal::flush).await;
     if let Some(path) = &settings.ready_file
@@ -176,7 +176,7 @@ fn disable_purge_delay_if_low_memory(limit: Option<usize>) {
 async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Exit> {
     let settings = args.settings.with_config_file(args.config.as_deref())?;
     check_free(&settings, args.create, args.join.is_some())?;
-    let is_new = settings.data_directory().is_some_and(earlier::is_new);
+    let is_new = settings.data_directory().is_some_and(last_directory::is_new);
     let kept = settings.data_directory().filter(|_| args.create).and_then(banner::kept_by_create);
     if args.join.is_none() {
         siblings::copy_secret(&settings)?;

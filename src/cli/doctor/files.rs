@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use super::{Finding, format_size};
-use crate::cli::node::earlier::PreviousDirectory;
+use crate::cli::node::last_directory::PreviousDirectory;
 use crate::cli::node::salvageable;
 use crate::cli::settings::Settings;
 use crate::net::{IdentityError, Secret};

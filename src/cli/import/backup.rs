@@ -15,7 +15,7 @@ use redis::{Arg, Cmd, Value, cmd};
 use super::Existing;
 use super::connection::{CommandExecutor, Connection, Error, Replies, Side, command};
 use super::copy::{Copier, FieldTtls};
-use super::ledger::ExpectedKeys;
+use super::expected_keys::ExpectedKeys;
 use super::partial;
 use super::summary::{Job, Summary};
 use super::ttl::BackupTime;

@@ -14,8 +14,8 @@ use redis::{Cmd, cmd};
 
 use super::Existing;
 use super::connection::{CommandExecutor, Error, Replies, command};
+use super::expected_keys::ExpectedKeys;
 use super::key::{Key, Kind, PAGE_ELEMENTS_MAX, check_size};
-use super::ledger::ExpectedKeys;
 use super::partial::{self, Guard, PageWriter, UNFINISHED};
 use super::stream;
 use super::summary::{Outcome, Summary};

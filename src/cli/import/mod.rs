@@ -10,8 +10,8 @@
 pub(super) mod backup;
 mod connection;
 mod copy;
+mod expected_keys;
 mod key;
-mod ledger;
 mod partial;
 mod source;
 mod stream;
@@ -25,7 +25,7 @@ use clap::{Args, ValueEnum};
 
 use self::connection::{Endpoint, Error, Side};
 use self::copy::{Copier, FieldTtls};
-use self::ledger::ExpectedKeys;
+use self::expected_keys::ExpectedKeys;
 use self::source::{SentinelOptions, Source};
 use self::summary::{Job, Summary};
 use super::Exit;

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::ServingNode;
-use super::earlier::PreviousDirectory;
+use super::last_directory::PreviousDirectory;
 use super::siblings;
 use crate::cli::addresses::as_peers;
 use crate::cli::defaults::{DATA_DIRECTORY, HTTP_PORT, http_flag};

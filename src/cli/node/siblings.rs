@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::earlier::is_new;
+use super::last_directory::is_new;
 use crate::cli::Exit;
 use crate::cli::instance::Instance;
 use crate::cli::settings::{PeerAddress, Settings};
