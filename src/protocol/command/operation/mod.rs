@@ -26,10 +26,10 @@ mod execution;
 mod extent;
 mod hashes;
 mod keys;
-#[cfg(test)]
-pub(crate) mod laws;
 mod lists;
 mod part;
+#[cfg(test)]
+pub(crate) mod properties;
 mod random;
 mod sets;
 mod sorted;
