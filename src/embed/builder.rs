@@ -1,12 +1,12 @@
 //! The settings of an embedded node, and its start-up.
 
-mod entrance;
+mod enrollment;
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use self::entrance::Enrollment;
+use self::enrollment::Enrollment;
 use super::db::{Db, Listeners};
 use super::error::Error;
 use super::inviter::Inviter;
