@@ -18,7 +18,7 @@ mod link;
 pub(crate) mod overlay;
 mod peers;
 mod push;
-pub(crate) mod questions;
+pub(crate) mod queries;
 mod repair;
 mod round;
 mod schedule;
@@ -55,7 +55,7 @@ pub(crate) struct Gossip {
     exchanges: Exchanges,
     /// The peer whose full copy this node is fetching. Closing the link cancels the fetch.
     source: Option<NodeId>,
-    pub(crate) questions: questions::DotQueries,
+    pub(crate) questions: queries::DotQueries,
     sync: Option<source::SyncMonitor>,
     repair: Repair,
     lag: Lag,

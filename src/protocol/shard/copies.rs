@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Shard;
-use crate::protocol::gossip::questions::{DotRequester, QUERY_LIFETIME};
+use crate::protocol::gossip::queries::{DotRequester, QUERY_LIFETIME};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_5;
 use crate::protocol::model::stamp::Dot;

@@ -14,7 +14,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::protocol::gossip::{Gossip, Opening, PeerRound, questions};
+use crate::protocol::gossip::{Gossip, Opening, PeerRound, queries};
 use crate::protocol::lifecycle::backlog::Backlog;
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
@@ -267,7 +267,7 @@ impl Shard {
             }
             Request::Ask { peer, dot } => {
                 self.feed(now, StrongInput::SendDecisions, output);
-                let asker = questions::DotRequester { token, awaits_yes: false };
+                let asker = queries::DotRequester { token, awaits_yes: false };
                 self.gossip.questions.send_query(&mut self.state, asker, peer, dot, output);
                 return None;
             }
