@@ -24,7 +24,7 @@ use hyper::service::service_fn;
 use smol_hyper::rt::{FuturesIo, SmolTimer};
 
 use super::shared::{CONNECTIONS_MAX, Caller, HttpPermit, Lease, Shared};
-use super::{CLOSE_TIME_MAX, answer};
+use super::{CLOSE_TIME_MAX, routes};
 use crate::server::Node;
 use crate::system::{self, ClientFile};
 use crate::task;
@@ -132,7 +132,7 @@ async fn serve(
         let (node, caller) = (node.clone(), caller.clone());
         async move {
             caller.shared.unmark_idle(&caller.lease);
-            let response = answer::answer(&node, &caller, request).await;
+            let response = routes::answer(&node, &caller, request).await;
             // A streamed body keeps the connection busy. After any other response it counts as idle.
             if matches!(response.body(), Either::Left(_)) {
                 caller.shared.mark_idle(&caller.lease);

@@ -35,7 +35,6 @@
 
 mod access;
 mod action;
-mod answer;
 mod bulk;
 mod conflicts;
 mod connection;
@@ -47,6 +46,7 @@ mod mounted;
 mod probe;
 mod recover;
 mod response;
+mod routes;
 mod shards;
 mod shared;
 mod status;
@@ -63,10 +63,10 @@ use crate::server::{Cluster, Node};
 use crate::task;
 
 pub use access::HttpAccess;
-pub use answer::{HEADER, WITHIN_MAX};
 pub(crate) use dashboard::{Comparer, Progress};
 #[cfg(feature = "cli")]
 pub(crate) use mounted::MountedDashboard;
+pub use routes::{HEADER, WITHIN_MAX};
 
 #[deprecated(note = "renamed to `HttpListener`")]
 pub use HttpListener as HttpDoor;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use hyper::body::Incoming;
 use hyper::{Request, Response, StatusCode};
 
-use super::answer::{self};
 use super::response::{Body, text};
+use super::routes::{self};
 use super::shared::{Caller, Lease, Shared};
 use super::{HttpAccess, HttpSettings, faults};
 use crate::server::Cluster;
@@ -43,6 +43,6 @@ impl MountedDashboard {
         };
         let Some(node) = node else { return text(StatusCode::NOT_FOUND, "no such page\n") };
         let (shared, lease) = (Arc::clone(&self.0), Arc::new(Lease::new()));
-        answer::answer(node, &Caller { source, destination: None, shared, lease }, request).await
+        routes::answer(node, &Caller { source, destination: None, shared, lease }, request).await
     }
 }
