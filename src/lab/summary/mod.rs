@@ -1,12 +1,12 @@
 //! Groups runs into rows, and evaluates them: caveats, thresholds and baselines.
 
 pub mod baseline;
+mod comparability;
 pub(super) mod criteria;
 pub(super) mod distributions;
 pub(crate) mod lecture;
 pub(super) mod lists;
 pub(super) mod method;
-mod models;
 pub(super) mod panel;
 pub(crate) mod peak;
 pub(super) mod ranking;

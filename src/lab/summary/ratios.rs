@@ -37,7 +37,7 @@ impl Pair {
 
     /// Returns the caveats on this pair's ratios.
     pub(in crate::lab) fn notes(&self) -> impl Iterator<Item = String> {
-        let mismatches = super::models::differences(&self.now.runs[0], &self.before.runs[0]);
+        let mismatches = super::comparability::differences(&self.now.runs[0], &self.before.runs[0]);
         mismatches.into_iter().chain(self.is_by_stamp.then(|| BY_STAMP.to_owned()))
     }
 

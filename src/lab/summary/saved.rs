@@ -93,7 +93,7 @@ impl Saved {
             return Err(ReadError::Empty);
         }
         notes.extend(crossed.iter().map(|it| failure(&it.condition, &it.configuration)));
-        notes.extend(super::models::repeated_values(&runs));
+        notes.extend(super::comparability::repeated_values(&runs));
         let command = command.unwrap_or_else(|| "(not recorded)".to_owned());
         let (name, rows) = (String::new(), Row::group(&runs));
         Ok(Self::Load(Comparison { name, question, rows, notes, command, version }))
