@@ -640,8 +640,8 @@ mod clock_tests;
 #[cfg(test)]
 mod cluster_tests;
 #[cfg(test)]
-mod laws;
-#[cfg(test)]
 mod pressure_tests;
+#[cfg(test)]
+mod properties;
 #[cfg(test)]
 mod tests;

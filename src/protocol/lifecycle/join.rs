@@ -9,7 +9,7 @@
 //!
 //! Sources: Almeida, Shoker and Baquero 2018, "Delta State Replicated Data Types"; Gonçalves et al. 2017, "DottedDB".
 
-mod verdict;
+mod disposition;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::claim::{CLAIMS_KEY, ExpiryClaim, Purgeable};
 use crate::protocol::wire::ledger::Ledger;
-use verdict::{CellDisposition, Sides, is_live_count};
+use disposition::{CellDisposition, Sides, is_live_count};
 
 /// Which new cells of client keys are merged as they arrive. The others are buffered and journaled in one step, which
 /// doubles their memory.
