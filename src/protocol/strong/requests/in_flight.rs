@@ -13,9 +13,9 @@ use smallvec::{SmallVec, smallvec};
 
 use super::queue::size;
 use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext, Requester, writes};
+use crate::protocol::model::hedge_delay::{HEDGE_DELAY_MIN, HedgeDelay};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_10};
-use crate::protocol::model::silence::{HEDGE_DELAY_MIN, HedgeDelay};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::transfer::LARGE_BYTES;
