@@ -15,8 +15,8 @@ use quinn::Connection;
 use super::Net;
 use super::hello::{CloseCode, CloseReason, ConnectionEnd};
 use super::link::Link;
+use super::link_failure::LinkFailure;
 use super::listener::hello_timeout;
-use super::obstacle::LinkFailure;
 use crate::protocol::id::NodeId;
 
 impl Net {

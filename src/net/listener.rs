@@ -25,7 +25,7 @@ use super::hello::{
 };
 use super::identity::node_id_of_certificate;
 use super::link::Link;
-use super::obstacle::LinkFailure;
+use super::link_failure::LinkFailure;
 use super::tunnels::alias_of;
 use super::wait::unless;
 use super::{Net, NetEvent};

@@ -20,9 +20,9 @@
 //! - `driver`, `watchdog`: the QUIC thread; `socket`: UDP under quinn; `emulation`: the emulated network of a profile.
 //! - `faults`: cuts, latency and loss set at run time.
 //! - `announcement`: warns peers of latency that faults add; `loss`: distinguishes lost packets from late ones.
-//! - `hello`: the handshake message and close reasons; `listener`: accepts connections and runs the handshake; `twins`:
+//! - `hello`: the handshake message and close reasons; `listener`: accepts connections and runs the handshake; `duplicate_identity`:
 //!   two nodes with the same key; `cluster_check`: rejects data directories of other clusters.
-//! - `obstacle`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake that does not
+//! - `link_failure`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake that does not
 //!   link.
 //! - `candidates`: the table of addresses to dial; `dial`: dials and redials them; `discovery`: finds them on the LAN;
 //!   `outage` and `congestion`: let a link survive a network cut and resume as soon as it heals.
@@ -57,15 +57,16 @@ use crate::protocol::model::estimate::Reading;
 use crate::protocol::wire::level::Levels;
 use crate::system::Deadline;
 
-mod affiliation;
 mod announcement;
 mod boundary;
 mod candidates;
+mod cluster_id;
 mod congestion;
 mod datagrams;
 mod dial;
 pub mod discovery;
 mod driver;
+mod duplicate_identity;
 mod emulation;
 mod fallback;
 mod faults;
@@ -74,10 +75,10 @@ mod hello;
 mod identity;
 pub(crate) mod invitation;
 mod link;
+mod link_failure;
 mod links;
 mod listener;
 mod loss;
-mod obstacle;
 mod outage;
 mod paths;
 mod probes;
@@ -88,31 +89,30 @@ mod socket;
 mod trial;
 mod tuning;
 mod tunnels;
-mod twins;
 mod unlinked;
 pub(crate) mod wait;
 mod watchdog;
 
-pub(crate) use affiliation::Membership;
 pub use boundary::{
     DATAGRAM_BYTES_MAX, Handler, Lane, Limits, NetConfig, NetError, NetEvent, NetStats, PeerInfo,
     Sent, URGENT_EXCHANGE,
 };
+pub(crate) use cluster_id::Membership;
 pub(crate) use driver::{Alarm, Cork, is_event_loop, spawn, spawn_job, stalled_for, tick};
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use faults::LinkFault;
 pub use hello::RefusedReason;
 pub(crate) use hello::check_name;
 pub use identity::{IdentityError, NodeIdentity, Secret, read_private};
-pub(crate) use obstacle::LinkFailure;
+pub(crate) use link_failure::LinkFailure;
 pub(crate) use relay::RelayedPeer;
 pub use socket::DatagramCount;
 pub(crate) use trial::Trial;
 pub(crate) use unlinked::UnlinkedPeer;
 pub(crate) use watchdog::WATCH_INTERVAL;
 
-use affiliation::ClusterIdCheck;
 use candidates::{AddOutcome, Candidates, DialAction, Source, Ticket};
+use cluster_id::ClusterIdCheck;
 use discovery::Discovery;
 use faults::Faults;
 use hello::{CloseCode, CloseReason, ConnectionEnd};

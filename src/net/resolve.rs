@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use super::obstacle::LinkFailure;
+use super::link_failure::LinkFailure;
 use super::{Net, driver};
 use crate::task;
 

@@ -11,12 +11,12 @@ use std::time::Duration;
 use futures_lite::future;
 use quinn::{Connection, ConnectionError, Endpoint};
 
-use super::affiliation::{ClusterIdCheck, Membership};
+use super::cluster_id::{ClusterIdCheck, Membership};
 use super::discovery::{self, interfaces};
 use super::hello::{CloseCode, CloseReason, ConnectionEnd, Hello};
 use super::identity::SERVER_NAME;
+use super::link_failure::{LinkFailure, bind_towards};
 use super::listener::{HelloError, hello_timeout, peer_of, read_hello};
-use super::obstacle::{LinkFailure, bind_towards};
 use super::socket::{DriverRuntime, Socket, pause};
 use super::{NodeIdentity, RefusedReason, Secret, resolve, tuning};
 use crate::protocol::cluster::layout::Layout;

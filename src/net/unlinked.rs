@@ -14,7 +14,7 @@ use async_lock::Semaphore;
 use serde::Serialize;
 
 use super::Net;
-use super::obstacle::LinkFailure;
+use super::link_failure::LinkFailure;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::task;

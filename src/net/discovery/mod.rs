@@ -38,7 +38,7 @@ use serde::Serialize;
 
 use super::candidates::Source;
 use super::identity::Secret;
-use super::obstacle::LinkFailure;
+use super::link_failure::LinkFailure;
 use super::socket::pause;
 use super::unlinked::OTHER_CLUSTERS_MAX;
 use super::{Net, NodeId};

@@ -17,7 +17,7 @@
 //! Source: Abdalla and Pointcheval, "Simple Password-Based Encrypted Key Exchange Protocols" (2005).
 
 mod code;
-mod miss;
+mod failure;
 #[cfg(test)]
 mod tests;
 
@@ -36,7 +36,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use spake2::{Ed25519Group, Identity, Password, Spake2};
 
 pub(crate) use code::Code;
-pub(crate) use miss::{InviterFailure, InviterFailures};
+pub(crate) use failure::{InviterFailure, InviterFailures};
 
 use super::socket::pause;
 use crate::system::Deadline;

@@ -1,5 +1,5 @@
 //! Tracks why a running node stops accepting writes and asks its owner to close it. Either it is leaving the cluster,
-//! or an older node has the same identity (`net::twins`).
+//! or an older node has the same identity (`net::duplicate_identity`).
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -12,7 +12,7 @@ use futures_lite::future;
 use serde::Serialize;
 
 use super::RefusedReason;
-use super::affiliation::FOREIGN_DATA_PREFIX;
+use super::cluster_id::FOREIGN_DATA_PREFIX;
 use super::socket::pause;
 use crate::system::advice::{DENIED, PERMIT, is_denial};
 
