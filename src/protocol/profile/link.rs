@@ -181,7 +181,7 @@ impl LinkState {
     /// its receiver's port. The slowest decides.
     pub(crate) fn fate_via<'a>(
         &mut self,
-        wires: impl IntoIterator<Item = super::junction::BottleneckHop<'a>>,
+        wires: impl IntoIterator<Item = super::bottlenecks::BottleneckHop<'a>>,
         now: Duration,
         bytes: usize,
         rng: &mut fastrand::Rng,

@@ -56,15 +56,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+mod bottlenecks;
 mod fault;
 mod file;
-mod junction;
 mod link;
 mod ports;
 pub(crate) mod topology;
 
+pub(crate) use bottlenecks::SharedBottlenecks;
 pub(crate) use fault::Fault;
-pub(crate) use junction::SharedBottlenecks;
 pub use link::{Cut, DropReason, Fate, Link, LinkState, QUEUE_WAIT_DEFAULT};
 pub(crate) use ports::Ports;
 
