@@ -44,7 +44,7 @@ use crate::task;
 
 mod accepting;
 mod messages;
-pub(super) mod post;
+pub(super) mod shared_loop;
 
 /// How long a client may read none of its replies before it is disconnected: long enough for a laptop to change
 /// networks, but finite so that its buffers are freed.
@@ -78,7 +78,7 @@ const SERVED_MAX: usize = 64;
 const LISTENER: Source = Source(usize::MAX - 1);
 pub(super) const COMPLETIONS: Source = Source(usize::MAX - 2);
 
-/// The state of one listener thread. While it is parked, the thread leaves this state in a [shared cell](post::SharedEventLoop).
+/// The state of one listener thread. While it is parked, the thread leaves this state in a [shared cell](shared_loop::SharedEventLoop).
 pub(super) struct EventLoop {
     shared: Arc<Shared>,
     registry: Registry,

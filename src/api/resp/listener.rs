@@ -16,7 +16,7 @@ use mio::net::TcpListener;
 
 use super::buffers::Buffers;
 use super::completions::{Completion, Completions};
-use super::event_loop::post::SharedEventLoop;
+use super::event_loop::shared_loop::SharedEventLoop;
 use super::event_loop::{COMPLETIONS, EventLoop};
 use super::notify::NotifyFlags;
 use super::outbox::Outbox;

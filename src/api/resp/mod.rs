@@ -5,18 +5,18 @@
 //! - [`listener`] starts its `threads`. Each runs an `event_loop`, which serves its connections in *ticks*: read from
 //!   all, execute everything in one batch, write to all. `connection` is the state machine of one connection,
 //!   `outgoing` holds its unsent replies, and `completions` resumes it after a wait. `timing` measures its latency.
-//! - [`parse`] decodes requests within size limits; `words` splits the inline commands that a person types.
+//! - [`parse`] decodes requests within size limits; `inline` splits the inline commands that a person types.
 //! - [`session`] holds one client's state and executes its requests. [`command`] validates them against the command
 //!   table, which [`describe`] also reports to clients. `keys` has the fast paths for reads, and `info` implements
 //!   `INFO`.
 //! - `pubsub` tracks subscriptions, and `notify` selects keyspace notifications. `watch` serves `quorumor watch`.
-//! - `own` has the `QUORUMOR.*` commands, which Redis lacks, and `mark` the text by which they identify a write.
+//! - `extensions` has the `QUORUMOR.*` commands, which Redis lacks, and `write_id` the text by which they identify a write.
 //! - `operate` parses (`protocol::command::parse`), submits and answers the other commands on keys, and `transaction`
 //!   combines the commands between `MULTI` and `EXEC` into one task. `scripts` caches Lua scripts. `blocking` runs the
 //!   commands that wait for a write, and `waiting` serves them before later commands.
 //! - `protocol::order` keeps a pipeline's order while outcomes are pending. `cluster` tells cluster clients where the
 //!   shards are. `retry` keeps clients from repeating a pipeline that has written.
-//! - `census` answers `PUBSUB` for the whole cluster, and `sentinel` sends Sentinel clients to a ready node. `failover`
+//! - `pubsub_query` answers `PUBSUB` for the whole cluster, and `sentinel` sends Sentinel clients to a ready node. `failover`
 //!   moves them when that node is no longer ready.
 //! - `recorder` reports each command to `stats`, `slowlog` and `monitor`; `redact` hides passwords there.
 //! - `tls` encrypts connections. `thresholds` holds Redis' encoding settings, and `alternatives` the advice for
@@ -38,12 +38,10 @@
 //!
 //! Not supported: users other than `default`.
 
-mod ahead;
 mod alternatives;
 mod blocked;
 mod blocking;
 pub mod buffers;
-mod census;
 pub mod clients;
 mod cluster;
 pub mod command;
@@ -52,27 +50,29 @@ mod config;
 mod connection;
 pub mod describe;
 mod event_loop;
+mod extensions;
 mod failover;
 mod info;
+mod inline;
 mod interrupt;
 mod keys;
 pub mod listener;
 mod loading;
-mod mark;
 mod monitor;
 mod notify;
 mod operate;
 mod outbox;
 mod outgoing;
-mod own;
 pub mod parse;
 mod pubsub;
+mod pubsub_query;
 #[cfg(test)]
 mod random_tests;
 mod rate;
 mod recorder;
 mod redact;
 pub mod reply;
+mod reply_window;
 mod retry;
 mod scripts;
 mod sentinel;
@@ -91,7 +91,7 @@ mod tools;
 mod transaction;
 mod waiting;
 pub(crate) mod watch;
-mod words;
+mod write_id;
 
 #[deprecated(note = "renamed to `listener`")]
 pub use listener as door;

@@ -29,7 +29,7 @@
 use memchr::memchr;
 
 use super::buffers::{BUFFER_BYTES, Buffers};
-use super::words;
+use super::inline;
 use crate::protocol::cell::VALUE_BYTES_MAX;
 pub(super) use crate::protocol::command::parse::OwnedArguments;
 use crate::protocol::command::parse::Span;
@@ -409,7 +409,7 @@ impl Requests {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         self.scratch.clear();
         let mut rest = line;
-        while let Some(after) = words::next(rest, &mut self.scratch)? {
+        while let Some(after) = inline::next(rest, &mut self.scratch)? {
             // Both offsets fit a `u32`: unquoting never lengthens the text, and a line has at most `LINE_BYTES_MAX`
             // bytes.
             let start = self.spans.last().map_or(0, |span| span.end);

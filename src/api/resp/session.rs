@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::ahead::ReplyWindow;
 use super::blocked::{BlockingCommand, UNBLOCKED};
 use super::blocking::{self};
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
@@ -22,17 +21,18 @@ use super::command::{
     Command, CommandLookupCache, Flags, Refusal, Variant, Verb, error_with_argument,
 };
 use super::completions::ConnectionKey;
+use super::extensions::{self, WaitTarget};
 use super::loading::{Gate, LoadingGate, loading_error};
-use super::own::{self, WaitTarget};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{self, ClientSubscriptions, Topic};
 use super::recorder::{self, Recorder};
 use super::reply::{Protocol, Replies};
+use super::reply_window::ReplyWindow;
 use super::scripts::{self, ScriptLookup};
 use super::shared::{Shared, is_cluster};
 use super::transaction::Transaction;
 use super::waiting::Precedence;
-use super::{census, cluster, describe, info, operate, sentinel, timing, tools, watch};
+use super::{cluster, describe, info, operate, pubsub_query, sentinel, timing, tools, watch};
 use crate::protocol::command::context::COPY_LIBRARY;
 use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::message::Published;
@@ -292,7 +292,7 @@ impl Session {
         if self.reply_mode == ReplyMode::On {
             match found {
                 Found::Count(count) => replies.count(*count),
-                Found::Holders(holders) => own::reply_holders(holders, arrivals, replies),
+                Found::Holders(holders) => extensions::reply_holders(holders, arrivals, replies),
                 Found::Unblocked => replies.error(UNBLOCKED),
             }
         }
@@ -481,8 +481,8 @@ impl Session {
             Verb::OwnStamp => self.stamp(shared, batch, replies),
             Verb::OwnTrace => return self.trace(shared.node(), arguments, replies),
             Verb::OwnWaitfor => return self.wait_for(shared.node(), arguments, replies),
-            Verb::OwnWhy => own::why(shared, batch, &self.handle, arguments, replies),
-            Verb::OwnDigest => own::digest(shared, batch, replies),
+            Verb::OwnWhy => extensions::why(shared, batch, &self.handle, arguments, replies),
+            Verb::OwnDigest => extensions::digest(shared, batch, replies),
             Verb::Quit => {
                 replies.ok();
                 return SessionFlow::Close;
@@ -541,14 +541,14 @@ impl Session {
             _ if matches!(command.run, Some(Run::Script)) => {
                 scripts::answer(shared, Call { command, arguments }, false, replies)
             }
-            Verb::Role => own::role(replies),
+            Verb::Role => extensions::role(replies),
             Verb::Subscribe | Verb::Psubscribe | Verb::Unsubscribe | Verb::Punsubscribe => {
                 self.subscribe(shared, command, arguments.skip(1), replies);
             }
             Verb::PubsubChannels | Verb::PubsubNumpat | Verb::PubsubNumsub => {
-                census::answer(shared, command, arguments, replies);
+                pubsub_query::answer(shared, command, arguments, replies);
             }
-            Verb::OwnMembers => own::members(shared, replies),
+            Verb::OwnMembers => extensions::members(shared, replies),
             Verb::OwnMode => replies.bulk(info::mode_name(shared.node())),
             Verb::Command => describe::reply_all(replies),
             Verb::CommandCount => describe::reply_count(replies),
@@ -614,7 +614,7 @@ impl Session {
             replies.error("ERR value is not an integer or out of range");
             return SessionFlow::Continue;
         };
-        let Some(timeout) = own::timeout(arguments.at(2), replies) else {
+        let Some(timeout) = extensions::timeout(arguments.at(2), replies) else {
             return SessionFlow::Continue;
         };
         let dot = self.writes.last().map(|write| write.dot);

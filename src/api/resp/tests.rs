@@ -12,9 +12,9 @@ use crate::net::NodeIdentity;
 use crate::protocol::cell::{KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::server::{Node, NodeConfig};
 
+mod extension_tests;
 mod loading_tests;
 mod manual_tests;
-mod own_tests;
 mod pubsub_tests;
 mod tools_tests;
 mod values_tests;

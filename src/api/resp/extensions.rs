@@ -5,8 +5,8 @@
 //! until that write has arrived, so that a client that moves between nodes reads its own writes.
 
 use super::completions::{Found, WaitResult};
-use super::mark::WriteIdFormat;
 use super::shared::{Shared, is_cluster};
+use super::write_id::WriteIdFormat;
 use std::time::{Duration, Instant};
 
 use super::clients::Card;
