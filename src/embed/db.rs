@@ -21,7 +21,7 @@ use super::watch::{Mirror, Watch};
 use crate::api::http::HttpListener;
 use crate::api::resp::listener::RespListener;
 use crate::protocol::operation::{Keys, Mode, Operation};
-use crate::server::admin::verdict;
+use crate::server::admin::diagnosis;
 use crate::server::rpc::member::RecordsQuery;
 use crate::server::{Cluster, Conflicts, Node, SwitchOptions};
 use crate::task;
@@ -194,7 +194,7 @@ impl Db {
         };
         let outcome = self.with_timeout(within, ready).await?;
         outcome.ok_or_else(|| {
-            let diagnosis = verdict::of(self.node().admin());
+            let diagnosis = diagnosis::of(self.node().admin());
             let reason = if diagnosis.is_serving() { reason } else { diagnosis.to_string() };
             Error::Timeout(format!("the node is not ready: {reason}"))
         })

@@ -15,7 +15,7 @@ use crate::protocol::model::replica_state::Need;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::operation::{Answer, Operation, Text, When};
 use crate::protocol::stamp::{Dot, Stamp};
-use crate::server::admin::verdict;
+use crate::server::admin::diagnosis;
 use crate::server::requests::writes::Writes;
 use crate::server::{Cluster, Node, PeerError};
 
@@ -135,7 +135,7 @@ impl Replica {
                 node.home().disk_caught_up().await;
             }
             let outcome =
-                verdict::explain(node.admin(), node.requests().execute(operation.clone()).await);
+                diagnosis::explain(node.admin(), node.requests().execute(operation.clone()).await);
             self.writes.lock().record(&outcome);
             let written = outcome.last_write();
             outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)

@@ -62,7 +62,7 @@ pub use measure::faults::FaultError;
 pub use node::Node;
 #[cfg(test)]
 pub(crate) use node::tests::race_with_resync;
-pub use replica::ask::{Agreement, Opinion};
+pub use replica::queries::{Agreement, Opinion};
 pub use rpc::member::{Inspection, Outcome, PeerError, Version};
 
 // A node's low-level building blocks. Programs should use `Builder` and `Db` instead.

@@ -204,7 +204,7 @@ impl Node {
         task::spawn(cluster_file::record_periodically(Arc::downgrade(&parts.cluster_file)));
         task::spawn(conflicts::save_periodically(Arc::downgrade(&parts.admin.conflict_file)));
         task::spawn(absence::share_totals_periodically(Arc::downgrade(&parts.admin.replicas)));
-        task::spawn(super::admin::verdict::log_changes(Arc::downgrade(&parts.admin)));
+        task::spawn(super::admin::diagnosis::log_changes(Arc::downgrade(&parts.admin)));
         Ok(Self(parts))
     }
 

@@ -12,7 +12,7 @@ use super::shared::Caller;
 use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
-use crate::server::admin::verdict;
+use crate::server::admin::diagnosis;
 use crate::server::{
     AbsentMember, Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node,
     SwitchOptions, SwitchReport,
@@ -203,7 +203,7 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
 /// Handles `/ready`. A node that is waiting for more nodes counts as ready, because some deployments start a node only
 /// once the previous one is ready.
 async fn ready(node: &Node) -> Response<Body> {
-    let (unready, diagnosis) = (node.unready().await, verdict::of(node.admin()));
+    let (unready, diagnosis) = (node.unready().await, diagnosis::of(node.admin()));
     match unready {
         None if node.waits_to_begin().is_none() => text(StatusCode::OK, "ok\n"),
         None => text(StatusCode::OK, format!("ok, but not serving clients yet\n{diagnosis}\n")),

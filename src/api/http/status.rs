@@ -7,8 +7,8 @@ use hyper::{Response, StatusCode};
 use super::response::{Body, json};
 use crate::net::{RelayedPeer, UnlinkedPeer};
 use crate::server::admin::absence::{self, BacklogStatus, MemberOrphans};
+use crate::server::admin::diagnosis::{self, DiagnosisStatus};
 use crate::server::admin::holding::{self, Holding};
-use crate::server::admin::verdict::{self, DiagnosisStatus};
 use crate::server::{Layout, Node, Status, WireStatus};
 
 /// The body of `/status`. The released [`Status`] is exhaustive and cannot gain fields, so newer fields are added here.
@@ -50,7 +50,7 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
     let (backlog, set_aside) =
         (absence::backlog(node.replicas()), absence::orphan_counts(node.replicas()));
     let (unlinked, relayed) = (node.net().unlinked(), node.net().relayed());
-    let (holding, verdict) = (holding::of(node.admin()), verdict::of(node.admin()).into());
+    let (holding, verdict) = (holding::of(node.admin()), diagnosis::of(node.admin()).into());
     let listener = node.redis().redis_listeners().pop();
     let resp = listener.map(|it| RespStatus { address: it.bound_address(), tls: it.has_tls() });
     let conflict_records = node.host().conflicts.lock().records.count();

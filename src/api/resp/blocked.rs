@@ -21,7 +21,7 @@ use crate::protocol::command::task::{Step, Task, Wait};
 use crate::protocol::model::database::Database;
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::Node;
-use crate::server::replica::ask::time_left;
+use crate::server::replica::queries::time_left;
 use crate::server::requests::Client;
 use crate::task;
 

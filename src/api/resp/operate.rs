@@ -15,7 +15,7 @@ use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::operation::{Answer, Keys, Mode, Operation, Text, When};
 use crate::protocol::order::{self, Access, Path, Place};
 use crate::protocol::wire::outcome::Outcome;
-use crate::server::admin::verdict;
+use crate::server::admin::diagnosis;
 use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
@@ -169,7 +169,7 @@ impl Session {
                 if outcome.effects.is_some() {
                     self.published.extend(published_by(&mut outcome));
                 }
-                verdict::explain(shared.node().admin(), outcome).write(replies);
+                diagnosis::explain(shared.node().admin(), outcome).write(replies);
                 return Ok(false);
             }
             Submitted::Later(token) => {

@@ -36,7 +36,7 @@ use crate::protocol::operation::{
     Answer, Argument, BATCH_MAX, Keys, Mode, Operation, Version, Why,
 };
 use crate::protocol::wire::outcome::Outcome;
-use crate::server::admin::verdict;
+use crate::server::admin::diagnosis;
 use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
 
@@ -339,7 +339,7 @@ impl Session {
             }
             Submitted::Done(outcome) => {
                 self.writes.record(&outcome);
-                let outcome = verdict::explain(shared.node().admin(), outcome);
+                let outcome = diagnosis::explain(shared.node().admin(), outcome);
                 self.published.extend(keyless.write(outcome, replies));
                 Ok(false)
             }

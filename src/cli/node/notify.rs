@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 
 use crate::server::Node;
-use crate::server::admin::{ready, verdict};
+use crate::server::admin::{diagnosis, ready};
 use crate::system;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ pub(super) async fn when_started(node: &Node) {
     if node.config().storage.is_none()
         && let Some(missing) = await_ready(node).await
     {
-        let diagnosis = verdict::of(node.admin());
+        let diagnosis = diagnosis::of(node.admin());
         log::warn!(
             "telling the service manager that this node has started, although {missing}. {diagnosis}"
         );

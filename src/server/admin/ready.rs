@@ -44,7 +44,7 @@ pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
     let is_copying = |it: &Arc<Replica>| it.lock().shard().startup_view().is_catching_up;
     let is_frozen = admin.procedures.overview().is_some_and(|it| !it.has_quorum);
     !matches!(stage, Some(Unready::Alone | Unready::Linking))
-        && (is_frozen || super::verdict::of(admin).service == Service::Blocked)
+        && (is_frozen || super::diagnosis::of(admin).service == Service::Blocked)
         && blocked(home).is_none()
         && !admin.replicas.all().iter().any(is_copying)
 }

@@ -15,8 +15,8 @@ use super::recover::{self, RecoverError, RecoverOptions, RecoveryReport};
 use super::{Admin, ProcedureFuture, Procedures, drain};
 use crate::protocol::strong::SwitchOrder;
 use crate::server::replica::advice;
-use crate::server::replica::ask::Agreement;
 use crate::server::replica::list::Replicas;
+use crate::server::replica::queries::Agreement;
 
 pub(crate) struct SingleShard {
     pub(crate) replicas: Arc<Replicas>,

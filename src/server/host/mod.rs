@@ -5,7 +5,6 @@
 //! takes no shard's lock.
 
 pub(crate) mod addresses;
-pub(super) mod aside;
 pub(crate) mod calls;
 pub(crate) mod change_queues;
 mod conflicts;
@@ -15,6 +14,7 @@ pub(crate) mod identity;
 mod in_flight;
 pub(crate) mod listeners;
 mod memory;
+pub(super) mod offload;
 pub(crate) mod pending;
 mod send;
 pub(crate) mod stopping;
@@ -25,7 +25,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use self::addresses::Addresses;
-use self::aside::Offload;
 use self::calls::Calls;
 use self::change_queues::ChangeQueues;
 use self::conflicts::Conflicts;
@@ -33,6 +32,7 @@ use self::counters::{Damaged, Sent};
 use self::detect::Detector;
 use self::listeners::Listeners;
 use self::memory::Memory;
+use self::offload::Offload;
 use self::pending::Pending;
 use self::stopping::Stopping;
 use self::wakeup::NEVER;

@@ -14,7 +14,7 @@ use crate::server::admin::backup::transfer;
 use crate::server::admin::partitioned::survey;
 use crate::server::config::options::StartOptions;
 use crate::server::config::setup::net_config;
-use crate::server::host::{Host, addresses, aside, calls, detect, wall};
+use crate::server::host::{Host, addresses, calls, detect, offload, wall};
 use crate::server::measure;
 use crate::server::replica::reads;
 use crate::server::rpc::{Request, Response};
@@ -121,7 +121,7 @@ impl Parts {
         for message in arrived {
             let (from, bytes) = (message.from, message.bytes());
             // Log messages are never offloaded: a voter would request a slot again if later ones overtook it.
-            if message.kind == Kind::Log || bytes <= aside::LARGE_BYTES {
+            if message.kind == Kind::Log || bytes <= offload::LARGE_BYTES {
                 self.receive(net, from, &message.restore());
             } else {
                 let (parts, net) = (Arc::clone(self), net.clone());

@@ -23,7 +23,7 @@ use crate::server::config::NodeConfig;
 use crate::server::host::counters::MessageCount;
 use crate::server::host::listeners::Listener;
 use crate::server::host::stopping::GaveWay;
-use crate::server::replica::ask::Agreement;
+use crate::server::replica::queries::Agreement;
 use crate::storage::Stopped;
 
 impl Node {

@@ -23,7 +23,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
 use crate::protocol::wire::outcome::{Failure, Outcome};
-use crate::server::admin::verdict;
+use crate::server::admin::diagnosis;
 use crate::server::rpc::redis::{Request, Response};
 use crate::task;
 
@@ -115,7 +115,7 @@ impl Redis {
     #[inline]
     pub(crate) fn explain(&self, outcome: Outcome) -> Outcome {
         let lacks_quorum = outcome.answer.as_ref().is_err_and(Failure::lacks_quorum);
-        let outcome = verdict::explain(&self.admin, outcome);
+        let outcome = diagnosis::explain(&self.admin, outcome);
         match &outcome.answer {
             Err(why) if lacks_quorum && self.sends_clients_away() => {
                 Outcome::failed(Failure::Reported(format!("CLUSTERDOWN {why}")))

@@ -3,10 +3,10 @@
 //! Start with `guard`, which has the rules of the lock, and then read `inbox` and `flush`.
 
 pub(crate) mod advice;
-pub(crate) mod ask;
 pub(crate) mod convergence;
 mod credits;
 pub(crate) mod durable;
+mod events;
 pub(crate) mod eviction;
 mod flush;
 pub(crate) mod guard;
@@ -15,10 +15,10 @@ pub(crate) mod list;
 mod memory;
 pub(crate) mod placed;
 pub(crate) mod progress;
+pub(crate) mod queries;
 pub(crate) mod reads;
 mod recorder;
 pub(crate) mod sharing;
-mod tell;
 mod timers;
 pub(crate) mod turns;
 

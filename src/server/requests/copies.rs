@@ -21,7 +21,7 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::wire::outcome::Written;
 use crate::server::replica::Replica;
 use crate::server::replica::advice::name_in;
-use crate::server::replica::ask::time_left;
+use crate::server::replica::queries::time_left;
 use crate::server::rpc::member::{Command, CommandOutput, Holder};
 
 /// The most surveys that a node has open at other nodes. A peer serves 64 requests at once.

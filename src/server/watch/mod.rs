@@ -18,7 +18,7 @@ use futures_lite::stream::{self, Boxed};
 use futures_lite::{StreamExt, future};
 
 use self::feed::Feed;
-use super::admin::{Admin, verdict};
+use super::admin::{Admin, diagnosis};
 use super::rpc::watch::{Batch, Event, Query, Status};
 use crate::protocol::cluster::layout::hash_tag;
 use crate::protocol::id::ShardId;
@@ -92,7 +92,7 @@ impl Watch {
         let prefix = Argument(&self.query.prefix);
         let read = if hash_tag(&prefix).is_some() { Keys::Type(prefix) } else { Keys::Size };
         let outcome = self.admin.requests.execute(Operation::Keys(read)).await;
-        verdict::explain(&self.admin, outcome).checked().map_err(|why| why.to_string())?;
+        diagnosis::explain(&self.admin, outcome).checked().map_err(|why| why.to_string())?;
         self.attach(self.shards());
         for source in &mut self.sources {
             let batch = source.batches.next().await.ok_or(LOST)?;

@@ -13,7 +13,7 @@ use crate::protocol::verdict::Service;
 use crate::server::Node;
 use crate::server::Presence;
 use crate::server::admin::absence::MemberOrphans;
-use crate::server::admin::verdict;
+use crate::server::admin::diagnosis;
 use crate::server::rpc::member::Snapshot;
 
 /// How long a difference must last to be reported. Snapshots are not simultaneous, and members purge
@@ -122,7 +122,7 @@ pub(super) fn collect(
 
 /// Returns this node's diagnosis as an alert, if the node refuses requests until an operator acts.
 pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
-    let diagnosis = (!node.net().is_offline()).then(|| verdict::of(node.admin()));
+    let diagnosis = (!node.net().is_offline()).then(|| diagnosis::of(node.admin()));
     let diagnosis = diagnosis.filter(|it| it.service == Service::Blocked)?;
     let text = format!("{}: {}", node.name(), diagnosis.situation);
     Some(Alert { kind: "verdict", text, remedy: diagnosis.advice })

@@ -6,7 +6,7 @@
 
 use crate::protocol::model::replica_state::Gap;
 use crate::protocol::verdict::Service;
-use crate::server::admin::{Admin, verdict};
+use crate::server::admin::{Admin, diagnosis};
 use crate::server::replica::Replica;
 
 /// A refusal to back up a partial copy.
@@ -44,7 +44,7 @@ pub(super) fn check(
     if let Some(gap) = gaps.iter().find(|gap| !is_local || **gap == Gap::Syncing) {
         return Err(Partial(*gap));
     }
-    let diagnosis = verdict::of(admin);
+    let diagnosis = diagnosis::of(admin);
     // In strong mode, a member that is away has no writes of its own.
     let may_be_stale = !diagnosis.is_serving()
         || diagnosis.service == Service::Degraded && replicas.iter().any(|it| it.is_local());

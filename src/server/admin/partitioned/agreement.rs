@@ -11,7 +11,7 @@ use crate::protocol::digest::DigestHash;
 use crate::protocol::id::NodeId;
 use crate::protocol::store::Fingerprint;
 use crate::server::placement::partition::Partition;
-use crate::server::replica::ask::{Agreement, Opinion};
+use crate::server::replica::queries::{Agreement, Opinion};
 
 /// The pause between two rounds of reports.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

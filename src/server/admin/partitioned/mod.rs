@@ -39,8 +39,8 @@ use crate::protocol::strong::SwitchOrder;
 use crate::server::host::Host;
 use crate::server::placement::partition::Partition;
 use crate::server::replica::advice::named;
-use crate::server::replica::ask::Agreement;
 use crate::server::replica::list::Replicas;
+use crate::server::replica::queries::Agreement;
 
 /// Administers a node of a partitioned cluster.
 pub(crate) struct Partitioned {
