@@ -634,7 +634,7 @@ impl fmt::Debug for Shard {
 }
 
 #[cfg(test)]
-mod laws;
+mod property_tests;
 
 #[cfg(test)]
 mod tests;
