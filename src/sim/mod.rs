@@ -12,9 +12,9 @@
 //!    link has come up or gone down.
 //! 3. A running node is a `host`: a list of replicas that share one `disk`. Without a layout the list has one entry.
 //!    `requests` parses clients' commands into tasks, some of them as scripts and transactions.
-//! 4. A `trial` drives the world and passes each step to a checker: `check` for eventual mode, `judged` for a cluster
-//!    with a log, or `partitioned`. The last two check the clients' `records`, using `linearizable`, `periods`, `kept`,
-//!    `streams`, `pipelines` and `promises`. The result includes the command that replays the run; `story` prints its
+//! 4. A `trial` drives the world and passes each step to a checker: `check` for eventual mode, `strong_check` for a cluster
+//!    with a log, or `partitioned`. The last two check the clients' `records`, using `linearizable`, `periods`, `single_writer`,
+//!    `streams`, `pipelines` and `guarantees`. The result includes the command that replays the run; `story` prints its
 //!    trace.
 //!
 //! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 10,000 nodes. `absence`
@@ -24,7 +24,7 @@
 //!
 //! # What must stay true
 //! The same plan gives the same run on every machine: nothing depends on a real clock, on randomness other than the
-//! seed's, or on the order of a hash map. Each checker can fail: `broken`, `broken_log` and [`partitioned::Defect`]
+//! seed's, or on the order of a hash map. Each checker can fail: `mutation_tests`, `strong_mutation_tests` and [`partitioned::Defect`]
 //! inject bugs to show that.
 //!
 //! # What is left out
@@ -36,10 +36,6 @@
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod absence;
-#[cfg(test)]
-mod broken;
-#[cfg(test)]
-mod broken_log;
 pub(crate) mod catalog;
 pub mod check;
 mod connect;
@@ -47,18 +43,18 @@ mod defect;
 pub mod detection;
 pub mod disk;
 pub mod experiment;
+mod guarantees;
 pub mod happening;
 mod host;
-mod judged;
-mod kept;
 pub mod linearizable;
 pub mod load;
+#[cfg(test)]
+mod mutation_tests;
 mod network;
 pub mod partitioned;
 mod periods;
 mod pipelines;
 pub mod plan;
-mod promises;
 mod records;
 mod requests;
 pub(crate) mod rig;
@@ -67,10 +63,14 @@ pub mod scenario;
 mod scenario_tests;
 mod schedule;
 mod setup;
+mod single_writer;
 mod sparse;
 mod steering;
 pub mod story;
 mod streams;
+mod strong_check;
+#[cfg(test)]
+mod strong_mutation_tests;
 pub mod tally;
 #[cfg(test)]
 mod timing_tests;

@@ -1,7 +1,7 @@
 //! A *trial*: one run of a plan under all checkers, and its result.
 //!
 //! [`run`] drives a world step by step, writes its trace, and passes each step to a checker. There are three checkers,
-//! because three kinds of cluster have different guarantees: `check` for eventual mode, `judged` for a cluster with a
+//! because three kinds of cluster have different guarantees: `check` for eventual mode, `strong_check` for a cluster with a
 //! log, and `partitioned`. The checker also drives the phase after the faults: the wait for convergence, and the final
 //! reads.
 
@@ -10,16 +10,16 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::check::{Checks, Fault};
+use super::guarantees::GuaranteeChecker;
 use super::happening::{Happening, SimEvent, Timer};
-use super::judged::StrongChecker;
 use super::pipelines::Pipelines;
 use super::plan::Plan;
-use super::promises::GuaranteeChecker;
 use super::requests::ClientReply;
 use super::scenario::SCENARIO_TTL_MAX;
 use super::setup::Setup;
 use super::story::Story;
 use super::streams::Streams;
+use super::strong_check::StrongChecker;
 use super::tally::Tally;
 use super::world::World;
 use crate::protocol::delta::PATIENCE;

@@ -1,7 +1,7 @@
 //! Tests of a key that expires on an offline member, while the servers write a key of the same name in strong mode.
 
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND};
-use super::stories_tests::{LAPTOP, OTHER_LAPTOP, all_conditions};
+use super::scripted_tests::{LAPTOP, OTHER_LAPTOP, all_conditions};
 use crate::protocol::operation::Mode;
 
 const OFFLINE_WRITES: [&str; 4] =

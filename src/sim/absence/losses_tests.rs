@@ -1,7 +1,7 @@
 //! Tests which histories count a conflict, and that the check for silent losses can fail.
 
 use super::lan::{Conditions, DAYS, HOME, Lan, SECOND, WEEKS};
-use super::stories_tests::LAPTOP;
+use super::scripted_tests::LAPTOP;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 

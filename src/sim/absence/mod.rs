@@ -41,7 +41,7 @@ mod random_tests;
 mod records_tests;
 mod redis;
 #[cfg(test)]
-mod stories_tests;
+mod scripted_tests;
 #[cfg(test)]
 mod switch_tests;
 #[cfg(test)]

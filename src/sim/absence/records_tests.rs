@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::command::{Contents, Type};
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS};
 use super::oracle::{contents, serving};
-use super::stories_tests::LAPTOP;
+use super::scripted_tests::LAPTOP;
 use crate::protocol::change::Told;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::conflict::Side;

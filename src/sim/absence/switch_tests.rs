@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, WEEKS};
-use super::stories_tests::{LAPTOP, OTHER_LAPTOP};
+use super::scripted_tests::{LAPTOP, OTHER_LAPTOP};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::SwitchOrder;

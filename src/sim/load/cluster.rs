@@ -518,6 +518,6 @@ impl Cluster {
 }
 
 #[cfg(test)]
-mod primary_tests;
+mod diagnosis_tests;
 #[cfg(test)]
-mod verdict_tests;
+mod primary_tests;

@@ -3,28 +3,28 @@
 //! Strong mode has other guarantees than eventual mode, so these checks replace those in `check`:
 //! - `linearizable`: the clients' history is linearizable. If the cluster switches modes, this holds for each of its
 //!   strong `periods`.
-//! - `kept`: in a cluster that switches, an acknowledged write is present at the end, unless a client of the same node
+//! - `single_writer`: in a cluster that switches, an acknowledged write is present at the end, unless a client of the same node
 //!   overwrote it or it is a justified orphan.
 //! - `sees`: in a cluster that switches, a strong read reflects all writes acknowledged before it was sent. An eventual
 //!   read reflects all writes in its node's version vector.
 //! - `forgets`: expired keys are eventually purged.
 //! - `replay`: voters that have applied the same prefix of the log have the same data.
-//! - `stream`: see `streams`. `order` and `lost-update`: see `pipelines`. `past` and `lease`: see `promises`.
+//! - `stream`: see `streams`. `order` and `lost-update`: see `pipelines`. `past` and `lease`: see `guarantees`.
 //! - `goes-on`: once the faults have ended, all nodes converge, and each serves a read and a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::check::Fault;
+use super::guarantees::GuaranteeChecker;
 use super::happening::Happening;
-use super::kept::{acknowledged_at, is_valid_value};
 use super::linearizable::{self, Action, Budget};
 use super::periods;
 use super::plan::ClientRequest;
-use super::promises::GuaranteeChecker;
 use super::records::{Orphans, Record, Records, text};
 use super::requests::ClientReply;
 use super::scenario::SCENARIO_TTL_MAX;
+use super::single_writer::{acknowledged_at, is_valid_value};
 use super::trial::{Trial, TrialChecker, Verdict};
 use super::world::World;
 use crate::protocol::event::Event;
@@ -62,7 +62,7 @@ pub(super) struct StrongChecker {
     excluded: BTreeSet<usize>,
     /// The epochs that have begun.
     epochs: BTreeSet<u32>,
-    /// Set only to show that `kept` finds a defect that `sees` would report first.
+    /// Set only to show that `single_writer` finds a defect that `sees` would report first.
     pub(super) skips_read_check: bool,
 }
 

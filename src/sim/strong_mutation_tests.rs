@@ -5,9 +5,9 @@
 //! why f+1 nodes do not suffice: if they fail in turn, each continues without the other's writes.
 
 use super::defect::Defect;
-use super::judged::StrongChecker;
 use super::scenario::Scenario;
 use super::setup::Setup;
+use super::strong_check::StrongChecker;
 use super::trial;
 use super::world::World;
 use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
