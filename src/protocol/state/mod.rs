@@ -8,12 +8,12 @@
 //! the limit. The store, the counters and the random source are exposed by mutable reference.
 
 mod arrivals;
-#[cfg(test)]
-mod careless;
 mod changes;
 pub mod clock;
 mod durable;
 mod folded;
+#[cfg(test)]
+mod injected_bug;
 mod memory;
 mod origin;
 mod resync;
@@ -21,9 +21,9 @@ mod validation;
 pub(crate) mod waiters;
 pub mod why;
 
-#[cfg(test)]
-pub(crate) use careless::InjectedBug;
 pub(crate) use durable::LamportReservation;
+#[cfg(test)]
+pub(crate) use injected_bug::InjectedBug;
 pub(crate) use origin::incarnation_after;
 
 pub(crate) use self::memory::OtherLogs;
