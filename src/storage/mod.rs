@@ -41,7 +41,7 @@
 //!   for a snapshot. `counts`: metrics.
 //! - `backup`: the self-verifying stream format of backups.
 //! - `snapshot`: writes and reads snapshots. `recovery`: replays a directory.
-//! - `law_tests`: exhaustive tests of flipped bits, truncation and lost sectors. `tests`: scripted tests.
+//! - `corruption_tests`: exhaustive tests of flipped bits, truncation and lost sectors. `tests`: scripted tests.
 //!
 //! What must stay true: every record that was reported durable is recovered, in order and unchanged, or an error says
 //! where it is missing. No file content, whoever wrote it, causes a panic or an unbounded allocation.
@@ -50,14 +50,14 @@
 //! limited by the disk), and network file systems.
 
 mod backup;
+#[cfg(test)]
+mod corruption_tests;
 mod counts;
 mod directory;
 mod error;
 mod examine;
 mod frame;
 mod journal;
-#[cfg(test)]
-mod law_tests;
 mod prepare;
 mod recovery;
 mod reserve;
