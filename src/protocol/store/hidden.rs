@@ -1,6 +1,6 @@
 //! Conflict records for values that remain stored but are hidden by a concurrent value of another type.
 //!
-//! `rivals` finds one pair of cells per conflict, which is enough to count it but not to record every lost value: one
+//! `concurrent` finds one pair of cells per conflict, which is enough to count it but not to record every lost value: one
 //! type hides all elements of another, and a cell that wins its own merge may be hidden by a different cell. So every
 //! merge also lists the cells that it may have hidden, as *candidates*. After the input, one read of the key decides
 //! which of them are hidden. Only keys that hold several types pay for this.
@@ -13,9 +13,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Store;
+use super::concurrent::TYPES;
 use super::entry::Entry;
-use super::rivals::TYPES;
-use super::shown::Kind;
+use super::visible::Kind;
 use crate::protocol::model::cell::{Field, Key};
 use crate::protocol::model::conflict::{RECORDS_PER_KEY, Record};
 use crate::protocol::model::role::Role;

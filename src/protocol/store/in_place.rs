@@ -4,8 +4,8 @@
 //! Nearly all merges are of this kind. The result equals that of the general merge in `entry`, which has to unpack the
 //! key. Each merge function here returns false, and changes nothing, if the general merge is needed.
 
-use super::ending::KeyStateBefore;
 use super::entry::Entry;
+use super::expiring::KeyStateBefore;
 use super::index::{CellLocation, Slot};
 use super::locked::Locked;
 use super::record::{Editor, PackedCell, Record, SplitField};

@@ -18,7 +18,7 @@ use std::hint::black_box;
 
 use hashbrown::HashTable;
 
-use super::homes::CellLocations;
+use super::locations::CellLocations;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Dot;
 

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use super::entry::Entry;
 use super::orders::Order;
 use super::partition::Stored;
-use super::shown::KINDS;
+use super::visible::KINDS;
 use crate::protocol::model::role::Role;
 
 /// How much a read may touch in one key: about 0.1 ms of work.

@@ -26,21 +26,22 @@
 mod cells;
 mod changes;
 pub(crate) mod claim;
+mod concurrent;
 pub(super) mod deadlines;
 mod draft;
-mod ending;
 mod ends;
 mod entry;
+mod expiring;
 pub(in crate::protocol) mod flushed;
 mod folding;
 mod footprint;
 mod hidden;
-mod homes;
 mod in_place;
 pub(crate) mod index;
 pub(crate) mod last_use;
 mod limit;
 mod loan;
+mod locations;
 mod locked;
 mod losses;
 mod map;
@@ -55,14 +56,13 @@ mod reader;
 mod readings;
 mod record;
 mod removal;
-mod rivals;
 pub(in crate::protocol) mod scan;
-mod shown;
 mod slab;
 mod tables;
 pub(in crate::protocol) mod usage;
 mod version;
 mod view;
+mod visible;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -81,15 +81,15 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use cells::{Bookmark, Cells};
 use claim::Purgeable;
+use concurrent::{ConflictSearch, LocalCausality};
 use deadlines::Deadlines;
-use ending::KeyStateBefore;
 use entry::Fields;
+use expiring::KeyStateBefore;
 use flushed::FlushMarks;
 use index::{CellLocation, Index, Slot};
 use locked::Slots;
 use losses::Losses;
 use map::{Guard, Map};
-use rivals::{ConflictSearch, LocalCausality};
 use version::{Cell, CellRef, Provenances};
 use view::{CellView, View};
 
@@ -104,8 +104,8 @@ pub(super) use orders::{Edge, Order, hash};
 pub use reader::{Reader, Version};
 #[cfg(test)]
 pub(crate) use removal::wins_tie_break;
-pub(super) use shown::VisibleKey;
-pub use shown::{Kind, Text};
+pub(super) use visible::VisibleKey;
+pub use visible::{Kind, Text};
 
 /// How many slots without a visible key, such as those of deleted keys, one scan call may skip. That takes a fraction
 /// of a millisecond.

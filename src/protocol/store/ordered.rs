@@ -10,8 +10,8 @@ use super::cells::Cells;
 use super::names::SortedNames;
 use super::orders::{Edge, Order, hash, hash_rank, score_rank};
 use super::record::SplitField;
-use super::shown::Kind;
 use super::view::View;
+use super::visible::Kind;
 use crate::protocol::model::role::{self, Role};
 
 /// The name of a hash field or a member, and its value.

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use super::hidden::Candidate;
 use super::losses::side_of;
-use super::shown::VisibleKey;
 use super::view::{CellView, View};
+use super::visible::VisibleKey;
 use super::{Kind, Reader, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::conflict::{Record, Side};

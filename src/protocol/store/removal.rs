@@ -5,7 +5,7 @@
 
 use twox_hash::XxHash3_64;
 
-use super::ending::KeyStateBefore;
+use super::expiring::KeyStateBefore;
 use super::index::Slot;
 use super::version::Cell;
 use super::{Fingerprint, Merged, Store};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use twox_hash::XxHash3_64;
 
 use super::NewCell;
-use super::rivals::LocalCausality;
+use super::concurrent::LocalCausality;
 use super::{Loser, Merged};
 use crate::protocol::model::cell::{Content, Seen};
 use crate::protocol::model::id::Origin;
