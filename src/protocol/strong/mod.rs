@@ -13,7 +13,7 @@
 //!
 //! # Files
 //! - `event`, `status`, `service`: inputs and effects, read-only queries, and the service state.
-//! - `turn`: routes one input between the parts below.
+//! - `handler`: routes one input between the parts below.
 //! - `requests`: proposing, forwarding and holding requests; reads.
 //! - `recall`: fetches the replies to a voter's own entries in slots that it skips.
 //! - `log`, `group`, `batching`: the log, the consensus library's wrapper, and how a busy primary sends fewer messages.
@@ -40,6 +40,7 @@ mod control;
 pub(crate) mod event;
 pub(crate) mod generation;
 pub(crate) mod group;
+mod handler;
 mod history;
 pub(crate) mod late;
 pub(crate) mod log;
@@ -52,7 +53,6 @@ mod service;
 mod status;
 #[cfg(test)]
 mod tests;
-mod turn;
 pub(crate) mod voters;
 
 use std::time::Duration;

@@ -53,11 +53,11 @@ use staging::{Staging, Stragglers};
 pub(crate) use terms::CutoffRequest;
 
 mod avoided;
+mod forwarding;
 mod in_flight;
 mod leases;
 mod linking;
 mod log_wait;
-mod passing;
 mod proposing;
 mod queue;
 mod reads;
