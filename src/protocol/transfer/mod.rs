@@ -23,7 +23,6 @@
 
 mod activity;
 mod cache;
-mod contest;
 mod frame;
 mod measuring;
 mod outline;
@@ -34,6 +33,7 @@ mod sending;
 pub(crate) mod stripes;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod view;
 mod window;
 
@@ -52,7 +52,6 @@ use crate::protocol::wire::boundary::Lane;
 use crate::protocol::wire::message::RoundId;
 use activity::Activity;
 use cache::{Cache, Part, PartName};
-use contest::StripeTrial;
 use frame::Frame;
 pub(crate) use frame::{Kind, is_frame};
 pub(crate) use outline::{LARGE_BYTES, MessageSplitter, Outline, Subject, VALUE_BYTES_MIN};
@@ -62,6 +61,7 @@ use receiving::Receiving;
 pub(crate) use sending::Receipt;
 use sending::Sending;
 use stripes::StripeRoutes;
+use trial::StripeTrial;
 pub(crate) use view::{REPORT_INTERVAL, ShardTransfers};
 use window::{QUEUE_TIME, QueueDelay};
 

@@ -16,13 +16,13 @@ use bytes::Bytes;
 
 use super::activity::RequestIds;
 use super::cache::{Cache, Part, PartName, lifetime};
-use super::contest::TrialStats;
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
 use super::outline::{LARGE_BYTES, Outline, Subject};
 use super::padding::Padding;
 use super::queue::{Queue, QueuedRange};
 use super::receiving::Receiving;
 use super::stripes::{STRIPED_BYTES_MIN, Striping};
+use super::trial::TrialStats;
 use super::window::{QueueDelay, Window};
 use super::{LinkProperties, STALL_TIMEOUT};
 use crate::protocol::model::estimate::Estimate;
