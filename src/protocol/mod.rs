@@ -1,12 +1,13 @@
 //! The replication protocol as a deterministic state machine: see [`shard::Shard`]. `docs/tour.md` follows a write through it.
 //!
 //! Its parts, lowest first, are `model`, `store`, `command`, `order`, `wire`, `transfer`, `state`, `gossip`, `lifecycle`, `write`,
-//! `strong`, `shard`, `cluster` and `verdict`. A part imports only parts before it. The modules that programs use are re-exported here.
+//! `strong`, `shard`, `cluster` and `diagnosis`. A part imports only parts before it. The modules that programs use are re-exported here.
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod cluster;
 pub(crate) mod command;
+pub(crate) mod diagnosis;
 pub(crate) mod gossip;
 pub(crate) mod lifecycle;
 pub mod membership;
@@ -18,7 +19,6 @@ mod state;
 pub mod store;
 pub mod strong;
 pub(crate) mod transfer;
-pub(crate) mod verdict;
 pub(crate) mod wire;
 mod write;
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::Admin;
 use crate::net::{stalled_for, tick};
-use crate::protocol::verdict::{Diagnoser, Diagnosis, Service};
+use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::wall;
 

@@ -37,8 +37,8 @@ const FIRST_SYNC_SECONDS_MAX: f64 = 2.0;
 /// have to start first.
 #[cfg(feature = "cli")]
 pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
+    use crate::protocol::diagnosis::Service;
     use crate::protocol::lifecycle::startup::Unready;
-    use crate::protocol::verdict::Service;
     let home = &admin.replicas.home;
     let stage = home.lock().shard().unready(home.host.now());
     let is_copying = |it: &Arc<Replica>| it.lock().shard().startup_view().is_catching_up;

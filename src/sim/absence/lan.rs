@@ -16,6 +16,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::{
     DELTA_BYTES_MAX_DEFAULT, Durability, RETIRE_AFTER_DEFAULT, VOTERS_DEFAULT,
 };
+use crate::protocol::diagnosis::{Diagnoser, Service, Step};
 use crate::protocol::event::Event;
 use crate::protocol::id::ShardId;
 use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
@@ -30,7 +31,6 @@ use crate::protocol::stamp::Epoch;
 use crate::protocol::store::Cursor;
 use crate::protocol::strong::{Posture, SwitchOrder};
 use crate::protocol::time::{Time, WallTime};
-use crate::protocol::verdict::{Diagnoser, Service, Step};
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::strong_message::StrongEvent;
 use crate::sim::happening::{Happening, SimEvent};

@@ -7,9 +7,9 @@ use serde::Serialize;
 
 use super::view::ObservedMember;
 use crate::net::UnlinkedPeer;
+use crate::protocol::diagnosis::Service;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
-use crate::protocol::verdict::Service;
 use crate::server::Node;
 use crate::server::Presence;
 use crate::server::admin::absence::MemberOrphans;

@@ -3,7 +3,7 @@
 
 use super::operator_tests::Fleet;
 use super::*;
-use crate::protocol::verdict::{Diagnoser, Diagnosis, Service, Step};
+use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service, Step};
 
 /// Longer than a switch waits for an absent member.
 const SETTLE_TIME: Duration = Duration::from_secs(15);

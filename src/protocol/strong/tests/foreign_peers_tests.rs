@@ -2,7 +2,7 @@
 //! of a voter, and forged or replayed consensus messages.
 
 use super::*;
-use crate::protocol::verdict::{Diagnoser, Service, Step};
+use crate::protocol::diagnosis::{Diagnoser, Service, Step};
 
 /// Two halves of three nodes each that have never met.
 fn halves(configure: fn(&mut Config)) -> Cluster {

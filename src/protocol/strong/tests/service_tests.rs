@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::protocol::command::operation::Mode;
+use crate::protocol::diagnosis::{Diagnoser, Service};
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::strong::requests::Requester;
-use crate::protocol::verdict::{Diagnoser, Service};
 use crate::protocol::wire::ledger::Call;
 
 /// The node that waits.

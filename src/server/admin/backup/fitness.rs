@@ -4,8 +4,8 @@
 //! that may only be stale warns, because operators rescue data from broken clusters. The remote replicas of a
 //! partitioned cluster apply the same rule in `transfer`.
 
+use crate::protocol::diagnosis::Service;
 use crate::protocol::model::replica_state::Gap;
-use crate::protocol::verdict::Service;
 use crate::server::admin::{Admin, diagnosis};
 use crate::server::replica::Replica;
 

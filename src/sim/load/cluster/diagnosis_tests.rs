@@ -3,7 +3,7 @@
 use super::*;
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::table::Role;
-use crate::protocol::verdict::{Diagnoser, Diagnosis, Service, Step};
+use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service, Step};
 use crate::sim::load::Links;
 
 const SETTLE_TIME: Duration = Duration::from_secs(10);
