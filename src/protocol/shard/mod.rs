@@ -44,10 +44,10 @@ use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::{Counters, Input, Output, Reply, Request};
 use crate::protocol::wire::chunk::Progress;
 use crate::protocol::wire::event::{Conflict, Distrust};
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::message::{Envelope, Message, Scope};
 use crate::protocol::wire::outcome::{Refusal, Token};
 use crate::protocol::wire::record::Append;
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::write::WritePath;
 
 #[cfg(test)]

@@ -11,9 +11,9 @@ use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::generation::{BackupSource, RecoveryPlan, RecoveryRefused};
 use crate::protocol::strong::{LogRecords, StrongStatus};
 use crate::protocol::strong::{Posture, mode, voters};
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::record::Append;
-use crate::protocol::wire::standing::HardState;
 
 impl Shard {
     /// Computes the current service state. [`Self::replica_state`] returns the state as of the last input, and is

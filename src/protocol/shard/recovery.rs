@@ -41,9 +41,9 @@ use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::late::holds_orphans;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Begin, Record, RecordError, RecordedCell};
-use crate::protocol::wire::standing::HardState;
 
 /// A shard that is being rebuilt from records. See the module's documentation.
 pub struct Recovery {

@@ -6,8 +6,8 @@ use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::record::{Append, Begin};
-use crate::protocol::wire::standing::HardState;
 
 impl Replicated {
     /// Returns the dots that this node may report to others as durably held. Without a journal, that is all of them.

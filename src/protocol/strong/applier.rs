@@ -17,11 +17,11 @@ use crate::protocol::strong::log::{Action, Log};
 use crate::protocol::strong::requests::{Lease, Requester, Requests};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::cutoff::Author;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::ledger::{Call, CallRef, Header, Rewind};
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::outcome::{Outcome, Written};
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::ticket::Ticket;
 use crate::protocol::write::WritePath;
 

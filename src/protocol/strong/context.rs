@@ -19,8 +19,8 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Voter;
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// Read access to the replica's data, links, roster and log.

@@ -25,9 +25,9 @@ use crate::protocol::strong::log::Log;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::strong::requests::{RequestContext, Requester, Requests};
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::{Outcome, Refusal};
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::switch::Switched;
 use crate::protocol::write::WritePath;
 

@@ -64,8 +64,8 @@ use crate::protocol::state::Replicated;
 use crate::protocol::strong::control::Control;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::outcome::Answered;
-use crate::protocol::wire::standing::HardState;
 use requests::Requests;
 
 pub use crate::protocol::wire::ledger::Call;

@@ -13,7 +13,7 @@ use crate::protocol::strong::generation::Generations;
 use crate::protocol::strong::log::Log;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::strong::requests::Requests;
-use crate::protocol::wire::standing::HardState;
+use crate::protocol::wire::hard_state::HardState;
 
 impl Strong {
     /// Combines this component's state with the replica's other components, for queries that need both.

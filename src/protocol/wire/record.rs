@@ -21,8 +21,8 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::hard_state::{Applied, HardState};
 use super::orphan::Orphan;
-use super::standing::{Applied, HardState};
 use crate::msgpack;
 use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
 use crate::protocol::model::id::Origin;

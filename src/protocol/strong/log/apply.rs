@@ -27,9 +27,9 @@ use crate::protocol::state::Replicated;
 
 use crate::protocol::strong::restoring::Batch;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Call, CallRef, Entry, Phase, StrongEpoch, log_origin};
 use crate::protocol::wire::outcome::Outcome;
-use crate::protocol::wire::standing::HardState;
 
 /// The most decided slots that a voter buffers while it does not follow the log.
 const PENDING_SLOTS_MAX: usize = 4_096;

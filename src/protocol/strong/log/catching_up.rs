@@ -32,9 +32,9 @@ use crate::protocol::strong::event::Remote;
 use crate::protocol::strong::{POLL_INTERVAL, StrongEvent, StrongMessage};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::ExchangeId;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::Install;
 
 /// The most bytes of cells in a state transfer. Gossip rounds close a larger gap first.

@@ -12,7 +12,7 @@ use super::progress::TRACKED_VOTERS_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
-use crate::protocol::wire::standing::HardState;
+use crate::protocol::wire::hard_state::HardState;
 
 /// The smallest difference that counts as a clock being set, rather than as delay.
 pub(crate) const STEP_MILLISECONDS_MIN: u64 = 1_000;

@@ -15,7 +15,7 @@ use crate::protocol::strong::POLL_INTERVAL;
 use crate::protocol::strong::group::{Group, GroupOutput, RecordBatch, Timing};
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::standing::HardState;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// The records and messages that wait for a sync.

@@ -21,9 +21,9 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::VOTERS_MAX;
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::standing::HardState;
 
 /// The time between two requests while there are enough readings.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,9 +10,9 @@ use crate::protocol::state::Replicated;
 use crate::protocol::strong::group::{Bundle, Group, Head, Packet, Purpose};
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::{Message, RoundId};
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// The most messages that wait for a sync. Further ones are dropped, and peers ask again.

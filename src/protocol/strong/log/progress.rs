@@ -16,7 +16,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::{StrongMessage, Voter};
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::standing::HardState;
+use crate::protocol::wire::hard_state::HardState;
 
 /// The interval of progress reports, for the status and for voters that missed the last slots.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);

@@ -22,7 +22,7 @@ use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::standing::HardState;
+use crate::protocol::wire::hard_state::HardState;
 
 pub(super) const PREFIX: &[u8] = b"QT\x01";
 

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::Log;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::record::Append;
-use crate::protocol::wire::standing::HardState;
 
 /// The target size of a journal record of consensus records. A single consensus record may be much larger.
 const PART_BYTES: usize = 1 << 20;

@@ -13,8 +13,8 @@ use super::Log;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
-use crate::protocol::wire::standing::HardState;
 
 /// How many slots or written cells count as far behind: twice the deepest pipeline. Under load, few slots hold many cells.
 const BEHIND_MIN: u64 = 128;

@@ -23,9 +23,9 @@ use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::store::index::Slot;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Entry, Rewind};
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::standing::HardState;
 
 /// How long the log must be ahead before a rewind, so that a delayed message cannot cause one.
 const CONFIRMATION: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::group::Group;
 use crate::protocol::strong::{Posture, Voter};
-use crate::protocol::wire::standing::HardState;
+use crate::protocol::wire::hard_state::HardState;
 
 /// One voter, as seen from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -13,8 +13,8 @@ use crate::protocol::model::share::Share;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::group::Group;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Voter;
-use crate::protocol::wire::standing::HardState;
 
 /// The slots of a long tail, and so the most that a voter can miss without a state transfer.
 const LONG_TAIL_SLOTS: u64 = 4_096;

@@ -11,8 +11,8 @@ use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Entry;
-use crate::protocol::wire::standing::HardState;
 
 /// The slots of one attempt: enough to pass over four voters that are down.
 const SLOTS_MAX: u64 = 4 * 80;

@@ -41,9 +41,9 @@ use crate::protocol::strong::context::{
 };
 use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::voters::{Voters, fault_tolerance};
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How long the first voter waits before it takes over an unfinished switch. The second waits twice as long, and so

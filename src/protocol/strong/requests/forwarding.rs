@@ -21,9 +21,9 @@ use crate::protocol::strong::event::Disk;
 use crate::protocol::strong::log::Log;
 use crate::protocol::transfer::{Kind, REPORT_INTERVAL};
 use crate::protocol::wire::cutoff::Author;
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::outcome::Failure;
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// How long a voter is avoided after a refusal or silence.

@@ -17,8 +17,8 @@ use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::linked_voters;
 use crate::protocol::wire::cutoff::{Author, CUTOFFS_MAX, Term};
+use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
-use crate::protocol::wire::standing::HardState;
 use crate::protocol::wire::ticket::Ticket;
 
 /// How long a voter that was itself away waits for its other links, before it considers their nodes down.
