@@ -477,6 +477,7 @@ fn invalid_messages_are_ignored() {
     cluster.write(0, "k", "1");
     let call = Call {
         age: None,
+        lacks_space: false,
         operation: b"\xff\xff".to_vec(),
         moment: Moment::default(),
         in_order: false,
