@@ -20,7 +20,7 @@ const PROTOCOL: &[&str] = &[
     "strong",
     "shard",
     "cluster",
-    "verdict",
+    "diagnosis",
 ];
 
 /// The parts of `server/`, lowest first.
@@ -106,14 +106,14 @@ fn an_upward_import_in_the_server_is_seen() {
     assert_eq!(complaints("use super::host::Host; use crate::protocol::shard::Shard;"), 0);
 }
 
-/// The lines that assign a field of a `Standing` other than its ledger.
-fn standing_assignments(file: &str, text: &str) -> Vec<String> {
+/// The lines that assign a field of a `HardState` other than its ledger.
+fn hard_state_assignments(file: &str, text: &str) -> Vec<String> {
     let assigns = |line: &&str| {
         let target = line.split(" = ").next().filter(|it| it.len() < line.len());
         let target = target.or_else(|| line.split_once(" |= ").map(|(it, _)| it));
         target.is_some_and(|it| {
             !it.contains("let ")
-                && it.split("standing.").skip(1).any(|it| !it.starts_with("ledger"))
+                && it.split("hard_state.").skip(1).any(|it| !it.starts_with("ledger"))
         })
     };
     let code = without_tests(&code(text));
@@ -121,8 +121,9 @@ fn standing_assignments(file: &str, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_standing_changes_by_its_own_methods() {
-    none(judge(&product_files("src/protocol"), standing_assignments));
-    let text = "cx.standing.voter = None;\nstanding.left_out |= a;\nstanding.ledger.slot = 1;";
-    assert_eq!(standing_assignments("", text).len(), 2);
+fn a_hard_state_changes_by_its_own_methods() {
+    none(judge(&product_files("src/protocol"), hard_state_assignments));
+    let text =
+        "cx.hard_state.voter = None;\nhard_state.left_out |= a;\nhard_state.ledger.slot = 1;";
+    assert_eq!(hard_state_assignments("", text).len(), 2);
 }

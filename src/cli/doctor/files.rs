@@ -60,7 +60,10 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
     let examined = match examine(path) {
         Ok(examined) => examined,
         Err(error) => {
-            return start_error_findings(path, &error).into_iter().chain(check_lock(path)).collect();
+            return start_error_findings(path, &error)
+                .into_iter()
+                .chain(check_lock(path))
+                .collect();
         }
     };
     let existing = path.ancestors().find(|it| it.as_os_str().is_empty() || it.exists());

@@ -323,7 +323,9 @@ impl<'h, 'd> Host<'h, 'd> {
                 Answer::Integer(0)
             }
             _ => {
-                return Err(CommandError::Text("ERR This Redis command is not allowed from script"));
+                return Err(CommandError::Text(
+                    "ERR This Redis command is not allowed from script",
+                ));
             }
         })
     }
