@@ -54,9 +54,10 @@ impl Site {
     }
 
     pub(super) async fn respond(&self, source: IpAddr, mut request: Request<Incoming>) -> Response {
-        match strip_path_prefix(&mut request, "/cluster") {
-            true => Box::pin(self.dashboard.answer(source, request)).await,
-            false => routes::respond(Arc::clone(&self.app), request).await,
+        if strip_path_prefix(&mut request, "/cluster") {
+            Box::pin(self.dashboard.answer(source, request)).await
+        } else {
+            routes::respond(Arc::clone(&self.app), request).await
         }
     }
 }

@@ -123,9 +123,10 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     };
     let BackupSummary { cells, bytes, .. } = summary;
     let keys = count.map_or("all keys".to_owned(), |count| counted(count.keys, "key"));
-    let text = match args.json {
-        true => json_text(&Summary { file: shown.to_string(), cells, bytes }),
-        false => format!("backed up {keys}, {bytes} bytes, into {shown}\n"),
+    let text = if args.json {
+        json_text(&Summary { file: shown.to_string(), cells, bytes })
+    } else {
+        format!("backed up {keys}, {bytes} bytes, into {shown}\n")
     };
     if path == Path::new("-") {
         eprint!("{text}");

@@ -204,9 +204,10 @@ pub(super) fn read_password(path: &Path) -> Result<PasswordFile, PasswordError> 
     }
     let [decoded, raw] = [decoded, bytes.as_slice()]
         .map(|all| all.get(..PASSWORD_BYTES_MAX).unwrap_or(all).trim_ascii_end().to_vec());
-    match decoded.is_empty() {
-        true => Err(PasswordError::Empty(path.to_owned())),
-        false => Ok(PasswordFile { decoded, raw }),
+    if decoded.is_empty() {
+        Err(PasswordError::Empty(path.to_owned()))
+    } else {
+        Ok(PasswordFile { decoded, raw })
     }
 }
 

@@ -352,15 +352,16 @@ fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
     if let (Some(first), Some(last)) = (peers.first(), peers.last()) {
         let [at_first, at_last] = [first, last].map(|peer| http_flag(peer.http.address()));
         lines.push(format!("\ndashboard: http://{}/", reachable(first.http.address())));
-        lines.push(match first.node.config().eager {
-            true => format!(
+        lines.push(if first.node.config().eager {
+            format!(
                 "\nwrite at one, read at another:\n  quorumor set note hello --wait{at_first}\n  \
                  quorumor get note{at_last}"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "\nwrite at one, and read at all until the rounds have carried it:\n  \
                  quorumor set note hello{at_first}\n  quorumor get note --all{at_first}"
-            ),
+            )
         });
         lines.extend(
             first.node.layout().map(|it| shard_hints(it, peers.len(), first.http.address())),

@@ -267,15 +267,15 @@ fn instructions(
         }
         JoiningProgram::FaceTwit => format!("quorumor facetwit --join {code}"),
     };
-    let command = match member.discovery {
-        true => {
-            format!("  {join}\n\nIf it finds no invitation, add --peer {peer}")
-        }
-        false => format!("  {join} --peer {peer}\n"),
+    let command = if member.discovery {
+        format!("  {join}\n\nIf it finds no invitation, add --peer {peer}")
+    } else {
+        format!("  {join} --peer {peer}\n")
     };
-    let reach = match member.listen.ip().is_loopback() {
-        true => "\nOnly this machine can reach the member, because of its --listen.",
-        false => "",
+    let reach = if member.listen.ip().is_loopback() {
+        "\nOnly this machine can reach the member, because of its --listen."
+    } else {
+        ""
     };
     format!(
         "On each new machine, run:\n\n{command}{reach}\nThe code admits {} to cluster {cluster}, for {} or until this command ends.\n",

@@ -75,14 +75,13 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     let text = local_settings + &shared;
     toml::from_str::<Settings>(&text).map_err(|_| Exit::Failed.because(JoinError::Unreadable))?;
     target.write(&directory, &secret, &text).map_err(|error| Exit::Failed.because(error))?;
-    match replaces {
-        true => {
-            eprintln!("merging through {inviter}; the former secret stays until that has worked")
-        }
-        false => eprintln!(
+    if replaces {
+        eprintln!("merging through {inviter}; the former secret stays until that has worked")
+    } else {
+        eprintln!(
             "joined through {inviter}; the secret is in {}, and later starts need no --join",
             data.display()
-        ),
+        )
     }
     Ok(target)
 }

@@ -144,13 +144,12 @@ fn describe(faults: &Value) -> String {
         })
         .collect();
     rows.sort();
-    let mut lines = vec![match rows.is_empty() {
-        true => "no link faults".to_owned(),
-        false => {
-            let mut table = Table::new();
-            table.load_preset(presets::NOTHING).set_header(["link", "state", "latency", "loss"]);
-            table.add_rows(rows).trim_fmt()
-        }
+    let mut lines = vec![if rows.is_empty() {
+        "no link faults".to_owned()
+    } else {
+        let mut table = Table::new();
+        table.load_preset(presets::NOTHING).set_header(["link", "state", "latency", "loss"]);
+        table.add_rows(rows).trim_fmt()
     }];
     for (key, label) in
         [("stopped", "stopped"), ("unreachable", "unreachable, so their own faults are not listed")]

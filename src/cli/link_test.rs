@@ -35,9 +35,10 @@ pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) ->
             Network::LIMITS
         );
     }
-    match network.unmeasured.is_empty() {
-        true => printed,
-        false => Exit::Failed.because("a part of the network was not measured"),
+    if network.unmeasured.is_empty() {
+        printed
+    } else {
+        Exit::Failed.because("a part of the network was not measured")
     }
 }
 

@@ -90,9 +90,10 @@ pub async fn list(mut args: MembersArgs) -> Exit {
 pub async fn leave(mut args: LeaveArgs) -> Exit {
     args.peer.select(args.address.take());
     let node = &args.peer.http;
-    let (answer, outcome) = match args.cancel {
-        true => (fetch(node, Method::POST, "/stay", LEAVE_TIME).await, "stays"),
-        false => (future::or(await_leave(node), follow_moves(node)).await, "has left"),
+    let (answer, outcome) = if args.cancel {
+        (fetch(node, Method::POST, "/stay", LEAVE_TIME).await, "stays")
+    } else {
+        (future::or(await_leave(node), follow_moves(node)).await, "has left")
     };
     node.show(answer, args.json, |answer| {
         warn(answer);
@@ -209,9 +210,10 @@ fn outcome_line(answer: &Value, outcome: &str) -> String {
 pub(super) fn member(text: &str) -> Result<String, String> {
     let text = text.trim();
     let is_url_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    match !text.is_empty() && text.bytes().all(is_url_safe) {
-        true => Ok(text.to_owned()),
-        false => Err("use the member's id from `quorumor members`".to_owned()),
+    if !text.is_empty() && text.bytes().all(is_url_safe) {
+        Ok(text.to_owned())
+    } else {
+        Err("use the member's id from `quorumor members`".to_owned())
     }
 }
 

@@ -134,12 +134,10 @@ pub async fn run(args: NodeArgs) -> Exit {
         future::pending().await
     });
     let joins = Box::pin(async {
-        match start_context.invites {
-            true => {
-                invite::serve_initial(&opened.http, &opened.node, &settings, JoiningProgram::Node)
-                    .await
-            }
-            false => stored::finish_merge(&opened.node, &settings).await,
+        if start_context.invites {
+            invite::serve_initial(&opened.http, &opened.node, &settings, JoiningProgram::Node).await
+        } else {
+            stored::finish_merge(&opened.node, &settings).await
         }
         future::pending().await
     });
@@ -263,13 +261,13 @@ pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
     let config = node_config(settings)?;
     let options = start_options(settings)?;
     settings.data_directory().map(occupied::check_owner).transpose()?;
-    let node =
-        Node::start_with(config, options).await.map_err(|error| match salvageable(&error) {
-            true => {
-                Exit::Failed.because(format!("{error} (--salvage starts with the readable data)"))
-            }
-            false => Exit::Failed.because(error),
-        })?;
+    let node = Node::start_with(config, options).await.map_err(|error| {
+        if salvageable(&error) {
+            Exit::Failed.because(format!("{error} (--salvage starts with the readable data)"))
+        } else {
+            Exit::Failed.because(error)
+        }
+    })?;
     for peer in settings.peer.iter().flatten() {
         node.dial_host(&peer.host, peer.port);
     }

@@ -99,10 +99,7 @@ fn memory_text(status: &Value) -> Option<String> {
     let bytes = |name: &str| status.get(name).and_then(Value::as_u64);
     let (used, limit) = (bytes("memory_bytes")?, bytes("memory_bytes_max")?);
     let (used_text, limit_text) = (ByteSize::b(used), ByteSize::b(limit));
-    let full = match used >= limit {
-        true => ": writes that add data are refused with -OOM",
-        false => "",
-    };
+    let full = if used >= limit { ": writes that add data are refused with -OOM" } else { "" };
     Some(format!("memory       {used_text} of {limit_text}{full}"))
 }
 

@@ -298,9 +298,12 @@ impl Builder {
     }
 
     fn listen_address(&self) -> SocketAddr {
-        self.listen.unwrap_or_else(|| match self.has_secret() {
-            true => (Ipv4Addr::UNSPECIFIED, PEER_PORT).into(),
-            false => (Ipv4Addr::LOCALHOST, 0).into(),
+        self.listen.unwrap_or_else(|| {
+            if self.has_secret() {
+                (Ipv4Addr::UNSPECIFIED, PEER_PORT).into()
+            } else {
+                (Ipv4Addr::LOCALHOST, 0).into()
+            }
         })
     }
 

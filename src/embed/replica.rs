@@ -141,9 +141,12 @@ impl Replica {
             outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)
         };
         let Route::Owned(lifetime) = &self.route else { return perform.await };
-        lifetime.run(perform).await.unwrap_or_else(|| match operation.is_write() {
-            true => Err(Error::OutcomeUnknown("the node closed before it had the reply".into())),
-            false => Err(Error::Closed),
+        lifetime.run(perform).await.unwrap_or_else(|| {
+            if operation.is_write() {
+                Err(Error::OutcomeUnknown("the node closed before it had the reply".into()))
+            } else {
+                Err(Error::Closed)
+            }
         })
     }
 

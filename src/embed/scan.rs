@@ -49,9 +49,10 @@ impl Scan {
     /// Returns the next 1 to 1,000 keys, or `None` at the end. After an error, the next call retries
     /// the same page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Vec<u8>>>, Error> {
-        match self.keys.is_empty() {
-            true => future::poll_fn(|context| self.pages.poll(context)).await.transpose(),
-            false => Ok(Some(std::mem::take(&mut self.keys))),
+        if self.keys.is_empty() {
+            future::poll_fn(|context| self.pages.poll(context)).await.transpose()
+        } else {
+            Ok(Some(std::mem::take(&mut self.keys)))
         }
     }
 

@@ -30,9 +30,10 @@ pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
     ));
     let partitioned = start(Layout::new(3, 1).ok()).await?;
     // On a LAN the page cannot stop another laptop, so it starts a local cluster instead.
-    let replicated = match script.cluster().is_local() {
-        true => script.prepare(Mode::Eventual).await.map(|()| script.cluster().clone()),
-        false => start(None).await,
+    let replicated = if script.cluster().is_local() {
+        script.prepare(Mode::Eventual).await.map(|()| script.cluster().clone())
+    } else {
+        start(None).await
     };
     let result = match replicated {
         Ok(replicated) => {

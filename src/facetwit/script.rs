@@ -210,12 +210,13 @@ impl Script {
 
     /// Fails the step if a replica answers with anything but `written`.
     pub(super) async fn must_show(&self, at: &Peer, written: &Written) -> Result<(), Error> {
-        match self.shows(at, written).await? {
-            true => Ok(()),
-            false => Err(Error::Unavailable(format!(
+        if self.shows(at, written).await? {
+            Ok(())
+        } else {
+            Err(Error::Unavailable(format!(
                 "Expected “{}”. If somebody else commented meanwhile, run the step again.",
                 written.text
-            ))),
+            )))
         }
     }
 

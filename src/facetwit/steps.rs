@@ -101,9 +101,12 @@ async fn stale(script: &Script) -> Result<(), Error> {
     let [a, b, _] = script.pick_three_peers()?;
     script.add_line(Action(format!("Delay the links of {} by {}.", b.name, duration(SLOW_DELAY))));
     // On a LAN the read itself travels over this laptop's link, which must stay fast.
-    let is_slow = |x, y| match script.cluster().is_local() {
-        true => [x, y].contains(&b.id),
-        false => [x, y].contains(&b.id) && [x, y].contains(&a.id),
+    let is_slow = |x, y| {
+        if script.cluster().is_local() {
+            [x, y].contains(&b.id)
+        } else {
+            [x, y].contains(&b.id) && [x, y].contains(&a.id)
+        }
     };
     control::change_links(script.cluster(), is_slow, |fault| fault.latency = SLOW_DELAY).await?;
     let question =
@@ -251,9 +254,10 @@ async fn strong(script: &Script) -> Result<(), Error> {
         Ok(_) => return Err(unexpected("The replica behind the cut accepted a comment.")),
     };
     script.add_line(Observation(format!("{} refuses after {}: {refusal}", c.name, since(started))));
-    let missed = match cluster.is_local() {
-        true => Some(script.comment(&a, "The majority goes on").await?),
-        false => None,
+    let missed = if cluster.is_local() {
+        Some(script.comment(&a, "The majority goes on").await?)
+    } else {
+        None
     };
     script.next(format!("Reconnect {}, and read there.", c.name)).await?;
     control::cut(cluster, c.id, false).await?;

@@ -60,9 +60,10 @@ pub(in crate::lab) fn compact(
 /// Formats one row: its name, padded to `width`, and its cells. A name that does not fit goes on the line above.
 pub(super) fn line(name: &str, width: usize, cells: &str, columns: usize) -> String {
     let width = width.min(columns.saturating_sub(2 + cells.chars().count()));
-    match name.chars().count() > width {
-        true => wrapped(&format!("  {name}"), "    ", columns) + &line("", width, cells, columns),
-        false => format!("  {name:width$}{cells}").trim_end().to_owned() + "\n",
+    if name.chars().count() > width {
+        wrapped(&format!("  {name}"), "    ", columns) + &line("", width, cells, columns)
+    } else {
+        format!("  {name:width$}{cells}").trim_end().to_owned() + "\n"
     }
 }
 

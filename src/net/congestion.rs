@@ -149,9 +149,10 @@ impl Controller for CutTolerantCubic {
     }
 
     fn window(&self) -> u64 {
-        let window_min = match self.is_queueing {
-            true => QUEUED_PACKETS_MIN * self.packet_bytes,
-            false => WINDOW_BYTES_MIN.max(WINDOW_PACKETS_MIN * self.packet_bytes),
+        let window_min = if self.is_queueing {
+            QUEUED_PACKETS_MIN * self.packet_bytes
+        } else {
+            WINDOW_BYTES_MIN.max(WINDOW_PACKETS_MIN * self.packet_bytes)
         };
         let probes = self.monitor.probe_allowance.load(Ordering::Relaxed);
         self.cubic.window().max(window_min) + probes * EXTRA_PACKETS_PER_PROBE * self.packet_bytes

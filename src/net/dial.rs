@@ -60,9 +60,10 @@ impl DialBackoff {
 
     /// Returns the current backoff with ±25% jitter, and doubles it for the next call.
     fn next(&mut self, refused: bool) -> Duration {
-        let (min, max) = match refused {
-            true => (REFUSED_BACKOFF_MIN, REFUSED_BACKOFF_MAX),
-            false => (BACKOFF_MIN, BACKOFF_MAX),
+        let (min, max) = if refused {
+            (REFUSED_BACKOFF_MIN, REFUSED_BACKOFF_MAX)
+        } else {
+            (BACKOFF_MIN, BACKOFF_MAX)
         };
         let pause = self.next.clamp(min, max);
         self.next = (pause * 2).min(max);

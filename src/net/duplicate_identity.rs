@@ -68,10 +68,8 @@ impl Net {
         if !old_is_alive || !new_is_alive {
             return Ok(());
         }
-        let (younger, older) = match new.run_info().yields_to(old.run_info()) {
-            true => (new, &old),
-            false => (&old, new),
-        };
+        let (younger, older) =
+            if new.run_info().yields_to(old.run_info()) { (new, &old) } else { (&old, new) };
         let message = format!(
             "'{}' at {} has the same identity {} as '{}' at {} and has been running longer ({} s): \
              a data directory was copied",
@@ -106,11 +104,10 @@ impl Net {
         }
         let (ours, theirs) = (self.run_info(), hello.run_info());
         let at = super::emulation::canonical(connection.remote_address());
-        let (code, older, uptime) = match ours.yields_to(theirs) {
-            true => {
-                (CloseCode::DuplicateIdentity, format!("'{}' at {at}", hello.name), theirs.uptime)
-            }
-            false => (CloseCode::YoungerDuplicate, format!("'{}'", self.name()), ours.uptime),
+        let (code, older, uptime) = if ours.yields_to(theirs) {
+            (CloseCode::DuplicateIdentity, format!("'{}' at {at}", hello.name), theirs.uptime)
+        } else {
+            (CloseCode::YoungerDuplicate, format!("'{}'", self.name()), ours.uptime)
         };
         let message = format!(
             "{older} has the same identity {} and has been running longer ({} s): a data directory \

@@ -192,9 +192,10 @@ impl Faults {
                 _ => Some(due),
             });
         }
-        let former = match fault == LinkFault::default() {
-            true => table.faults.remove(&peer),
-            false => table.faults.insert(peer, fault),
+        let former = if fault == LinkFault::default() {
+            table.faults.remove(&peer)
+        } else {
+            table.faults.insert(peer, fault)
         };
         former.unwrap_or_default()
     }

@@ -468,9 +468,10 @@ pub(super) struct RunInfo {
 impl RunInfo {
     /// Whether this node must shut down in favour of `other`.
     pub(super) fn yields_to(self, other: Self) -> bool {
-        match self.uptime.abs_diff(other.uptime) < UPTIME_TOLERANCE {
-            true => self.run_id > other.run_id,
-            false => self.uptime < other.uptime,
+        if self.uptime.abs_diff(other.uptime) < UPTIME_TOLERANCE {
+            self.run_id > other.run_id
+        } else {
+            self.uptime < other.uptime
         }
     }
 }

@@ -610,9 +610,10 @@ mod tests {
                 rustls::ServerConnection::new(configs(server_has_aes).server.into()).unwrap();
             server.read_tls(&mut hello.as_slice()).unwrap();
             server.process_new_packets().unwrap();
-            let expected = match client_has_aes && server_has_aes {
-                true => TLS13_AES_128_GCM_SHA256,
-                false => TLS13_CHACHA20_POLY1305_SHA256,
+            let expected = if client_has_aes && server_has_aes {
+                TLS13_AES_128_GCM_SHA256
+            } else {
+                TLS13_CHACHA20_POLY1305_SHA256
             };
             assert_eq!(server.negotiated_cipher_suite().unwrap().suite(), expected);
         }

@@ -81,9 +81,10 @@ impl Trial {
             };
             let dialled = future::or(self.connect(&identity, address), diagnosis).await?;
             let peer = peer_of(&dialled.1).map_err(refusal)?;
-            let result = match identity.node_id() < peer {
-                true => Some(self.read_and_check_hello(&dialled.1, peer).await),
-                false => None,
+            let result = if identity.node_id() < peer {
+                Some(self.read_and_check_hello(&dialled.1, peer).await)
+            } else {
+                None
             };
             dialled.close().await;
             match result {

@@ -123,11 +123,10 @@ pub(super) fn quic_configs(
     let configs_for = |has_large_mtu: bool| {
         [1, FURTHER_LINKS_FACTOR].map(|factor| {
             let mut transport_config = transport(factor);
-            match has_large_mtu {
-                true => {
-                    transport_config.initial_mtu(LOOPBACK_PACKET_BYTES).mtu_discovery_config(None)
-                }
-                false => transport_config.mtu_discovery_config(Some(mtu_discovery.clone())),
+            if has_large_mtu {
+                transport_config.initial_mtu(LOOPBACK_PACKET_BYTES).mtu_discovery_config(None)
+            } else {
+                transport_config.mtu_discovery_config(Some(mtu_discovery.clone()))
             };
             connection_config(Arc::clone(&client), Arc::clone(&server), transport_config)
         })

@@ -122,11 +122,10 @@ impl Cluster {
                 || peer.name.strip_prefix(wanted).is_some_and(|rest| rest.len() == 4)
                     && peer.name.ends_with(&crate::text::with_id("", peer.id))
         };
-        match found.iter().any(is_named) {
-            true => found.retain(is_named),
-            false => {
-                found.retain(|it| !prefix.is_empty() && it.id.to_string().starts_with(&prefix))
-            }
+        if found.iter().any(is_named) {
+            found.retain(is_named)
+        } else {
+            found.retain(|it| !prefix.is_empty() && it.id.to_string().starts_with(&prefix))
         }
         match (found.pop(), found.is_empty()) {
             (Some(peer), true) => Ok(peer),

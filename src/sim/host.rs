@@ -442,9 +442,10 @@ impl HostContext<'_> {
         } else {
             shard.use_clock(self.setup.clock);
             shard.support_levels(self.levels());
-            match self.setup.has_startup {
-                true => shard.launch(self.now, launch, &mut output),
-                false => shard.raise_level(self.setup.level),
+            if self.setup.has_startup {
+                shard.launch(self.now, launch, &mut output)
+            } else {
+                shard.raise_level(self.setup.level)
             }
         }
         if let Some(overlay) = self.setup.overlay.as_ref().filter(|_| id != CONTROL) {

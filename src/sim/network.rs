@@ -274,9 +274,10 @@ impl Network {
         let index = self.index(from, to);
         if self.links[index].is_none() {
             let link = self.profile_link(from, to);
-            let link = match now >= self.begin || link.cuts.is_empty() {
-                true => link,
-                false => Arc::new(Link { cuts: Vec::new(), ..(*link).clone() }),
+            let link = if now >= self.begin || link.cuts.is_empty() {
+                link
+            } else {
+                Arc::new(Link { cuts: Vec::new(), ..(*link).clone() })
             };
             self.links[index] = Some(LinkState::new(link));
         }

@@ -231,9 +231,10 @@ impl Prepared {
             .iter()
             .map(|call| Call::new(call.arguments()).ok()?.step(wall, self.script)?.ok());
         let mut steps: Vec<_> = steps.collect::<Option<_>>()?;
-        let step = match steps.len() > 1 || !self.watched.is_empty() {
-            true => Step::Batch { watched: watched.collect(), steps },
-            false => steps.pop()?,
+        let step = if steps.len() > 1 || !self.watched.is_empty() {
+            Step::Batch { watched: watched.collect(), steps }
+        } else {
+            steps.pop()?
         };
         Some(Task::new(self.context, step))
     }

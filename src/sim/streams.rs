@@ -63,11 +63,10 @@ impl Streams {
         let is_read = world.setup.is_always_strong && number % 3 == 2;
         let limit: &[_] =
             if world.setup.has(Defect::TrimsStreams) { &["MAXLEN", "2"] } else { &[] };
-        let command = match is_read {
-            true => read_all(),
-            false => {
-                Command::new([&["XADD", KEY], limit, &["*", "n", &number.to_string()]].concat())
-            }
+        let command = if is_read {
+            read_all()
+        } else {
+            Command::new([&["XADD", KEY], limit, &["*", "n", &number.to_string()]].concat())
         };
         let token = Token(TOKEN_BASE + number as u64);
         self.requests.push(Request { is_read, sent_at: now, reply: None });

@@ -225,15 +225,12 @@ impl Trial<'_, StrongChecker> {
             let what = format!("was set twice where nothing was: {}", format_records(&writes));
             return Err(self.fault(node, "kept", what));
         }
-        match record.read_value().is_none_or(|shown| {
+        if record.read_value().is_none_or(|shown| {
             self.checks.skips_read_check || self.is_valid_read(record, shown, &writes)
         }) {
-            true => Ok(()),
-            false => Err(self.fault(
-                node,
-                "sees",
-                format!("{record}, after {}", format_records(&writes)),
-            )),
+            Ok(())
+        } else {
+            Err(self.fault(node, "sees", format!("{record}, after {}", format_records(&writes))))
         }
     }
 
@@ -345,9 +342,10 @@ impl Trial<'_, StrongChecker> {
             linearizable::Verdict::Undecided(keys) => keys.iter().any(|key| key.starts_with('p')),
             _ => false,
         };
-        match verdict.is_violated() || is_undecided {
-            true => Err(self.fault(None, "linearizable", verdict.to_string())),
-            false => Ok(()),
+        if verdict.is_violated() || is_undecided {
+            Err(self.fault(None, "linearizable", verdict.to_string()))
+        } else {
+            Ok(())
         }
     }
 }

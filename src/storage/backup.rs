@@ -186,9 +186,10 @@ impl BackupReader {
             return self.next_part();
         };
         if self.ended {
-            return match self.buffer.is_empty() {
-                true => Ok(None),
-                false => Err(BackupError::Surplus { offset: self.offset }),
+            return if self.buffer.is_empty() {
+                Ok(None)
+            } else {
+                Err(BackupError::Surplus { offset: self.offset })
             };
         }
         if self.buffer.len() < FRAME_HEADER_BYTES {

@@ -282,9 +282,10 @@ impl FileHeader {
         number: u64,
     ) -> Result<Self, BadHeader> {
         let header = Self::decode_any(file, kind)?;
-        match (header.number, header.directory) == (number, directory) {
-            true => Ok(header),
-            false => Err(BadHeader::Mixed),
+        if (header.number, header.directory) == (number, directory) {
+            Ok(header)
+        } else {
+            Err(BadHeader::Mixed)
         }
     }
 

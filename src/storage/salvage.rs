@@ -72,10 +72,8 @@ fn describe(format_error: &StorageError) -> &'static str {
 
 /// Returns the error that salvage has to repair, or `None` if the directory opens normally.
 fn format_error(path: &Path) -> Result<Option<StorageError>, StorageError> {
-    let opened = check_contents(path).and_then(|is_new| match is_new {
-        true => Ok(()),
-        false => read_format(path).map(drop),
-    });
+    let opened = check_contents(path)
+        .and_then(|is_new| if is_new { Ok(()) } else { read_format(path).map(drop) });
     match opened {
         Ok(()) => Ok(None),
         Err(format_error @ (StorageError::Incomplete { .. } | StorageError::Damaged { .. })) => {

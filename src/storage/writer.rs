@@ -173,9 +173,10 @@ impl Writer {
             if let Some(work) = self.take_due_work(&mut queue, now) {
                 return work;
             }
-            queue.waiting = match queue.chunks.is_empty() && self.batch_until.is_none() {
-                true => Waiting::ForRecord,
-                false => Waiting::ForBatch,
+            queue.waiting = if queue.chunks.is_empty() && self.batch_until.is_none() {
+                Waiting::ForRecord
+            } else {
+                Waiting::ForBatch
             };
             let sync_at = self.sync_at();
             match [self.batch_until, sync_at, self.retry_at].into_iter().flatten().min() {

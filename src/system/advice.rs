@@ -40,9 +40,10 @@ pub(crate) const PYTHON: &[&str] =
 
 /// How to let sockets buffer `bytes`.
 pub(crate) fn raise_buffers(bytes: usize) -> String {
-    match cfg!(target_os = "linux") {
-        true => format!("`sysctl -w net.core.rmem_max={bytes} net.core.wmem_max={bytes}`"),
-        false => format!("raise the system's limit on socket buffers to {bytes} bytes"),
+    if cfg!(target_os = "linux") {
+        format!("`sysctl -w net.core.rmem_max={bytes} net.core.wmem_max={bytes}`")
+    } else {
+        format!("raise the system's limit on socket buffers to {bytes} bytes")
     }
 }
 
@@ -62,9 +63,10 @@ pub(crate) fn quoted(argument: &str) -> String {
 
 /// Says who has access to a file with these permission bits.
 pub(crate) fn exposure(mode: u32) -> String {
-    match cfg!(windows) {
-        true => "open to other accounts".to_owned(),
-        false => format!("open to other accounts (mode {mode:03o})"),
+    if cfg!(windows) {
+        "open to other accounts".to_owned()
+    } else {
+        format!("open to other accounts (mode {mode:03o})")
     }
 }
 

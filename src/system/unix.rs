@@ -145,9 +145,10 @@ pub(crate) fn sync_data(file: &File) -> io::Result<()> {
 /// lost.
 fn fall_back_to_fsync(file: &File, error: io::Error) -> io::Result<()> {
     let unsupported = [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY, Errno::INVAL];
-    match Errno::from_io_error(&error).is_some_and(|it| unsupported.contains(&it)) {
-        true => Ok(rustix::io::retry_on_intr(|| rustix::fs::fsync(file))?),
-        false => Err(error),
+    if Errno::from_io_error(&error).is_some_and(|it| unsupported.contains(&it)) {
+        Ok(rustix::io::retry_on_intr(|| rustix::fs::fsync(file))?)
+    } else {
+        Err(error)
     }
 }
 
@@ -189,9 +190,10 @@ pub(crate) fn send_from(
     bytes: &[u8],
 ) -> Option<io::Result<usize>> {
     const LENGTH: usize = size_of::<cmsghdr>() + size_of::<in_pktinfo>();
-    let length: &[u8] = match cfg!(target_os = "macos") {
-        true => &(LENGTH as u32).to_ne_bytes(),
-        false => &LENGTH.to_ne_bytes(),
+    let length: &[u8] = if cfg!(target_os = "macos") {
+        &(LENGTH as u32).to_ne_bytes()
+    } else {
+        &LENGTH.to_ne_bytes()
     };
     let header = [length, &IPPROTO_IP.to_ne_bytes(), &IP_PKTINFO.to_ne_bytes()];
     // The fields of `in_pktinfo`: any interface, the source, and one for received packets.

@@ -283,9 +283,10 @@ struct Gauge(f64);
 impl EncodeMetric for Gauge {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         let whole = self.0 as i64;
-        match whole as f64 == self.0 {
-            true => encoder.encode_gauge(&whole),
-            false => encoder.encode_gauge(&self.0),
+        if whole as f64 == self.0 {
+            encoder.encode_gauge(&whole)
+        } else {
+            encoder.encode_gauge(&self.0)
         }
     }
 

@@ -89,9 +89,10 @@ fn rejection(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Optio
         "/links" | "/invitation" => request.method() == Method::POST,
         _ => faults::is_route(path) || dashboard::takes_post(path),
     };
-    let is_method_allowed = match needs_post {
-        true => request.method() == Method::POST,
-        false => request.method() == Method::GET || request.method() == Method::HEAD,
+    let is_method_allowed = if needs_post {
+        request.method() == Method::POST
+    } else {
+        request.method() == Method::GET || request.method() == Method::HEAD
     };
     if !is_method_allowed {
         let allowed_method = if needs_post { "POST" } else { "GET" };
@@ -127,9 +128,10 @@ fn denied(denial: Denial, request: &Request<Incoming>) -> Response<Body> {
             // browser ask as well.
             let is_script = request.headers().contains_key(header::ORIGIN)
                 || request.uri().path().starts_with("/dashboard/");
-            let challenge = HeaderValue::from_static(match is_script {
-                true => r#"Bearer realm="quorumor""#,
-                false => r#"Basic realm="quorumor", charset="UTF-8""#,
+            let challenge = HeaderValue::from_static(if is_script {
+                r#"Bearer realm="quorumor""#
+            } else {
+                r#"Basic realm="quorumor", charset="UTF-8""#
             });
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
             response

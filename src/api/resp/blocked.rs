@@ -66,9 +66,10 @@ impl BlockingCommand {
                 return outcome;
             }
             interruptions.confirm();
-            Outcome::answered(match is_error {
-                true => Answer::Misread(UNBLOCKED.into()),
-                false => Answer::NilArray,
+            Outcome::answered(if is_error {
+                Answer::Misread(UNBLOCKED.into())
+            } else {
+                Answer::NilArray
             })
         })
     }

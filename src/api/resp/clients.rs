@@ -392,9 +392,10 @@ impl Clients {
     /// Closes the connections that match the arguments of `CLIENT KILL`, except the caller's.
     pub(super) fn close_matching(&self, arguments: Arguments<'_>, caller: &Card) -> KillOutcome {
         let is_address = arguments.len() == 1;
-        let filter = match is_address {
-            true => Ok(KillFilter { address: Some(arguments.at(0)), ..KillFilter::default() }),
-            false => KillFilter::parse(arguments),
+        let filter = if is_address {
+            Ok(KillFilter { address: Some(arguments.at(0)), ..KillFilter::default() })
+        } else {
+            KillFilter::parse(arguments)
         };
         let mut others = Vec::new();
         if let Ok(filter) = &filter {

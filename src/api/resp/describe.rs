@@ -170,9 +170,10 @@ fn reply_key_specs(command: &Command, replies: &mut Replies) {
         return replies.array(0);
     }
     // These flags are the broadest access that the command could need. Redis reports narrower ones.
-    let access: &[&str] = match command.flags.has(Flags::WRITE) {
-        true => &["RW", "access", "update"],
-        false => &["RO", "access"],
+    let access: &[&str] = if command.flags.has(Flags::WRITE) {
+        &["RW", "access", "update"]
+    } else {
+        &["RO", "access"]
     };
     replies.array(1);
     replies.map(3);

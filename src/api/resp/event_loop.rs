@@ -349,10 +349,13 @@ impl EventLoop {
                 connection.timer_at = None;
             }
             match connection.deadline {
-                Some(deadline) if deadline <= now => match connection.resume() {
-                    true => self.queue(index),
-                    false => self.drop_connection(index),
-                },
+                Some(deadline) if deadline <= now => {
+                    if connection.resume() {
+                        self.queue(index)
+                    } else {
+                        self.drop_connection(index)
+                    }
+                }
                 Some(deadline) => self.set_deadline(index, deadline),
                 None => {}
             }
@@ -484,9 +487,10 @@ impl EventLoop {
             let wait_until =
                 |deadline| Box::pin(writes.wait(node.requests(), wait.until, deadline));
             let unblocked = async {
-                match interruptions.next().await {
-                    true => Found::Unblocked.into(),
-                    false => wait_until(Instant::now().checked_add(FINAL_QUERY_TIMEOUT)).await,
+                if interruptions.next().await {
+                    Found::Unblocked.into()
+                } else {
+                    wait_until(Instant::now().checked_add(FINAL_QUERY_TIMEOUT)).await
                 }
             };
             let result = future::or(wait_until(deadline), unblocked).await;

@@ -81,9 +81,10 @@ impl LoadingGate {
     }
 
     fn hold_or_refuse(&mut self) -> Gate {
-        match self.held_since.get_or_insert_with(Instant::now).elapsed() < HOLD_MAX {
-            true => Gate::Hold,
-            false => Gate::Refuse,
+        if self.held_since.get_or_insert_with(Instant::now).elapsed() < HOLD_MAX {
+            Gate::Hold
+        } else {
+            Gate::Refuse
         }
     }
 }

@@ -361,11 +361,12 @@ impl Session {
             }
             Ok(command) if self.authenticated || command.flags.has(Flags::NO_AUTH) => {
                 *last_command = Some(command.name);
-                disposition =
-                    match self.transaction.is_open() && !command.verb.bypasses_multi_queue() {
-                        true => recorder::RequestDisposition::Queued(command),
-                        false => recorder::RequestDisposition::Executed(command),
-                    };
+                disposition = if self.transaction.is_open() && !command.verb.bypasses_multi_queue()
+                {
+                    recorder::RequestDisposition::Queued(command)
+                } else {
+                    recorder::RequestDisposition::Executed(command)
+                };
                 let next = self.execute(shared, batch, command, arguments, replies);
                 if !matches!(next, SessionFlow::Retry) {
                     self.executed_class = self.executed_class.max(Some(timing::class_of(command)));

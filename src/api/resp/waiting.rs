@@ -236,9 +236,10 @@ impl Precedence {
         let mut table = waiting.table.lock();
         let databases = || Database::all().filter(|it| touched.spans_databases || *it == database);
         let stored = |key| databases().map(move |it| StoredKeyName::from(it.stored(key)));
-        let names: Vec<StoredKeyName> = match touched.affects_all_keys {
-            true => table.names(),
-            false => touched.keys.iter().copied().flat_map(stored).collect(),
+        let names: Vec<StoredKeyName> = if touched.affects_all_keys {
+            table.names()
+        } else {
+            touched.keys.iter().copied().flat_map(stored).collect()
         };
         let (arrival, append) = (self.arrival.unwrap_or(table.next_arrival()), append_of(call));
         self.is_held = !waiting.try_become_owner(client)
@@ -326,10 +327,12 @@ fn append_of(call: Call<'_, '_>) -> Option<Append> {
 fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
     let Call { command, arguments } = call;
     let keys: Vec<_> = call.keys().into_iter().flatten().collect();
-    let end = |index| match arguments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(b"left"))
-    {
-        true => WaiterClass::ListHead,
-        false => WaiterClass::ListTail,
+    let end = |index| {
+        if arguments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(b"left")) {
+            WaiterClass::ListHead
+        } else {
+            WaiterClass::ListTail
+        }
     };
     let class = match command.name {
         "blpop" => WaiterClass::ListHead,

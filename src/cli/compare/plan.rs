@@ -167,11 +167,13 @@ impl Plan {
         let is_load_flag = |flag: &str| {
             ["writes", "rate", "values", "runs", "seed", "deadline", "even"].contains(&flag)
         };
-        let mut command =
-            self.axes.command_line(&self.config, |flag| match self.stores.is_empty() {
-                true => flag != "writes" || self.axes.missed.is_empty(),
-                false => is_load_flag(flag),
-            });
+        let mut command = self.axes.command_line(&self.config, |flag| {
+            if self.stores.is_empty() {
+                flag != "writes" || self.axes.missed.is_empty()
+            } else {
+                is_load_flag(flag)
+            }
+        });
         for store in &self.stores {
             let value = crate::text::printable(&format!(
                 "{}={}",

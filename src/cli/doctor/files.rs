@@ -20,13 +20,14 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 /// Checks that the secret file is valid and private, or that the node needs none.
 pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
     let Some(path) = path else {
-        return match listen.ip().is_loopback() {
-            true => Finding::ok("secret", "none: a node serves this machine only"),
-            false => Finding::fail(
+        return if listen.ip().is_loopback() {
+            Finding::ok("secret", "none: a node serves this machine only")
+        } else {
+            Finding::fail(
                 "secret",
                 format!("none, but other machines can reach {listen}: a node would not start"),
                 "--create on the first machine, --join CODE on the others, or `quorumor keygen FILE` and --secret-file FILE",
-            ),
+            )
         };
     };
     let name = path.display();
@@ -87,13 +88,10 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
                 _ => writability_fix(&error, existing),
             };
             let fix = format!("{fix}, or choose another one with --data");
-            match is_named || examined != Examined::Absent {
-                true => Finding::fail("data", description, fix),
-                false => Finding::warn(
-                    "data",
-                    format!("{name} cannot be created here: {description}"),
-                    fix,
-                ),
+            if is_named || examined != Examined::Absent {
+                Finding::fail("data", description, fix)
+            } else {
+                Finding::warn("data", format!("{name} cannot be created here: {description}"), fix)
             }
         }
     }];

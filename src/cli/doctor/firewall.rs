@@ -56,13 +56,14 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
 
 fn by_program(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
     let rules = program_output(query.0, query.1).unwrap_or_default();
-    match admits(&rules, &admitted) {
-        true => Finding::ok("firewall", "it admits this program"),
-        false => Finding::warn(
+    if admits(&rules, &admitted) {
+        Finding::ok("firewall", "it admits this program")
+    } else {
+        Finding::warn(
             "firewall",
             "no rule that admits this program was seen",
             format!("if peers cannot connect: {fix}"),
-        ),
+        )
     }
 }
 

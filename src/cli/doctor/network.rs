@@ -153,9 +153,12 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
     let lans = lan_indexes(&found);
     let on_lan = found.iter().zip(&probes).filter(|(interface, _)| lans.contains(&interface.index));
     let works = on_lan.flat_map(|(_, probes)| probes).any(|it| it.health == Health::Ok);
-    let downgrade = |it: Finding| match works && it.health != Health::Ok {
-        true => Finding::ok(it.check, format!("{}; discovery uses another interface", it.what)),
-        false => it,
+    let downgrade = |it: Finding| {
+        if works && it.health != Health::Ok {
+            Finding::ok(it.check, format!("{}; discovery uses another interface", it.what))
+        } else {
+            it
+        }
     };
     let findings = found.iter().zip(probes).flat_map(|(interface, probes)| {
         [

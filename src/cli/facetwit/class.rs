@@ -38,9 +38,10 @@ pub(super) async fn run(args: &FaceTwitArgs) -> Result<Exit, Exit> {
     let url = url(address);
     let (class, token) =
         Class::new(limits, url.clone()).map_err(|error| Exit::Failed.because(error))?;
-    let reach = match address.ip().is_loopback() {
-        true => "this machine only",
-        false => "anyone who can connect may open a room",
+    let reach = if address.ip().is_loopback() {
+        "this machine only"
+    } else {
+        "anyone who can connect may open a room"
     };
     print(&format!(
         "quorumor {} · FaceTwit for a class · up to {}, until Ctrl-C\n\n{}\n  \

@@ -137,9 +137,10 @@ async fn resolve_settings(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit>
     {
         return Err(Exit::Failed.because(report));
     }
-    match args.create {
-        true => group::create(settings),
-        false => Ok((group::resolve_settings(settings, args.join).await?, false)),
+    if args.create {
+        group::create(settings)
+    } else {
+        Ok((group::resolve_settings(settings, args.join).await?, false))
     }
 }
 
@@ -200,16 +201,16 @@ async fn serve(
     let page = listener.local_addr().map_err(|error| Exit::Failed.because(error))?;
     let dashboard = url(http.address());
 
-    let peers = match cluster.is_local() {
-        true => "3 peers in memory".to_owned(),
-        false => {
-            let data = settings.data_directory().map(|it| format!(", data in {}", it.display()));
-            format!("peer {} on UDP {}{}", node.name(), node.address(), data.unwrap_or_default())
-        }
+    let peers = if cluster.is_local() {
+        "3 peers in memory".to_owned()
+    } else {
+        let data = settings.data_directory().map(|it| format!(", data in {}", it.display()));
+        format!("peer {} on UDP {}{}", node.name(), node.address(), data.unwrap_or_default())
     };
-    let warning = match page.ip().is_loopback() {
-        true => "",
-        false => "  (NO PASSWORD: open to anyone who can connect)",
+    let warning = if page.ip().is_loopback() {
+        ""
+    } else {
+        "  (NO PASSWORD: open to anyone who can connect)"
     };
     print(&format!(
         "quorumor {} · FaceTwit · {peers}, until Ctrl-C\n\n  page       {}{warning}\n  dashboard  {dashboard}\n",

@@ -441,11 +441,12 @@ impl Copier<'_> {
         let (name, guard) = (&key.name, self.guard(key));
         self.target.execute((guard == Guard::Watch).then(|| command("WATCH", name)).as_slice())?;
         let rolled_back = self.target.query(&key.kind.length(name)).and_then(|target_length| {
-            match guard == Guard::None
+            if guard == Guard::None
                 || partial::is_subset(key, target_length, self.source, self.target)?
             {
-                true => PageWriter::new(&mut *self.target, key, guard, target_length).roll_back(),
-                false => Err(Error::Changed),
+                PageWriter::new(&mut *self.target, key, guard, target_length).roll_back()
+            } else {
+                Err(Error::Changed)
             }
         });
         self.target.execute(&[cmd("UNWATCH")])?;

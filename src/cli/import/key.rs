@@ -19,9 +19,10 @@ const VALUE_BYTES_MAX: usize = 64 << 20;
 
 /// Rejects an oversized value before it is sent, because losing the connection would abort the whole import.
 pub(super) fn check_size(bytes: usize) -> Result<(), Error> {
-    match bytes > VALUE_BYTES_MAX {
-        true => Err(Error::Unsupported(format!("a value has {bytes} bytes; the limit is 64 MiB"))),
-        false => Ok(()),
+    if bytes > VALUE_BYTES_MAX {
+        Err(Error::Unsupported(format!("a value has {bytes} bytes; the limit is 64 MiB")))
+    } else {
+        Ok(())
     }
 }
 

@@ -153,13 +153,12 @@ fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
         return Err(usage(format!("only databases 0 to {DATABASE_MAX} can be imported")));
     }
 
-    let url = match args.target.contains("://") || args.target.contains('@') {
-        true => args.target.clone(),
-        false => {
-            let default = args.instance.get().port(RESP_PORT, RESP_PORT);
-            let (host, port) = text::host_and_port(&args.target, default).map_err(usage)?;
-            format!("redis://{}", text::address(&host, port))
-        }
+    let url = if args.target.contains("://") || args.target.contains('@') {
+        args.target.clone()
+    } else {
+        let default = args.instance.get().port(RESP_PORT, RESP_PORT);
+        let (host, port) = text::host_and_port(&args.target, default).map_err(usage)?;
+        format!("redis://{}", text::address(&host, port))
     };
     let password = args.password_file.as_deref().map(password_from_file).transpose()?;
     let target =

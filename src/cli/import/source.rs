@@ -191,11 +191,10 @@ fn follow_sentinel(
         opened => opened?,
     };
     if !is_sentinel(&connection.info()?) {
-        return match options.master.is_some() || options.password.is_some() {
-            true => Err(Error::Usage(
-                "the source is not a Sentinel: remove the --sentinel flags".into(),
-            )),
-            false => Ok((named.clone(), connection)),
+        return if options.master.is_some() || options.password.is_some() {
+            Err(Error::Usage("the source is not a Sentinel: remove the --sentinel flags".into()))
+        } else {
+            Ok((named.clone(), connection))
         };
     }
     let masters: Vec<HashMap<String, String>> =

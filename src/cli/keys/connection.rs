@@ -111,9 +111,10 @@ impl Target {
                 format!("cannot reach the node's --resp at {address}: {reason}"),
             )
         })?;
-        let advice = match has_tls {
-            true => "if the node requires a client certificate, pass --cert-file and --key-file",
-            false => "is this the node's --resp address?",
+        let advice = if has_tls {
+            "if the node requires a client certificate, pass --cert-file and --key-file"
+        } else {
+            "is this the node's --resp address?"
         };
         let mut connection = Connection { transport, address, advice, has_written: false };
         connection.query::<()>(&password.map_or(cmd("PING"), |it| command("AUTH", it)))?;

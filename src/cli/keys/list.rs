@@ -33,9 +33,12 @@ pub(super) fn run(selection: &Selection, has_values: bool, options: &Options) ->
                 print_values(&mut connection, keys, options.json)?;
             }
         } else if !keys.is_empty() {
-            let line = |key: &Vec<u8>| match options.json {
-                true => json_text(&json!({ "key": json_bytes(key) })),
-                false => escaped(key),
+            let line = |key: &Vec<u8>| {
+                if options.json {
+                    json_text(&json!({ "key": json_bytes(key) }))
+                } else {
+                    escaped(key)
+                }
             };
             output::line(&Vec::from_iter(keys.iter().map(line)).join("\n"))?;
         }

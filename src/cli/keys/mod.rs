@@ -215,9 +215,10 @@ fn del(keys: &[OsString], options: &Options) -> Result<(), Exit> {
     let keys: BTreeSet<_> = keys.iter().map(|key| key.as_encoded_bytes()).collect();
     let deleted: usize = options.target.connect()?.execute_write(&command("DEL", &keys))?;
     let missing = keys.len().saturating_sub(deleted);
-    let printed = match options.json {
-        true => output::json_line(&json!({ "deleted": deleted, "missing": missing })),
-        false => output::line(&format!("deleted {}", counted(deleted, "key"))),
+    let printed = if options.json {
+        output::json_line(&json!({ "deleted": deleted, "missing": missing }))
+    } else {
+        output::line(&format!("deleted {}", counted(deleted, "key")))
     };
     match missing {
         0 => printed,

@@ -28,9 +28,10 @@ pub(super) fn json_line(value: &Json) -> Result<(), Exit> {
 pub(super) fn json_text(value: &Json) -> String {
     let mut text = String::new();
     for character in value.to_string().chars() {
-        match character.is_control() {
-            true => text += &format!("\\u{:04x}", u32::from(character)),
-            false => text.push(character),
+        if character.is_control() {
+            text += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            text.push(character)
         }
     }
     text

@@ -92,11 +92,10 @@ impl Subscription {
                 let (number, update): (u64, Update) = message(connection)?;
                 let missed_update =
                     expected.replace(number.wrapping_add(1)).is_some_and(|it| it != number);
-                let state = match update.has_gap || missed_update {
-                    true => {
-                        Event::Gap("too many at once, or a replica is down or syncing".to_owned())
-                    }
-                    false => Event::Current,
+                let state = if update.has_gap || missed_update {
+                    Event::Gap("too many at once, or a replica is down or syncing".to_owned())
+                } else {
+                    Event::Current
                 };
                 Ok([state].into_iter().chain(update.changes.into_iter().map(Event::from)).collect())
             }

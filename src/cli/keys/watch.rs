@@ -122,9 +122,10 @@ impl Printer {
             }
             Event::Gap(reason) if !self.set_in_gap(true) => {
                 let text = format!("changes may be missing: {}", printable(&reason));
-                match self.args.once {
-                    true => eprintln!("warning: {text}"),
-                    false => self.is_partial.store(true, Ordering::Relaxed),
+                if self.args.once {
+                    eprintln!("warning: {text}")
+                } else {
+                    self.is_partial.store(true, Ordering::Relaxed)
                 }
                 self.print_state("gap", &text, json!({ "reason": reason }))
             }

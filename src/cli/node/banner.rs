@@ -36,9 +36,10 @@ pub(super) fn kept_by_create(data: &Path) -> Option<String> {
     if !stored::is_used(data) {
         return None;
     }
-    let secret = match JoinFiles::JOINED.secret_file(data).exists() {
-        true => "kept the secret,",
-        false => "stored a secret and kept",
+    let secret = if JoinFiles::JOINED.secret_file(data).exists() {
+        "kept the secret,"
+    } else {
+        "stored a secret and kept"
     };
     let members = match ClusterRecord::read(data).map_or(0, |it| it.membership.members.len()) {
         0 => "this node's identity".to_owned(),
@@ -90,10 +91,7 @@ fn summary(opened: &ServingNode, settings: &Settings, is_new: bool) -> String {
         Some(_) => "peers authenticate with the secret",
         None => "no secret: this machine only",
     };
-    let discovery = match config.discovery {
-        true => "LAN discovery on",
-        false => "LAN discovery off",
-    };
+    let discovery = if config.discovery { "LAN discovery on" } else { "LAN discovery off" };
     let is_unprotected = settings.protected_mode == Some(YesNo::No);
     let redis_access =
         match (settings.requirepass_file.is_some(), resp.address().ip().is_loopback()) {
@@ -205,17 +203,17 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
         );
     }
     let peer = settings.advertise.as_ref().map_or_else(|| as_peers(address), ToString::to_string);
-    let command = match node.config().discovery {
-        true => format!(
-            "{command}\nif they do not find each other: `quorumor doctor`, or --peer {peer}"
-        ),
-        false => format!("{command} --peer {peer}"),
+    let command = if node.config().discovery {
+        format!("{command}\nif they do not find each other: `quorumor doctor`, or --peer {peer}")
+    } else {
+        format!("{command} --peer {peer}")
     };
-    match settings.secret_file.as_deref().and_then(Path::parent) == settings.data_directory() {
-        true => "\nto add a machine, run `quorumor invite` here".to_owned(),
-        false => format!(
+    if settings.secret_file.as_deref().and_then(Path::parent) == settings.data_directory() {
+        "\nto add a machine, run `quorumor invite` here".to_owned()
+    } else {
+        format!(
             "\nto add a machine, run `quorumor invite` here, or copy the secret to it and run:\n  {command}"
-        ),
+        )
     }
 }
 

@@ -508,9 +508,10 @@ impl Report {
                     .conditions
                     .external_system()
                     .map_or(now.method().to_string(), |_| "-".to_owned()),
-                match now.is_plain() {
-                    true => now.level() + &now.clock_suffix() + &now.layout_suffix(),
-                    false => now.variant(),
+                if now.is_plain() {
+                    now.level() + &now.clock_suffix() + &now.layout_suffix()
+                } else {
+                    now.variant()
                 },
             ];
             match matched {

@@ -241,9 +241,10 @@ impl Point {
     pub(crate) fn expected_duration(&self) -> Duration {
         let (nodes, writes) = (self.configuration.nodes as f64, self.config.writes as f64);
         let (pairs, entries) = self.pairwise_overhead();
-        let seconds = match self.config.simulate {
-            true => nodes * writes * 1e-5 + pairs * 1e-5 + entries * 1.3e-6,
-            false => self.config.issuing().as_secs_f64() + 0.6 + nodes * (0.04 + nodes * 0.005),
+        let seconds = if self.config.simulate {
+            nodes * writes * 1e-5 + pairs * 1e-5 + entries * 1.3e-6
+        } else {
+            self.config.issuing().as_secs_f64() + 0.6 + nodes * (0.04 + nodes * 0.005)
         };
         Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
     }

@@ -45,9 +45,10 @@ fn conflicts(rows: &[&Row]) -> Option<String> {
     let shares = affected().filter_map(|row| Some((CONFLICTS.value(row)?, row)));
     let (_, row) = shares.max_by(|a, b| a.0.total_cmp(&b.0))?;
     let bound = if affected().count() > 1 { "up to " } else { "" };
-    let scope = match row.runs[0].result.relies_on_rounds() {
-        true => "with rounds alone".to_owned(),
-        false => format!("in {} mode", row.summary.consistency),
+    let scope = if row.runs[0].result.relies_on_rounds() {
+        "with rounds alone".to_owned()
+    } else {
+        format!("in {} mode", row.summary.consistency)
     };
     Some(format!("Conflicts discarded {bound}{} of the writes {scope}.", CONFLICTS.figure(row)))
 }

@@ -22,9 +22,12 @@ pub(super) const TOPIC: Topic = Topic {
         let conditions = &row.totals.conditions;
         row.summary.writes > 0 && conditions.rumor.is_none() && !conditions.classic
     },
-    columns: |rows| match is_all_served(rows) {
-        true => &[WRITER, TO_ALL, STALE, MESSAGES],
-        false => &[AVAILABLE, WRITER, TO_ALL, STALE],
+    columns: |rows| {
+        if is_all_served(rows) {
+            &[WRITER, TO_ALL, STALE, MESSAGES]
+        } else {
+            &[AVAILABLE, WRITER, TO_ALL, STALE]
+        }
     },
     plot: Plot::Bars,
     note: "Issue to all is the time until the last node has a write. A stale read is one at another peer that misses \
@@ -46,9 +49,12 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
             compared(eventual, strong)
         }
         _ => {
-            let per_mode = modes.iter().map(|it| match it.totals.complete {
-                true => format!("{} mode reached all nodes in {}", it.level(), TO_ALL.figure(it)),
-                false => format!("{} mode did not converge", it.level()),
+            let per_mode = modes.iter().map(|it| {
+                if it.totals.complete {
+                    format!("{} mode reached all nodes in {}", it.level(), TO_ALL.figure(it))
+                } else {
+                    format!("{} mode did not converge", it.level())
+                }
             });
             listed(per_mode, "and") + "."
         }

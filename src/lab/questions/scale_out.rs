@@ -45,9 +45,10 @@ fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     sentences.extend([Mix::YcsbA, Mix::YcsbB].into_iter().find_map(|it| sentence(it, &both)));
     sentences.first()?;
     let cores = counted(cores, "core");
-    sentences.push(match is_projected {
-        true => format!("that is projected for a machine per node, since here all shared {cores}."),
-        false => format!("all nodes shared {cores}, so more of them need not be faster."),
+    sentences.push(if is_projected {
+        format!("that is projected for a machine per node, since here all shared {cores}.")
+    } else {
+        format!("all nodes shared {cores}, so more of them need not be faster.")
     });
     Some(sentences)
 }

@@ -81,9 +81,10 @@ impl<'a> View<'a> {
         let shared = |list: &List| list.value(self.rows[0]).filter(|_| !self.varies(*list));
         let mut setting: Vec<_> = [List::Profile, SIZE].iter().filter_map(shared).collect();
         setting.extend(shared(&DOWN).filter(|_| self.rows[0].totals.conditions.down > 0));
-        match setting.is_empty() {
-            true => self.topic.title.to_owned(),
-            false => format!("{} ({})", self.topic.title, setting.join(", ")),
+        if setting.is_empty() {
+            self.topic.title.to_owned()
+        } else {
+            format!("{} ({})", self.topic.title, setting.join(", "))
         }
     }
 
@@ -128,9 +129,10 @@ impl<'a> View<'a> {
     }
 
     pub(in crate::lab) fn note(&self) -> String {
-        match self.has_conflicts() {
-            true => format!("{} {CONFLICTS_NOTE}", self.topic.note),
-            false => self.topic.note.to_owned(),
+        if self.has_conflicts() {
+            format!("{} {CONFLICTS_NOTE}", self.topic.note)
+        } else {
+            self.topic.note.to_owned()
         }
     }
 

@@ -57,9 +57,10 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
             .then(|| format!("{} {verb} {}.", counts(&voters, "voter"), counts(&down, "failure")))
     };
     let is_exact = stopped.iter().copied().eq(survived.iter().map(|it| (it.0, it.1 + 1)));
-    let limit = match is_exact {
-        true => Some("one more failure stopped the writes.".to_owned()),
-        false => sentence(&stopped, "stopped at").or(Some("no more were tried.".to_owned())),
+    let limit = if is_exact {
+        Some("one more failure stopped the writes.".to_owned())
+    } else {
+        sentence(&stopped, "stopped at").or(Some("no more were tried.".to_owned()))
     };
     survived.retain(|it| is_exact || it.1 > 0);
     let verb = if is_exact { "survived" } else { "survived at least" };

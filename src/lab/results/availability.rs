@@ -45,9 +45,10 @@ pub(in crate::lab) fn after_failures(
         return None;
     }
     let tries_all = choose(nodes, failures) <= SETS_MAX;
-    let failed = match tries_all {
-        true => worst_exhaustive(shards, &mut vec![false; nodes], 0, failures).1,
-        false => worst_greedy(shards, nodes, failures),
+    let failed = if tries_all {
+        worst_exhaustive(shards, &mut vec![false; nodes], 0, failures).1
+    } else {
+        worst_greedy(shards, nodes, failures)
     };
     let worst = served(shards, &failed);
     let is_greedy_exact = worst == 0
@@ -128,9 +129,10 @@ fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<boo
 
 /// The binomial coefficient.
 fn choose(from: usize, count: usize) -> f64 {
-    match count <= from {
-        true => (0..count).fold(1.0, |ways, at| ways * (from - at) as f64 / (at + 1) as f64),
-        false => 0.0,
+    if count <= from {
+        (0..count).fold(1.0, |ways, at| ways * (from - at) as f64 / (at + 1) as f64)
+    } else {
+        0.0
     }
 }
 

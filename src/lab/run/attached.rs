@@ -275,10 +275,8 @@ impl Attached<'_> {
         let terms = SessionTerms { coordinator: self.coordinator, keys, restore, absent };
         // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
         // decode.
-        let open = match session.reports_dots() {
-            true => Command::OpenHidden(terms),
-            false => Command::Open(terms),
-        };
+        let open =
+            if session.reports_dots() { Command::OpenHidden(terms) } else { Command::Open(terms) };
         for peers in [&[0], &session.live()[1..]] {
             session.request(peers, |_| open.clone()).await?;
         }

@@ -341,9 +341,10 @@ impl Testbed for RealTestbed<'_> {
         let (mut running, mut silent) = (self.nodes[number].lock(), self.silent.lock());
         let Some(node) = running.take().or_else(|| Some(silent.remove(&number)?.0)) else { return };
         node.net().set_offline(is_silent);
-        match is_silent {
-            true => drop(silent.insert(number, (node.clone(), sent_by(&node)))),
-            false => *running = Some(node),
+        if is_silent {
+            drop(silent.insert(number, (node.clone(), sent_by(&node))))
+        } else {
+            *running = Some(node);
         }
     }
 

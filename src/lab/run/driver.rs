@@ -314,9 +314,10 @@ fn record_reads(
         it.issued.zip(it.acked).is_some_and(|(issued, acked)| acked.0 <= issued + AVAILABLE_WITHIN)
     };
     // A client that reads back its write counts as served through its read, so its write is not counted separately.
-    let (issued, writers_served) = match point.conditions.reads_back {
-        true => (result.acked, 0),
-        false => (run_state.reads.len(), run.traces.iter().filter(is_in_time).count()),
+    let (issued, writers_served) = if point.conditions.reads_back {
+        (result.acked, 0)
+    } else {
+        (run_state.reads.len(), run.traces.iter().filter(is_in_time).count())
     };
     let unanswered = issued.saturating_sub(reads.len());
     let summary = Samples::new(reads.iter().map(|read| read.took).collect(), unanswered).summary();

@@ -83,11 +83,10 @@ impl Report {
     }
 
     pub(in crate::lab) fn legend(&self) -> String {
-        let projected = match self.has_projection() {
-            true => {
-                "for a machine per node and a core per thread, from the CPU time of the busiest thread"
-            }
-            false => "not available, because the system does not report the CPU time of threads",
+        let projected = if self.has_projection() {
+            "for a machine per node and a core per thread, from the CPU time of the busiest thread"
+        } else {
+            "not available, because the system does not report the CPU time of threads"
         };
         format!(
             "Measured: all nodes and clients share {}. Projected: {projected}.",

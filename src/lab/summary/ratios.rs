@@ -43,9 +43,10 @@ impl Pair {
 
     /// Formats the ratio of one metric. An incomplete row would look faster and cheaper, so it has no ratio.
     pub(in crate::lab) fn cell(&self, metric: &Metric) -> String {
-        match self.is_complete() {
-            true => change(Change::between((metric.of)(&self.now), (metric.of)(&self.before))),
-            false => "-".to_owned(),
+        if self.is_complete() {
+            change(Change::between((metric.of)(&self.now), (metric.of)(&self.before)))
+        } else {
+            "-".to_owned()
         }
     }
 
@@ -64,9 +65,10 @@ pub(crate) struct Ratios {
 
 impl Ratios {
     pub(crate) fn new(a: &[Row], b: &[Row]) -> Self {
-        let columns: &[Metric] = match b.iter().any(|row| row.totals.conditions.joiner.is_some()) {
-            true => &[CATCH_UP, CATCH_UP_BYTES],
-            false => &[WRITER, TO_ALL, TAIL, BYTES],
+        let columns: &[Metric] = if b.iter().any(|row| row.totals.conditions.joiner.is_some()) {
+            &[CATCH_UP, CATCH_UP_BYTES]
+        } else {
+            &[WRITER, TO_ALL, TAIL, BYTES]
         };
         let axes: Vec<_> =
             a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept).collect();
@@ -105,9 +107,10 @@ impl Ratios {
 
     pub(in crate::lab) fn note(&self) -> String {
         let legend = "Below 1, B is faster or cheaper. A ! marks ranges of at least 3 runs that do not overlap.";
-        match self.lines.is_empty() {
-            true => "The two files have no configuration in common.".to_owned(),
-            false => self.notes.iter().fold(legend.to_owned(), |all, it| format!("{all}\n{it}")),
+        if self.lines.is_empty() {
+            "The two files have no configuration in common.".to_owned()
+        } else {
+            self.notes.iter().fold(legend.to_owned(), |all, it| format!("{all}\n{it}"))
         }
     }
 

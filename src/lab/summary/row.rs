@@ -201,9 +201,10 @@ impl Row {
     /// The variant without its layout, and `without` one of its axes.
     pub(in crate::lab) fn label(&self, without: Option<Swept>) -> String {
         let conditions @ Conditions { topology, joiner, .. } = &self.totals.conditions;
-        let mut parts = vec![match self.is_strong() || conditions.external_system().is_some() {
-            true => self.level(),
-            false => format!("{} {}{}", self.level(), self.method(), self.clock_suffix()),
+        let mut parts = vec![if self.is_strong() || conditions.external_system().is_some() {
+            self.level()
+        } else {
+            format!("{} {}{}", self.level(), self.method(), self.clock_suffix())
         }];
         parts.extend(self.names_topology.then(|| topology.to_string()));
         parts.extend(conditions.workload.map(|it| it.to_string()));
@@ -223,9 +224,10 @@ impl Row {
 
     /// The whole configuration, for messages.
     pub(in crate::lab) fn name(&self) -> String {
-        match self.is_plain() {
-            true => self.summary.name() + &self.clock_suffix() + &self.layout_suffix(),
-            false => format!("{}, {}", self.variant(), self.setting()),
+        if self.is_plain() {
+            self.summary.name() + &self.clock_suffix() + &self.layout_suffix()
+        } else {
+            format!("{}, {}", self.variant(), self.setting())
         }
     }
 
@@ -344,9 +346,8 @@ pub(in crate::lab) fn split_by<T>(
 /// row.
 pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
     let has_settings = rows.iter().any(|row| row.setting() != rows[0].setting());
-    let name = |row: &Row| match has_settings {
-        true => format!("{}, {}", row.variant(), row.setting()),
-        false => row.variant(),
+    let name = |row: &Row| {
+        if has_settings { format!("{}, {}", row.variant(), row.setting()) } else { row.variant() }
     };
     let all = rows.iter().flat_map(|row| row.totals.caveats.iter().map(move |it| (it, row)));
     let is_saturation = |caveat: &str| caveat.starts_with(warnings::SATURATED);
@@ -360,9 +361,10 @@ pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
     };
     let sentence = |(caveat, affected): (String, Vec<(&String, &Row)>)| {
         let names: Vec<_> = affected.iter().map(|(_, row)| name(row)).collect();
-        match names.len() == rows.len() {
-            true => format!("Note: {caveat}."),
-            false => format!("Note on {}: {caveat}.", names.join("; ")),
+        if names.len() == rows.len() {
+            format!("Note: {caveat}.")
+        } else {
+            format!("Note on {}: {caveat}.", names.join("; "))
         }
     };
     split_by(all, |(caveat, _)| merged(caveat)).into_iter().map(sentence).collect()

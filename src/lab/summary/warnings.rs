@@ -197,9 +197,10 @@ fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item
         if own().any(|it| it.operations() as f64 / it.result.rate > cut) {
             return None;
         }
-        let effect = match own().any(|it| it.result.seconds > cut) {
-            true => "The partition met only the writes that were still spreading",
-            false => "No partition was met",
+        let effect = if own().any(|it| it.result.seconds > cut) {
+            "The partition met only the writes that were still spreading"
+        } else {
+            "No partition was met"
         };
         Some(format!(
             "{effect}: {} cuts its links after {cut} s, when all writes had been \

@@ -333,9 +333,10 @@ mod tests {
                 let mut packet = [header(0, 1, 0, 0), name.clone()].concat();
                 put_u16(&mut packet, kind);
                 put_u16(&mut packet, CLASS_IN);
-                let expected = match answered.contains(&kind) {
-                    true => MdnsPacket::Lookup(vec![announcement().node]),
-                    false => MdnsPacket::Other,
+                let expected = if answered.contains(&kind) {
+                    MdnsPacket::Lookup(vec![announcement().node])
+                } else {
+                    MdnsPacket::Other
                 };
                 assert_eq!(read(&packet), Some(expected), "type {kind}");
             }

@@ -501,9 +501,10 @@ impl Net {
         let interface = state.interfaces.iter().filter(|it| it.index == channel.index);
         let all = interface.flat_map(|it| &it.addresses).copied();
         let fits = |address: &IpAddr| local.is_ipv6() || address.is_ipv4();
-        let addresses = match local.ip().is_unspecified() {
-            true => all.filter(fits).take(ADDRESSES_MAX).collect(),
-            false => vec![local.ip()],
+        let addresses = if local.ip().is_unspecified() {
+            all.filter(fits).take(ADDRESSES_MAX).collect()
+        } else {
+            vec![local.ip()]
         };
         Announcement { node: self.node_id(), tag, port: local.port(), addresses }
     }

@@ -276,12 +276,10 @@ impl NodeAgent {
         is_committed: bool,
     ) {
         self.is_proposing = false;
-        match is_committed {
-            true => self.committed = Some((proposal.version, self.propose_at)),
-            false => {
-                self.propose_at =
-                    now + Duration::from_millis(self.rng.u64(..=BACKOFF_MILLISECONDS_MAX))
-            }
+        if is_committed {
+            self.committed = Some((proposal.version, self.propose_at));
+        } else {
+            self.propose_at = now + Duration::from_millis(self.rng.u64(..=BACKOFF_MILLISECONDS_MAX))
         }
     }
 

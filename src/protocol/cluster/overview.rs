@@ -46,9 +46,10 @@ impl Overview {
         let strong = control.strong_status();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         let names = control.members().map(|(node, member)| (node, member.name.clone()));
-        let missing = match stored.table.shards.is_empty() {
-            true => layout.replicas().saturating_sub(up.len()).max(strong.missing_to_start),
-            false => 0,
+        let missing = if stored.table.shards.is_empty() {
+            layout.replicas().saturating_sub(up.len()).max(strong.missing_to_start)
+        } else {
+            0
         };
         // A node that is becoming a voter reports no working majority although the others have one. So links to a
         // majority of the voters also count as a quorum.
@@ -89,9 +90,10 @@ impl Overview {
 
     /// The mode of all shards; `None` during a switch.
     pub(crate) fn mode(&self) -> Option<Mode> {
-        match self.table().shards.is_empty() && self.consistency_flag == Mode::Strong {
-            true => Some(Mode::Strong),
-            false => self.table().settled_mode(),
+        if self.table().shards.is_empty() && self.consistency_flag == Mode::Strong {
+            Some(Mode::Strong)
+        } else {
+            self.table().settled_mode()
         }
     }
 

@@ -160,9 +160,10 @@ impl Gather {
         match outcome.answer {
             Ok(answer) if !is_error => {
                 self.bytes += answer.bytes();
-                match self.bytes <= ANSWER_BYTES_MAX {
-                    true => self.answers[part] = answer,
-                    false => self.error = Some(Ok(Refused::TooMuch.into())),
+                if self.bytes <= ANSWER_BYTES_MAX {
+                    self.answers[part] = answer
+                } else {
+                    self.error = Some(Ok(Refused::TooMuch.into()));
                 }
             }
             // Keep `UNKNOWN`: another shard's error would wrongly tell the client that nothing was changed.

@@ -205,9 +205,10 @@ impl<'a> MergedOrphans<'a> {
         let is_whole_key_applied =
             view.source_orphan(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
         if let Some((stamp, _)) = self.cells.get(&whole).filter(|_| !is_whole_key_applied) {
-            return match changes.is_empty() && others().next().is_none() {
-                true => Plan::default(),
-                false => replace((newest_other() > Some(*stamp)).then_some(Conflict::Newer)),
+            return if changes.is_empty() && others().next().is_none() {
+                Plan::default()
+            } else {
+                replace((newest_other() > Some(*stamp)).then_some(Conflict::Newer))
             };
         }
         let stamp_of = |field: &Field| {

@@ -47,9 +47,10 @@ fn check_shard(overview: &Overview, members: &Members, placement: &Placement) ->
     if !placement.is_open {
         let absent = members.absent_among(placement.nodes());
         let all = placement.nodes().count();
-        return Some(match absent.is_empty() {
-            true => Finding::waiting("the cluster is forming"),
-            false => Finding::too_few("replica", all, all, absent),
+        return Some(if absent.is_empty() {
+            Finding::waiting("the cluster is forming")
+        } else {
+            Finding::too_few("replica", all, all, absent)
         });
     }
     // An even number of replicas has one that does not vote, and the table does not say which.

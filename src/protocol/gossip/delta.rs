@@ -207,9 +207,10 @@ impl Exchanges {
         let is_same_round =
             |(from, entry): &(NodeId, Incoming)| *from == peer && entry.round == round;
         if let Some(at) = self.incoming.iter().position(is_same_round) {
-            return match self.incoming[at].1.id == id {
-                true => ChunkAction::Track(at),
-                false => ChunkAction::Ignore,
+            return if self.incoming[at].1.id == id {
+                ChunkAction::Track(at)
+            } else {
+                ChunkAction::Ignore
             };
         }
         let sent_digest = (peer, round, chunk.against);

@@ -103,9 +103,10 @@ impl Gossip {
         if self.peers.live(peer).is_some_and(|link| link.floor != handshake.digest.0.floor()) {
             self.lag.forget(peer);
         }
-        match clearance == Clearance::Active && handshake.shares_writes() {
-            true => self.lag.observe(peer, &handshake.digest.0, state.vector()),
-            false => self.lag.forget(peer),
+        if clearance == Clearance::Active && handshake.shares_writes() {
+            self.lag.observe(peer, &handshake.digest.0, state.vector())
+        } else {
+            self.lag.forget(peer)
         }
     }
 

@@ -330,9 +330,10 @@ impl Peers {
         for span in nodes.chunks(nodes.len().div_ceil(spans)) {
             let (hub, rest) = (span[0], &span[1..]);
             if hub == me {
-                legs.extend(match rest.len() <= fanout {
-                    true => Leg::direct(rest.to_vec(), true),
-                    false => Self::spans(me, rest, fanout),
+                legs.extend(if rest.len() <= fanout {
+                    Leg::direct(rest.to_vec(), true)
+                } else {
+                    Self::spans(me, rest, fanout)
                 });
             } else {
                 let relay = rest.last().map(|last| Span { first: rest[0], last: *last });

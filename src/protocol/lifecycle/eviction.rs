@@ -131,8 +131,8 @@ impl Eviction {
         let live_bytes = store.live_bytes(wall).saturating_sub(freed);
         let live_keys = store.keys_shown(wall);
         let candidates = if is_volatile { store.keys_ending(wall) } else { live_keys };
-        match may_write() {
-            true => Usage {
+        if may_write() {
+            Usage {
                 bytes,
                 live_bytes,
                 live_keys: live_keys.saturating_sub(pending),
@@ -140,13 +140,14 @@ impl Eviction {
                 pinned_bytes: state.orphan_bytes(),
                 deferred: pending,
                 ..Usage::default()
-            },
-            false => Usage {
+            }
+        } else {
+            Usage {
                 bytes,
                 pinned_bytes: live_bytes + state.orphan_bytes(),
                 deferred: candidates,
                 ..Usage::default()
-            },
+            }
         }
     }
 
@@ -210,9 +211,12 @@ impl Eviction {
         // Random probing falls short if few slots hold a candidate, so scan for the rest.
         let missing = count.map_or(usize::MAX, |count| count - found.len());
         found.extend(self.in_order(state).take(missing));
-        let rank = |it: Candidate| match self.policy.is_lru() {
-            true => (u64::from(u32::MAX - it.idle) << 32 | u64::from(rng.u32(..)), it.key),
-            false => (rng.u64(..), it.key),
+        let rank = |it: Candidate| {
+            if self.policy.is_lru() {
+                (u64::from(u32::MAX - it.idle) << 32 | u64::from(rng.u32(..)), it.key)
+            } else {
+                (rng.u64(..), it.key)
+            }
         };
         found.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         found.dedup_by(|one, other| one.key == other.key);
@@ -223,9 +227,10 @@ impl Eviction {
 
     /// Returns the candidates by expiry time for a volatile policy, and otherwise by slot.
     fn in_order<'a>(&'a self, state: &'a Replicated) -> impl Iterator<Item = Candidate> + 'a {
-        let slots: Box<dyn Iterator<Item = usize>> = match self.policy.is_volatile() {
-            true => Box::new(state.store().expiring(state.wall())),
-            false => Box::new(0..state.store().slots()),
+        let slots: Box<dyn Iterator<Item = usize>> = if self.policy.is_volatile() {
+            Box::new(state.store().expiring(state.wall()))
+        } else {
+            Box::new(0..state.store().slots())
         };
         slots.filter_map(move |slot| self.candidate(state, slot))
     }

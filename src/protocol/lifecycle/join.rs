@@ -156,15 +156,11 @@ impl FullCopy {
                 continue;
             }
             for (dot, cell) in dots.zip(write.cells) {
-                match holds(state, &(stamp, dot, cell.clone())) {
-                    true => {
-                        self.shared.insert(dot);
-                        self.shared_counts
-                            .extend(is_live_count(&cell).then_some((stamp, dot, cell)));
-                    }
-                    false => {
-                        self.cells.entry(cell.key.clone()).or_default().push((stamp, dot, cell))
-                    }
+                if holds(state, &(stamp, dot, cell.clone())) {
+                    self.shared.insert(dot);
+                    self.shared_counts.extend(is_live_count(&cell).then_some((stamp, dot, cell)));
+                } else {
+                    self.cells.entry(cell.key.clone()).or_default().push((stamp, dot, cell))
                 }
             }
         }

@@ -303,9 +303,12 @@ impl Collection {
         let Some(SweepCursor { stable, from, mut has_reported }) = self.slice.take() else {
             return;
         };
-        let ranges = |origin| match state.has_dropped(origin) {
-            true => &[(1, u64::MAX)][..],
-            false => stable.origin(origin).map_or(&[][..], Intervals::ranges),
+        let ranges = |origin| {
+            if state.has_dropped(origin) {
+                &[(1, u64::MAX)][..]
+            } else {
+                stable.origin(origin).map_or(&[][..], Intervals::ranges)
+            }
         };
         let ready: Vec<Dot> =
             state.store().tombstones_among(ranges, from).take(SLICE_MAX).collect();

@@ -238,10 +238,8 @@ impl Swim {
             return;
         }
         for ((due, kind, number), timer) in std::mem::take(&mut self.timers) {
-            let due = match awaits_answer(&timer) {
-                true => now + due.since(now) * stretch / former,
-                false => due,
-            };
+            let due =
+                if awaits_answer(&timer) { now + due.since(now) * stretch / former } else { due };
             self.timers.insert((due, kind, number), timer);
         }
     }

@@ -312,9 +312,10 @@ impl ConflictRecords {
                 self.dropped += 1;
             }
             self.bytes -= before - size(records);
-            match records.is_empty() {
-                true => drop(self.by_key.remove(&key)),
-                false => keys.push(rank(key, records)),
+            if records.is_empty() {
+                drop(self.by_key.remove(&key))
+            } else {
+                keys.push(rank(key, records))
             }
         }
     }

@@ -354,10 +354,7 @@ pub(crate) fn count_sum(value: &[u8]) -> i64 {
 /// Returns the role of a cell. It is `Other` for a whole-key cell and for the cells of reserved keys.
 #[inline]
 pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
-    match field.is_empty() || key.is_reserved() {
-        true => Role::Other,
-        false => Role::of(field),
-    }
+    if field.is_empty() || key.is_reserved() { Role::Other } else { Role::of(field) }
 }
 
 /// Returns the stamp that a whole-key write must exceed to cover a cell with this role, stamp and content.

@@ -75,12 +75,13 @@ impl Shard {
     ) -> Reply {
         let state = member.state;
         let is_own = node == self.state.config().node;
-        let declaration = match is_own {
-            true => self.declaration(),
-            false => Some(Declaration {
+        let declaration = if is_own {
+            self.declaration()
+        } else {
+            Some(Declaration {
                 has_backlog,
                 ..self.roster.declaration(node).cloned().unwrap_or_default()
-            }),
+            })
         };
         let levels = if is_own { self.state.level().declared() } else { self.roster.levels(node) };
         let cell = entry_cell(&self.state, node, &member, declaration.as_ref().zip(Some(levels)));

@@ -464,9 +464,10 @@ mod tests {
         let mut output = Output::default();
         for (key, delete) in steps {
             let key = &[*key % 8][..];
-            let request = match delete {
-                true => Request::Delete(&[key]),
-                false => Request::Set { key, value: &[*key.first().unwrap(); 5] },
+            let request = if *delete {
+                Request::Delete(&[key])
+            } else {
+                Request::Set { key, value: &[*key.first().unwrap(); 5] }
             };
             shard.handle(Time::START, Input::Request(Token(0), request), &mut output);
             records.append(&mut output.append.records);

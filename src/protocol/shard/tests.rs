@@ -621,9 +621,12 @@ impl Cluster {
         let first = self.shards[0].state.config().node;
         for at in 1..self.shards.len() {
             let peer = self.shards[at].state.config().node;
-            let input = |peer| match up {
-                true => Input::PeerUp(peer, Duration::from_millis(1)),
-                false => Input::PeerDown(peer),
+            let input = |peer| {
+                if up {
+                    Input::PeerUp(peer, Duration::from_millis(1))
+                } else {
+                    Input::PeerDown(peer)
+                }
             };
             self.handle(0, input(peer));
             self.handle(at, input(first));

@@ -42,9 +42,10 @@ impl Replicated {
 
     /// Rejects a peer's dot that has this node's origin, but that this node never issued.
     fn validate_own_dot(&self, dot: Dot) -> Result<(), ProtocolViolation> {
-        match dot.origin == self.config.origin && dot.seq > self.seq {
-            true => Err(ProtocolViolation::Impostor { dot, made: self.seq }),
-            false => Ok(()),
+        if dot.origin == self.config.origin && dot.seq > self.seq {
+            Err(ProtocolViolation::Impostor { dot, made: self.seq })
+        } else {
+            Ok(())
         }
     }
 

@@ -73,9 +73,10 @@ impl Indexes {
 
     pub(super) fn are_concurrent(&self, stored: &Cell, new: &Cell) -> bool {
         let (stored_stamp, new_stamp) = (stored.stamp(), new.stamp());
-        let is_known = match stored_stamp > new_stamp {
-            true => self.causality.has_missed(stored, new),
-            false => self.late.as_ref().is_some_and(|late| late.contains(stored.dot())),
+        let is_known = if stored_stamp > new_stamp {
+            self.causality.has_missed(stored, new)
+        } else {
+            self.late.as_ref().is_some_and(|late| late.contains(stored.dot()))
         };
         is_known
             && stored_stamp.origin != new_stamp.origin
@@ -126,12 +127,10 @@ impl Entry {
                 indexes,
             ));
         }
-        match fields.cells.is_large()
-            && indexes.late.is_none()
-            && !indexes.causality.is_merging_late
-        {
-            true => ConflictSearch::AmongOwn,
-            false => ConflictSearch::Done(oldest_conflict(self.cells(), (field, new), indexes)),
+        if fields.cells.is_large() && indexes.late.is_none() && !indexes.causality.is_merging_late {
+            ConflictSearch::AmongOwn
+        } else {
+            ConflictSearch::Done(oldest_conflict(self.cells(), (field, new), indexes))
         }
     }
 }
@@ -146,12 +145,15 @@ fn oldest_conflict<'a>(
     let type_of = |(field, cell): (&[u8], &Cell)| {
         Some(Role::of(field)).filter(|it| cell.is_live() && TYPES.contains(it) && !field.is_empty())
     };
-    let is_other_type = |of_role| match new.0.is_empty() {
-        true => new.1.content.value().is_some_and(|string| match of_role {
-            Role::Count => number::integer(string).is_none(),
-            _ => of_role != Role::Other,
-        }),
-        false => type_of(new).is_some_and(|it| it != of_role),
+    let is_other_type = |of_role| {
+        if new.0.is_empty() {
+            new.1.content.value().is_some_and(|string| match of_role {
+                Role::Count => number::integer(string).is_none(),
+                _ => of_role != Role::Other,
+            })
+        } else {
+            type_of(new).is_some_and(|it| it != of_role)
+        }
     };
     let hides_new = |stored: (&[u8], &Cell)| {
         stored.1.stamp() > new.1.stamp()

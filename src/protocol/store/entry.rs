@@ -238,9 +238,10 @@ impl Entry {
         let of_role = role_of(key, field);
         let incoming =
             IncomingCell { key, field, slot: self.slot, of_role, new, indexes, lost: Vec::new() };
-        match field.is_empty() {
-            true => self.merge_whole(field, incoming),
-            false => self.merge_field(field, incoming),
+        if field.is_empty() {
+            self.merge_whole(field, incoming)
+        } else {
+            self.merge_field(field, incoming)
         }
     }
 
@@ -330,9 +331,10 @@ impl Entry {
                 }
                 covered
             });
-            match fields.cells.is_empty() {
-                true => self.fields = None,
-                false => fields.compact(&mut incoming.indexes.index),
+            if fields.cells.is_empty() {
+                self.fields = None;
+            } else {
+                fields.compact(&mut incoming.indexes.index)
             }
         }
         if let Some(old) = &self.whole {
@@ -406,9 +408,10 @@ impl Entry {
         }
         let fields = self.fields.as_mut()?;
         let cell = fields.remove(field);
-        match fields.cells.is_empty() {
-            true => self.fields = None,
-            false => fields.compact(index),
+        if fields.cells.is_empty() {
+            self.fields = None;
+        } else {
+            fields.compact(index)
         }
         cell
     }
@@ -429,17 +432,15 @@ impl Entry {
 
     /// Returns the cell at `field`. The empty field selects the whole-key cell.
     pub(super) fn cell(&self, field: &[u8]) -> Option<&Cell> {
-        match field.is_empty() {
-            true => self.whole.as_ref(),
-            false => self.fields.as_ref()?.cells.get(field),
-        }
+        if field.is_empty() { self.whole.as_ref() } else { self.fields.as_ref()?.cells.get(field) }
     }
 
     /// Returns the cell at `field`. The caller must not change its content.
     pub(super) fn cell_mut(&mut self, field: &[u8]) -> Option<&mut Cell> {
-        match field.is_empty() {
-            true => self.whole.as_mut(),
-            false => self.fields.as_mut()?.cells.get_mut(field),
+        if field.is_empty() {
+            self.whole.as_mut()
+        } else {
+            self.fields.as_mut()?.cells.get_mut(field)
         }
     }
 

@@ -170,9 +170,10 @@ impl Store {
 
     /// Returns the number of keys that are visible at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
-        match self.is_flushing() {
-            true => Database::all().map(|database| self.keys_in(database, now).0).sum(),
-            false => self.keys_live().saturating_sub(self.indexes.deadlines.expired(now)),
+        if self.is_flushing() {
+            Database::all().map(|database| self.keys_in(database, now).0).sum()
+        } else {
+            self.keys_live().saturating_sub(self.indexes.deadlines.expired(now))
         }
     }
 
@@ -184,9 +185,10 @@ impl Store {
     /// Returns the number of keys that are visible at `now` and have a deadline.
     pub fn keys_ending(&self, now: WallTime) -> usize {
         let deadlines = &self.indexes.deadlines;
-        match self.is_flushing() {
-            true => Database::all().map(|database| self.keys_in(database, now).1).sum(),
-            false => deadlines.live().saturating_sub(deadlines.expired(now)),
+        if self.is_flushing() {
+            Database::all().map(|database| self.keys_in(database, now).1).sum()
+        } else {
+            deadlines.live().saturating_sub(deadlines.expired(now))
         }
     }
 

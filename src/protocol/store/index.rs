@@ -89,9 +89,10 @@ impl Run {
     fn location(self, seq: u64) -> CellLocation {
         let (number, CellLocation { slot, place }) = self.anchor;
         let step = ((seq % BLOCK) as u32).wrapping_sub(number);
-        match self.is_one_key {
-            true => slot.location(place.wrapping_add(step)),
-            false => Slot(slot.0.wrapping_add(step)).location(place),
+        if self.is_one_key {
+            slot.location(place.wrapping_add(step))
+        } else {
+            Slot(slot.0.wrapping_add(step)).location(place)
         }
     }
 }

@@ -421,10 +421,10 @@ impl Store {
             entry.cell_mut(field).into_iter().for_each(|cell| cell.add_known(known));
         }
         let won_without_conflict = matches!(&merged, Merged::Won { lost } if lost.is_empty());
-        let search = match won_without_conflict && indexes.may_conflict(stamp) && !key.is_reserved()
-        {
-            true => entry.find_conflict(field, indexes),
-            false => ConflictSearch::Done(None),
+        let search = if won_without_conflict && indexes.may_conflict(stamp) && !key.is_reserved() {
+            entry.find_conflict(field, indexes)
+        } else {
+            ConflictSearch::Done(None)
         };
         indexes.reindex_key(entry, before);
         if !key.is_reserved() {
@@ -470,9 +470,10 @@ impl Store {
     /// Whether a stored cell outranks this version: the version would lose to it or, if it is a whole-key write, any
     /// cell of the key has a greater stamp.
     pub(super) fn outranks(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
-        match cell.field.is_whole_key() {
-            true => self.greatest_stamp(&cell.key) > Some(stamp),
-            false => self.would_lose(stamp, seq, cell),
+        if cell.field.is_whole_key() {
+            self.greatest_stamp(&cell.key) > Some(stamp)
+        } else {
+            self.would_lose(stamp, seq, cell)
         }
     }
 
@@ -791,9 +792,10 @@ fn hash_cell(key: &[u8], field: &[u8], cell: CellRef<'_>) -> u128 {
 
 #[inline]
 fn hash_name(key: &[u8], field: &[u8]) -> u64 {
-    match field.is_empty() {
-        true => XxHash3_64::oneshot(key),
-        false => XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field),
+    if field.is_empty() {
+        XxHash3_64::oneshot(key)
+    } else {
+        XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field)
     }
 }
 

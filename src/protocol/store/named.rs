@@ -78,9 +78,10 @@ impl NamedPlaces {
         if number == self.names.len() {
             self.names.push(Box::new(Block { bytes: Vec::new(), starts: [0; BLOCK + 1] }));
         }
-        match place == before {
-            true => self.names[number].append(at, name),
-            false => self.names[number].replace(at, BLOCK.min(before - number * BLOCK), name),
+        if place == before {
+            self.names[number].append(at, name)
+        } else {
+            self.names[number].replace(at, BLOCK.min(before - number * BLOCK), name)
         }
     }
 

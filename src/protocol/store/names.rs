@@ -150,9 +150,10 @@ impl SortedNames {
     pub(super) fn count_before(&self, name: &[u8]) -> usize {
         let Gap { run, at } = self.search(name).unwrap_or_else(|gap| gap);
         let names = |runs: &mut dyn Iterator<Item = &Run>| runs.map(VecDeque::len).sum::<usize>();
-        at + match run <= self.runs.len() / 2 {
-            true => names(&mut self.runs.range(..run)),
-            false => self.count - names(&mut self.runs.range(run..)),
+        at + if run <= self.runs.len() / 2 {
+            names(&mut self.runs.range(..run))
+        } else {
+            self.count - names(&mut self.runs.range(run..))
         }
     }
 

@@ -109,9 +109,12 @@ impl<'a> Ordered<'a> {
         let looks_up_singly = indexes.len() < (self.len() / 16).clamp(2, 1_024);
         let all: Vec<_> =
             if looks_up_singly { Vec::new() } else { self.part(0..self.len()).collect() };
-        let member_at = |number: &usize| match looks_up_singly {
-            true => self.part(*number..number + 1).next(),
-            false => all.get(*number).copied(),
+        let member_at = |number: &usize| {
+            if looks_up_singly {
+                self.part(*number..number + 1).next()
+            } else {
+                all.get(*number).copied()
+            }
         };
         indexes.iter().filter_map(member_at).collect()
     }

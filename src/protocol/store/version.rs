@@ -271,9 +271,10 @@ impl Cell {
 
     /// Returns the sequence number of the latest dot of `owner` that this version is or has seen.
     pub(super) fn latest_of(&self, owner: Origin) -> u64 {
-        match self.origin() == owner {
-            true => self.seq(),
-            false => self.seen().iter().find(|dot| dot.origin == owner).map_or(0, |dot| dot.seq),
+        if self.origin() == owner {
+            self.seq()
+        } else {
+            self.seen().iter().find(|dot| dot.origin == owner).map_or(0, |dot| dot.seq)
         }
     }
 

@@ -72,9 +72,10 @@ impl BackupSource {
     /// any cell, the only sign of the mode in a 0.1.0 backup.
     pub(crate) fn fork(&self, id: u64, epoch: Epoch, held: &VersionVector, append: &mut Append) {
         let epoch = epoch.max(self.epoch);
-        let (kind, epoch) = match !epoch.is_strong() && !self.is_switching {
-            true => (Kind::Seeded, epoch),
-            false => (Kind::Restored, epoch_after(epoch)),
+        let (kind, epoch) = if !epoch.is_strong() && !self.is_switching {
+            (Kind::Seeded, epoch)
+        } else {
+            (Kind::Restored, epoch_after(epoch))
         };
         let mut generation = Generation { kind, ..self.generation.recovered(id, epoch, held) };
         if !self.has_lost_quorum {

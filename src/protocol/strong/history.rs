@@ -108,9 +108,10 @@ impl<'a> History<'a> {
         // If the new group's initiator was the only known voter, the old group cannot have continued without it.
         let initiator = theirs.voters.values().next();
         let was_alone = ledger.voter_set.values().all(|node| Some(node) == initiator);
-        Some(match theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
-            true => GroupAction::AdoptSuccessor,
-            false => compare_groups((ours.id, ledger), (theirs.id, their_ledger)),
+        Some(if theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
+            GroupAction::AdoptSuccessor
+        } else {
+            compare_groups((ours.id, ledger), (theirs.id, their_ledger))
         })
     }
 
@@ -195,9 +196,10 @@ fn compare_groups(ours: Side<'_>, theirs: Side<'_>) -> GroupAction {
     let rank = |side @ (id, ledger): Side<'_>| {
         (was_used(side), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
     };
-    let (action, winner, loser) = match rank(ours) > rank(theirs) {
-        true => (GroupAction::Keep, ours, theirs),
-        false => (GroupAction::Adopt, theirs, ours),
+    let (action, winner, loser) = if rank(ours) > rank(theirs) {
+        (GroupAction::Keep, ours, theirs)
+    } else {
+        (GroupAction::Adopt, theirs, ours)
     };
     // Epochs never go back.
     let is_ahead = fork.is_some() && loser.1.epoch > winner.1.epoch;

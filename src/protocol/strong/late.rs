@@ -226,9 +226,10 @@ impl LateWrites {
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
         self.released = origins.filter_map(last).collect();
         cx.hard_state.withhold(false);
-        match cx.hard_state.has_log() {
-            true => cx.state.store_mut().set_late(None),
-            false => cx.state.store_mut().release_late(),
+        if cx.hard_state.has_log() {
+            cx.state.store_mut().set_late(None)
+        } else {
+            cx.state.store_mut().release_late()
         }
         cx.record_hard_state();
         cx.state.notify(Notice::Info("merged the writes that missed a mode switch".to_owned()));

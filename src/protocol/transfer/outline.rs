@@ -157,9 +157,12 @@ impl<'a> MessageSplitter<'a> {
         let parts = Vec::from_iter(self.parts.iter().map(|range| {
             let bytes = &message[range.clone()];
             // Copy the part unless it is most of the message, because a slice keeps the whole message in memory.
-            let to_owned = || match bytes.len() > message.len() / 8 * 7 {
-                true => message.slice_ref(bytes),
-                false => Bytes::copy_from_slice(bytes),
+            let to_owned = || {
+                if bytes.len() > message.len() / 8 * 7 {
+                    message.slice_ref(bytes)
+                } else {
+                    Bytes::copy_from_slice(bytes)
+                }
             };
             (
                 message.slice(std::mem::replace(&mut position, range.end)..range.start),

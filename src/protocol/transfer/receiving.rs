@@ -207,9 +207,10 @@ impl Receiving {
             parked.add(now, &part, cache);
             self.complete(now, &part, cache, actions);
         }
-        match parked.missing.is_empty() {
-            true => parked.deliver(actions),
-            false => self.park(now, parked, &routes, actions),
+        if parked.missing.is_empty() {
+            parked.deliver(actions)
+        } else {
+            self.park(now, parked, &routes, actions)
         }
     }
 
@@ -336,9 +337,10 @@ impl Receiving {
         if let Some(offer) = fetch.striped_offer(&self.parked).filter(|_| fetch.source == from) {
             for (forwarder, rest) in fetch.assembly.set_source_only(now, is_source_only) {
                 let cancel = Frame::Forward(name, rest.end..rest.end);
-                let (for_source, for_forwarder) = match is_source_only {
-                    true => (Frame::WantRange(offer, name, rest), cancel),
-                    false => (cancel, Frame::Forward(name, rest)),
+                let (for_source, for_forwarder) = if is_source_only {
+                    (Frame::WantRange(offer, name, rest), cancel)
+                } else {
+                    (cancel, Frame::Forward(name, rest))
                 };
                 actions.send_control(from, &for_source);
                 actions.send_control(forwarder, &for_forwarder);

@@ -243,9 +243,10 @@ impl Sending {
                 segments.push(Segment::Carried(name, part.bytes.clone()));
             } else {
                 new_parts.extend(is_new.then_some(name));
-                match is_new && kind == Kind::Push {
-                    true => self.withdrawable.insert(name),
-                    false => self.withdrawable.remove(&name),
+                if is_new && kind == Kind::Push {
+                    self.withdrawable.insert(name)
+                } else {
+                    self.withdrawable.remove(&name)
                 };
                 named.push(Arc::clone(&cached.part));
                 segments.push(Segment::Named(name));

@@ -517,9 +517,10 @@ impl CellRun {
             let RunCell { key, field, content, seen, known, .. } = kept;
             let stamp = Stamp { epoch: self.epoch, lamport: Lamport(lamport), origin };
             let cell = CellWrite { key, field, content, seen };
-            match seq > 0 && seq <= lamport {
-                true => Ok(KeptCell { stamp, seq, cell, known }),
-                false => Err(RecordError::Impossible),
+            if seq > 0 && seq <= lamport {
+                Ok(KeptCell { stamp, seq, cell, known })
+            } else {
+                Err(RecordError::Impossible)
             }
         });
         cells.collect()
@@ -543,9 +544,10 @@ impl RecordedCell {
     fn checked(self) -> Result<Self, RecordError> {
         let recorded = self;
         let Self { stamp, seq, covers, .. } = &recorded;
-        match *seq > u64::from(*covers) && *seq <= stamp.lamport.0 {
-            true => Ok(recorded),
-            false => Err(RecordError::Impossible),
+        if *seq > u64::from(*covers) && *seq <= stamp.lamport.0 {
+            Ok(recorded)
+        } else {
+            Err(RecordError::Impossible)
         }
     }
 }

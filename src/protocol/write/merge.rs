@@ -28,9 +28,10 @@ impl WritePath<'_> {
     /// Merges the cells of a write that this replica has not seen.
     #[inline]
     pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
-        match self.state.is_folded_or_reopens(&write) {
-            true => Merge::Known,
-            false => self.merge_cells(write, false, output),
+        if self.state.is_folded_or_reopens(&write) {
+            Merge::Known
+        } else {
+            self.merge_cells(write, false, output)
         }
     }
 

@@ -118,9 +118,12 @@ impl ClusterFile {
         membership: Membership,
         active: &BTreeMap<NodeId, Vec<SocketAddr>>,
     ) -> Option<ClusterRecord> {
-        let addresses = active.iter().filter_map(|(&id, current)| match current.is_empty() {
-            true => Some((id, latest.addresses.get(&id)?.clone())),
-            false => Some((id, current.iter().map(ToString::to_string).collect())),
+        let addresses = active.iter().filter_map(|(&id, current)| {
+            if current.is_empty() {
+                Some((id, latest.addresses.get(&id)?.clone()))
+            } else {
+                Some((id, current.iter().map(ToString::to_string).collect()))
+            }
         });
         let had_secret = latest.had_secret() || self.home.host.config.secret.is_some();
         let record = ClusterRecord { membership, addresses: addresses.collect(), had_secret };

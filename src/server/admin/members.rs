@@ -270,9 +270,10 @@ impl Members {
 
     /// Writes into the roster that a member is retired, in either mode: the roster does not go through the log.
     pub(crate) fn retire_id(&self, node: NodeId) -> Reply {
-        match self.home.takes_writes() {
-            true => self.home.lock().request(Request::Retire { node }),
-            false => Reply::Unwritable,
+        if self.home.takes_writes() {
+            self.home.lock().request(Request::Retire { node })
+        } else {
+            Reply::Unwritable
         }
     }
 

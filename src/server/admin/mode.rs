@@ -200,12 +200,13 @@ pub(crate) async fn switch(
     let mut report = admin.procedures.switch(&order).await;
     match (report.outcome, options.voters) {
         ("done" | "already", Some(voters)) => {
-            let rounding_note = match voters.is_multiple_of(2) {
-                true => format!(
+            let rounding_note = if voters.is_multiple_of(2) {
+                format!(
                     " ({} will vote: an even number adds no fault tolerance)",
                     voters.saturating_sub(1)
-                ),
-                false => String::new(),
+                )
+            } else {
+                String::new()
             };
             report.text += &format!(
                 ". Voters wanted: {voters}{rounding_note}; `quorumor mode` shows the current voters"
@@ -256,9 +257,12 @@ impl SwitchReport {
     /// Adds the voters of strong mode to a successful report, and how many of them may fail.
     pub(super) fn with_voters(mut self, shard: &Shard) -> Self {
         if matches!(self.outcome, "done" | "already") {
-            let name = |node: &NodeId| match *node == shard.config().node {
-                true => named(&shard.config().name, *node),
-                false => named(name_in(shard, *node).unwrap_or_default(), *node),
+            let name = |node: &NodeId| {
+                if *node == shard.config().node {
+                    named(&shard.config().name, *node)
+                } else {
+                    named(name_in(shard, *node).unwrap_or_default(), *node)
+                }
             };
             self.voters = shard.ledger().voter_set.values().map(name).collect();
             self.text += &format!(". Voters now: {}", self.voters.join(", "));

@@ -89,14 +89,13 @@ pub(super) async fn single_shard(
 ) -> Result<RecoveryReport, RecoverError> {
     let plan = || replicas.home.lock().shard().plan_recovery(options.to);
     wait_until(DETECTION_TIME, || plan().is_ok()).await;
-    let plan = match options.dry_run {
-        true => plan()?,
-        false => {
-            run(&replicas.home, |shard, now, out| {
-                shard.plan_recovery(options.to).inspect(|plan| shard.begin_recovery(now, plan, out))
-            })
-            .await?
-        }
+    let plan = if options.dry_run {
+        plan()?
+    } else {
+        run(&replicas.home, |shard, now, out| {
+            shard.plan_recovery(options.to).inspect(|plan| shard.begin_recovery(now, plan, out))
+        })
+        .await?
     };
     Ok(report(replicas, &plan, None, options.dry_run))
 }
@@ -144,19 +143,20 @@ pub(super) fn report(
     };
     let (survivors, lost) = (names(&plan.survivors), names(&plan.lost));
     let (generation, mode) = (plan.generation, plan.mode);
-    let (outcome, verb, next) = match dry_run {
-        true => (
+    let (outcome, verb, next) = if dry_run {
+        (
             "possible",
             "Would recover",
             "Nothing was changed. If the missing members can be started, start them instead: \
              that loses nothing.",
-        ),
-        false => (
+        )
+    } else {
+        (
             "done",
             "Recovered",
             "Start empty nodes to restore redundancy. To let an old member rejoin, move its data \
              directory aside first.",
-        ),
+        )
     };
     let mut text = format!(
         "{verb} as generation {generation} in {mode} mode.\n\

@@ -141,9 +141,10 @@ impl Cluster {
     }
 
     pub(crate) fn check_faults(&self) -> Result<(), PeerError> {
-        match self.allows_faults() {
-            true => Ok(()),
-            false => Err(PeerError::Invalid(FaultError::NotAllowed.to_string())),
+        if self.allows_faults() {
+            Ok(())
+        } else {
+            Err(PeerError::Invalid(FaultError::NotAllowed.to_string()))
         }
     }
 }

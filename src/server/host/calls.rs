@@ -125,9 +125,10 @@ impl Host {
         }
         let (id, (waiter, response)) = (fastrand::u64(..), channel::bounded(1));
         self.calls.waiting.lock().insert((peer, id), waiter);
-        let response = match self.send_rpc(peer, &Frame::Request { id, sent, request }) {
-            true => timeout(limit, response.recv()).await.ok().and_then(Result::ok),
-            false => None,
+        let response = if self.send_rpc(peer, &Frame::Request { id, sent, request }) {
+            timeout(limit, response.recv()).await.ok().and_then(Result::ok)
+        } else {
+            None
         };
         self.calls.waiting.lock().remove(&(peer, id));
         response

@@ -48,9 +48,10 @@ pub(crate) fn identify(
         }
         Ok(None) => {
             let missing = directory.blob_path(IDENTITY_BLOB)?;
-            match salvage {
-                true => substitute(&format_args!("{} is missing", missing.display())),
-                false => Err(StorageError::Incomplete { path: missing }.into()),
+            if salvage {
+                substitute(&format_args!("{} is missing", missing.display()))
+            } else {
+                Err(StorageError::Incomplete { path: missing }.into())
             }
         }
         Err(

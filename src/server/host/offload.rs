@@ -91,9 +91,6 @@ impl Host {
             work(&host);
             host.offload.bytes.fetch_sub(bytes, Ordering::AcqRel);
         };
-        match before + bytes <= OFFLOADED_BYTES_MAX {
-            true => drop(task::spawn_blocking(job)),
-            false => job(),
-        }
+        if before + bytes <= OFFLOADED_BYTES_MAX { drop(task::spawn_blocking(job)) } else { job() }
     }
 }

@@ -134,9 +134,10 @@ impl Host {
     pub(in crate::server) fn send_routed(&self, to: NodeId, frame: Bytes) -> Queued {
         let Some(net) = self.net.get() else { return Queued::NotConnected };
         let bytes = frame.len();
-        let lane = match bytes <= URGENT_BYTES_MAX {
-            true => Link::Exchange { id: URGENT_EXCHANGE, last: false },
-            false => Link::Exchange { id: fastrand::u64(..1 << 63), last: true },
+        let lane = if bytes <= URGENT_BYTES_MAX {
+            Link::Exchange { id: URGENT_EXCHANGE, last: false }
+        } else {
+            Link::Exchange { id: fastrand::u64(..1 << 63), last: true }
         };
         let queued = net.send(to, lane, frame);
         if queued == Queued::Queued {

@@ -39,9 +39,10 @@ impl Stopping {
 
     /// Returns why clients' writes are refused, if they are.
     pub(crate) fn refusal(&self) -> Option<String> {
-        match self.is_leaving() {
-            true => Some("the node is leaving the cluster".to_owned()),
-            false => self.duplicate.get().map(|why| format!("the node is stopping: {why}")),
+        if self.is_leaving() {
+            Some("the node is leaving the cluster".to_owned())
+        } else {
+            self.duplicate.get().map(|why| format!("the node is stopping: {why}"))
         }
     }
 

@@ -173,9 +173,10 @@ impl Phase {
             let (phase, admin, guard) =
                 (Arc::clone(&self), Arc::clone(&admin), InFlight::new(&running.0));
             task::spawn(async move {
-                match step.is_read {
-                    true => phase.read(&admin, step).await,
-                    false => phase.write(&admin, step).await,
+                if step.is_read {
+                    phase.read(&admin, step).await
+                } else {
+                    phase.write(&admin, step).await
                 }
                 phase.pending.fetch_sub(1, Ordering::SeqCst);
                 drop(guard);

@@ -138,14 +138,15 @@ impl PeerAddresses {
     pub(super) fn of(&self, peer: NodeId, bound: SocketAddr) -> Option<SocketAddr> {
         let (link, advertised) = self.peers.get(&peer)?.split_last()?;
         let is_own = |interface: &Interface| interface.addresses.contains(&link.ip());
-        let hosts = match link.ip().is_loopback() || self.interfaces.iter().any(is_own) {
-            true => own_hosts(&self.interfaces, self.local),
-            false => [link]
+        let hosts = if link.ip().is_loopback() || self.interfaces.iter().any(is_own) {
+            own_hosts(&self.interfaces, self.local)
+        } else {
+            [link]
                 .into_iter()
                 .chain(advertised)
                 .filter(|it| !it.ip().is_loopback())
                 .copied()
-                .collect(),
+                .collect()
         };
         client_address(bound, &hosts, self.local)
     }

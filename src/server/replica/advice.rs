@@ -23,14 +23,12 @@ pub(crate) fn waits(shard: &Shard) -> Option<String> {
     let status = shard.strong_status();
     let names = status.waiting_for.iter().map(|node| display_name(shard, *node));
     let missing = awaited(status.missing_to_start, names);
-    let retire = match status.waiting_for.is_empty() {
-        true => "",
-        false => "; `quorumor retire` removes a lost member",
+    let retire = if status.waiting_for.is_empty() {
+        ""
+    } else {
+        "; `quorumor retire` removes a lost member"
     };
-    let begins = match status.is_awaited && status.waiting_for.is_empty() {
-        true => BEGIN_ADVICE,
-        false => "",
-    };
+    let begins = if status.is_awaited && status.waiting_for.is_empty() { BEGIN_ADVICE } else { "" };
     let switch = (!missing.is_empty()).then(|| format!("{missing}{begins}{retire}"));
     let waits = if status.switching { switch } else { shard.flag_waits_for().or(switch) }?;
     Some(with_caution(waits, shard.split_warning()))

@@ -53,9 +53,10 @@ impl Replicas {
     /// Returns this node's replica of a shard, which may be the control shard.
     #[inline]
     pub(crate) fn get(&self, shard: ShardId) -> Option<Arc<Replica>> {
-        match shard == self.home.id {
-            true => Some(Arc::clone(&self.home)),
-            false => self.data.get(usize::from(shard.0))?.read().clone(),
+        if shard == self.home.id {
+            Some(Arc::clone(&self.home))
+        } else {
+            self.data.get(usize::from(shard.0))?.read().clone()
         }
     }
 

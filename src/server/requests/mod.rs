@@ -99,9 +99,10 @@ impl Requests {
 
     #[inline]
     pub(crate) fn conditional_writes(&self) -> ConditionalWrites {
-        match self.decides_locally.load(Ordering::Relaxed) {
-            true => ConditionalWrites::Local,
-            false => ConditionalWrites::Refuse,
+        if self.decides_locally.load(Ordering::Relaxed) {
+            ConditionalWrites::Local
+        } else {
+            ConditionalWrites::Refuse
         }
     }
 

@@ -299,9 +299,12 @@ impl Version {
     }
 
     pub(crate) fn named(stamp: Stamp, name: Option<String>) -> Self {
-        let writer = name.unwrap_or_else(|| match stamp.epoch.is_strong() {
-            true => "the log".to_owned(),
-            false => format!("an unknown writer ({})", short_id(stamp.origin)),
+        let writer = name.unwrap_or_else(|| {
+            if stamp.epoch.is_strong() {
+                "the log".to_owned()
+            } else {
+                format!("an unknown writer ({})", short_id(stamp.origin))
+            }
         });
         Self { stamp, writer }
     }
@@ -350,12 +353,13 @@ impl Snapshot {
 }
 
 pub(crate) fn check_size(bytes: usize) -> Result<(), PeerError> {
-    match bytes <= PAYLOAD_BYTES_MAX {
-        true => Ok(()),
-        false => Err(PeerError::Invalid(format!(
+    if bytes <= PAYLOAD_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(PeerError::Invalid(format!(
             "the request or its reply exceeds {} MiB: use a Redis client at that peer",
             PAYLOAD_BYTES_MAX >> 20
-        ))),
+        )))
     }
 }
 

@@ -72,11 +72,12 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
     };
     let [certain, possible] =
         [certain, possible].map(|all| Vec::from_iter(all.iter().map(|it| it.position.0)));
-    match is_within {
-        true => Ok(()),
-        false => Err(format!(
+    if is_within {
+        Ok(())
+    } else {
+        Err(format!(
             "shows {shown:?}; past the backlog, writes {certain:?} must show and only {possible:?} may"
-        )),
+        ))
     }
 }
 

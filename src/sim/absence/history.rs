@@ -210,9 +210,10 @@ impl History {
         let request = self.request(&seen, LAST_STAMP, wall);
         let expected =
             Contents::read("key", |line| request.run(&[Action::parse(line).1]).0.concat());
-        match *shown == expected {
-            true => Ok(()),
-            false => Err(format!("shows {shown:?}; the model has {expected:?}")),
+        if *shown == expected {
+            Ok(())
+        } else {
+            Err(format!("shows {shown:?}; the model has {expected:?}"))
         }
     }
 

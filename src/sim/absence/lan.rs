@@ -140,9 +140,10 @@ impl Lan {
             durability,
             ..
         } = conditions;
-        let (retire_after, fold_interval, voters) = match has_short_timers {
-            true => (8 * SECOND, 2 * SECOND, 3),
-            false => (RETIRE_AFTER_DEFAULT, FOLD_INTERVAL, VOTERS_DEFAULT),
+        let (retire_after, fold_interval, voters) = if has_short_timers {
+            (8 * SECOND, 2 * SECOND, 3)
+        } else {
+            (RETIRE_AFTER_DEFAULT, FOLD_INTERVAL, VOTERS_DEFAULT)
         };
         let settings = Settings {
             roster: true,

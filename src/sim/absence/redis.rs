@@ -216,9 +216,10 @@ impl Value {
         if self.key_type == Some(key_type) {
             self.items.remove(name);
         }
-        match self.items.is_empty() {
-            true => vec![Self { key_type: None, ..self.clone() }, self.deleted()],
-            false => vec![self],
+        if self.items.is_empty() {
+            vec![Self { key_type: None, ..self.clone() }, self.deleted()]
+        } else {
+            vec![self]
         }
     }
 }

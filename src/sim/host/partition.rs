@@ -175,9 +175,10 @@ impl HostContext<'_> {
     }
 
     pub(super) fn send_routed(&mut self, shard: ShardId, outgoing: Outgoing) {
-        match outgoing.to == id_of(self.host.number) {
-            true => host::receive(self, outgoing.to, shard, outgoing.message),
-            false => self.effects.routed.push((shard, outgoing)),
+        if outgoing.to == id_of(self.host.number) {
+            host::receive(self, outgoing.to, shard, outgoing.message)
+        } else {
+            self.effects.routed.push((shard, outgoing))
         }
     }
 

@@ -57,9 +57,10 @@ fn single_copy(random: &mut fastrand::Rng, parameters: HistoryParameters) -> His
         let answered = effect + random.u64(..parameters.delay_nanos);
         let is_unknown = random.u64(..parameters.unknown_one_in) == 0;
         // The client gives up, and its request may take effect later, or never.
-        let effect = match is_unknown {
-            true => random.bool().then(|| effect + random.u64(..8 * parameters.delay_nanos)),
-            false => Some(effect),
+        let effect = if is_unknown {
+            random.bool().then(|| effect + random.u64(..8 * parameters.delay_nanos))
+        } else {
+            Some(effect)
         };
         free_at[client] = answered + 1;
         let action = action(random, parameters.is_plain, number);
@@ -185,13 +186,10 @@ proptest! {
         for number in 0..7 {
             let asked = random.u64(..30);
             let answered = Time::from_nanos(asked + random.u64(..20));
-            let (action, answer) = match number < writes {
-                true => (Action::Write(number.to_string()), Answer::Done),
-                false => {
+            let (action, answer) = if number < writes { (Action::Write(number.to_string()), Answer::Done) } else {
                     let value = random.usize(..=writes).checked_sub(1).map(|it| it.to_string());
                     (Action::Read, Answer::Value(value))
-                }
-            };
+                };
             let id = history.ask(number, "k", action, Time::from_nanos(asked));
             if random.u8(..5) > 0 {
                 history.answer(id, answer, answered);

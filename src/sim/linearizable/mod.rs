@@ -76,10 +76,7 @@ impl History {
                 violated @ Verdict::Violated(_) => return violated,
             }
         }
-        match undecided.is_empty() {
-            true => Verdict::Linearizable,
-            false => Verdict::Undecided(undecided),
-        }
+        if undecided.is_empty() { Verdict::Linearizable } else { Verdict::Undecided(undecided) }
     }
 }
 

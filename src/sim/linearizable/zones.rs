@@ -122,9 +122,8 @@ impl<'a> ValueCluster<'a> {
 
     fn add(&mut self, read: &'a Operation) {
         self.is_read = true;
-        self.first = self.first.map(|first| match read.done_by() < first.0 {
-            true => (read.done_by(), Some(read)),
-            false => first,
+        self.first = self.first.map(|first| {
+            if read.done_by() < first.0 { (read.done_by(), Some(read)) } else { first }
         });
         if read.asked >= self.last.0 {
             self.last = (read.asked, Some(read));

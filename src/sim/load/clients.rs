@@ -133,9 +133,10 @@ impl Requests {
 
     pub(super) fn register(&mut self, request: Request) -> (Token, Command) {
         let (number, key) = (self.all.len(), request.key);
-        let command = match request.is_read {
-            true => key.read(),
-            false => Command::new([&b"SET"[..], key.name().as_bytes(), &key.value()]),
+        let command = if request.is_read {
+            key.read()
+        } else {
+            Command::new([&b"SET"[..], key.name().as_bytes(), &key.value()])
         };
         self.pending.extend((request.owed > OwedReply::Nothing).then_some(number));
         self.all.push((request, Outcome::Unknown));

@@ -428,9 +428,10 @@ impl Cluster {
         self.wait(REST_TIME_MAX, |it| {
             let (network, nodes) = (&it.world.network, it.owed.len());
             let is_linked = (0..nodes).all(|one| (0..one).all(|it| network.is_connected(one, it)));
-            Ok(match is_linked && it.meter.is_drained(it.now()) {
-                true => it.world.unsettled_reason(),
-                false => Some("the links are busy or down".to_owned()),
+            Ok(if is_linked && it.meter.is_drained(it.now()) {
+                it.world.unsettled_reason()
+            } else {
+                Some("the links are busy or down".to_owned())
             })
         })
     }

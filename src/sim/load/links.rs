@@ -60,13 +60,15 @@ impl Links {
         if self.is_shared {
             text += &format!("medium = '{} Mbit/s'\n", self.rate);
         }
-        text += &match self.has_ports {
-            true => format!("port = '{} Mbit/s'\n[default]\n", self.rate),
-            false => format!("[default]\nbandwidth = '{} Mbit/s'\n", self.rate),
+        text += &if self.has_ports {
+            format!("port = '{} Mbit/s'\n[default]\n", self.rate)
+        } else {
+            format!("[default]\nbandwidth = '{} Mbit/s'\n", self.rate)
         };
-        text += match self.is_wireless {
-            true => "latency = '3ms'\njitter = '2ms'\nloss = '0.5%'\n",
-            false => "latency = '250us'\n",
+        text += if self.is_wireless {
+            "latency = '3ms'\njitter = '2ms'\nloss = '0.5%'\n"
+        } else {
+            "latency = '250us'\n"
         };
         if let Some((node, rate)) = self.slow {
             text += &format!("[[link]]\nfrom = {node}\nto = '*'\nbandwidth = '{rate} Mbit/s'\n");

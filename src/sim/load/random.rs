@@ -98,9 +98,10 @@ impl Scenario {
         let mut conditions = Conditions::new(nodes, links.profile());
         (conditions.name, conditions.seed, conditions.level) = (self.name, seed, level);
         let voters = if nodes >= 5 && rng.bool() { 5 } else { 3 };
-        match self.is_partitioned {
-            true => conditions.layout = Layout::new(rng.usize(1..=4), voters).ok(),
-            false => conditions.voters = voters,
+        if self.is_partitioned {
+            conditions.layout = Layout::new(rng.usize(1..=4), voters).ok();
+        } else {
+            conditions.voters = voters;
         }
         let mut script = Script {
             cluster: Cluster::new(conditions),
@@ -223,9 +224,10 @@ impl Script {
         let any = self.rng.usize(..self.nodes);
         let lost = self.cluster.primary().filter(|_| self.rng.u8(..4) > 0).unwrap_or(any);
         let key = self.post()?;
-        match self.rng.bool() {
-            true => self.cluster.crash(lost),
-            false => self.cluster.cut_off(lost),
+        if self.rng.bool() {
+            self.cluster.crash(lost)
+        } else {
+            self.cluster.cut_off(lost)
         }
         self.cluster.pass(MS * self.rng.u32(..3_000))?;
         self.cluster.await_replies()?;

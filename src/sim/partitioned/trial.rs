@@ -231,10 +231,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
     }
 
     fn check_answered(&self) -> Result<(), String> {
-        match self.world.owes_reply() {
-            true => Err("a request has no reply".to_owned()),
-            false => Ok(()),
-        }
+        if self.world.owes_reply() { Err("a request has no reply".to_owned()) } else { Ok(()) }
     }
 
     fn check_rest(&self) -> Result<(), String> {

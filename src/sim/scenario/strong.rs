@@ -166,10 +166,7 @@ impl PlanBuilder {
                     }
                     _ => {
                         let key = format!("p{at}").into_bytes();
-                        match reads {
-                            true => ClientRequest::Get(key),
-                            false => ClientRequest::Set(key, value),
-                        }
+                        if reads { ClientRequest::Get(key) } else { ClientRequest::Set(key, value) }
                     }
                 }
             };
@@ -272,9 +269,10 @@ fn log_long(builder: &mut PlanBuilder) {
     builder.plan.faults_end = MS * 10_000;
     for number in 0..builder.rng.usize(3_000..6_000) {
         let (at, node, key) = (builder.random_time(), builder.any_node(), b"p0".to_vec());
-        let request = match builder.rng.bool() {
-            true => ClientRequest::Get(key),
-            false => ClientRequest::Set(key, format!("v{number}").into_bytes()),
+        let request = if builder.rng.bool() {
+            ClientRequest::Get(key)
+        } else {
+            ClientRequest::Set(key, format!("v{number}").into_bytes())
         };
         builder.act(at, Act::Ask { node, requests: vec![request] });
     }

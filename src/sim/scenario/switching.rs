@@ -210,9 +210,10 @@ fn primary(builder: &mut PlanBuilder) {
     for _ in 0..builder.rng.usize(1..4) {
         let (step, fail_at) = (builder.random_step(), builder.short_delay(100));
         let return_at = fail_at + MS * builder.rng.u32(1..4_000);
-        let acts = match builder.rng.bool() {
-            true => vec![(fail_at, Act::Crash(0)), (return_at, Act::Restart(0))],
-            false => vec![(fail_at, Act::Pause(0)), (return_at, Act::Resume(0))],
+        let acts = if builder.rng.bool() {
+            vec![(fail_at, Act::Crash(0)), (return_at, Act::Restart(0))]
+        } else {
+            vec![(fail_at, Act::Pause(0)), (return_at, Act::Resume(0))]
         };
         let target = if builder.rng.bool() { Whom::Primary } else { Whom::Driver };
         builder.add_trigger(step, target, acts);
@@ -268,9 +269,10 @@ fn deletes(builder: &mut PlanBuilder) {
     for number in 0..builder.rng.usize(5..40) {
         let (at, node) = (builder.random_time(), builder.any_node());
         let key = format!("n{node}.{}", builder.rng.usize(..2)).into_bytes();
-        let request = match builder.rng.bool() {
-            true => ClientRequest::Delete(vec![key]),
-            false => ClientRequest::Set(key, format!("d{number}").into_bytes()),
+        let request = if builder.rng.bool() {
+            ClientRequest::Delete(vec![key])
+        } else {
+            ClientRequest::Set(key, format!("d{number}").into_bytes())
         };
         builder.act(at, Act::Ask { node, requests: vec![request] });
     }

@@ -91,9 +91,10 @@ impl EventLoop {
         let loop_index = self.shared.threads.least_loaded();
         let thread = &self.shared.threads.all()[loop_index];
         thread.connections.fetch_add(1, Ordering::Relaxed);
-        match loop_index == self.shared.loop_index {
-            true => self.add_connection(stream, peer, file),
-            false => thread.completions.push(Completion::Accepted(Box::new((stream, peer, file)))),
+        if loop_index == self.shared.loop_index {
+            self.add_connection(stream, peer, file)
+        } else {
+            thread.completions.push(Completion::Accepted(Box::new((stream, peer, file))))
         }
     }
 

@@ -266,9 +266,10 @@ impl WaitTable {
             }
             self.queues.entry(name).and_modify(|queue| queue.is_pending = false);
             let round = self.begin(round);
-            match round.attempts.is_empty() {
-                true => self.end_round(round, Vec::new()),
-                false => rounds.push(round),
+            if round.attempts.is_empty() {
+                self.end_round(round, Vec::new())
+            } else {
+                rounds.push(round)
             }
         }
         self.pending = postponed;

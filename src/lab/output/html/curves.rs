@@ -54,9 +54,10 @@ pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
             chart.add(Mark::Dashed(Pen::BLACK), points.collect());
         }
     }
-    let theory = match models.is_empty() {
-        true => "The epidemic model applies only to rounds alone, in an undisturbed mesh.",
-        false => "Dashed: the epidemic model of rounds alone.",
+    let theory = if models.is_empty() {
+        "The epidemic model applies only to rounds alone, in an undisturbed mesh."
+    } else {
+        "Dashed: the epidemic model of rounds alone."
     };
     Some(Figure {
         title: "How a write spreads",

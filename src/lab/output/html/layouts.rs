@@ -82,9 +82,10 @@ fn availability(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figure> {
     if failures_max <= 10.0 {
         x.ticks = (0..=failures_max as u32).map(f64::from).map(tick).collect();
     }
-    let rule = match panel.columns[0].0.is_strong() {
-        true => "A shard needs a majority of its voters.",
-        false => "A shard needs one live replica.",
+    let rule = if panel.columns[0].0.is_strong() {
+        "A shard needs a majority of its voters."
+    } else {
+        "A shard needs one live replica."
     };
     Some(Figure {
         title: "Keys available after failures",

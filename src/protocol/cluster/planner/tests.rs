@@ -94,10 +94,7 @@ proptest! {
     ) {
         let layout = Layout::new(shards, replicas).unwrap();
         let mut table = formed(layout, replicas + spare);
-        match is_retired {
-            true => remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_0_3),
-            false => table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true,
-        }
+        if is_retired { remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_0_3) } else { table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true }
         settle(&mut table, layout);
         prop_assert!(table.shards.iter().all(|it| it.role(NodeId(0)).is_none()));
         table.nodes.remove(&NodeId(0));
@@ -203,9 +200,10 @@ fn resting_nodes_lose_replicas_only_where_that_is_safe() {
         (0..3).for_each(|_| remove_resting(&mut table, layout, &resting, &up, None));
         for (old, new) in before.shards.iter().zip(&table.shards) {
             let staying: Vec<_> = old.nodes().filter(|node| up.contains(node)).collect();
-            match nodes == 3 || mode == Mode::Strong && staying.len() == 1 {
-                true => assert_eq!(old, new),
-                false => assert_eq!(new.nodes().collect::<Vec<_>>(), staying),
+            if nodes == 3 || mode == Mode::Strong && staying.len() == 1 {
+                assert_eq!(old, new)
+            } else {
+                assert_eq!(new.nodes().collect::<Vec<_>>(), staying)
             }
         }
     }

@@ -74,9 +74,10 @@ pub(in crate::protocol::command) fn bitop(
     if it.is(1, "not") {
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
-    match result.is_empty() {
-        true => drop(cx.delete(&it.argument(2))),
-        false => write_text(cx, &it.argument(2), &result, Expiry::None),
+    if result.is_empty() {
+        drop(cx.delete(&it.argument(2)))
+    } else {
+        write_text(cx, &it.argument(2), &result, Expiry::None)
     }
     Ok(Answer::count(result.len()))
 }

@@ -197,11 +197,10 @@ fn combine(
                 scores.into_iter().map(|(member, score)| (member, score + 0.0)).collect();
             ranked.sort_by(|one, other| one.1.total_cmp(&other.1));
             let with_score = |(member, score)| [Answer::Bulk(member), Answer::Double(score)];
-            match options.with_scores {
-                true => {
-                    Answer::collect_bounded(Answer::Pairs, ranked.into_iter().flat_map(with_score))
-                }
-                false => Answer::bulks(ranked.into_iter().map(|(member, _)| member)),
+            if options.with_scores {
+                Answer::collect_bounded(Answer::Pairs, ranked.into_iter().flat_map(with_score))
+            } else {
+                Answer::bulks(ranked.into_iter().map(|(member, _)| member))
             }
         }
     })

@@ -467,9 +467,12 @@ impl<'a> Execution<'a> {
     pub(in crate::protocol::command) fn prepare_new_key(&mut self, key: &[u8]) {
         // A flush hides a key until the whole key is replaced. Below wire level 25, voters replace it while any
         // database is being flushed.
-        let is_flushing = |store: &Store| match self.context.level >= Some(LEVEL_0_6) {
-            true => store.is_flushing_database(self.context.database),
-            false => store.is_flushing(),
+        let is_flushing = |store: &Store| {
+            if self.context.level >= Some(LEVEL_0_6) {
+                store.is_flushing_database(self.context.database)
+            } else {
+                store.is_flushing()
+            }
         };
         if !self.merges() || self.store.is_some_and(is_flushing) {
             return self.prepare_new_key_exclusive(key);
@@ -549,9 +552,10 @@ impl<'a> Execution<'a> {
     /// Like [`Self::latest_expiry`], for a collection of `kind`. Also deletes any concurrent value of another type that the
     /// collection was hiding.
     pub(in crate::protocol::command) fn on_collection_emptied(&mut self, key: &[u8], kind: Kind) {
-        match self.merges() && self.read(key, |view| view.has_other_than(kind)) {
-            true => self.put_quietly(key, Field::whole_key()),
-            false => self.on_key_emptied(key),
+        if self.merges() && self.read(key, |view| view.has_other_than(kind)) {
+            self.put_quietly(key, Field::whole_key())
+        } else {
+            self.on_key_emptied(key)
         }
     }
 }
@@ -564,9 +568,10 @@ fn value_bytes(cell: &CellWrite) -> usize {
 pub(in crate::protocol::command) fn check_names<T: AsRef<[u8]>>(
     names: impl IntoIterator<Item = T>,
 ) -> Result<(), Refused> {
-    match names.into_iter().any(|name| name.as_ref().len() > NAME_BYTES_MAX) {
-        true => Err(Refused::NameTooLong),
-        false => Ok(()),
+    if names.into_iter().any(|name| name.as_ref().len() > NAME_BYTES_MAX) {
+        Err(Refused::NameTooLong)
+    } else {
+        Ok(())
     }
 }
 

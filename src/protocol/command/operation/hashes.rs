@@ -216,12 +216,11 @@ fn random(
         if count.is_none() {
             return Answer::bulk_or_nil(chosen.next().map(|(name, _)| name));
         }
-        match values {
-            false => Answer::bulks(chosen.map(|(name, _)| name)),
-            true => {
-                let flat = chosen.flat_map(|(name, value)| [name, value]);
-                Answer::collect_bounded(Answer::Pairs, flat.map(Answer::bulk))
-            }
+        if values {
+            let flat = chosen.flat_map(|(name, value)| [name, value]);
+            Answer::collect_bounded(Answer::Pairs, flat.map(Answer::bulk))
+        } else {
+            Answer::bulks(chosen.map(|(name, _)| name))
         }
     })
 }

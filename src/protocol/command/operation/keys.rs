@@ -259,9 +259,10 @@ impl<'a> Keys<'a> {
                 (_, Inside::IdleTime) => return Err(Refused::NoIdleTime),
             },
             Self::Faulty { key, kind, absent, fault } => {
-                match cx.read_as(key, *kind, |view| view.kind().is_some())? {
-                    true => return Err(*fault),
-                    false => absent.clone(),
+                if cx.read_as(key, *kind, |view| view.kind().is_some())? {
+                    return Err(*fault);
+                } else {
+                    absent.clone()
                 }
             }
             Self::Versions(keys) => {

@@ -196,9 +196,10 @@ impl<'a> Lists<'a> {
                     let equal = |it: &(ListPosition, &[u8])| it.1 == &**element;
                     let elements = view.kind().map(|_| view.elements());
                     let elements = elements.into_iter().flatten();
-                    let places: Vec<_> = match *count < 0 {
-                        false => elements.filter(equal).take(wanted).collect(),
-                        true => elements.rev().filter(equal).take(wanted).collect(),
+                    let places: Vec<_> = if *count < 0 {
+                        elements.rev().filter(equal).take(wanted).collect()
+                    } else {
+                        elements.filter(equal).take(wanted).collect()
                     };
                     let places: Vec<_> = places.into_iter().map(|(place, _)| place).collect();
                     (places, length(view))
@@ -234,9 +235,10 @@ fn length(view: VisibleKey<'_>) -> usize {
 fn at(view: VisibleKey<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
     let length = length(view);
     let span = span(index, index, length).filter(|_| index >= -(length as i64))?;
-    match span.start < length / 2 {
-        true => view.elements().nth(span.start),
-        false => view.elements().nth_back(length - 1 - span.start),
+    if span.start < length / 2 {
+        view.elements().nth(span.start)
+    } else {
+        view.elements().nth_back(length - 1 - span.start)
     }
 }
 
@@ -443,16 +445,13 @@ fn position(
     let equal = |it: &(usize, (ListPosition, &[u8]))| it.1.1 == element;
     let compared = bound(compared_max);
     let elements = view.elements().take(len);
-    let found: Vec<_> = match rank < 0 {
-        false => {
-            let numbered = elements.enumerate().take(compared).filter(equal);
-            numbered.skip(skipped).take(wanted).map(|(at, _)| at).collect()
-        }
-        true => {
-            let elements: Vec<_> = elements.enumerate().collect();
-            let backwards = elements.into_iter().rev().take(compared).filter(equal);
-            backwards.skip(skipped).take(wanted).map(|(at, _)| at).collect()
-        }
+    let found: Vec<_> = if rank < 0 {
+        let elements: Vec<_> = elements.enumerate().collect();
+        let backwards = elements.into_iter().rev().take(compared).filter(equal);
+        backwards.skip(skipped).take(wanted).map(|(at, _)| at).collect()
+    } else {
+        let numbered = elements.enumerate().take(compared).filter(equal);
+        numbered.skip(skipped).take(wanted).map(|(at, _)| at).collect()
     };
     match count {
         None => found.first().map_or(Answer::Nil, |at| Answer::count(*at)),

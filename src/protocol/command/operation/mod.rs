@@ -277,10 +277,13 @@ impl<'a> Operation<'a> {
             Self::Sets(operation) => operation.needs_order(),
             Self::Lists(operation) => operation.needs_order(),
             Self::Sorted(operation) => operation.needs_order(),
-            Self::Batch { watched, operations } => match watched.is_empty() {
-                true => operations.iter().find_map(Self::needs_order),
-                false => Some(Why::Together),
-            },
+            Self::Batch { watched, operations } => {
+                if watched.is_empty() {
+                    operations.iter().find_map(Self::needs_order)
+                } else {
+                    Some(Why::Together)
+                }
+            }
         }
     }
 

@@ -224,9 +224,10 @@ impl<'a> Sorted<'a> {
                     let members = Members::of(view);
                     let at = members.before(score, Edge::At(member));
                     let rank = if *reverse { members.len() - 1 - at } else { at };
-                    match with_score {
-                        false => Answer::count(rank),
-                        true => Answer::Array(vec![Answer::count(rank), Answer::Double(score)]),
+                    if *with_score {
+                        Answer::Array(vec![Answer::count(rank), Answer::Double(score)])
+                    } else {
+                        Answer::count(rank)
                     }
                 })
             }
@@ -235,9 +236,10 @@ impl<'a> Sorted<'a> {
                 let popped = cx.read_as(key, Kind::Sorted, |view| {
                     let members = Members::of(view);
                     let wanted = wanted.min(members.len());
-                    let popped = match greatest {
-                        false => members.part(0..wanted, false),
-                        true => members.part(members.len() - wanted..members.len(), true),
+                    let popped = if *greatest {
+                        members.part(members.len() - wanted..members.len(), true)
+                    } else {
+                        members.part(0..wanted, false)
                     };
                     part::check_answer_size(popped.iter().map(|(_, member)| *member))?;
                     let owned = |(score, member): (f64, &[u8])| (score, member.to_vec());
@@ -460,19 +462,16 @@ fn ranged<'a>(
         return all.into_iter().skip(offset).take(count).collect();
     };
     let (from, to) = (offset.min(span.len()), offset.saturating_add(count).min(span.len()));
-    let part = match reverse {
-        false => span.start + from..span.start + to,
-        true => span.end - to..span.end - from,
-    };
+    let part =
+        if reverse { span.end - to..span.end - from } else { span.start + from..span.start + to };
     members.part(part, reverse)
 }
 
 fn to_answer(found: Vec<(f64, &[u8])>, scores: bool) -> Answer {
-    match scores {
-        false => Answer::bulks(found.into_iter().map(|(_, member)| member)),
-        true => {
-            let pair = |(score, member)| [Answer::bulk(member), Answer::Double(score)];
-            Answer::collect_bounded(Answer::Pairs, found.into_iter().flat_map(pair))
-        }
+    if scores {
+        let pair = |(score, member)| [Answer::bulk(member), Answer::Double(score)];
+        Answer::collect_bounded(Answer::Pairs, found.into_iter().flat_map(pair))
+    } else {
+        Answer::bulks(found.into_iter().map(|(_, member)| member))
     }
 }

@@ -272,9 +272,10 @@ fn bytes(cx: &Execution<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
 }
 
 fn check_length(length: usize, more: usize) -> Result<(), Refused> {
-    match length.checked_add(more).is_some_and(|sum| sum <= TEXT_BYTES_MAX) {
-        true => Ok(()),
-        false => Err(Refused::TooLong),
+    if length.checked_add(more).is_some_and(|sum| sum <= TEXT_BYTES_MAX) {
+        Ok(())
+    } else {
+        Err(Refused::TooLong)
     }
 }
 

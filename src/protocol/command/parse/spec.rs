@@ -278,10 +278,9 @@ pub(crate) enum Run {
 
 /// Parses and executes a command.
 #[derive(Clone, Copy)]
-pub(crate) struct Direct(
-    pub(in crate::protocol::command) 
-        fn(&mut Execution<'_>, &CommandRequest<'_>) -> Result<Answer, CommandError>,
-);
+pub(crate) struct Direct(pub(in crate::protocol::command) DirectFn);
+
+type DirectFn = fn(&mut Execution<'_>, &CommandRequest<'_>) -> Result<Answer, CommandError>;
 
 /// Keys whose positions depend on the arguments.
 #[derive(Clone, Copy, Debug)]

@@ -117,9 +117,10 @@ pub(super) fn bounded<T>(
     let limit = lua.set_memory_limit(0)?;
     let built = build();
     lua.set_memory_limit(limit)?;
-    match (1..lua.used_memory()).contains(&limit) {
-        true => Err(Error::MemoryError("not enough memory".to_owned())),
-        false => built,
+    if (1..lua.used_memory()).contains(&limit) {
+        Err(Error::MemoryError("not enough memory".to_owned()))
+    } else {
+        built
     }
 }
 
@@ -193,9 +194,10 @@ impl Budget {
 
     /// Returns how much more work may be charged.
     pub(super) fn left(&self) -> u64 {
-        match self.is_trial.get() {
-            true => TRIAL_CHARGES_MAX.saturating_sub(self.charges.get()),
-            false => WORK_MAX.saturating_sub(self.work().saturating_add(self.surcharges.get())),
+        if self.is_trial.get() {
+            TRIAL_CHARGES_MAX.saturating_sub(self.charges.get())
+        } else {
+            WORK_MAX.saturating_sub(self.work().saturating_add(self.surcharges.get()))
         }
     }
 

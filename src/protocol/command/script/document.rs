@@ -72,9 +72,10 @@ impl<'a> Decoder<'a> {
 
     /// Returns the script error for input that the parser rejected.
     pub(super) fn fault(&self, error: impl fmt::Display) -> mlua::Error {
-        match self.budget.is_metered() {
-            true => fault(self.lua, self.problem.get()),
-            false => fault(self.lua, error.to_string()),
+        if self.budget.is_metered() {
+            fault(self.lua, self.problem.get())
+        } else {
+            fault(self.lua, error.to_string())
         }
     }
 

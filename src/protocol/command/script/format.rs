@@ -175,9 +175,10 @@ fn low_byte(number: f64) -> u8 {
 }
 
 fn unsigned_long(number: f64) -> u64 {
-    match number >= LONG_LIMIT {
-        true => long(number - LONG_LIMIT).cast_unsigned() ^ (1 << 63),
-        false => long(number).cast_unsigned(),
+    if number >= LONG_LIMIT {
+        long(number - LONG_LIMIT).cast_unsigned() ^ (1 << 63)
+    } else {
+        long(number).cast_unsigned()
     }
 }
 

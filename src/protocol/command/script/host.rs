@@ -391,9 +391,12 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     // `redis.log` does nothing, because every voter would log the same line, and again at each replay.
     redis.set("log", lua.create_function(|_, _: MultiValue| Ok(()))?)?;
     redis.set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
-    let set_repl = |lua: &Lua, flags: f64| match flags == 3.0 {
-        true => Ok(()),
-        false => Err(fault(lua, "every write is replicated: only redis.REPL_ALL is supported")),
+    let set_repl = |lua: &Lua, flags: f64| {
+        if flags == 3.0 {
+            Ok(())
+        } else {
+            Err(fault(lua, "every write is replicated: only redis.REPL_ALL is supported"))
+        }
     };
     redis.set("set_repl", lua.create_function(set_repl)?)?;
     Ok(redis)
@@ -409,15 +412,16 @@ pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()
             (Some(max), None) => (1.0, max.trunc()),
             (Some(min), Some(max)) => (min.trunc(), max.trunc()),
         };
-        match min <= max {
-            true => Ok((fraction * (max - min + 1.0)).floor() + min),
-            false => Err(fault(
+        if min <= max {
+            Ok((fraction * (max - min + 1.0)).floor() + min)
+        } else {
+            Err(fault(
                 lua,
                 format!(
                     "bad argument #{} to 'random' (interval is empty)",
                     1 + u8::from(bounds.1.is_some())
                 ),
-            )),
+            ))
         }
     };
     math.set("random", lua.create_function(draw)?)?;

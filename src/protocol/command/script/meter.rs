@@ -176,9 +176,10 @@ impl Meter {
         for bytes in std::mem::take(&mut self.colliding) {
             let before = lua.used_memory();
             bounded(lua, 0, || lua.create_string(&bytes))?;
-            match lua.used_memory() > before + bytes.len() {
-                true => self.strings.remove(&bytes),
-                false => self.colliding.push(bytes),
+            if lua.used_memory() > before + bytes.len() {
+                self.strings.remove(&bytes)
+            } else {
+                self.colliding.push(bytes)
             }
         }
         (self.collisions, self.collisions_min) = (0, 4 * self.forgetting_work());

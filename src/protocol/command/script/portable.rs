@@ -187,9 +187,10 @@ fn pow(base: f64, exponent: f64) -> f64 {
         let error = libm::fma(high, by_high, -product) + (high * by_low + low * by_high);
         (product + error, error - (product + error - product))
     };
-    let factor = match exponent < 0.0 {
-        true => (1.0 / base, libm::fma(-1.0 / base, base, 1.0) / base),
-        false => (base, 0.0),
+    let factor = if exponent < 0.0 {
+        (1.0 / base, libm::fma(-1.0 / base, base, 1.0) / base)
+    } else {
+        (base, 0.0)
     };
     let count = exponent.abs() as u32;
     let step = |power, bit: u32| match count >> bit & 1 {

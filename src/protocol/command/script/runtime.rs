@@ -286,9 +286,12 @@ impl Runtime {
             lua.create_function(move |_, work: f64| shared_budget.charge(work as u64))?,
         )?;
         // C truncates larger numbers in ways that depend on the processor.
-        let int = |lua: &Lua, number: f64| match number.abs() < f64::from(1 << 30) {
-            true => Ok(number),
-            false => Err(budget::fault(lua, "number has no integer representation below 2^30")),
+        let int = |lua: &Lua, number: f64| {
+            if number.abs() < f64::from(1 << 30) {
+                Ok(number)
+            } else {
+                Err(budget::fault(lua, "number has no integer representation below 2^30"))
+            }
         };
         native.set("int", lua.create_function(int)?)?;
         let shared_budget = Rc::clone(budget);
@@ -342,9 +345,10 @@ impl Runtime {
         }
         let source = decompress_to_vec_with_limit(&invocation.code, PREPARED_BYTES_MAX)
             .map_err(|_| Error::runtime("the script cannot be unpacked"))?;
-        let Instrumented { source, cost } = match self.budget.is_metered() {
-            true => instrument(&source, self.budget.is_exact(), self.budget.watches_tables),
-            false => Instrumented { source, cost: Cost::default() },
+        let Instrumented { source, cost } = if self.budget.is_metered() {
+            instrument(&source, self.budget.is_exact(), self.budget.watches_tables)
+        } else {
+            Instrumented { source, cost: Cost::default() }
         };
         charge(cost)?;
         let function = compile(&self.lua, &source)?;
@@ -409,9 +413,10 @@ impl Runtime {
         }
         cx.work += self.budget.work();
         let text = self.describe(&error, invocation.sha);
-        match text.starts_with(b"NEEDSSTRONG") {
-            true => ScriptResult::NeedsStrong(Answer::Misread(text)),
-            false => ScriptResult::Answered(Answer::Misread(text)),
+        if text.starts_with(b"NEEDSSTRONG") {
+            ScriptResult::NeedsStrong(Answer::Misread(text))
+        } else {
+            ScriptResult::Answered(Answer::Misread(text))
         }
     }
 

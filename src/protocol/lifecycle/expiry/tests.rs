@@ -88,9 +88,10 @@ fn ttl_removed_during_a_partition_keeps_the_key() {
         cluster.set(0, "other", 10);
         cluster.deliver();
         [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, true));
-        match extends_ttl {
-            true => cluster.expire(2, "key", 1_000),
-            false => drop(cluster.execute(2, Operation::Keys(Keys::Persist("key".into())))),
+        if extends_ttl {
+            cluster.expire(2, "key", 1_000)
+        } else {
+            drop(cluster.execute(2, Operation::Keys(Keys::Persist("key".into()))))
         }
         cluster.advance(PURGE_TIME);
         assert_eq!(cluster.get(0, "key"), Answer::Nil);

@@ -40,9 +40,10 @@ impl Collection {
 
     /// Returns the time between two collection steps.
     pub(super) fn interval(state: &Replicated) -> Duration {
-        match Self::is_urgent(state) {
-            true => URGENT_INTERVAL.min(state.config().interval),
-            false => state.config().interval,
+        if Self::is_urgent(state) {
+            URGENT_INTERVAL.min(state.config().interval)
+        } else {
+            state.config().interval
         }
     }
 
@@ -77,9 +78,10 @@ impl Collection {
         let expired = state.store().keys_live() - state.store().keys_shown(state.wall());
         // An expired key has at least two cells: its value and its expiry time.
         let garbage = state.store().tombstones() + 2 * expired;
-        match garbage * GARBAGE_RATIO >= state.store().cells() {
-            true => Some(ABSENCE_MAX),
-            false => state.is_full().then_some(RESTART_TIME),
+        if garbage * GARBAGE_RATIO >= state.store().cells() {
+            Some(ABSENCE_MAX)
+        } else {
+            state.is_full().then_some(RESTART_TIME)
         }
     }
 }

@@ -273,10 +273,8 @@ impl<'a> Record<'a> {
 
     /// Returns the directory index of the cell with this name, or else the index at which to insert it.
     pub(super) fn search(&self, name: &SplitField<'_>) -> Result<usize, usize> {
-        let Range { mut start, mut end } = match name.is_element() {
-            true => self.span(name.role),
-            false => 0..self.header.controls.into(),
-        };
+        let Range { mut start, mut end } =
+            if name.is_element() { self.span(name.role) } else { 0..self.header.controls.into() };
         while start < end {
             let middle = start.midpoint(end);
             let bytes = &self.cells[offset(self.directory[middle])..];

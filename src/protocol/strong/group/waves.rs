@@ -70,9 +70,10 @@ impl Bundle {
     /// Bundles `next` with `earlier`, which is a message or a bundle. Returns `None` if the bundle is full, or if a
     /// message is large enough that transfers could shorten it.
     pub(crate) fn join(earlier: &[u8], next: &[u8]) -> Option<Bytes> {
-        let (mut bundle, added) = match earlier.starts_with(BUNDLE_PREFIX) {
-            true => (earlier.to_vec(), &[next][..]),
-            false => (BUNDLE_PREFIX.to_vec(), &[earlier, next][..]),
+        let (mut bundle, added) = if earlier.starts_with(BUNDLE_PREFIX) {
+            (earlier.to_vec(), &[next][..])
+        } else {
+            (BUNDLE_PREFIX.to_vec(), &[earlier, next][..])
         };
         for message in added {
             if MessageSplitter::may_have_entry_parts(message.len())

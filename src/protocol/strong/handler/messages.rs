@@ -121,18 +121,13 @@ impl InputHandler<'_> {
 
     /// Sends a message to a member, which may be this one.
     pub(super) fn send(&mut self, to: NodeId, message: StrongMessage) {
-        match to == self.state.config().node {
-            true => {
-                self.receive(
-                    Remote {
-                        peer: to,
-                        origin: self.state.config().origin,
-                        epoch: self.state.epoch(),
-                    },
-                    message,
-                );
-            }
-            false => self.log.send_message(self.state, to, message, self.output),
+        if to == self.state.config().node {
+            self.receive(
+                Remote { peer: to, origin: self.state.config().origin, epoch: self.state.epoch() },
+                message,
+            );
+        } else {
+            self.log.send_message(self.state, to, message, self.output)
         }
     }
 

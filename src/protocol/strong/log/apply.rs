@@ -318,9 +318,10 @@ impl Log {
             // The slot could not be applied, so this voter needs a state transfer.
             hard_state.ledger.slot = slot;
         }
-        match std::mem::take(&mut self.applier.changed) {
-            true => state.record_hard_state(hard_state, output),
-            false => Self::record_applied(state, hard_state, output),
+        if std::mem::take(&mut self.applier.changed) {
+            state.record_hard_state(hard_state, output)
+        } else {
+            Self::record_applied(state, hard_state, output)
         }
         output.append.end_unit();
     }
@@ -370,9 +371,10 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>),
         }
         let mut task = Task::decode(call.operation)
             .map_err(|error| format!("an operation that this version cannot decode ({error})"))?;
-        match code.restore(&mut task) {
-            true => Ok(Action::Operate(task)),
-            false => Err("a call of a script without its code".to_owned()),
+        if code.restore(&mut task) {
+            Ok(Action::Operate(task))
+        } else {
+            Err("a call of a script without its code".to_owned())
         }
     });
     let actions = actions.collect::<Result<_, _>>()?;

@@ -77,9 +77,12 @@ impl Log {
         now: Time,
     ) -> Vec<WallTime> {
         let ledger = &hard_state.ledger;
-        let clock = |node: &NodeId| match *node == state.config().node {
-            true => Some(state.wall()).filter(|wall| *wall > WallTime(0)),
-            false => self.clocks.estimate(now, *node),
+        let clock = |node: &NodeId| {
+            if *node == state.config().node {
+                Some(state.wall()).filter(|wall| *wall > WallTime(0))
+            } else {
+                self.clocks.estimate(now, *node)
+            }
         };
         let mut clocks: Vec<WallTime> = ledger.voter_set.values().filter_map(clock).collect();
         clocks.sort_unstable_by(|one, other| other.cmp(one));

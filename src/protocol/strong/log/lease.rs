@@ -162,9 +162,12 @@ impl Log {
         bound: impl Fn(NodeId, &Reading) -> Option<WallTime>,
     ) -> Option<MajorityTime> {
         let (now, own, ledger) = (state.now(), state.wall(), &hard_state.ledger);
-        let bound = |node: NodeId| match node == state.config().node {
-            true => Some(own),
-            false => bound(node, self.readings.of(node)?),
+        let bound = |node: NodeId| {
+            if node == state.config().node {
+                Some(own)
+            } else {
+                bound(node, self.readings.of(node)?)
+            }
         };
         let [mut clocks, mut estimates]: [SmallVec<[WallTime; VOTERS_MAX]>; 2] = Default::default();
         for node in ledger.voter_set.values() {

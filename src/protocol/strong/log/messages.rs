@@ -36,9 +36,10 @@ impl Log {
                 continue;
             }
             let message = Message::Strong(Box::new(strong_message));
-            let lane = match message.bytes() > PUSH_BYTES_MAX {
-                true => Lane::Exchange { round: RoundId(state.rng().u64(..)), last: true },
-                false => Lane::Vote,
+            let lane = if message.bytes() > PUSH_BYTES_MAX {
+                Lane::Exchange { round: RoundId(state.rng().u64(..)), last: true }
+            } else {
+                Lane::Vote
             };
             state.sender().send(to, lane, message, output);
         }

@@ -123,9 +123,10 @@ impl Log {
             node: *node,
             up: *node == state.config().node || peers.live(*node).is_some(),
             joins: self.group().is_some_and(|group| !votes(group, voter)),
-            applied: match Some(*voter) == hard_state.voter {
-                true => Some(ledger.slot),
-                false => self.progress_of(*voter).map(|(_, applied)| applied),
+            applied: if Some(*voter) == hard_state.voter {
+                Some(ledger.slot)
+            } else {
+                self.progress_of(*voter).map(|(_, applied)| applied)
             },
         });
         voters.collect()

@@ -79,9 +79,12 @@ impl Log {
         let first_up =
             ledger.voter_set.iter().find(|(voter, node)| voting.contains(voter) && is_up(node));
         let is_due = (hard_state.has_log() || is_changing)
-            && self.primary_node(hard_state).is_some_and(|primary| match is_up(&primary) {
-                true => is_silent,
-                false => first_up.is_some_and(|(_, node)| *node == own),
+            && self.primary_node(hard_state).is_some_and(|primary| {
+                if is_up(&primary) {
+                    is_silent
+                } else {
+                    first_up.is_some_and(|(_, node)| *node == own)
+                }
             })
             && self.follows(hard_state)
             && self.learns_own_outcomes(hard_state)

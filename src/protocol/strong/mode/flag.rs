@@ -78,9 +78,10 @@ impl Switch {
             ),
             SwitchBlocker::Members(nodes) => {
                 let names: Vec<_> = nodes.iter().map(|node| view.roster.label(*node)).collect();
-                let remedy = match may_leave_out(view, &nodes) {
-                    true => format!("a member that is away for {LEAVE_OUT_AFTER:?} is left out"),
-                    false => "`quorumor mode strong` shows how to leave them out".to_owned(),
+                let remedy = if may_leave_out(view, &nodes) {
+                    format!("a member that is away for {LEAVE_OUT_AFTER:?} is left out")
+                } else {
+                    "`quorumor mode strong` shows how to leave them out".to_owned()
                 };
                 (format!("{} to come up", names.join(", ")), remedy)
             }
@@ -203,13 +204,14 @@ impl Switch {
         }
         let change = match (flag_change(cx.view()), flag(cx.view())) {
             (FlagChange::Changed, Some(to)) if self.knows_mode(cx.view()) => {
-                match to == other_mode(cx.view()) {
-                    true => FlagChange::Requested(ModeRequest {
+                if to == other_mode(cx.view()) {
+                    FlagChange::Requested(ModeRequest {
                         id: cx.state.rng().u64(..),
                         to,
                         after: cx.view().last_strong_epoch(),
-                    }),
-                    false => FlagChange::Settled,
+                    })
+                } else {
+                    FlagChange::Settled
                 }
             }
             (FlagChange::Requested(request), _) if !is_open_request(cx.view(), &request) => {
@@ -261,9 +263,10 @@ impl Switch {
 /// that depends on such members therefore suffices only if the absent members are too few to switch.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     let reachable = view.members_without(absent).len();
-    match view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
-        true => reachable > absent.len() || reachable >= RUNNING_MIN,
-        false => reachable > absent.len() && absent.len() < RUNNING_MIN,
+    if view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
+        reachable > absent.len() || reachable >= RUNNING_MIN
+    } else {
+        reachable > absent.len() && absent.len() < RUNNING_MIN
     }
 }
 
@@ -293,9 +296,10 @@ pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
     update_flag(cx, |stored| {
         stored.change = FlagChange::Settled;
         let Some(before) = before.filter(|_| stored.mode.is_some()) else { return };
-        stored.change = match stored.mode == before.flag {
-            true => before.request.map_or(FlagChange::Settled, FlagChange::Requested),
-            false => FlagChange::Changed,
+        stored.change = if stored.mode == before.flag {
+            before.request.map_or(FlagChange::Settled, FlagChange::Requested)
+        } else {
+            FlagChange::Changed
         };
     });
 }
@@ -363,9 +367,12 @@ fn is_open_request(view: View<'_>, request: &ModeRequest) -> bool {
 
 /// The active members with an open request, by id.
 fn requesters(view: View<'_>) -> Vec<NodeId> {
-    let request = |node: NodeId| match node == view.state.config().node {
-        true => own_request(view),
-        false => view.roster.declaration(node)?.request,
+    let request = |node: NodeId| {
+        if node == view.state.config().node {
+            own_request(view)
+        } else {
+            view.roster.declaration(node)?.request
+        }
     };
     let mut members = view.members_without(&[]);
     members.retain(|node| request(*node).is_some_and(|request| is_open_request(view, &request)));

@@ -181,9 +181,10 @@ impl Switch {
         };
         let over = self.requests.waiting.extract_if(.., is_over);
         for request in over.collect::<Vec<_>>() {
-            let outcome = request.reported.unwrap_or(match request.order.to == mode {
-                true => Switched::Done { epoch },
-                false => Switched::Aborted { epoch, nodes: blockers.to_vec() },
+            let outcome = request.reported.unwrap_or(if request.order.to == mode {
+                Switched::Done { epoch }
+            } else {
+                Switched::Aborted { epoch, nodes: blockers.to_vec() }
             });
             answer_requester(cx, request.by, outcome);
         }

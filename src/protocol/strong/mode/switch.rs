@@ -349,12 +349,11 @@ impl Switch {
         let Some(epoch) = ledger.epoch.0.checked_add(1).map(Epoch) else { return false };
         let own = hard_state.voter;
         let rank = ledger.voter_set.keys().position(|voter| Some(*voter) == own).unwrap_or(0);
-        let pause = match own == Some(*by) {
-            true => Duration::ZERO,
-            false => {
-                (TAKEOVER + peers.slack.times(3, now))
-                    * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
-            }
+        let pause = if own == Some(*by) {
+            Duration::ZERO
+        } else {
+            (TAKEOVER + peers.slack.times(3, now))
+                * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
         };
         self.drive = Some(Drive {
             epoch,

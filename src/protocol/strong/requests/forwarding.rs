@@ -301,9 +301,10 @@ impl Requests {
                 let rest = outcomes.split_off(fitting(sizes));
                 let message =
                     StrongMessage::Forwarded { outcomes: std::mem::replace(&mut outcomes, rest) };
-                match awaits_sync {
-                    true => cx.log.send_durably(cx.state, peer, message, cx.output),
-                    false => cx.log.send_message(cx.state, peer, message, cx.output),
+                if awaits_sync {
+                    cx.log.send_durably(cx.state, peer, message, cx.output)
+                } else {
+                    cx.log.send_message(cx.state, peer, message, cx.output)
                 }
             }
         }

@@ -242,9 +242,10 @@ impl Requests {
     ) {
         let (requesters, calls): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         #[cfg(test)]
-        let requesters = match cx.state.has_injected_bug(InjectedBug::AnswersEarly) {
-            true => self.answer_early(cx.state, requesters, &calls),
-            false => requesters,
+        let requesters = if cx.state.has_injected_bug(InjectedBug::AnswersEarly) {
+            self.answer_early(cx.state, requesters, &calls)
+        } else {
+            requesters
         };
         let number = self.next_entry;
         self.next_entry += 1;
@@ -291,9 +292,10 @@ impl Requests {
         number: u64,
         EntryDraft { incarnation, entry, calls }: EntryDraft,
     ) {
-        let result = match incarnation == cx.log.incarnation() {
-            true => cx.log.propose(cx.now, entry.clone()),
-            false => Err(Refused::Stopped),
+        let result = if incarnation == cx.log.incarnation() {
+            cx.log.propose(cx.now, entry.clone())
+        } else {
+            Err(Refused::Stopped)
         };
         let Err(why) = result else {
             self.proposed.entry(number).and_modify(|it| {

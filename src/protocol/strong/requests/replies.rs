@@ -25,11 +25,10 @@ impl Replies {
             self.kept.extract_if((sender, 0, 0)..(sender, incarnation, oldest), |_, _| true);
         self.bytes -= received.map(|(_, (it, _))| size(&it)).sum::<usize>();
         self.bytes += size(outcome);
-        match self.bytes <= BYTES_MAX {
-            true => {
-                _ = self.kept.insert((sender, incarnation, number), (outcome.clone(), ttl_start))
-            }
-            false => *self = Self::default(),
+        if self.bytes <= BYTES_MAX {
+            _ = self.kept.insert((sender, incarnation, number), (outcome.clone(), ttl_start))
+        } else {
+            *self = Self::default();
         }
     }
 

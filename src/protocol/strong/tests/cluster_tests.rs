@@ -228,9 +228,10 @@ impl Cluster {
         let link = (one.min(other), one.max(other));
         self.cut.retain(|it| *it != link);
         for (at, peer) in [(one, other), (other, one)] {
-            match cut {
-                true => self.handle(at, Input::PeerDown(Self::id(peer))),
-                false => self.handle(at, Input::PeerUp(Self::id(peer), Duration::from_millis(1))),
+            if cut {
+                self.handle(at, Input::PeerDown(Self::id(peer)))
+            } else {
+                self.handle(at, Input::PeerUp(Self::id(peer), Duration::from_millis(1)))
             }
         }
         if cut {
@@ -341,9 +342,8 @@ impl Cluster {
         &mut self,
         mut rule: impl FnMut(usize, usize, &StrongMessage) -> bool + 'static,
     ) {
-        self.on_strong_messages(move |from, to, message| match rule(from, to, message) {
-            true => TestDelivery::Lost,
-            false => TestDelivery::Arrives,
+        self.on_strong_messages(move |from, to, message| {
+            if rule(from, to, message) { TestDelivery::Lost } else { TestDelivery::Arrives }
         });
     }
 

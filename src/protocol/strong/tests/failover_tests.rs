@@ -31,9 +31,10 @@ fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
         let silent = voters[position];
         max_increment_latency(&mut cluster, client, 1..4);
         cluster.on_strong_messages(move |from, to, message| {
-            let is_held = match proposes {
-                true => from == silent && matches!(message, StrongMessage::Forwarded { .. }),
-                false => from == silent || to == silent,
+            let is_held = if proposes {
+                from == silent && matches!(message, StrongMessage::Forwarded { .. })
+            } else {
+                from == silent || to == silent
             };
             if is_held { TestDelivery::Held } else { TestDelivery::Arrives }
         });

@@ -13,9 +13,10 @@ fn a_changed_flag_toggles_the_mode() {
         let mut fleet = Fleet::new(size, None, false);
         fleet.check(Eventual);
         for mode in [Strong, Eventual, Strong, Eventual] {
-            match together {
-                true => fleet.restart_together(Some(mode)),
-                false => (0..size).for_each(|it| fleet.restart(it, Some(mode), false)),
+            if together {
+                fleet.restart_together(Some(mode))
+            } else {
+                (0..size).for_each(|it| fleet.restart(it, Some(mode), false))
             }
             fleet.check(mode);
         }

@@ -292,9 +292,10 @@ fn operate(seed: u64) {
         eprintln!("seed {seed}: action {action}, {flag:?}, {order:?}, in {mode} mode");
         match action {
             0..=2 => {
-                match action == 0 && !fleet.in_memory {
-                    true => fleet.restart_together(flag),
-                    false => order.iter().for_each(|it| fleet.restart(*it, flag, action == 2)),
+                if action == 0 && !fleet.in_memory {
+                    fleet.restart_together(flag)
+                } else {
+                    order.iter().for_each(|it| fleet.restart(*it, flag, action == 2))
                 }
                 if let Some(changed) = flag.filter(|_| flag != stored) {
                     (mode, stored) = (changed, flag);

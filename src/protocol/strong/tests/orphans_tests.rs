@@ -90,9 +90,10 @@ fn the_late_writes_of_a_key_win_or_lose_together() {
             store.keys_with_deadline(),
             cluster.shard(3).orphans().count(),
         );
-        match is_written {
-            true => assert_eq!((values, rest), (["7", "7"].map(String::from), (false, 0, 0))),
-            false => assert_eq!((values, rest), (["mine", "105"].map(String::from), (true, 1, 0))),
+        if is_written {
+            assert_eq!((values, rest), (["7", "7"].map(String::from), (false, 0, 0)))
+        } else {
+            assert_eq!((values, rest), (["mine", "105"].map(String::from), (true, 1, 0)))
         }
     }
 }

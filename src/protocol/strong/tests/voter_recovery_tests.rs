@@ -187,9 +187,10 @@ fn recovery_needs_every_active_member() {
             cluster.write(other, "k", "2");
             assert!(!cluster.shard(other).strong_view().is_fenced());
         }
-        match retires {
-            true => drop(cluster.request(voter, Request::Retire { node: Cluster::id(away) })),
-            false => cluster.start(away),
+        if retires {
+            drop(cluster.request(voter, Request::Retire { node: Cluster::id(away) }))
+        } else {
+            cluster.start(away)
         }
         cluster.run_until("a voter", |cluster| {
             cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())

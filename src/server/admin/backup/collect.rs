@@ -51,9 +51,10 @@ impl Collector {
             let store = StoreId::of(replica.lock().shard());
             (replica.id, Some(Source::Local(replica, store)))
         };
-        let waiting = match is_local {
-            true => admin.replicas.data().into_iter().map(local).collect(),
-            false => admin.host.shards().ids().map(|shard| (shard, None)).collect(),
+        let waiting = if is_local {
+            admin.replicas.data().into_iter().map(local).collect()
+        } else {
+            admin.host.shards().ids().map(|shard| (shard, None)).collect()
         };
         Self { admin, waiting, reading: None }
     }
@@ -71,13 +72,14 @@ impl Collector {
             .filter(is_missing)
             .map(|it| it.to_string())
             .collect();
-        match missing.is_empty() {
-            true => Ok(()),
-            false => Err(BackupAborted(format!(
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(BackupAborted(format!(
                 "a backup would be incomplete: no live replica serves shard {}. `quorumor shards` names \
                  the nodes to start; `quorumor backup --local` copies only what this node holds",
                 missing.join(", ")
-            ))),
+            )))
         }
     }
 

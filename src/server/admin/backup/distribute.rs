@@ -33,9 +33,10 @@ pub(crate) async fn distribute(
     let layout = admin.host.shards();
     let mut batches: BTreeMap<ShardId, VecDeque<BackedUp>> = BTreeMap::new();
     for cell in cells.into_iter().filter(|it| !it.0.cell.key.is_internal()) {
-        match cell.is_deletion() {
-            true => counts.deleted += 1,
-            false => batches.entry(layout.shard_of(&cell.0.cell.key)).or_default().push_back(cell),
+        if cell.is_deletion() {
+            counts.deleted += 1;
+        } else {
+            batches.entry(layout.shard_of(&cell.0.cell.key)).or_default().push_back(cell)
         }
     }
     let mut batches = batches.into_iter().peekable();

@@ -64,9 +64,10 @@ pub(super) fn check(
 
 /// Returns why a backup would refuse this replica's copy, if it would.
 pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
-    match replica.is_placed {
-        true => replica.lock().shard().gap(),
-        false => check(admin, true, false).err().map(|Partial(gap)| gap),
+    if replica.is_placed {
+        replica.lock().shard().gap()
+    } else {
+        check(admin, true, false).err().map(|Partial(gap)| gap)
     }
 }
 

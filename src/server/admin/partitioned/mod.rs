@@ -95,9 +95,10 @@ impl Procedures for Partitioned {
     }
 
     fn leave(&self, within: Duration) -> ProcedureFuture<'_, Result<(), LeaveError>> {
-        match self.leaves_by_moves() {
-            true => Box::pin(self.leave_by_moves(within)),
-            false => Box::pin(self.members.leave(within)),
+        if self.leaves_by_moves() {
+            Box::pin(self.leave_by_moves(within))
+        } else {
+            Box::pin(self.members.leave(within))
         }
     }
 

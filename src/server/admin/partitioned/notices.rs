@@ -109,9 +109,10 @@ pub(super) fn format_shards(shards: &[ShardId]) -> String {
 /// Returns a member's name, with a prefix of its id if another member has that name too.
 fn label(overview: &Overview, node: NodeId) -> String {
     let name = overview.name(node);
-    match overview.members().into_iter().any(|it| it != node && overview.name(it) == name) {
-        true => with_id(name, node),
-        false => name.to_owned(),
+    if overview.members().into_iter().any(|it| it != node && overview.name(it) == name) {
+        with_id(name, node)
+    } else {
+        name.to_owned()
     }
 }
 

@@ -125,9 +125,12 @@ impl ClusterRecovery<'_> {
             self.recover_chunk(chunk, mode, version).await?;
         }
         if let Some(to) = self.options.to.filter(|to| *to != mode) {
-            let switch = |table: &mut Table| match table.switch_to(to) {
-                true => Ok(()),
-                false => Err("a switch to eventual mode has to finish first".to_owned()),
+            let switch = |table: &mut Table| {
+                if table.switch_to(to) {
+                    Ok(())
+                } else {
+                    Err("a switch to eventual mode has to finish first".to_owned())
+                }
             };
             retry(|| self.edit(switch)).await?;
         }
@@ -135,9 +138,10 @@ impl ClusterRecovery<'_> {
         let is_open =
             |table: &Table| table.version >= version && table.shards.iter().all(|it| it.is_open);
         let is_done = || is_open(&self.partition.table().table);
-        match wait_until(MERGE_TIME, is_done).await {
-            true => Ok(plans),
-            false => Err("not all shards are open yet; see `quorumor shards`".to_owned()),
+        if wait_until(MERGE_TIME, is_done).await {
+            Ok(plans)
+        } else {
+            Err("not all shards are open yet; see `quorumor shards`".to_owned())
         }
     }
 

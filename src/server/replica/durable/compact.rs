@@ -59,9 +59,10 @@ impl Durable {
     /// An idle node writes one sooner: it delays no client, and the next start has less to read.
     fn wants_snapshot(&self, disk_bytes: u64, live_bytes: u64, is_quiet: bool) -> bool {
         let journal = disk_bytes.saturating_sub(live_bytes);
-        let threshold = match is_quiet {
-            true => JOURNAL_BYTES_MIN.max(live_bytes / 2),
-            false => JOURNAL_BYTES_MIN_BUSY.max(live_bytes),
+        let threshold = if is_quiet {
+            JOURNAL_BYTES_MIN.max(live_bytes / 2)
+        } else {
+            JOURNAL_BYTES_MIN_BUSY.max(live_bytes)
         };
         journal >= threshold.min(JOURNAL_BYTES_MAX)
     }
@@ -189,9 +190,12 @@ impl Replica {
     /// Writes this replica into a snapshot. Returns false if it resyncs or the node closes.
     fn export(&self, writer: &mut SnapshotWriter) -> Result<bool, StorageError> {
         let (mut append, mut scratch) = (Append::default(), Vec::new());
-        let mut write = |piece: &[u8]| match self.is_placed {
-            true => writer.write(tag::records(self.id, piece, &mut scratch)),
-            false => writer.write(piece),
+        let mut write = |piece: &[u8]| {
+            if self.is_placed {
+                writer.write(tag::records(self.id, piece, &mut scratch))
+            } else {
+                writer.write(piece)
+            }
         };
         let (log, resyncs) = {
             let guard = self.lock();

@@ -50,9 +50,10 @@ pub(crate) fn recover_node(
     random: u32,
 ) -> Result<RecoveredNode, StartError> {
     let started = Instant::now();
-    let (directory, lost) = match storage.salvage {
-        true => Directory::salvage(&storage.directory)?,
-        false => (Directory::open(&storage.directory)?, Vec::new()),
+    let (directory, lost) = if storage.salvage {
+        Directory::salvage(&storage.directory)?
+    } else {
+        (Directory::open(&storage.directory)?, Vec::new())
     };
     let had_journal = directory.has_journal()?;
     let resolved = ResolvedLayout::of(&directory, layout, storage.salvage)?;

@@ -68,9 +68,10 @@ impl Durable {
 
     /// Returns advice on how much space to free to end the refusal. That includes room for data that is only in memory.
     pub(super) fn space_advice(&self) -> String {
-        let unstored = match self.is_open() {
-            true => 0,
-            false => self.sizes.live().saturating_sub(self.journal.disk_bytes()),
+        let unstored = if self.is_open() {
+            0
+        } else {
+            self.sizes.live().saturating_sub(self.journal.disk_bytes())
         };
         // Add 1 MiB for the short segments that come next.
         let mebibytes = (self.journal.shortfall() + unstored).div_ceil(1 << 20) + 1;

@@ -96,9 +96,10 @@ impl Replica {
         let mut last = Position::default();
         for piece in append.pieces() {
             tag::records(self.id, piece, frame);
-            last = match frame.len() > LARGE_RECORDS_BYTES {
-                true => journal.append_owned(std::mem::take(frame), at_once),
-                false => journal.append_all(std::iter::once(&frame[..]), at_once),
+            last = if frame.len() > LARGE_RECORDS_BYTES {
+                journal.append_owned(std::mem::take(frame), at_once)
+            } else {
+                journal.append_all(std::iter::once(&frame[..]), at_once)
             };
         }
         last

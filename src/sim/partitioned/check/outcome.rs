@@ -23,9 +23,10 @@ pub(in crate::sim::partitioned) fn check(
     for read in reads {
         let Some(shown) = read.read_value() else { return Err(("rest", read.to_string())) };
         let history = keys.get(read.key()).map_or(&[][..], Vec::as_slice);
-        match read.key().starts_with(COUNTER) {
-            true => check_counter(read, shown, history, orphans)?,
-            false => check_register(read, shown, history, orphans)?,
+        if read.key().starts_with(COUNTER) {
+            check_counter(read, shown, history, orphans)?
+        } else {
+            check_register(read, shown, history, orphans)?
         }
     }
     Ok(())

@@ -101,12 +101,13 @@ impl Options {
             at + 2 < request.len() && (request.is(at + 1, "~") || request.is(at + 1, "="));
         self.is_approximate = has_operator && request.is(at + 1, "~");
         let last = at + 1 + usize::from(has_operator);
-        self.threshold = Some(match request.is(at, "minid") {
-            true => Threshold::MinId(Id::parse(&request.argument(last))?),
-            false => Threshold::Length(
+        self.threshold = Some(if request.is(at, "minid") {
+            Threshold::MinId(Id::parse(&request.argument(last))?)
+        } else {
+            Threshold::Length(
                 u64::try_from(request.integer(last)?)
                     .map_err(|_| CommandError::Text("ERR The MAXLEN argument must be >= 0."))?,
-            ),
+            )
         });
         Ok(last)
     }
