@@ -642,6 +642,6 @@ mod cluster_tests;
 #[cfg(test)]
 mod pressure_tests;
 #[cfg(test)]
-mod properties;
+mod property_tests;
 #[cfg(test)]
 mod tests;

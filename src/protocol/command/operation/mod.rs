@@ -29,7 +29,7 @@ mod keys;
 mod lists;
 mod part;
 #[cfg(test)]
-pub(crate) mod properties;
+pub(crate) mod property_tests;
 mod random;
 mod sets;
 mod sorted;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::cluster_tests::{Cluster, PURGE_TIME, SECOND, id};
-use crate::protocol::command::operation::properties::reads;
+use crate::protocol::command::operation::property_tests::reads;
 use crate::protocol::command::operation::{
     Answer, Argument, End, Ends, Expiry as Deadline, Hash, Keys, Lists, Only, Operation, Sets, Text,
 };
