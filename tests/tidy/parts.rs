@@ -46,7 +46,7 @@ const LAB: &[&str] =
 
 /// The product's files below a folder.
 fn product_files(folder: &str) -> Vec<String> {
-    let is_test = |file: &String| file.ends_with("tests.rs") || file.ends_with("laws.rs");
+    let is_test = |file: &String| file.ends_with("tests.rs");
     files(folder, ".rs").into_iter().filter(|file| !is_test(file)).collect()
 }
 
