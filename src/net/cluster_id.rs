@@ -13,12 +13,13 @@
 //! not against an attacker who holds the secret.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
 use super::hello::{CloseCode, CloseReason, ClusterInfo, Hello, OriginalClusterId};
 use super::{Net, Secret};
+use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 
 /// The prefix of the refusal message. The refusal shares its close code with other cluster mismatches, so that 0.2.0
@@ -137,40 +138,84 @@ impl ClusterIdCheck {
     }
 }
 
-impl Net {
-    /// Takes the other members from the roster, and returns what the data directory should record.
-    pub(crate) fn update_membership(&self, roster: BTreeSet<NodeId>, has_data: bool) -> Membership {
-        let mut ours = self.inner.cluster_check.lock();
+/// The [`ClusterIdCheck`] of a running node, which its handshakes and its write path share.
+pub(super) struct SharedClusterIdCheck {
+    state: Mutex<ClusterIdCheck>,
+    /// Set once `record_has_data` has updated `state`, so that later calls skip the lock.
+    had_data: AtomicBool,
+}
+
+impl SharedClusterIdCheck {
+    pub(super) fn new(state: ClusterIdCheck) -> Self {
+        Self { state: Mutex::new(state), had_data: AtomicBool::new(false) }
+    }
+
+    /// Returns what this node appends to its hello.
+    pub(super) fn cluster_info(&self) -> ClusterInfo {
+        self.state.lock().cluster_info()
+    }
+
+    fn update_membership(&self, roster: BTreeSet<NodeId>, has_data: bool) -> Membership {
+        let mut ours = self.state.lock();
         ours.roster = roster;
         ours.is_empty &= !has_data;
         Membership { home: Some(ours.original_id), has_data, members: ours.members().collect() }
+    }
+
+    #[inline]
+    fn record_has_data(&self, has_data: impl FnOnce() -> bool) {
+        if !self.had_data.load(Ordering::Relaxed) && has_data() {
+            self.state.lock().is_empty = false;
+            self.had_data.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.state.lock().is_empty
+    }
+
+    fn is_member(&self, peer: NodeId) -> bool {
+        self.state.lock().members().any(|member| member == peer)
+    }
+
+    /// Checks `peer` and lets an empty node adopt its cluster ID, under one lock. Returns whether this node's ID changed.
+    fn check_and_adopt(
+        &self,
+        own_name: &str,
+        peer: NodeId,
+        hello: &Hello,
+    ) -> Result<bool, CloseReason> {
+        let mut ours = self.state.lock();
+        ours.check(own_name, peer, hello)?;
+        Ok(ours.adopt(peer, &hello.cluster_info.clone().unwrap_or_default()))
+    }
+}
+
+impl Net {
+    /// Takes the other members from the roster, and returns what the data directory should record.
+    pub(crate) fn update_membership(&self, roster: BTreeSet<NodeId>, has_data: bool) -> Membership {
+        self.inner.cluster_check.update_membership(roster, has_data)
     }
 
     /// Marks the node as no longer empty if `has_data` returns true, so that it stops linking with arbitrary clusters.
     /// Calls after that cost one atomic load.
     #[inline]
     pub(crate) fn record_has_data(&self, has_data: impl FnOnce() -> bool) {
-        if !self.inner.had_data.load(Ordering::Relaxed) && has_data() {
-            self.inner.cluster_check.lock().is_empty = false;
-            self.inner.had_data.store(true, Ordering::Relaxed);
-        }
+        self.inner.cluster_check.record_has_data(has_data);
     }
 
     /// Whether this node would still link with any cluster that has its secret and name.
     pub(crate) fn is_empty(&self) -> bool {
-        self.inner.cluster_check.lock().is_empty
+        self.inner.cluster_check.is_empty()
     }
 
     pub(super) fn is_member(&self, peer: NodeId) -> bool {
-        self.inner.cluster_check.lock().members().any(|member| member == peer)
+        self.inner.cluster_check.is_member(peer)
     }
 
     /// Runs the cluster ID check on a peer that is about to be admitted. An empty node adopts the peer's ID.
     pub(super) fn check_cluster_id(&self, peer: NodeId, hello: &Hello) -> Result<(), CloseReason> {
-        let mut ours = self.inner.cluster_check.lock();
-        ours.check(self.name(), peer, hello)?;
-        let id_changed = ours.adopt(peer, &hello.cluster_info.clone().unwrap_or_default());
-        drop(ours);
+        let id_changed = self.inner.cluster_check.check_and_adopt(self.name(), peer, hello)?;
         if id_changed {
             // The other peers are empty too, and adopt the new cluster ID in their next handshake.
             for link in self.links() {

@@ -18,7 +18,7 @@
 //! (`protocol/shard/recovery.rs`), so no data is lost or mixed up in the meantime.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future;
@@ -43,13 +43,31 @@ const POLLS_PER_PROBE: u32 = 20;
 /// How many answers prove that a node is alive.
 const ANSWERS_REQUIRED: u32 = 2;
 
+/// This run of the node, as distinct from earlier runs and from duplicates with the same key.
+pub(super) struct Run {
+    /// A random number drawn at every start, by which peers detect a restart.
+    id: u64,
+    started_at: Instant,
+}
+
+impl Run {
+    pub(super) fn start(id: u64) -> Self {
+        Self { id, started_at: Instant::now() }
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn info(&self, now: Instant) -> RunInfo {
+        RunInfo { uptime: now.saturating_duration_since(self.started_at), run_id: self.id }
+    }
+}
+
 impl Net {
     /// Returns this node's uptime and run id.
     pub(super) fn run_info(&self) -> RunInfo {
-        RunInfo {
-            uptime: self.now().saturating_duration_since(self.inner.started_at),
-            run_id: self.inner.run_id,
-        }
+        self.inner.run.info(self.now())
     }
 
     /// Decides which node stays, if an existing link leads to another process with the same key as `new` and both are
@@ -61,7 +79,7 @@ impl Net {
         &self,
         new: &Arc<Link>,
     ) -> Result<(), CloseReason> {
-        let old = self.inner.links.read().get(&new.peer).cloned();
+        let old = self.link(new.peer);
         let Some(old) = old.filter(|old| old.run_id != new.run_id) else { return Ok(()) };
         let (old_is_alive, new_is_alive) =
             future::zip(is_alive(&old.connection), is_alive(&new.connection)).await;
@@ -99,7 +117,7 @@ impl Net {
         hello: &Hello,
         connection: &Connection,
     ) -> CloseReason {
-        if hello.run_id == self.inner.run_id {
+        if hello.run_id == self.inner.run.id() {
             return CloseReason::new(CloseCode::SelfConnection, "this is the node itself");
         }
         let (ours, theirs) = (self.run_info(), hello.run_info());

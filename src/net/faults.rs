@@ -220,7 +220,7 @@ impl Net {
     /// Replaces the fault on the link to `peer`, whether or not the link is up. May block briefly.
     pub(crate) fn set_fault(&self, peer: NodeId, fault: LinkFault) {
         let Some(faults) = &self.inner.faults else { return };
-        let link = self.inner.links.read().get(&peer).cloned();
+        let link = self.link(peer);
         if let Some(link) = link.filter(|link| faults.at(link.address).latency != fault.latency) {
             link.announced.announce_change(&link.connection, 2 * fault.latency);
         }

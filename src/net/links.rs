@@ -20,17 +20,6 @@ use super::listener::hello_timeout;
 use crate::protocol::id::NodeId;
 
 impl Net {
-    pub(super) fn check_quarantine(&self, peer: NodeId) -> Result<(), CloseReason> {
-        let left = self.inner.quarantine.lock().get(&peer).map(|until| until.left());
-        match left {
-            Some(left) if !left.is_zero() => Err(CloseReason::new(
-                CloseCode::Quarantined,
-                format!("quarantined for another {} s", left.as_secs() + 1),
-            )),
-            _ => Ok(()),
-        }
-    }
-
     /// Admits a link that the peer has decided to keep, replacing any other link to that peer.
     pub(super) fn admit(&self, link: &Arc<Link>) -> Result<(), CloseReason> {
         self.insert(self.inner.links.write(), link)
@@ -141,7 +130,7 @@ impl Net {
         }
         drop(links);
         if let Some(reason) = ending.refused_reason() {
-            *self.inner.refusals.lock().counts.entry(reason).or_default() += 1;
+            self.inner.refusals.lock().count(reason);
             let failure = LinkFailure::refusal(reason, &ending.to_string());
             // `mark_down` logs it.
             self.inner.unlinked.record(link.address, Some(link.peer), &failure, self.now());

@@ -7,7 +7,7 @@
 //! are pending, a new client must first validate its address (QUIC retry). Every refusal is counted and reported to the
 //! handler, but an address is logged only once a minute.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -43,11 +43,6 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for exchanging hellos after the TLS handshake. The rule "one link per pair" also uses it, as the longest
 /// time that a hello can be in flight.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum interval between warnings about refusals of one address.
-const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum number of addresses tracked for that interval. Refusals of further addresses are logged at debug level
-/// only.
-const REFUSAL_LOG_ADDRESSES_MAX: usize = 256;
 
 /// [`HELLO_TIMEOUT`] for a link with this round trip.
 pub(super) fn hello_timeout(round_trip: Duration) -> Duration {
@@ -194,7 +189,7 @@ impl Net {
         dialled: bool,
     ) -> Result<ConnectOutcome, HelloError> {
         let peer = peer_of(connection)?;
-        self.check_quarantine(peer)?;
+        self.inner.quarantine.check(peer)?;
         // Faults apply only to the direct path, not to relayed connections.
         let faults =
             self.inner.faults.as_ref().filter(|_| alias_of(connection.remote_address()).is_none());
@@ -279,13 +274,13 @@ impl Net {
         Hello {
             cluster: self.cluster().to_owned(),
             name: self.name().to_owned(),
-            run_id: self.inner.run_id,
+            run_id: self.inner.run.id(),
             linked,
             extra: self.inner.hello_extra.clone(),
             uptime_ms: u64::try_from(self.run_info().uptime.as_millis()).unwrap_or(u64::MAX),
             level_max: Some(self.levels().max),
             layout: self.inner.layout,
-            cluster_info: Some(self.inner.cluster_check.lock().cluster_info()),
+            cluster_info: Some(self.inner.cluster_check.cluster_info()),
         }
         .to_bytes(self.levels().min)
     }
@@ -329,7 +324,9 @@ impl Net {
         let peer = peer.filter(|_| reason != RefusedReason::Clone);
         let is_new_failure =
             is_lasting && self.inner.unlinked.record(address, peer, &failure, self.now());
-        if self.count_refusal(address.ip(), reason) || is_new_failure {
+        let now = self.now();
+        let is_warning_due = self.inner.refusals.lock().record(address.ip(), reason, now);
+        if is_warning_due || is_new_failure {
             log::warn!("refused {address} ({reason}): {why}. To fix: {}", failure.remedy);
         } else {
             log::debug!("refused {address} ({reason}): {why}");
@@ -337,20 +334,6 @@ impl Net {
         if let Some(handler) = self.handler() {
             handler(self, NetEvent::Refused { address, reason, why: why.to_owned() });
         }
-    }
-
-    /// Counts a refusal, and returns whether it should be logged as a warning.
-    fn count_refusal(&self, address: IpAddr, reason: RefusedReason) -> bool {
-        let now = self.now();
-        let mut refusals = self.inner.refusals.lock();
-        *refusals.counts.entry(reason).or_default() += 1;
-        refusals.logged.retain(|_, at| now.duration_since(*at) < REFUSAL_LOG_INTERVAL);
-        let has_room = refusals.logged.len() < REFUSAL_LOG_ADDRESSES_MAX;
-        let is_new = !refusals.logged.contains_key(&(address, reason));
-        if is_new && has_room {
-            refusals.logged.insert((address, reason), now);
-        }
-        is_new && has_room
     }
 }
 

@@ -17,11 +17,13 @@
 //!
 //! The files:
 //! - `identity`: the secret, keys, certificates and ids; `tuning`: QUIC's settings and their reasons.
-//! - `driver`, `watchdog`: the QUIC thread; `socket`: UDP under quinn; `emulation`: the emulated network of a profile.
-//! - `faults`: cuts, latency and loss set at run time.
+//! - `driver`, `watchdog`: the QUIC thread; `socket`: UDP under quinn; `datagrams`: the socket's system calls.
+//! - `emulation`: the emulated network of a profile; `faults`: cuts, latency and loss set at run time.
 //! - `announcement`: warns peers of latency that faults add; `loss`: distinguishes lost packets from late ones.
-//! - `hello`: the handshake message and close reasons; `listener`: accepts connections and runs the handshake; `duplicate_identity`:
-//!   two nodes with the same key; `cluster_check`: rejects data directories of other clusters.
+//! - `hello`: the handshake message and close reasons; `listener`: accepts connections and runs the handshake.
+//! - `duplicate_identity`: two nodes with the same key; `cluster_id`: rejects data directories of other clusters;
+//!   `quarantine`: peers that are banned for a time; `refusals`: counts refused connections.
+//! - `invitation`: hands the secret to a machine that knows a short code.
 //! - `link_failure`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake that does not
 //!   link.
 //! - `candidates`: the table of addresses to dial; `dial`: dials and redials them; `discovery`: finds them on the LAN;
@@ -38,9 +40,9 @@
 //!
 //! Hole punching and multiple sockets are not supported, because the module targets a LAN.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -55,7 +57,6 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::estimate::Reading;
 use crate::protocol::wire::level::Levels;
-use crate::system::Deadline;
 
 mod announcement;
 mod boundary;
@@ -82,6 +83,8 @@ mod loss;
 mod outage;
 mod paths;
 mod probes;
+mod quarantine;
+mod refusals;
 mod relay;
 mod resolve;
 mod sideband;
@@ -112,11 +115,14 @@ pub(crate) use unlinked::UnlinkedPeer;
 pub(crate) use watchdog::WATCH_INTERVAL;
 
 use candidates::{AddOutcome, Candidates, DialAction, Source, Ticket};
-use cluster_id::ClusterIdCheck;
+use cluster_id::{ClusterIdCheck, SharedClusterIdCheck};
 use discovery::Discovery;
+use duplicate_identity::Run;
 use faults::Faults;
 use hello::{CloseCode, CloseReason, ConnectionEnd};
 use link::Link;
+use quarantine::Quarantine;
+use refusals::Refusals;
 use socket::{DriverRuntime, Socket, Traffic, pause};
 use unlinked::Unlinked;
 
@@ -126,8 +132,6 @@ const CLOSE_MAX: Duration = Duration::from_secs(1);
 const CLOSE_LINGER_MIN: Duration = Duration::from_millis(20);
 /// How often [`Net::close`] checks whether the port is free.
 const CLOSE_POLL: Duration = Duration::from_millis(1);
-/// The maximum number of quarantined peers. At the limit, the entry that expires first is evicted.
-const QUARANTINED_MAX: usize = 1024;
 
 /// One node's network endpoint. Clones are handles to the same node. The node leaves the network when the handle that
 /// [`Net::bind`] returned and all of its clones have been dropped.
@@ -149,9 +153,7 @@ struct Inner {
     /// The shard layout, if the cluster is partitioned. Like the cluster name, a peer's must match.
     layout: Option<Layout>,
     hello_extra: Vec<u8>,
-    /// A random number drawn at every start, by which peers detect a restart.
-    run_id: u64,
-    started_at: Instant,
+    run: Run,
     limits: Limits,
     local_address: SocketAddr,
     connection_configs: tuning::ConnectionConfigs,
@@ -165,9 +167,9 @@ struct Inner {
     links_changed: Event,
     candidates: Mutex<Candidates>,
     discovery: Discovery,
-    quarantine: Mutex<HashMap<NodeId, Deadline>>,
+    quarantine: Quarantine,
     refusals: Mutex<Refusals>,
-    cluster_check: Mutex<ClusterIdCheck>,
+    cluster_check: SharedClusterIdCheck,
     unlinked: Unlinked,
     relays: relay::Relays,
     tunnels: Arc<tunnels::Tunnels>,
@@ -179,15 +181,6 @@ struct Inner {
     frames_dropped: AtomicU64,
     links_up: AtomicU64,
     closing: AtomicBool,
-    had_data: AtomicBool,
-}
-
-/// Counts refused connections and rate-limits their log messages.
-#[derive(Default)]
-struct Refusals {
-    counts: BTreeMap<RefusedReason, u64>,
-    /// When a refusal was last logged, by address and reason.
-    logged: HashMap<(IpAddr, RefusedReason), Instant>,
 }
 
 struct CloseOnDrop(Weak<Inner>);
@@ -292,8 +285,7 @@ impl Net {
             level_max: config.version,
             layout,
             hello_extra: config.hello,
-            run_id,
-            started_at: Instant::now(),
+            run: Run::start(run_id),
             limits: config.limits,
             local_address,
             connection_configs: quic.connections,
@@ -304,9 +296,9 @@ impl Net {
             links_changed: Event::new(),
             candidates: Mutex::default(),
             discovery,
-            quarantine: Mutex::default(),
+            quarantine: Quarantine::default(),
             refusals: Mutex::default(),
-            cluster_check: Mutex::new(cluster_check),
+            cluster_check: SharedClusterIdCheck::new(cluster_check),
             unlinked: Unlinked::new(),
             relays: relay::Relays::default(),
             tunnels,
@@ -317,7 +309,6 @@ impl Net {
             frames_dropped: AtomicU64::new(0),
             links_up: AtomicU64::new(0),
             closing: AtomicBool::new(false),
-            had_data: AtomicBool::new(false),
         });
         let guard = Arc::new(CloseOnDrop(Arc::downgrade(&inner)));
         let net = Self { inner, _guard: Some(guard) };
@@ -443,15 +434,7 @@ impl Net {
 
     /// Closes the link to a peer with `reason`, and refuses the peer for the duration of `quarantine`.
     pub fn disconnect(&self, peer: NodeId, reason: &str, quarantine: Duration) {
-        let mut quarantined = self.inner.quarantine.lock();
-        quarantined.retain(|_, until| !until.has_passed());
-        if quarantined.len() >= QUARANTINED_MAX {
-            let soonest =
-                quarantined.iter().min_by_key(|(_, until)| until.left()).map(|(id, _)| *id);
-            soonest.and_then(|id| quarantined.remove(&id));
-        }
-        quarantined.insert(peer, Deadline::after(quarantine));
-        drop(quarantined);
+        self.inner.quarantine.add(peer, quarantine);
         if let Some(link) = self.link(peer) {
             link.close(&CloseReason::new(CloseCode::Quarantined, reason));
         }
@@ -465,7 +448,7 @@ impl Net {
             frames_sent: self.inner.frames_sent.load(Ordering::Relaxed),
             frames_dropped: self.inner.frames_dropped.load(Ordering::Relaxed),
             links_up: self.inner.links_up.load(Ordering::Relaxed),
-            refused: self.inner.refusals.lock().counts.clone(),
+            refused: self.inner.refusals.lock().counts(),
             emulation: self.inner.emulation.as_ref().map(Emulation::count),
         }
     }
