@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_lite::future;
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::interrupt::Interruptions;
 use super::waiting::{AttemptResult, BlockedClients, WaitQueueEntry};
 use crate::protocol::command::context::{Blocked, Context};
@@ -36,7 +36,7 @@ pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOC
 pub(super) struct BlockingCommand {
     pub(super) arguments: Vec<Vec<u8>>,
     pub(super) context: Context,
-    pub(super) handle: Arc<Card>,
+    pub(super) handle: Arc<ClientHandle>,
     /// The databases to flush, if the command is an asynchronous `FLUSHDB` or `FLUSHALL`.
     pub(super) flush: Option<Flush>,
 }

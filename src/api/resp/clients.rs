@@ -1,6 +1,6 @@
 //! The registry of connected clients, used by `CLIENT LIST`, `CLIENT KILL` and graceful shutdown.
 //!
-//! Each connection shares a handle, its [`Card`], with the registry. The handle is updated once per batch, not per
+//! Each connection shares a [`ClientHandle`] with the registry. The handle is updated once per batch, not per
 //! command. Another thread can close a connection through its handle. That shuts the socket down, which the event
 //! loop's poll reports like any other socket event.
 
@@ -24,13 +24,16 @@ use crate::net::wait;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::Answer;
 
+#[deprecated(note = "renamed to `ClientHandle`")]
+pub use ClientHandle as Card;
+
 /// The maximum length of a client's name or library name. It exceeds what any library sends, yet 10,000 names take only
 /// megabytes. Redis has no limit.
 pub const NAME_BYTES_MAX: usize = 256;
 
 /// A thread-safe handle to one connected client: its socket, and the state that `CLIENT LIST` shows.
 #[derive(Debug)]
-pub struct Card {
+pub struct ClientHandle {
     id: u64,
     peer: SocketAddr,
     local: SocketAddr,
@@ -68,7 +71,7 @@ struct ClientInfo {
     last_active: Instant,
 }
 
-impl Card {
+impl ClientHandle {
     /// Returns the connection's id, which the node never reuses.
     pub fn id(&self) -> u64 {
         self.id
@@ -267,7 +270,7 @@ impl Card {
 /// The registry of a listener's connected clients.
 #[derive(Debug, Default)]
 pub struct Clients {
-    handles: Mutex<BTreeMap<u64, Arc<Card>>>,
+    handles: Mutex<BTreeMap<u64, Arc<ClientHandle>>>,
     last_id: AtomicU64,
     pub(super) referrals: Referrals,
 }
@@ -279,7 +282,7 @@ impl Clients {
         stream: TcpStream,
         peer: SocketAddr,
         clients_max: usize,
-    ) -> Result<Arc<Card>, TcpStream> {
+    ) -> Result<Arc<ClientHandle>, TcpStream> {
         let local = stream.local_addr().unwrap_or(peer);
         let now = Instant::now();
         let mut handles = self.handles.lock();
@@ -295,7 +298,7 @@ impl Clients {
             last_command: "NULL",
             last_active: now,
         };
-        let handle = Arc::new(Card {
+        let handle = Arc::new(ClientHandle {
             id,
             peer,
             local,
@@ -318,18 +321,18 @@ impl Clients {
     }
 
     /// Unregisters a connection that has ended.
-    pub fn leave(&self, handle: &Card) {
+    pub fn leave(&self, handle: &ClientHandle) {
         self.handles.lock().remove(&handle.id);
         handle.is_unregistered.store(true, Ordering::Release);
         handle.close_signal.notify(usize::MAX);
     }
 
-    pub(super) fn find(&self, id: u64) -> Option<Arc<Card>> {
+    pub(super) fn find(&self, id: u64) -> Option<Arc<ClientHandle>> {
         self.handles.lock().get(&id).cloned()
     }
 
     /// Closes the connections that `predicate` selects, and returns their number.
-    pub(super) fn close_where(&self, predicate: impl Fn(&Card) -> bool) -> usize {
+    pub(super) fn close_where(&self, predicate: impl Fn(&ClientHandle) -> bool) -> usize {
         self.handles
             .lock()
             .values()
@@ -349,7 +352,7 @@ impl Clients {
     }
 
     /// Answers `CLIENT INFO`.
-    pub fn reply_one(&self, handle: &Card, replies: &mut Replies) {
+    pub fn reply_one(&self, handle: &ClientHandle, replies: &mut Replies) {
         let mut text = String::new();
         handle.describe(Instant::now(), &mut text);
         replies.verbatim(&text);
@@ -358,7 +361,7 @@ impl Clients {
     /// Answers `CLIENT LIST [TYPE type] [ID id ...]`; `filters` are what follows `LIST`.
     pub fn reply_list(&self, filters: Arguments<'_>, replies: &mut Replies) {
         let keyword = filters.at(0).to_ascii_lowercase();
-        let wanted: Box<dyn Fn(&Card) -> bool> = match (keyword.as_slice(), filters.len()) {
+        let wanted: Box<dyn Fn(&ClientHandle) -> bool> = match (keyword.as_slice(), filters.len()) {
             (_, 0) => Box::new(|_| true),
             (b"type", 2) => match client_type(filters.at(1)) {
                 Ok(wanted) => Box::new(move |handle| handle.has_type(wanted)),
@@ -383,14 +386,23 @@ impl Clients {
 
     /// Answers `CLIENT KILL`; `arguments` are what follows `KILL`. Returns whether the calling client matched too, in
     /// which case it must be closed after its reply.
-    pub fn kill(&self, arguments: Arguments<'_>, caller: &Card, replies: &mut Replies) -> bool {
+    pub fn kill(
+        &self,
+        arguments: Arguments<'_>,
+        caller: &ClientHandle,
+        replies: &mut Replies,
+    ) -> bool {
         let killed = self.close_matching(arguments, caller);
         killed.answer.write(replies);
         killed.includes_caller
     }
 
     /// Closes the connections that match the arguments of `CLIENT KILL`, except the caller's.
-    pub(super) fn close_matching(&self, arguments: Arguments<'_>, caller: &Card) -> KillOutcome {
+    pub(super) fn close_matching(
+        &self,
+        arguments: Arguments<'_>,
+        caller: &ClientHandle,
+    ) -> KillOutcome {
         let is_address = arguments.len() == 1;
         let filter = if is_address {
             Ok(KillFilter { address: Some(arguments.at(0)), ..KillFilter::default() })
@@ -419,7 +431,7 @@ impl Clients {
 /// The result of `CLIENT KILL`.
 pub(super) struct KillOutcome {
     pub(super) answer: Answer,
-    pub(super) others: Vec<Arc<Card>>,
+    pub(super) others: Vec<Arc<ClientHandle>>,
     /// Whether the calling client matched too.
     pub(super) includes_caller: bool,
 }
@@ -461,7 +473,7 @@ impl<'a> KillFilter<'a> {
         Ok(filter)
     }
 
-    fn matches(&self, handle: &Card, caller: &Card) -> bool {
+    fn matches(&self, handle: &ClientHandle, caller: &ClientHandle) -> bool {
         let matches_address = |wanted: Option<&[u8]>, address: SocketAddr| {
             wanted.is_none_or(|wanted| wanted == address.to_string().as_bytes())
         };

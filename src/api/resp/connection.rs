@@ -15,7 +15,7 @@ use async_std::task::JoinHandle;
 
 use super::blocked::BlockingCommand;
 use super::buffers::{BUFFER_BYTES, Buffers};
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::completions::{ConnectionKey, WaitResult};
 use super::extensions::WaitTarget;
 use super::outgoing::{Outgoing, OutputCursor, Sent};
@@ -93,7 +93,7 @@ pub(super) enum NextAction {
 
 /// One client connection, owned by an event loop.
 pub(super) struct Connection {
-    pub(super) handle: Arc<Card>,
+    pub(super) handle: Arc<ClientHandle>,
     session: Session,
     requests: Requests,
     pub(super) outgoing: Outgoing,
@@ -128,7 +128,7 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(
         shared: &Shared,
-        handle: Arc<Card>,
+        handle: Arc<ClientHandle>,
         index: usize,
         file: ClientFile,
         tls: Option<Box<TlsSession>>,

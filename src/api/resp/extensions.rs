@@ -9,7 +9,7 @@ use super::shared::{Shared, is_cluster};
 use super::write_id::WriteIdFormat;
 use std::time::{Duration, Instant};
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::parse::{Arguments, integer};
 use super::reply::Replies;
 use super::session::{Session, SessionFlow, Until, Wait};
@@ -124,7 +124,7 @@ pub(super) fn reply_holders(
 pub(super) fn why(
     shared: &Shared,
     batch: &mut Batch<'_>,
-    handle: &Card,
+    handle: &ClientHandle,
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) {

@@ -8,7 +8,7 @@
 use std::fmt::{Display, Write};
 use std::time::Instant;
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::parse::Arguments;
 use super::shared::{Shared, is_cluster};
 use crate::protocol::command::operation::Mode;
@@ -37,7 +37,7 @@ const SECTIONS: [&str; 13] = [
 ];
 
 /// Returns the text for `INFO [section ...]`; `wanted` are the section names.
-pub(super) fn text(shared: &Shared, handle: &Card, wanted: Arguments<'_>) -> String {
+pub(super) fn text(shared: &Shared, handle: &ClientHandle, wanted: Arguments<'_>) -> String {
     let is_named =
         |section: &str| wanted.iter().any(|name| section.as_bytes().eq_ignore_ascii_case(name));
     let (everything, default) =
@@ -207,7 +207,7 @@ fn keyspace(lines: &mut Lines, shared: &Shared) {
     }
 }
 
-fn mode(lines: &mut Lines, handle: &Card, mode: &str) {
+fn mode(lines: &mut Lines, handle: &ClientHandle, mode: &str) {
     lines.line("mode", mode);
     // `reads` describes this connection. Local reads may return older data than other clients have seen.
     let is_local = handle.reads_locally() || mode != "strong";
@@ -215,7 +215,7 @@ fn mode(lines: &mut Lines, handle: &Card, mode: &str) {
 }
 
 /// Writes the section on the replicated log and the mode.
-fn log(lines: &mut Lines, handle: &Card, status: &Status) {
+fn log(lines: &mut Lines, handle: &ClientHandle, status: &Status) {
     let strong = &status.strong;
     mode(lines, handle, &strong.mode);
     lines.line("epoch", strong.epoch);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use async_std::channel::{self, Receiver, Sender};
 use futures_lite::future;
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::command::Refusal;
 use super::completions::Completion;
 use super::parse::{Arguments, integer};
@@ -28,14 +28,14 @@ pub(super) struct Unblock {
 /// Receives the requests that interrupt one waiting command. Its client no longer counts as blocked once this is
 /// dropped.
 pub(super) struct Interruptions {
-    handle: Arc<Card>,
+    handle: Arc<ClientHandle>,
     /// Holds at most one request per calling client, because each caller waits for its reply.
     requests: Receiver<Unblock>,
     received: Option<Unblock>,
 }
 
 impl Interruptions {
-    pub(super) fn of(handle: &Arc<Card>) -> Self {
+    pub(super) fn of(handle: &Arc<ClientHandle>) -> Self {
         let (sender, requests) = channel::unbounded();
         handle.begin_wait(sender);
         Self { handle: Arc::clone(handle), requests, received: None }

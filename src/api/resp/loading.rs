@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::command::{Command, Flags, Verb};
 use crate::protocol::model::replica_state::Need;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
@@ -45,7 +45,7 @@ impl LoadingGate {
     pub(super) fn admit(
         &mut self,
         batch: &mut Batch<'_>,
-        client: &Card,
+        client: &ClientHandle,
         command: &Command,
         argument_count: usize,
     ) -> Gate {

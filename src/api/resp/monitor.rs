@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::command::{Command, Flags};
 use super::completions::{Completion, ConnectionKey};
 use super::parse::Arguments;
@@ -43,7 +43,7 @@ impl Monitors {
     }
 
     /// Adds a line for a command that [`quote`] has formatted.
-    pub(super) fn feed(&self, client: &Card, quoted: &str) {
+    pub(super) fn feed(&self, client: &ClientHandle, quoted: &str) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
         let (database, address) = (client.database(), client.peer_address());

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_bytes::ByteBuf;
 use twox_hash::XxHash3_64;
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::completions::ConnectionKey;
 use super::parse::Arguments;
 use super::reply::Replies;
@@ -124,7 +124,7 @@ impl ClientSubscriptions {
         }
     }
 
-    fn report_counts(&self, handle: &Card) {
+    fn report_counts(&self, handle: &ClientHandle) {
         handle.set_subscription_counts([
             self.channels.len(),
             self.patterns.len(),
@@ -209,7 +209,7 @@ impl Subscriptions {
         &self,
         topic: Topic,
         key: ConnectionKey,
-        handle: &Card,
+        handle: &ClientHandle,
         subscribed: &mut ClientSubscriptions,
         names: Arguments<'_>,
         replies: &mut Replies,
@@ -246,7 +246,7 @@ impl Subscriptions {
         &self,
         topic: Topic,
         key: ConnectionKey,
-        handle: &Card,
+        handle: &ClientHandle,
         subscribed: &mut ClientSubscriptions,
         names: Arguments<'_>,
         replies: &mut Replies,
@@ -281,7 +281,7 @@ impl Subscriptions {
     pub(super) fn remove_client(
         &self,
         key: ConnectionKey,
-        handle: &Card,
+        handle: &ClientHandle,
         subscribed: &mut ClientSubscriptions,
     ) {
         if subscribed.count() == 0 {

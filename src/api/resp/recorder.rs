@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::command::{Command, Verb};
 use super::monitor;
 use super::parse::Arguments;
@@ -72,7 +72,7 @@ impl Recorder {
     pub(super) fn record(
         &mut self,
         shared: &Shared,
-        client: &Card,
+        client: &ClientHandle,
         disposition: RequestDisposition,
         arguments: Arguments<'_>,
         replies: &Replies,
@@ -120,7 +120,13 @@ impl Recorder {
     }
 
     /// Reports a command whose reply has arrived.
-    pub(super) fn answered(&mut self, shared: &Shared, client: &Card, token: Token, reply: &[u8]) {
+    pub(super) fn answered(
+        &mut self,
+        shared: &Shared,
+        client: &ClientHandle,
+        token: Token,
+        reply: &[u8],
+    ) {
         let position = self.pending.iter().position(|it| it.token == token);
         let Some(pending) = position.and_then(|at| self.pending.remove(at)) else { return };
         let took = pending.began.elapsed();
@@ -134,7 +140,13 @@ impl Recorder {
     }
 
     /// Reports or discards the queued commands, if `verb` ends their transaction.
-    fn end_transaction(&mut self, shared: &Shared, client: &Card, verb: Verb, is_error: bool) {
+    fn end_transaction(
+        &mut self,
+        shared: &Shared,
+        client: &ClientHandle,
+        verb: Verb,
+        is_error: bool,
+    ) {
         match verb {
             Verb::Exec if !is_error => {
                 for (command, quoted) in &self.queued {

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use super::blocked::{BlockingCommand, UNBLOCKED};
 use super::blocking::{self};
-use super::clients::{Card, NAME_BYTES_MAX, valid_name};
+use super::clients::{ClientHandle, NAME_BYTES_MAX, valid_name};
 use super::command::{
     Command, CommandLookupCache, Flags, Refusal, Variant, Verb, error_with_argument,
 };
@@ -123,7 +123,7 @@ pub(super) enum SessionFlow {
 /// One client's state.
 #[derive(Debug)]
 pub struct Session {
-    pub(super) handle: Arc<Card>,
+    pub(super) handle: Arc<ClientHandle>,
     authenticated: bool,
     protocol: Protocol,
     reply_mode: ReplyMode,
@@ -158,7 +158,7 @@ pub struct Session {
 
 impl Session {
     /// Creates the session of a client that has just connected.
-    pub(super) fn new(shared: &Shared, handle: Arc<Card>, key: ConnectionKey) -> Self {
+    pub(super) fn new(shared: &Shared, handle: Arc<ClientHandle>, key: ConnectionKey) -> Self {
         Self {
             handle,
             authenticated: shared.settings().password.is_none(),

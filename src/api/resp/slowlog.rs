@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use smallvec::SmallVec;
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::command::{Command, Refusal};
 use super::parse::{Arguments, integer};
 use super::redact::redacted;
@@ -124,7 +124,7 @@ impl SlowLog {
     }
 
     #[cold]
-    pub(super) fn add(&self, client: &Card, took: Duration, excerpt: Excerpt) {
+    pub(super) fn add(&self, client: &ClientHandle, took: Duration, excerpt: Excerpt) {
         let unix_seconds =
             SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);

@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use super::clients::Card;
+use super::clients::ClientHandle;
 use super::command::{Command, Refusal, Verb, needs_strong};
 use super::operate::parse_step;
 use super::outbox::published_by;
@@ -99,7 +99,7 @@ struct KeylessResults {
     published: Vec<Published>,
     /// If the transaction selects a database: the client, and the database to restore if the transaction does not
     /// execute.
-    undo_select: Option<(Arc<Card>, Database)>,
+    undo_select: Option<(Arc<ClientHandle>, Database)>,
 }
 
 impl Transaction {
