@@ -16,7 +16,6 @@ use event_listener::Event as Signal;
 use mio::net::TcpStream;
 
 use super::command::shown;
-use super::interrupt::Unblock;
 use super::parse::{Arguments, integer};
 use super::reply::{Protocol, Replies};
 use crate::lock::Mutex;
@@ -58,6 +57,13 @@ pub struct ClientHandle {
     /// The numbers of subscribed channels, patterns and shard channels.
     subscriptions: [AtomicUsize; 3],
     info: Mutex<ClientInfo>,
+}
+
+/// A `CLIENT UNBLOCK` request sent to a waiting command. If it is dropped unconfirmed, the caller gets the reply 0.
+#[derive(Debug)]
+pub(super) struct Unblock {
+    pub(super) with_error: bool,
+    pub(super) confirmation: Sender<()>,
 }
 
 /// The mutable details of a client that `CLIENT LIST` shows.

@@ -13,19 +13,18 @@ use std::time::{Duration, Instant};
 
 use async_std::task::JoinHandle;
 
-use super::blocked::BlockingCommand;
 use super::buffers::{BUFFER_BYTES, Buffers};
 use super::clients::ClientHandle;
 use super::completions::{ConnectionKey, WaitResult};
-use super::extensions::WaitTarget;
 use super::outgoing::{Outgoing, OutputCursor, Sent};
 use super::parse::Requests;
 use super::reply::{Protocol, Replies};
 use super::retry::PipelineRemainder;
-use super::session::{Pause, REPLIES_BYTES_MAX, Session, Wait};
+use super::session::{Pause, REPLIES_BYTES_MAX, Session, Wait, WaitTarget};
 use super::shared::Shared;
 use super::timing::Stopwatch;
 use super::tls::TlsSession;
+use super::waiting::BlockingCommand;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
 use crate::server::requests::batch::Batch;

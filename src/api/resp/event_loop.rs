@@ -199,7 +199,7 @@ impl EventLoop {
         for completion in drained_completions.drain(..) {
             match completion {
                 Completion::Answer(token, outcome) => answered.extend(self.fill_in(token, outcome)),
-                Completion::Publish => self.shared.outbox.send(&self.shared),
+                Completion::Publish => self.shared.send_published(),
                 Completion::WaitFinished(key, result) => {
                     if let Some(connection) = find(&mut self.connections, key) {
                         connection.on_wait_finished(&result, &mut self.outputs);
@@ -418,7 +418,7 @@ impl EventLoop {
         let position = batch.finish();
         shared.waiting.end_batch(shared.loop_index);
         if has_published {
-            shared.outbox.send(&shared);
+            shared.send_published();
         }
         shared.monitors.send(&shared.threads);
         for index in failed {

@@ -1,30 +1,39 @@
 //! The Redis protocol (RESP2 and RESP3), so that any Redis client can use a node.
 //!
-//! From the socket inwards:
+//! A [`listener`] runs event loops, which serve their connections in *ticks*: read from all, execute everything in one
+//! batch, write to all.
 //!
-//! - [`listener`] starts its `threads`. Each runs an `event_loop`, which serves its connections in *ticks*: read from
-//!   all, execute everything in one batch, write to all. `connection` is the state machine of one connection,
-//!   `outgoing` holds its unsent replies, and `completions` resumes it after a wait. `timing` measures its latency.
-//! - [`parse`] decodes requests within size limits; `inline` splits the inline commands that a person types.
-//! - [`session`] holds one client's state and executes its requests. [`command`] validates them against the command
-//!   table, which [`describe`] also reports to clients. `keys` has the fast paths for reads, and `info` implements
-//!   `INFO`.
-//! - `pubsub` tracks subscriptions, and `notify` selects keyspace notifications. `watch` serves `quorumor watch`.
-//! - `extensions` has the `QUORUMOR.*` commands, which Redis lacks, and `write_id` the text by which they identify a write.
-//! - `operate` parses (`protocol::command::parse`), submits and answers the other commands on keys, and `transaction`
-//!   combines the commands between `MULTI` and `EXEC` into one task. `scripts` caches Lua scripts. `blocking` runs the
-//!   commands that wait for a write, and `waiting` serves them before later commands.
-//! - `protocol::order` keeps a pipeline's order while outcomes are pending. `cluster` tells cluster clients where the
-//!   shards are. `retry` keeps clients from repeating a pipeline that has written.
-//! - `pubsub_query` answers `PUBSUB` for the whole cluster, and `sentinel` sends Sentinel clients to a ready node. `failover`
-//!   moves them when that node is no longer ready.
-//! - `recorder` reports each command to `stats`, `slowlog` and `monitor`; `redact` hides passwords there.
-//! - `tls` encrypts connections. `thresholds` holds Redis' encoding settings, and `alternatives` the advice for
-//!   unsupported commands.
-//! - [`reply`] encodes replies in either version of the protocol.
-//! - `interrupt` unblocks and kills other clients.
-//! - [`clients`] lists the connected clients. [`settings`] holds the operator's settings, `config` implements `CONFIG`,
-//!   and `tools` has the other administrative commands. [`buffers`] lends buffers for the duration of a batch.
+//! These are the parts, lowest first. Each imports only parts before it, which `tests/tidy/parts.rs` enforces.
+//!
+//! 1. **Requests and replies.**
+//!    - [`buffers`] lends buffers for the duration of a batch. [`parse`] decodes requests within size limits, and
+//!      [`reply`] encodes replies in either version of the protocol.
+//!    - `alternatives` has the advice for unsupported commands. [`command`] validates requests against the command
+//!      table, which [`describe`] reports to clients. `redact` hides passwords in recorded commands.
+//!    - `write_id` is the text by which `QUORUMOR.*` commands identify a write.
+//! 2. **Settings.** [`settings`] holds the operator's settings, and `thresholds` Redis' encoding settings. `notify`
+//!    selects keyspace notifications. `tls` encrypts connections.
+//! 3. **A listener's state.**
+//!    - `stats` and `rate` count commands. `completions` is the queue that resumes a connection after a wait, and
+//!      `threads` lists each event loop's queue and statistics.
+//!    - [`clients`] lists the connected clients, and `interrupt` ends their waits. `slowlog` and `monitor` show their
+//!      commands.
+//!    - `pubsub` tracks subscriptions, and `outbox` orders published messages.
+//!    - `waiting` runs blocking commands, and serves them before later commands.
+//!    - `shared` is one event loop's handle to all of this.
+//! 4. **Commands that need no session.**
+//!    - `loading` holds requests while the node catches up. `keys` has the fast paths for reads, and `scripts` caches
+//!      Lua scripts.
+//!    - `info` implements `INFO`, `config` implements `CONFIG`, and `tools` has the other administrative commands.
+//!    - `pubsub_query` answers `PUBSUB` for the whole cluster. `watch` serves `quorumor watch`.
+//!    - `cluster` tells cluster clients where the shards are. `sentinel` sends Sentinel clients to a ready node, and
+//!      `failover` moves them when that node is no longer ready.
+//! 5. **One client.** `timing` measures its latency, and `recorder` reports its commands to the statistics, the slow
+//!    log and the monitors. `reply_window` limits its deferred replies. [`session`] holds its state and executes its
+//!    requests.
+//! 6. **Sockets.** `retry` keeps a client from repeating a pipeline that has written, and `outgoing` holds its unsent
+//!    replies. `connection` is the state machine of one connection, `event_loop` serves many of them, and [`listener`]
+//!    starts and stops the loops.
 //!
 //! Invariants:
 //!
@@ -39,8 +48,6 @@
 //! Not supported: users other than `default`.
 
 mod alternatives;
-mod blocked;
-mod blocking;
 pub mod buffers;
 pub mod clients;
 mod cluster;
@@ -50,17 +57,14 @@ mod config;
 mod connection;
 pub mod describe;
 mod event_loop;
-mod extensions;
 mod failover;
 mod info;
-mod inline;
 mod interrupt;
 mod keys;
 pub mod listener;
 mod loading;
 mod monitor;
 mod notify;
-mod operate;
 mod outbox;
 mod outgoing;
 pub mod parse;
@@ -88,7 +92,6 @@ mod thresholds;
 mod timing;
 pub(crate) mod tls;
 mod tools;
-mod transaction;
 mod waiting;
 pub(crate) mod watch;
 mod write_id;

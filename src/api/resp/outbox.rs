@@ -10,11 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_bytes::ByteBuf;
 
-use super::completions::Completion;
 use super::parse::OwnedArguments;
 use super::pubsub;
 use super::reply::Replies;
-use super::shared::Shared;
 use crate::lock::Mutex;
 use crate::protocol::message::Published;
 use crate::protocol::operation::Answer;
@@ -64,17 +62,11 @@ impl Outbox {
         has_messages
     }
 
-    /// Sends the queued messages, and returns once all messages so far have been sent. The caller must not hold a
-    /// shard's lock.
-    pub(super) fn send(&self, shared: &Shared) {
+    /// Passes the queued messages to `send`. Concurrent calls run one after the other, which keeps the order.
+    pub(super) fn send_with(&self, send: impl FnOnce(Arc<[Published]>)) {
         let _sending = self.sending.lock();
         let messages = Arc::<[_]>::from(std::mem::take(&mut *self.messages.lock()));
-        if messages.iter().any(|it| shared.subscriptions.may_have_subscribers(&it.channel)) {
-            shared.threads.broadcast(|| Completion::Published(Arc::clone(&messages)));
-        }
-        if !messages.is_empty() {
-            shared.node().requests().publish(&messages, Some(&shared.listener));
-        }
+        send(messages);
     }
 }
 

@@ -29,12 +29,13 @@
 use memchr::memchr;
 
 use super::buffers::{BUFFER_BYTES, Buffers};
-use super::inline;
 use crate::protocol::cell::VALUE_BYTES_MAX;
 pub(super) use crate::protocol::command::parse::OwnedArguments;
 use crate::protocol::command::parse::Span;
 pub use crate::protocol::command::parse::{Arguments, integer};
 use crate::protocol::store::prefetch::PrefetchHint;
+
+mod inline;
 
 /// Longest inline request, and longest line that states a length: 64 KiB, as in Redis.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;

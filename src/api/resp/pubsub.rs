@@ -19,7 +19,6 @@ use super::completions::ConnectionKey;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
-use super::shared::Shared;
 use crate::lock::Mutex;
 use crate::protocol::cell::KEY_BYTES_MAX;
 use crate::protocol::glob;
@@ -57,13 +56,13 @@ pub(super) fn published(arguments: Arguments<'_>, replies: &mut Replies) -> Opti
 
 /// `PUBLISH` or `SPUBLISH`: appends the message to `messages`, and replies with the number of local receivers.
 pub(super) fn publish(
-    shared: &Shared,
+    subscriptions: &Subscriptions,
     messages: &mut Vec<Published>,
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) {
     if let Some(published) = published(arguments, replies) {
-        replies.count(shared.subscriptions.receivers(&published.channel).len());
+        replies.count(subscriptions.receivers(&published.channel).len());
         messages.push(published);
     }
 }

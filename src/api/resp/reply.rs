@@ -11,7 +11,7 @@
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 
 use crate::protocol::boundary::Reply;
-use crate::protocol::operation::score;
+use crate::protocol::operation::{Answer, score};
 use crate::protocol::wire::outcome::{Outcome, Token};
 
 /// The version of the protocol that a connection has agreed on with `HELLO`.
@@ -373,6 +373,53 @@ impl Replies {
         self.bytes.push(kind);
         self.bytes.extend_from_slice(digits.format(number).as_bytes());
         self.bytes.extend_from_slice(b"\r\n");
+    }
+}
+
+impl Outcome {
+    /// Writes the answer, or the failure as an error.
+    #[inline]
+    pub(super) fn write(&self, replies: &mut Replies) {
+        match &self.answer {
+            Ok(answer) => answer.write(replies),
+            Err(failure) => replies.error(failure.to_string()),
+        }
+    }
+}
+
+impl Answer {
+    /// Writes the answer as a reply.
+    pub(super) fn write(&self, replies: &mut Replies) {
+        match self {
+            Self::Ok => replies.ok(),
+            Self::Nil => replies.null(),
+            Self::NilArray => replies.null_array(),
+            Self::Integer(number) => replies.integer(*number),
+            Self::Double(number) => replies.double(*number),
+            Self::Status(status) => replies.simple(status),
+            Self::Bulk(bytes) => replies.bulk(bytes),
+            Self::Array(items) => {
+                replies.array(items.len());
+                items.iter().for_each(|item| item.write(replies));
+            }
+            Self::Set(items) => {
+                replies.set(items.len());
+                items.iter().for_each(|item| item.write(replies));
+            }
+            Self::Map(items) => {
+                replies.map(items.len() / 2);
+                items.iter().for_each(|item| item.write(replies));
+            }
+            Self::Pairs(items) => {
+                replies.pairs(items.len() / 2);
+                for pair in items.chunks_exact(2) {
+                    replies.pair();
+                    pair.iter().for_each(|item| item.write(replies));
+                }
+            }
+            Self::Refused(refused) => replies.error(refused.to_string()),
+            Self::Misread(text) => replies.error(text),
+        }
     }
 }
 

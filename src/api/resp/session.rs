@@ -8,20 +8,27 @@
 //!
 //! A request is validated in the same order as in Redis 7 (`server.c`: `processCommand`): the command exists, its arity
 //! is right, the client has authenticated, and the command is supported.
+//!
+//! The submodules execute the commands that need the session's state:
+//!
+//! - `operate` parses (`protocol::command::parse`), submits and answers commands on keys. `protocol::order` keeps a
+//!   pipeline's order while outcomes are pending.
+//! - `transaction` combines the commands between `MULTI` and `EXEC` into one task.
+//! - `blocking` prepares the commands that wait for a write.
+//! - `extensions` has the `QUORUMOR.*` commands, which Redis lacks.
+//! - `other_clients` unblocks and kills other clients.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::blocked::{BlockingCommand, UNBLOCKED};
-use super::blocking::{self};
+use self::transaction::Transaction;
 use super::clients::{ClientHandle, NAME_BYTES_MAX, valid_name};
 use super::command::{
     Command, CommandLookupCache, Flags, Refusal, Variant, Verb, error_with_argument,
 };
-use super::completions::ConnectionKey;
-use super::extensions::{self, WaitTarget};
+use super::completions::{ConnectionKey, WaitResult};
 use super::loading::{Gate, LoadingGate, loading_error};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{self, ClientSubscriptions, Topic};
@@ -30,9 +37,8 @@ use super::reply::{Protocol, Replies};
 use super::reply_window::ReplyWindow;
 use super::scripts::{self, ScriptLookup};
 use super::shared::{Shared, is_cluster};
-use super::transaction::Transaction;
-use super::waiting::Precedence;
-use super::{cluster, describe, info, operate, pubsub_query, sentinel, timing, tools, watch};
+use super::waiting::{BlockingCommand, Precedence, UNBLOCKED};
+use super::{cluster, describe, info, pubsub_query, sentinel, timing, tools, watch};
 use crate::protocol::command::context::COPY_LIBRARY;
 use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::message::Published;
@@ -46,8 +52,14 @@ use crate::server::redis::latency::CommandClass;
 use crate::server::requests::batch::{Batch, Busy};
 use crate::server::requests::writes::Writes;
 
+mod blocking;
+mod extensions;
+mod operate;
+mod other_clients;
+mod transaction;
+
+pub(super) use self::extensions::WaitTarget;
 pub use super::completions::Found;
-use super::completions::WaitResult;
 
 /// Once the replies reach this size, they are sent before more is executed. A pipeline of large reads therefore buffers
 /// at most this much plus one reply.
@@ -108,7 +120,7 @@ enum ReplyMode {
 }
 
 /// How the session continues after a command.
-pub(super) enum SessionFlow {
+enum SessionFlow {
     Continue,
     Wait(Wait),
     /// Run the command stored in [`Session::blocking`].
@@ -123,23 +135,23 @@ pub(super) enum SessionFlow {
 /// One client's state.
 #[derive(Debug)]
 pub struct Session {
-    pub(super) handle: Arc<ClientHandle>,
+    handle: Arc<ClientHandle>,
     authenticated: bool,
     protocol: Protocol,
     reply_mode: ReplyMode,
     /// Whether the client has identified itself as an import or a restore, with the library name [`COPY_LIBRARY`].
-    pub(super) is_importing: bool,
+    is_importing: bool,
     pub(super) writes: Writes,
     /// The writes that the pending [`Wait`] refers to.
     pub(super) wait_target: WaitTarget,
     /// The tasks submitted in this tick that have no outcome yet.
-    pub(super) in_flight: InFlightTasks,
+    in_flight: InFlightTasks,
     /// The messages that the current command has published.
-    pub(super) published: Vec<Published>,
+    published: Vec<Published>,
     /// Whether any command of this tick has published.
     pub(super) has_published: bool,
     pub(super) reply_window: ReplyWindow,
-    pub(super) transaction: Transaction,
+    transaction: Transaction,
     /// The blocking command that has to end before the next request.
     pub(super) blocking: Option<Box<BlockingCommand>>,
     pub(super) precedence: Precedence,
@@ -150,7 +162,7 @@ pub struct Session {
     subscribed: ClientSubscriptions,
     command_cache: CommandLookupCache,
     pub(super) recorder: Recorder,
-    pub(super) loading: LoadingGate,
+    loading: LoadingGate,
     script_lookup: ScriptLookup,
     /// The latency class of the commands executed in this tick, if any.
     pub(super) executed_class: Option<CommandClass>,
@@ -476,7 +488,9 @@ impl Session {
             },
             Verb::Unwatch => self.transaction.unwatch(replies),
             Verb::Ping => self.ping(arguments, replies),
-            Verb::Publish => pubsub::publish(shared, &mut self.published, arguments, replies),
+            Verb::Publish => {
+                pubsub::publish(&shared.subscriptions, &mut self.published, arguments, replies)
+            }
             Verb::Echo => replies.bulk(arguments.at(1)),
             Verb::Wait => return self.wait(batch, arguments, replies),
             Verb::OwnStamp => self.stamp(shared, batch, replies),
@@ -514,7 +528,7 @@ impl Session {
     }
 
     /// Executes a command that concerns the connection or the node rather than keys.
-    pub(super) fn execute_keyless(
+    fn execute_keyless(
         &mut self,
         shared: &Shared,
         command: &Command,
@@ -751,7 +765,7 @@ impl Session {
     }
 
     /// `PING [message]`. A subscribed RESP2 client gets the reply in the shape of a pub/sub message.
-    pub(super) fn ping(&self, arguments: Arguments<'_>, replies: &mut Replies) {
+    fn ping(&self, arguments: Arguments<'_>, replies: &mut Replies) {
         match arguments.len() {
             3.. => replies.error("ERR wrong number of arguments for 'ping' command"),
             _ if self.subscribed.count() > 0 && self.protocol == Protocol::Resp2 => {

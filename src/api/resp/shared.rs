@@ -1,8 +1,11 @@
 //! The state that the connections of a Redis listener share.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use async_std::channel::Sender;
 
 use super::buffers::Buffers;
 use super::clients::Clients;
@@ -19,12 +22,16 @@ use super::threads::{Thread, Threads};
 use super::thresholds::Thresholds;
 use super::tls::Tls;
 use super::waiting::BlockedClients;
+use crate::lock::Mutex;
 use crate::protocol::command::operation::Answer;
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::redis::RedisListener;
 use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 use crate::server::{Answers, Listener, Node};
 use crate::task;
+
+/// Passes each `SSUBSCRIBE` to the task of its `quorumor watch` channel. Removing an entry ends the task.
+pub(super) type WatchChannels = Arc<Mutex<BTreeMap<Vec<u8>, Sender<()>>>>;
 
 /// One event loop's handle to the listener's shared state, together with the loop's own queue and buffers.
 pub struct Shared {
@@ -46,7 +53,7 @@ pub struct Shared {
     pub(super) outbox: Arc<Outbox>,
     /// The settings of keyspace notifications.
     pub(super) notify: Arc<NotifyFlags>,
-    pub(super) watched: super::watch::WatchChannels,
+    pub(super) watched: WatchChannels,
     pub(super) clients_max: Arc<AtomicUsize>,
     /// The rate of commands, for `INFO`.
     pub(super) rate: Arc<Rate>,
@@ -83,6 +90,19 @@ impl Shared {
         replies.reserve(token, |outcome, replies| outcome.write(replies));
         task::spawn(async move {
             completions.push(Completion::Answer(token, Outcome::answered(answer.await)));
+        });
+    }
+
+    /// Sends the outbox's messages to subscribers and peers, and returns once all messages so far have been sent. The
+    /// caller must not hold a shard's lock.
+    pub(super) fn send_published(&self) {
+        self.outbox.send_with(|messages| {
+            if messages.iter().any(|it| self.subscriptions.may_have_subscribers(&it.channel)) {
+                self.threads.broadcast(|| Completion::Published(Arc::clone(&messages)));
+            }
+            if !messages.is_empty() {
+                self.node().requests().publish(&messages, Some(&self.listener));
+            }
         });
     }
 

@@ -24,8 +24,8 @@ use std::time::Duration;
 use async_std::channel::{self, Receiver};
 use foldhash::fast::RandomState;
 
+pub(super) use self::blocked::{BlockingCommand, UNBLOCKED};
 use self::table::{Append, ArrivalNumber, AttemptRound, StoredKeyName, WaitTable, WaiterClass};
-use super::blocked::BlockingCommand;
 use super::command::{Command, Flags, Verb};
 use super::completions::ConnectionKey;
 use super::parse::Arguments;
@@ -37,6 +37,7 @@ use crate::protocol::wire::outcome::Outcome;
 use crate::server::Node;
 use crate::task;
 
+mod blocked;
 mod table;
 
 /// The size of the counting filter that lets commands on keys without waiters skip the table's lock.

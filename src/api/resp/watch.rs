@@ -6,11 +6,10 @@
 //!
 //! Clients of 0.5.0 subscribe once to [`CHANNEL_0_5`] followed by their prefix, and get numbered `Update`s.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_std::channel::{self, Receiver, Sender};
+use async_std::channel::{self, Receiver};
 use async_std::future::timeout;
 use futures_lite::stream::Boxed;
 use futures_lite::{StreamExt, future};
@@ -18,9 +17,8 @@ use serde::Serialize;
 
 use super::completions::Completion;
 use super::pubsub::{SHARD_PREFIX, Subscriptions};
-use super::shared::Shared;
+use super::shared::{Shared, WatchChannels};
 use super::threads::Threads;
-use crate::lock::Mutex;
 use crate::protocol::message::Published;
 use crate::server::rpc::changes::Update;
 use crate::server::rpc::watch::{Detail, Event, Outbox, Query};
@@ -36,9 +34,6 @@ const WATCHES_MAX: usize = 256;
 
 /// How often the node sends an empty message to show that it is alive, and checks that the client is still subscribed.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Passes each `SSUBSCRIBE` to the task of its channel. Removing an entry ends the task.
-pub(super) type WatchChannels = Arc<Mutex<BTreeMap<Vec<u8>, Sender<()>>>>;
 
 /// Publishes the events of one watch on its channel.
 struct Publisher {

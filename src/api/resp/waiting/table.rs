@@ -12,7 +12,7 @@ use std::sync::Arc;
 use async_std::channel::Sender;
 
 use super::AttemptResult;
-use crate::api::resp::blocked::BlockingCommand;
+use super::blocked::BlockingCommand;
 use crate::api::resp::completions::ConnectionKey;
 use crate::protocol::command::direct::blocking::wrong_destination;
 use crate::protocol::wire::outcome::Outcome;

@@ -15,15 +15,15 @@
 
 use std::sync::Arc;
 
-use super::clients::ClientHandle;
-use super::command::{Command, Refusal, Verb, needs_strong};
+use super::Session;
 use super::operate::parse_step;
-use super::outbox::published_by;
-use super::parse::{Arguments, OwnedArguments};
-use super::reply::Replies;
-use super::session::Session;
-use super::shared::Shared;
-use super::{pubsub, scripts, tools};
+use crate::api::resp::clients::ClientHandle;
+use crate::api::resp::command::{Command, Refusal, Verb, needs_strong};
+use crate::api::resp::outbox::published_by;
+use crate::api::resp::parse::{Arguments, OwnedArguments};
+use crate::api::resp::reply::Replies;
+use crate::api::resp::shared::Shared;
+use crate::api::resp::{pubsub, scripts, tools};
 use crate::lock::Mutex;
 use crate::protocol::cell::WRITE_BYTES_MAX;
 use crate::protocol::command::context::Context;

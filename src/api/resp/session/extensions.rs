@@ -4,15 +4,15 @@
 //! `QUORUMOR.STAMP` returns the [id](Marks) of this connection's last write. At another node, `QUORUMOR.WAITFOR` waits
 //! until that write has arrived, so that a client that moves between nodes reads its own writes.
 
-use super::completions::{Found, WaitResult};
-use super::shared::{Shared, is_cluster};
-use super::write_id::WriteIdFormat;
+use crate::api::resp::completions::{Found, WaitResult};
+use crate::api::resp::shared::{Shared, is_cluster};
+use crate::api::resp::write_id::WriteIdFormat;
 use std::time::{Duration, Instant};
 
-use super::clients::ClientHandle;
-use super::parse::{Arguments, integer};
-use super::reply::Replies;
-use super::session::{Session, SessionFlow, Until, Wait};
+use super::{Session, SessionFlow, Until, Wait};
+use crate::api::resp::clients::ClientHandle;
+use crate::api::resp::parse::{Arguments, integer};
+use crate::api::resp::reply::Replies;
 use crate::protocol::id::ShardId;
 use crate::protocol::shard::Shard;
 use crate::protocol::why::{Loser, Why, Winner, Writer};
@@ -289,7 +289,7 @@ fn reply_digest(shard: &Shard, replies: &mut Replies) {
 
 /// The details of a [`Wait`] beyond the single dot that it holds.
 #[derive(Debug, Default)]
-pub(super) struct WaitTarget {
+pub(in crate::api::resp) struct WaitTarget {
     /// The shard of that dot.
     pub(super) shard: Option<ShardId>,
     /// For `WAIT`: all writes of the client.
@@ -298,7 +298,7 @@ pub(super) struct WaitTarget {
 
 impl WaitTarget {
     /// Waits until the condition `until` holds or the deadline passes, and returns the result.
-    pub(super) async fn wait(
+    pub(in crate::api::resp) async fn wait(
         &self,
         requests: &Requests,
         until: Until,

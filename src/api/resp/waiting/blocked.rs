@@ -10,9 +10,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_lite::future;
 
-use super::clients::ClientHandle;
-use super::interrupt::Interruptions;
-use super::waiting::{AttemptResult, BlockedClients, WaitQueueEntry};
+use super::{AttemptResult, BlockedClients, WaitQueueEntry};
+use crate::api::resp::clients::ClientHandle;
+use crate::api::resp::interrupt::Interruptions;
 use crate::protocol::command::context::{Blocked, Context};
 use crate::protocol::command::direct::ArgumentList;
 use crate::protocol::command::flush::Flush;
@@ -29,21 +29,25 @@ use crate::task;
 /// the replica lags.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+pub(in crate::api::resp) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// A blocking command that a connection has to finish before its next one.
 #[derive(Debug, Clone)]
-pub(super) struct BlockingCommand {
-    pub(super) arguments: Vec<Vec<u8>>,
-    pub(super) context: Context,
-    pub(super) handle: Arc<ClientHandle>,
+pub(in crate::api::resp) struct BlockingCommand {
+    pub(in crate::api::resp) arguments: Vec<Vec<u8>>,
+    pub(in crate::api::resp) context: Context,
+    pub(in crate::api::resp) handle: Arc<ClientHandle>,
     /// The databases to flush, if the command is an asynchronous `FLUSHDB` or `FLUSHALL`.
-    pub(super) flush: Option<Flush>,
+    pub(in crate::api::resp) flush: Option<Flush>,
 }
 
 impl BlockingCommand {
     /// Adds the client to the wait queue immediately. The returned future runs the command to completion.
-    pub(super) fn start(self, node: Node, waiting: &Arc<BlockedClients>) -> future::Boxed<Outcome> {
+    pub(in crate::api::resp) fn start(
+        self,
+        node: Node,
+        waiting: &Arc<BlockedClients>,
+    ) -> future::Boxed<Outcome> {
         if let Some(flush) = self.flush {
             self.handle.set_blocked(true);
             // Spawn the flush, so that it completes even if the client disconnects.
@@ -74,7 +78,7 @@ impl BlockingCommand {
         })
     }
 
-    pub(super) fn is_flush(&self) -> bool {
+    pub(in crate::api::resp) fn is_flush(&self) -> bool {
         self.flush.is_some()
     }
 

@@ -1,20 +1,19 @@
 //! Executes commands on keys: turns a client's arguments into a task, submits it, and encodes its outcome as the reply.
 
-use super::command::{Command, Flags, Verb};
-use super::outbox::published_by;
-use super::reply::{Protocol, Replies};
-use super::session::{Session, SessionFlow};
-use super::shared::Shared;
-use super::{keys, scripts};
+use super::{Session, SessionFlow};
+use crate::api::resp::command::{Command, Flags, Verb};
+use crate::api::resp::outbox::published_by;
+use crate::api::resp::reply::{Protocol, Replies};
+use crate::api::resp::shared::Shared;
+use crate::api::resp::{keys, scripts};
 use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::{Call, CommandError};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::level::LEVEL_0_7;
-use crate::protocol::operation::{Answer, Keys, Mode, Operation, Text, When};
+use crate::protocol::operation::{Keys, Mode, Operation, Text, When};
 use crate::protocol::order::{self, Access, Path, Place};
-use crate::protocol::wire::outcome::Outcome;
 use crate::server::admin::diagnosis;
 use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
@@ -230,51 +229,4 @@ fn name_with_option(command: &Command, step: &Step<'_>) -> String {
 /// Formats a command's name for messages, as in `CLIENT KILL`.
 fn display_name(command: &Command) -> String {
     command.name.to_ascii_uppercase().replace('|', " ")
-}
-
-impl Outcome {
-    /// Writes the answer, or the failure as an error.
-    #[inline]
-    pub(super) fn write(&self, replies: &mut Replies) {
-        match &self.answer {
-            Ok(answer) => answer.write(replies),
-            Err(failure) => replies.error(failure.to_string()),
-        }
-    }
-}
-
-impl Answer {
-    /// Writes the answer as a reply.
-    pub(super) fn write(&self, replies: &mut Replies) {
-        match self {
-            Self::Ok => replies.ok(),
-            Self::Nil => replies.null(),
-            Self::NilArray => replies.null_array(),
-            Self::Integer(number) => replies.integer(*number),
-            Self::Double(number) => replies.double(*number),
-            Self::Status(status) => replies.simple(status),
-            Self::Bulk(bytes) => replies.bulk(bytes),
-            Self::Array(items) => {
-                replies.array(items.len());
-                items.iter().for_each(|item| item.write(replies));
-            }
-            Self::Set(items) => {
-                replies.set(items.len());
-                items.iter().for_each(|item| item.write(replies));
-            }
-            Self::Map(items) => {
-                replies.map(items.len() / 2);
-                items.iter().for_each(|item| item.write(replies));
-            }
-            Self::Pairs(items) => {
-                replies.pairs(items.len() / 2);
-                for pair in items.chunks_exact(2) {
-                    replies.pair();
-                    pair.iter().for_each(|item| item.write(replies));
-                }
-            }
-            Self::Refused(refused) => replies.error(refused.to_string()),
-            Self::Misread(text) => replies.error(text),
-        }
-    }
 }

@@ -4,7 +4,7 @@
 //! before any other character; single quotes support only `\'`. A quote may open in the middle of an argument, but the
 //! argument must end where the quote closes.
 
-use super::parse::ProtocolError;
+use super::ProtocolError;
 
 /// Unquotes the next argument of `line` and appends it to `scratch`. Returns the rest of the line, or `None` if no
 /// argument is left.

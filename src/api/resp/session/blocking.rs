@@ -4,15 +4,15 @@
 //! again. A timeout, `CLIENT UNBLOCK` or a closed connection ends only the waiting. An attempt in flight is always
 //! answered, so a timeout never loses an element. `waiting` decides when attempts are made.
 
-use super::blocked::BlockingCommand;
-use super::shared::Shared;
-use crate::protocol::command::context::Context;
 use std::sync::Arc;
 
-use super::command::{Command, Flags};
-use super::parse::Arguments;
-use super::reply::Replies;
-use super::session::Session;
+use super::Session;
+use crate::api::resp::command::{Command, Flags};
+use crate::api::resp::parse::Arguments;
+use crate::api::resp::reply::Replies;
+use crate::api::resp::shared::Shared;
+use crate::api::resp::waiting::BlockingCommand;
+use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::Call;
 use crate::server::requests::batch::Batch;
 
