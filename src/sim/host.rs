@@ -512,7 +512,22 @@ impl HostContext<'_> {
         self.effects.output.wake = replica.wake_at;
         replica.output.clear();
         let wait_position = if is_awaited { position } else { 0 };
-        if setup.layout.is_none() {
+        self.dispatch_replies(wait_position, shard, replies, outcomes);
+        for outgoing in routed {
+            let wait_position = if needs_sync(&outgoing) { position } else { wait_position };
+            self.host.waiting.push((wait_position, shard, Deferred::Send(outgoing)));
+        }
+    }
+
+    /// Passes on the replies of a sole, control or data replica. `wait_position` is the disk position that they await.
+    fn dispatch_replies(
+        &mut self,
+        wait_position: usize,
+        shard: ShardId,
+        replies: Vec<(Token, Reply)>,
+        outcomes: Vec<(Token, Outcome)>,
+    ) {
+        if self.setup.layout.is_none() {
             let outcomes = outcomes.into_iter().map(|(token, outcome)| (token, outcome.into()));
             for (token, reply) in replies.into_iter().chain(outcomes) {
                 self.reply(wait_position, shard, token, reply);
@@ -525,10 +540,6 @@ impl HostContext<'_> {
             for (token, outcome) in outcomes {
                 self.reply(wait_position, shard, token, outcome.into());
             }
-        }
-        for outgoing in routed {
-            let wait_position = if needs_sync(&outgoing) { position } else { wait_position };
-            self.host.waiting.push((wait_position, shard, Deferred::Send(outgoing)));
         }
     }
 }

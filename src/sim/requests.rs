@@ -172,12 +172,7 @@ impl Command {
         };
         Some(match may_wrap.then(|| rng.u8(..FORM_EVERY)) {
             Some(0) => {
-                let (eval, script): (&[u8], &'static Script) = match arguments[..] {
-                    [b"INCRBY", ..] if setup.is_always_strong => (b"EVAL", &INCREMENT),
-                    [b"SET", _, _, b"NX"] if setup.is_always_strong => (b"EVAL", &SET_ABSENT),
-                    [b"GET" | b"MGET" | b"PTTL" | b"XRANGE", ..] => (b"EVAL_RO", &CALL),
-                    _ => (b"EVAL", &CALL),
-                };
+                let (eval, script) = Self::script_for(&arguments, setup);
                 let count = keys.len().to_string();
                 let head = [eval, script.sha().as_bytes(), count.as_bytes()].into_iter();
                 let call = head.chain(keys).chain(misdirected(Defect::MisdirectsScripts)).collect();
@@ -186,12 +181,7 @@ impl Command {
             Some(1) => {
                 let mut calls = vec![OwnedArguments::from_iter([&b"EXISTS"[..], keys[0]])];
                 if self.name() == b"MSET" {
-                    // `MSET` writes its cells in the order of the keys.
-                    let mut pairs: Vec<_> = arguments[1..].chunks(2).collect();
-                    pairs.sort_by_key(|pair| pair[0]);
-                    let set =
-                        |pair: &[&[u8]]| OwnedArguments::from_iter([&b"SET"[..], pair[0], pair[1]]);
-                    calls.extend(pairs.into_iter().map(set));
+                    calls.extend(Self::split_mset(&arguments));
                 } else {
                     calls.push(OwnedArguments::from_iter(misdirected(
                         Defect::MisdirectsTransactions,
@@ -205,6 +195,25 @@ impl Command {
             }
             _ => plain,
         })
+    }
+
+    /// Returns the `EVAL` variant and the script that have the same effect as the command.
+    fn script_for(arguments: &[&[u8]], setup: &Setup) -> (&'static [u8], &'static Script) {
+        match arguments[..] {
+            [b"INCRBY", ..] if setup.is_always_strong => (b"EVAL", &INCREMENT),
+            [b"SET", _, _, b"NX"] if setup.is_always_strong => (b"EVAL", &SET_ABSENT),
+            [b"GET" | b"MGET" | b"PTTL" | b"XRANGE", ..] => (b"EVAL_RO", &CALL),
+            _ => (b"EVAL", &CALL),
+        }
+    }
+
+    /// Returns one `SET` for each pair of an `MSET`.
+    fn split_mset(arguments: &[&[u8]]) -> Vec<OwnedArguments> {
+        // `MSET` writes its cells in the order of the keys.
+        let mut pairs: Vec<_> = arguments[1..].chunks(2).collect();
+        pairs.sort_by_key(|pair| pair[0]);
+        let set = |pair: &[&[u8]]| OwnedArguments::from_iter([&b"SET"[..], pair[0], pair[1]]);
+        pairs.into_iter().map(set).collect()
     }
 
     fn name(&self) -> &[u8] {

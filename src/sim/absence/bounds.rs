@@ -23,6 +23,25 @@ struct Step<'a> {
 /// Checks that `shown` includes every write that certainly survived, and only writes that possibly did.
 pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Result<(), String> {
     let steps = steps(history);
+    let (certain, possible) = survivors(history, &steps, wall);
+    let is_within = is_within_bounds(shown, &certain, &possible);
+    let [certain, possible] =
+        [certain, possible].map(|all| Vec::from_iter(all.iter().map(|it| it.position.0)));
+    if is_within {
+        Ok(())
+    } else {
+        Err(format!(
+            "shows {shown:?}; past the backlog, writes {certain:?} must show and only {possible:?} may"
+        ))
+    }
+}
+
+/// Returns the commands whose additions certainly survived, and those whose additions possibly did.
+fn survivors<'a>(
+    history: &History,
+    steps: &'a [Step<'a>],
+    wall: WallTime,
+) -> (Vec<&'a Step<'a>>, Vec<&'a Step<'a>>) {
     let is_orphan = |step: &Step<'_>| history.orphans.contains(&step.write.stamp);
     // An offline write that an orphan has replaced has no cell of its own, and is set aside with the orphan.
     let is_set_aside = |step: &Step<'_>| {
@@ -47,37 +66,33 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
     let possible: Vec<_> =
         steps.iter().filter(|it| it.added_type().is_some() && !is_removed(it)).collect();
     let certain: Vec<_> = possible.iter().copied().filter(|it| is_certain(it)).collect();
+    (certain, possible)
+}
+
+fn is_within_bounds(shown: &Contents, certain: &[&Step<'_>], possible: &[&Step<'_>]) -> bool {
     let items: Vec<_> = shown.value.split(' ').collect();
-    let is_within = match (shown.key_type, shown.value.parse::<i64>()) {
+    match (shown.key_type, shown.value.parse::<i64>()) {
         (None, _) => certain.is_empty(),
         (Some(Type::String), Ok(number)) => {
             let strings = possible.iter().filter(|it| matches!(it.action, Action::Set(_)));
             let may_lack_base = !certain.iter().any(|it| matches!(it.action, Action::Set(_)));
             let mut bases =
                 strings.map(|it| it.item().parse().unwrap_or(0)).chain(may_lack_base.then_some(0));
-            bases.any(|base: i64| (sum(&certain)..=sum(&possible)).contains(&(number - base)))
+            bases.any(|base: i64| (sum(certain)..=sum(possible)).contains(&(number - base)))
         }
         (key_type, _) => {
             let is_written = |item: &str| {
                 possible.iter().any(|it| it.added_type() == key_type && it.item() == item)
             };
-            items
+            let shows_only_possible = items
                 .iter()
                 .enumerate()
-                .all(|(at, item)| is_written(item) && !items[..at].contains(item))
-                && certain
-                    .iter()
-                    .all(|it| it.added_type() != key_type || items.contains(&&*it.item()))
+                .all(|(at, item)| is_written(item) && !items[..at].contains(item));
+            let shows_all_certain = certain
+                .iter()
+                .all(|it| it.added_type() != key_type || items.contains(&&*it.item()));
+            shows_only_possible && shows_all_certain
         }
-    };
-    let [certain, possible] =
-        [certain, possible].map(|all| Vec::from_iter(all.iter().map(|it| it.position.0)));
-    if is_within {
-        Ok(())
-    } else {
-        Err(format!(
-            "shows {shown:?}; past the backlog, writes {certain:?} must show and only {possible:?} may"
-        ))
     }
 }
 

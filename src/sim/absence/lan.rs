@@ -126,56 +126,9 @@ pub(super) struct Lan {
 
 impl Lan {
     pub(super) fn new(conditions: Conditions) -> Self {
-        let Conditions {
-            seed,
-            laptops,
-            clock,
-            backlog,
-            layout,
-            chunk_bytes,
-            decides_locally,
-            has_short_timers,
-            level,
-            scenario,
-            durability,
-            ..
-        } = conditions;
-        let (retire_after, fold_interval, voters) = if has_short_timers {
-            (8 * SECOND, 2 * SECOND, 3)
-        } else {
-            (RETIRE_AFTER_DEFAULT, FOLD_INTERVAL, VOTERS_DEFAULT)
-        };
-        let settings = Settings {
-            roster: true,
-            retire_after,
-            durability,
-            delta_bytes_max: chunk_bytes,
-            strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
-            ..Settings::default()
-        };
-        let link = Link { latency: Duration::from_millis(2), ..Link::default() };
+        let Conditions { laptops, backlog, layout, .. } = conditions;
         let initial_members = SERVERS + laptops;
-        // The last machine is a spare, which a backup may seed.
-        let plan = Plan::idle(
-            scenario.name(),
-            seed,
-            initial_members + 1,
-            settings,
-            Wires::Uniform(Arc::new(link)),
-        );
-        let plan = Plan { detection: SECOND, ..plan };
-        let setup = Setup {
-            layout,
-            initial_members,
-            clock,
-            level,
-            has_startup: true,
-            fold_interval: Some(fold_interval),
-            decides_locally,
-            backlog_size: backlog,
-            ..Setup::plain(&plan)
-        };
-        let world = World::with_setup(plan, setup, false);
+        let world = Self::build_world(conditions, initial_members);
         let mut lan = Self {
             places: vec![OFFICE; initial_members + 1],
             result: Verdict::new(&world),
@@ -201,6 +154,57 @@ impl Lan {
         lan.rejoin_and_check();
         lan.sentinel_holders = if layout.is_none() { initial_members } else { 0 };
         lan
+    }
+
+    fn build_world(conditions: Conditions, initial_members: usize) -> World {
+        let Conditions {
+            seed,
+            clock,
+            backlog,
+            layout,
+            chunk_bytes,
+            decides_locally,
+            has_short_timers,
+            level,
+            scenario,
+            durability,
+            ..
+        } = conditions;
+        let (retire_after, fold_interval, voters) = if has_short_timers {
+            (8 * SECOND, 2 * SECOND, 3)
+        } else {
+            (RETIRE_AFTER_DEFAULT, FOLD_INTERVAL, VOTERS_DEFAULT)
+        };
+        let settings = Settings {
+            roster: true,
+            retire_after,
+            durability,
+            delta_bytes_max: chunk_bytes,
+            strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
+            ..Settings::default()
+        };
+        let link = Link { latency: Duration::from_millis(2), ..Link::default() };
+        // The last machine is a spare, which a backup may seed.
+        let plan = Plan::idle(
+            scenario.name(),
+            seed,
+            initial_members + 1,
+            settings,
+            Wires::Uniform(Arc::new(link)),
+        );
+        let plan = Plan { detection: SECOND, ..plan };
+        let setup = Setup {
+            layout,
+            initial_members,
+            clock,
+            level,
+            has_startup: true,
+            fold_interval: Some(fold_interval),
+            decides_locally,
+            backlog_size: backlog,
+            ..Setup::plain(&plan)
+        };
+        World::with_setup(plan, setup, false)
     }
 
     pub(super) fn wall(&self) -> WallTime {
@@ -244,7 +248,7 @@ impl Lan {
 
     /// Performs a step at a node, and passes its results to the checkers.
     fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
-        let Self { world, oracle, losses, progress, places, result, .. } = self;
+        let Self { world, oracle, losses, places, result, .. } = self;
         let position = world.frames(node);
         world.begin_step();
         perform(world);
@@ -256,6 +260,17 @@ impl Lan {
             losses.observe_origins(world, node);
         }
         oracle.observe_views(world, node, |client| places[client] == places[node]);
+        self.observe_events(node);
+        self.observe_replies();
+        let shard = self.world.shard(node).filter(|_| node < self.sentinel_holders);
+        if shard.is_some_and(|it| !it.store().reader().has_stored_value(SENTINEL_KEY.as_bytes())) {
+            self.fail(&format!("node {node} has a partial store"));
+        }
+    }
+
+    /// Passes the events of the last step, which `node` took, to the checkers.
+    fn observe_events(&mut self, node: usize) {
+        let Self { world, oracle, losses, result, .. } = self;
         for event in &world.output().events {
             match event {
                 Event::Conflict(conflict) => {
@@ -277,6 +292,11 @@ impl Lan {
                 _ => {}
             }
         }
+    }
+
+    /// Passes the replies of the last step to the checkers, and fails if a request was not served.
+    fn observe_replies(&mut self) {
+        let Self { world, oracle, losses, progress, result, .. } = self;
         let mut unserved = progress.overdue(world.now());
         for (token, reply) in &world.effects.client_replies {
             result.writes += usize::from(matches!(reply, ClientReply::Answer(_, Some(_))));
@@ -291,10 +311,6 @@ impl Lan {
         }
         if let Some(Unserved { key, what }) = unserved {
             oracle.fail_with_stall(world, Some(&key), &what);
-        }
-        let shard = world.shard(node).filter(|_| node < self.sentinel_holders);
-        if shard.is_some_and(|it| !it.store().reader().has_stored_value(SENTINEL_KEY.as_bytes())) {
-            self.fail(&format!("node {node} has a partial store"));
         }
     }
 

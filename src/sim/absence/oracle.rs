@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::command::{Action, Contents, text};
 use super::history::{Call, History, View, Write};
 use super::lan::SERVERS;
+use crate::protocol::cell::CellWrite;
 use crate::protocol::model::cell::Seen;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::role::{self, Role};
@@ -93,6 +94,21 @@ struct JournaledWrite {
     starts_empty: bool,
     /// Whether it marks an expiry.
     marks_expiry: bool,
+}
+
+impl JournaledWrite {
+    /// Adds one cell of the write. `was_purged` says that the same step purged its key earlier.
+    fn add_cell(&mut self, dot: Dot, cell: &CellWrite, was_purged: bool) {
+        self.dots.push(dot);
+        self.covered.merge(&cell.seen);
+        let has_expired =
+            Role::of(&cell.field) == Role::EndMarker || cell.seen.expired_until() > WallTime(0);
+        self.replaces_expired |=
+            role::covers_older_cells(&cell.field) && has_expired && !was_purged;
+        self.starts_empty |= role::clears_held_cells(&cell.field) || role::is_filler(cell);
+        self.marks_expiry |= Role::of(&cell.field) == Role::EndMarker;
+        self.has_value |= cell.content.value().is_some();
+    }
 }
 
 impl Oracle {
@@ -247,18 +263,8 @@ impl Oracle {
                 {
                     history.ranks.insert(records::text(element), it.cell.field.to_vec());
                 }
-                let write = new.entry((it.stamp, key)).or_default();
-                write.dots.push(dot);
-                write.covered.merge(&it.cell.seen);
-                let has_expired = Role::of(&it.cell.field) == Role::EndMarker
-                    || it.cell.seen.expired_until() > WallTime(0);
-                write.replaces_expired |= role::covers_older_cells(&it.cell.field)
-                    && has_expired
-                    && !purged.contains(&it.cell.key);
-                write.starts_empty |=
-                    role::clears_held_cells(&it.cell.field) || role::is_filler(&it.cell);
-                write.marks_expiry |= Role::of(&it.cell.field) == Role::EndMarker;
-                write.has_value |= it.cell.content.value().is_some();
+                let was_purged = purged.contains(&it.cell.key);
+                new.entry((it.stamp, key)).or_default().add_cell(dot, &it.cell, was_purged);
             }
         }
         for ((stamp, key), write) in new {
@@ -275,16 +281,7 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        JournaledWrite {
-            dots,
-            later,
-            later_cells,
-            has_value,
-            replaces_expired,
-            starts_empty,
-            marks_expiry,
-            ..
-        }: JournaledWrite,
+        write: JournaledWrite,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
@@ -300,22 +297,40 @@ impl Oracle {
                 && it.dots.iter().any(is_gone)
         };
         let is_by_join =
-            !has_value && ![Some(shard.config().origin), log].contains(&Some(stamp.origin));
-        if is_by_join && marks_expiry {
+            !write.has_value && ![Some(shard.config().origin), log].contains(&Some(stamp.origin));
+        if is_by_join && write.marks_expiry {
             // A join in the same step records its whole vector, and brings the writes of later epochs.
-            let mut seen = history.seen(|dot| holds(shard, dot) && !later_cells.contains(dot));
+            let mut seen =
+                history.seen(|dot| holds(shard, dot) && !write.later_cells.contains(dot));
             seen.retain(|at| history.writes[*at].stamp < stamp);
             let line = format!("  write {} at node {node} ends {seen:?}", history.writes.len());
             let (view, wall) = (View { node, is_strong: false, seen }, wall_at(world.now()));
-            let added = history.add_expiry_delete(view, wall, stamp, dots);
+            let added = history.add_expiry_delete(view, wall, stamp, write.dots);
             self.record(world, Some(key), line);
             return added;
         }
-        let is_known = dots.iter().all(|dot| self.join_tombstones.contains(dot));
+        let is_known = write.dots.iter().all(|dot| self.join_tombstones.contains(dot));
         if is_by_join && (is_known || self.may_forget && history.writes.iter().any(is_forgotten)) {
-            self.join_tombstones.extend(dots);
+            self.join_tombstones.extend(write.dots);
             return Ok(());
         }
+        self.add_client_write(world, node, key, stamp, write)
+    }
+
+    /// Adds `write` to the history as the effect of the command that is pending for `key`.
+    fn add_client_write(
+        &mut self,
+        world: &World,
+        node: usize,
+        key: &str,
+        stamp: Stamp,
+        write: JournaledWrite,
+    ) -> Result<(), String> {
+        let JournaledWrite { dots, later, replaces_expired, starts_empty, .. } = write;
+        let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
+        else {
+            return Ok(());
+        };
         let Some(pending) = self.pending.get_mut(key).filter(|it| !it.has_written) else {
             return Err(format!("node {node} wrote {stamp} without a command"));
         };
@@ -549,9 +564,10 @@ fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: Wal
                 && (is_collected
                     || late.is_past_backlog
                         && shard.store().is_purgeable_at(key.as_bytes(), shard.config().node));
-            is_concurrent && is_collected && write.deletes()
-                || (is_concurrent || late.is_past_backlog)
-                    && (is_purged || is_folded && write.increments())
+            let forgot_delete = is_concurrent && is_collected && write.deletes();
+            let forgot_increment = is_folded && write.increments();
+            let affects_late_write = is_concurrent || late.is_past_backlog;
+            forgot_delete || affects_late_write && (is_purged || forgot_increment)
         });
     }
 }

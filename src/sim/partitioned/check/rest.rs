@@ -36,11 +36,14 @@ pub(in crate::sim::partitioned) fn check(
             require(is_wanted || has_orphans, || format!("n{name} still holds shard {id}"))?;
         }
         let load = table.shards.iter().filter(|placement| is_placed(placement)).count();
-        match table.nodes[&id_of(at)].is_draining {
-            true => require(load == 0, || format!("n{name} is not drained"))?,
-            // Visitors together hold only a minority of each shard, so they do not count for the balance.
-            false if table.visitors().len() > 1 && table.visitors().contains(&id_of(at)) => {}
-            false => _ = loads.insert(load),
+        if table.nodes[&id_of(at)].is_draining {
+            require(load == 0, || format!("n{name} is not drained"))?;
+            continue;
+        }
+        // Visitors together hold only a minority of each shard, so they do not count for the balance.
+        let is_exempt = table.visitors().len() > 1 && table.visitors().contains(&id_of(at));
+        if !is_exempt {
+            loads.insert(load);
         }
     }
     let is_balanced = loads.first().zip(loads.last()).is_none_or(|(least, most)| most - least <= 1);
