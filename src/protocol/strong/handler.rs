@@ -130,7 +130,7 @@ impl InputHandler<'_> {
                 self.log.retime(self.state, self.gossip.peers(), self.hard_state, self.now);
             }
             In::LinkDown(peer) => {
-                self.log.invalidate_reading(self.hard_state, peer);
+                self.log.time.invalidate_reading(self.hard_state, peer);
                 self.control.voters.primary.link_down(peer);
                 self.with_requests(|requests, cx| requests.on_link_down(cx, peer));
                 self.handle(In::PollSoon);

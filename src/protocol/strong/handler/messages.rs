@@ -1,5 +1,7 @@
 //! Dispatches peers' strong-mode messages and handshakes to the parts that handle them.
 
+use bytes::Bytes;
+
 use super::InputHandler;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
@@ -10,6 +12,7 @@ use crate::protocol::strong::log::ClockProbe;
 use crate::protocol::strong::recall::Recall;
 use crate::protocol::strong::requests::{CutoffRequest, Requester};
 use crate::protocol::strong::voters;
+use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::strong_message::StrongMessage;
 
@@ -17,7 +20,6 @@ impl InputHandler<'_> {
     /// Handles a member's message.
     pub(super) fn receive(
         &mut self,
-
         remote @ Remote { peer, origin, epoch }: Remote,
         message: StrongMessage,
     ) {
@@ -38,30 +40,7 @@ impl InputHandler<'_> {
                     ) {
                         return;
                     }
-                    if let Some(probe) = ClockProbe::decode(&bytes) {
-                        self.log.receive_probe(
-                            self.state,
-                            self.hard_state,
-                            peer,
-                            probe,
-                            self.output,
-                        );
-                        continue;
-                    }
-                    if let Some(report) = voters::CostReport::decode(&bytes) {
-                        self.step(|it, cx| it.voters.primary.receive(cx, peer, report));
-                        continue;
-                    }
-                    if let Some(request) = CutoffRequest::decode(&bytes) {
-                        self.requests.terms.receive(request);
-                        continue;
-                    }
-                    match Recall::decode(&bytes) {
-                        Some(recall) => self.with_requests(|it, cx| recall.receive(it, cx, peer)),
-                        None => {
-                            self.log.receive(self.state, self.hard_state, self.now, peer, to, bytes)
-                        }
-                    }
+                    self.receive_payload(peer, to, bytes);
                 }
                 if !self.hard_state.ledger.voter_set.contains_key(&from.0) {
                     // The sender may be a removed voter, which learns of its removal only by handshake.
@@ -71,7 +50,7 @@ impl InputHandler<'_> {
             StrongMessage::Applied { from, slot, wall, primary }
                 if self.hard_state.node_of(from.0) == Some(peer) =>
             {
-                self.log.on_clock_report(self.state, self.hard_state, peer, wall);
+                self.log.time.on_clock_report(self.state, self.hard_state, peer, wall);
                 self.log.record_progress(self.hard_state, from.0, from.1, slot);
                 self.log.record_primary(primary);
             }
@@ -119,6 +98,21 @@ impl InputHandler<'_> {
         }
     }
 
+    /// Handles one payload of a `Core` message: a side message between voters, or else a consensus message.
+    fn receive_payload(&mut self, peer: NodeId, to: Voter, bytes: Bytes) {
+        if let Some(probe) = ClockProbe::decode(&bytes) {
+            self.log.receive_probe(self.state, self.hard_state, peer, probe, self.output);
+        } else if let Some(report) = voters::CostReport::decode(&bytes) {
+            self.step(|it, cx| it.voters.primary.receive(cx, peer, report));
+        } else if let Some(request) = CutoffRequest::decode(&bytes) {
+            self.requests.terms.receive(request);
+        } else if let Some(recall) = Recall::decode(&bytes) {
+            self.with_requests(|it, cx| recall.receive(it, cx, peer));
+        } else {
+            self.log.receive(self.state, self.hard_state, self.now, peer, to, bytes);
+        }
+    }
+
     /// Sends a message to a member, which may be this one.
     pub(super) fn send(&mut self, to: NodeId, message: StrongMessage) {
         if to == self.state.config().node {
@@ -141,7 +135,7 @@ impl InputHandler<'_> {
         let action = ours.relate_groups(&theirs, self.state.epoch());
         match handshake.knows.clone() {
             Some(group_info) => {
-                self.log.on_clock_report(self.state, self.hard_state, peer, group_info.wall);
+                self.log.time.on_clock_report(self.state, self.hard_state, peer, group_info.wall);
                 group_info.ledger.iter().for_each(|it| self.requests.terms.follow(self.state, it));
                 self.step(|it, cx| {
                     it.voters.receive_group_info(cx, peer, epoch, *group_info, action)

@@ -4,13 +4,11 @@
 //! cannot decode all of a slot applies none of it and halts. A slot's cells and its applied marker are recorded
 //! atomically.
 
-use std::collections::VecDeque;
 use std::iter::Peekable;
 
 use bytes::Bytes;
 
 use super::Log;
-use super::rewind::LogTime;
 use crate::protocol::command::operation::{Mode, Moment, Refused};
 use crate::protocol::command::script::SharedCode;
 use crate::protocol::command::task::{Task, TaskResult};
@@ -30,12 +28,6 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Call, CallRef, Entry, Phase, StrongEpoch, log_origin};
 use crate::protocol::wire::outcome::Outcome;
-
-/// The most decided slots that a voter buffers while it does not follow the log.
-const PENDING_SLOTS_MAX: usize = 4_096;
-
-/// The size limit of that buffer.
-const PENDING_BYTES_MAX: usize = 64 << 20;
 
 /// The bytes that a slot may write before its remaining calls move to a later slot. A tiny call can create a maximal
 /// value, so one entry could otherwise exhaust memory or outlast the clients' timeout.
@@ -69,17 +61,13 @@ impl Action<'_> {
     }
 }
 
-/// The slots that are being applied, or wait to be.
+/// The slot that is being applied.
 #[derive(Debug, Default)]
-pub(super) struct Applier {
-    /// Slots that wait until this voter follows again.
-    pub(super) pending: VecDeque<(u64, Vec<Bytes>)>,
-    pub(super) pending_bytes: usize,
-    /// How many bytes the slot that is being applied has written so far.
-    pub(super) slot_bytes: usize,
-
+pub(super) struct CurrentSlot {
+    /// How many bytes the slot has written so far.
+    written_bytes: usize,
     /// Whether the hard state has changed and must be recorded.
-    pub(super) changed: bool,
+    hard_state_changed: bool,
 }
 
 impl Log {
@@ -93,24 +81,12 @@ impl Log {
     ) -> Option<Vec<Bytes>> {
         self.batching.on_decided(now, slot);
         let next = hard_state.ledger.slot;
-        if slot < next && self.applier.pending.is_empty() {
+        if slot < next && self.pending.is_empty() {
             // After a restart, the library delivers applied slots again.
             return None;
         }
         if !self.follows(hard_state) || slot != next {
-            let bytes: usize = entries.iter().map(Bytes::len).sum();
-            if self.applier.pending.is_empty() {
-                self.applier.pending_bytes = 0;
-            }
-            if self.applier.pending.len() >= PENDING_SLOTS_MAX
-                || self.applier.pending_bytes > PENDING_BYTES_MAX
-            {
-                // This voter will need a state transfer from a later slot.
-                self.applier.pending.clear();
-                self.applier.pending_bytes = 0;
-            }
-            self.applier.pending_bytes += bytes;
-            self.applier.pending.push_back((slot, entries));
+            self.pending.push(slot, entries);
             return None;
         }
         Some(entries)
@@ -125,12 +101,12 @@ impl Log {
     ) -> Option<(u64, Vec<Bytes>)> {
         while self.follows(hard_state) {
             let next = hard_state.ledger.slot;
-            match self.applier.pending.pop_front() {
+            match self.pending.pop() {
                 None => break,
                 Some((slot, _)) if slot < next => {}
                 Some((slot, entries)) if slot == next => return Some((slot, entries)),
                 Some(gap) => {
-                    self.applier.pending.push_front(gap);
+                    self.pending.put_back(gap);
                     self.stop_following(state, hard_state, output);
                 }
             }
@@ -151,7 +127,8 @@ impl Log {
         // Long scripts fill a slot as large writes do, so other voters' entries get their turn. A read runs at one
         // voter only and must not count.
         if task.step.is_write() {
-            self.applier.slot_bytes += usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
+            self.current_slot.written_bytes +=
+                usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
         }
         if let Some(cell) =
             cells.iter().find(|it| it.bytes() > VALUE_BYTES_MAX || !it.is_within_limits())
@@ -179,7 +156,7 @@ impl Log {
             bytes += cell.bytes();
             chunk.push(cell);
         }
-        self.applier.slot_bytes += bytes;
+        self.current_slot.written_bytes += bytes;
         let opened = hard_state.ledger.opened.as_mut()?;
         let seq = opened.count + 1;
         opened.count += chunk.len() as u64;
@@ -205,7 +182,7 @@ impl Log {
             return false;
         }
         ledger.phase = phase;
-        self.applier.changed = true;
+        self.mark_hard_state_changed();
         true
     }
 
@@ -229,10 +206,12 @@ impl Log {
         let has_base = state.vector().covers(&base.0) && state.may(Duty::Consensus);
         let extension = Extension::new(level, ledger);
         let opened = StrongEpoch { epoch, base, lamport, origin, count: 0, extension };
-        let held = match has_base {
-            false => BaseStatus::Missing,
-            true if state.store().clients_fingerprint() != fingerprint => BaseStatus::Differs,
-            true => BaseStatus::Held,
+        let held = if !has_base {
+            BaseStatus::Missing
+        } else if state.store().clients_fingerprint() != fingerprint {
+            BaseStatus::Differs
+        } else {
+            BaseStatus::Held
         };
         state.raise_lamport(lamport);
         let ledger = &mut hard_state.ledger;
@@ -241,7 +220,7 @@ impl Log {
         // Keys that may have been purged must count as expired in the log too. The time of the last strong epoch does
         // not carry over, because the clocks may have been set back.
         hard_state.ledger.wall = roster.purgeable_until(state);
-        self.log_time = LogTime::default();
+        self.time.reset_log_time();
         Some((held, without))
     }
 
@@ -300,7 +279,7 @@ impl Log {
             }
         };
         output.append.begin_unit();
-        self.applier.slot_bytes = 0;
+        self.current_slot.written_bytes = 0;
 
         hard_state.ledger.slot = slot + 1;
         Some(entries)
@@ -318,7 +297,7 @@ impl Log {
             // The slot could not be applied, so this voter needs a state transfer.
             hard_state.ledger.slot = slot;
         }
-        if std::mem::take(&mut self.applier.changed) {
+        if std::mem::take(&mut self.current_slot.hard_state_changed) {
             state.record_hard_state(hard_state, output)
         } else {
             Self::record_applied(state, hard_state, output)
@@ -326,9 +305,14 @@ impl Log {
         output.append.end_unit();
     }
 
+    /// Marks the hard state as changed, so that all of it is recorded at the end of the slot.
+    pub(crate) fn mark_hard_state_changed(&mut self) {
+        self.current_slot.hard_state_changed = true;
+    }
+
     /// Whether the slot that is being applied may write more.
     pub(crate) fn has_room_in_slot(&self) -> bool {
-        self.applier.slot_bytes <= SLOT_WRITES_BYTES_MAX
+        self.current_slot.written_bytes <= SLOT_WRITES_BYTES_MAX
     }
 
     /// The number that marks this voter's entries.
@@ -352,7 +336,7 @@ impl Log {
         moment: Moment,
     ) -> Option<(Origin, Moment)> {
         let origin = Self::origin(hard_state)?;
-        self.advance_log_time(hard_state, state.now(), moment.wall);
+        self.time.advance_log_time(hard_state, state.now(), moment.wall);
         Some((origin, Moment { wall: hard_state.ledger.wall, ..moment }))
     }
 }

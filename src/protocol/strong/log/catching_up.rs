@@ -77,7 +77,7 @@ impl Log {
         if !hard_state.stop_following() {
             return;
         }
-        self.applier.changed = true;
+        self.mark_hard_state_changed();
         state.record_hard_state(hard_state, output);
         output.emit_strong(StrongEvent::Lagging);
     }
@@ -205,7 +205,7 @@ impl Log {
     /// Whether `slot` is buffered, or has yet to be delivered.
     fn can_resume_at(&self, slot: u64) -> bool {
         let decided = self.group().map(|group| group.decided());
-        let next = self.applier.pending.iter().map(|(slot, _)| *slot).find(|it| *it >= slot);
+        let next = self.pending.first_from(slot);
         decided.is_some_and(|decided| decided <= slot) || next == Some(slot)
     }
 
@@ -238,7 +238,7 @@ impl Log {
         if !self.follows(hard_state)
             || !may_send
             || epoch != ledger.epoch
-            || !self.applier.pending.is_empty()
+            || !self.pending.is_empty()
         {
             return;
         }
@@ -342,7 +342,7 @@ impl Log {
         output: &mut Output,
     ) {
         let (epoch, mode) = (hard_state.ledger.epoch, hard_state.ledger.mode());
-        self.applier.changed = true;
+        self.mark_hard_state_changed();
         state.begin_epoch(epoch);
 
         output.emit_strong(StrongEvent::Entered { epoch, mode });

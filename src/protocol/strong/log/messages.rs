@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Log, readings};
+use super::{Log, time};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::model::time::Time;
@@ -53,12 +53,12 @@ impl Log {
         next: &StrongMessage,
     ) -> [Option<StrongMessage>; 2] {
         let &StrongMessage::Core { to, from, applied, .. } = next else { return [None, None] };
-        self.readings.take_waiting(state, self.incarnation(), node).map(|probe| {
+        self.time.take_waiting_probes(state, self.incarnation(), node).map(|probe| {
             Some(StrongMessage::Core {
                 to,
                 from,
                 applied,
-                bytes: encode_side_message(readings::PREFIX, &probe?),
+                bytes: encode_side_message(time::PROBE_PREFIX, &probe?),
             })
         })
     }

@@ -2,44 +2,42 @@
 //!
 //! [`Log`] owns the consensus replica and decides what each entry does. `strong::applier` merges the resulting writes.
 //!
-//! - `role`, `halt`: whether this member votes.
+//! - `role`, `restart`, `halt`: whether this member votes.
 //! - `driving`, `recording`, `tail`: timers, syncs and truncation.
 //! - `messages`, `progress`: messages between voters.
 //! - `takeover`: replacing a primary that is down.
-//! - `apply`, `catching_up`: applying slots, and state transfer.
-//! - `clock`, `rewind`: the time by which keys expire. `lease`, `readings`: the time from which a TTL counts.
+//! - `apply`, `pending`: applying decided slots, and buffering those that must wait.
+//! - `replay`, `catching_up`: fetching missed slots, and state transfer.
+//! - `time`: the time by which keys expire, and from which a TTL counts.
 //! - `status`: read-only queries.
 
 mod apply;
 mod catching_up;
-mod clock;
 mod driving;
 mod halt;
-mod lease;
 mod messages;
+mod pending;
 mod progress;
-mod readings;
 mod recording;
 mod replay;
-mod rewind;
+mod restart;
 mod role;
 mod status;
 mod tail;
 mod takeover;
 #[cfg(test)]
 mod tests;
+mod time;
 
 pub(crate) use apply::{Action, BaseStatus};
 pub(crate) use catching_up::Installed;
-pub(crate) use clock::STEP_MILLISECONDS_MIN;
-pub(crate) use readings::{ClockProbe, linked_voters};
 pub use recording::LogRecords;
 pub(super) use recording::parts;
 pub use status::{StrongStatus, VoterStatus};
 #[cfg(test)]
 pub(super) use tail::{LONG_TAIL_BYTES, RECORDS_BYTES_MAX};
+pub(crate) use time::{ClockProbe, STEP_MILLISECONDS_MIN, linked_voters};
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -57,38 +55,32 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX, Voter};
 use crate::protocol::wire::strong_message::StrongEvent;
-use apply::Applier;
+use apply::CurrentSlot;
 pub(crate) use apply::decode_entry;
-use clock::Clocks;
 use driving::Syncs;
+use pending::PendingSlots;
 use progress::Progress;
 use replay::Replay;
-use rewind::LogTime;
+use restart::RestartCheck;
 use role::Role;
+use time::Timekeeper;
 
 /// One member's part in the replicated log.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     role: Role,
-
-    /// The voters that have sent a handshake since the start. A handshake reveals whether this voter has lost records.
-    handshaken_voters: BTreeSet<NodeId>,
-    /// The voters whose handshake was missing when this one resumed voting, each with the last record at that time.
-    unchecked: BTreeMap<NodeId, u64>,
+    restart_check: RestartCheck,
     /// When the next poll is due.
     next_poll_at: Option<Time>,
     progress: Progress,
     replay: Option<Replay>,
     syncs: Syncs,
-    applier: Applier,
+    pending: PendingSlots,
+    current_slot: CurrentSlot,
     /// When the log's tail becomes due for truncation because of its age.
     ages_at: Option<Time>,
     pub(super) outcomes: Outcomes,
-
-    clocks: Clocks,
-    readings: readings::Readings,
-    has_warned_of_clocks: bool,
-    log_time: LogTime,
+    pub(super) time: Timekeeper,
     batching: Batching,
 
     /// With fewer voters, a write would have fewer copies than a data shard promises. 0 for any other shard.
@@ -115,14 +107,15 @@ impl Log {
     /// Returns the number of the last record that `peer` can know of, unless this voter has lost records. Call it for
     /// each handshake.
     pub(crate) fn last_record_known_to(&mut self, peer: NodeId) -> u64 {
-        self.unchecked.remove(&peer).unwrap_or_else(|| self.last_record())
+        self.restart_check.take_unchecked_record(peer).unwrap_or_else(|| self.last_record())
     }
 
     /// Returns this voter's id and last durable record number, for a message to `to`. Until that peer's handshake it
     /// reports the number from the restart, so that new records cannot hide a loss that the handshake would reveal.
     pub(crate) fn sender_info(&self, to: NodeId) -> Option<(Voter, u64)> {
         let group = self.group()?;
-        Some((group.voter(), self.unchecked.get(&to).copied().unwrap_or_else(|| group.durable())))
+        let record = self.restart_check.unchecked_record(to).unwrap_or_else(|| group.durable());
+        Some((group.voter(), record))
     }
 
     /// The consensus records, and the number of the last one.
@@ -203,12 +196,7 @@ impl Log {
 
     /// Records that a voter of this group has completed a handshake.
     pub(crate) fn on_handshake(&mut self, peer: NodeId) {
-        self.handshaken_voters.insert(peer);
-    }
-
-    /// Marks the hard state as changed, so that all of it is recorded at the end of the slot.
-    pub(crate) fn mark_hard_state_changed(&mut self) {
-        self.applier.changed = true;
+        self.restart_check.on_handshake(peer);
     }
 
     /// Makes the poll timer due now.
@@ -244,7 +232,7 @@ impl Log {
         hard_state.forget_voter();
         let number = self.last_record();
         self.role.stop((number + 1, Vec::new()));
-        self.applier.pending.clear();
+        self.pending.clear();
         self.syncs.persisting.clear();
         if state.keeps_records() {
             output.append.group(number + 1, true, &[]);
@@ -255,11 +243,9 @@ impl Log {
 
     /// Forgets the other voters and all messages for them, as a recovery replaces the group.
     pub(crate) fn reset(&mut self) {
-        (self.progress.primary, self.progress.ahead, self.progress.stuck) = (None, 0, None);
-        self.progress.reported.clear();
-        self.progress.followers.clear();
+        self.progress.forget_voters();
         self.replay = None;
-        self.handshaken_voters.clear();
+        self.restart_check.forget_handshakes();
         self.syncs.gated.clear();
         self.batching = Default::default();
     }
@@ -317,17 +303,9 @@ impl Log {
         else {
             return;
         };
-        // A restarted voter waits for a majority's handshakes, which would reveal lost records.
-        let is_restart = records.0 > 0;
-        if is_restart && self.handshaken_voters.len() + 1 < hard_state.ledger.majority() {
+        if !self.restart_check.try_resume(&hard_state.ledger, records.0) {
             return;
         }
-        let without_handshake = hard_state
-            .ledger
-            .voter_set
-            .values()
-            .filter(|it| is_restart && !self.handshaken_voters.contains(it));
-        self.unchecked = without_handshake.map(|node| (*node, records.0)).collect();
         let mut seed = [0; 32];
         state.rng().fill(&mut seed);
         // The library's priorities must be unpredictable, and the shard's generator is not.
@@ -360,8 +338,7 @@ impl Log {
             || !hard_state.ledger.is_ready(state.vector())
             || hard_state.ledger.voter_of(state.config().node) != hard_state.voter
             || self.is_behind(hard_state)
-            || self.log_time.is_ahead()
-            || self.readings.needs_recheck()
+            || self.time.needs_poll()
             || self.syncs.needs_sync
             || self.is_aging(state.now())
             || self.group().is_some() && self.progress.last_sent.0 != hard_state.ledger.slot

@@ -39,14 +39,23 @@ pub(super) struct Progress {
     pub(super) reported: BTreeMap<Voter, (u64, u64)>,
     /// The voters that followed the log at their last report. Each maps to the time at which a gossip round first
     /// skipped it after that report.
-    pub(super) followers: BTreeMap<Voter, Option<Time>>,
+    followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
     pub(super) last_sent: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
     /// How many slots others are known to have applied.
     pub(super) ahead: u64,
     /// The slot at which this voter lags behind the others, and since when.
-    pub(super) stuck: Option<(u64, Time)>,
+    stuck: Option<(u64, Time)>,
+}
+
+impl Progress {
+    /// Forgets the primary and what the other voters have reported.
+    pub(super) fn forget_voters(&mut self) {
+        (self.primary, self.ahead, self.stuck) = (None, 0, None);
+        self.reported.clear();
+        self.followers.clear();
+    }
 }
 
 impl Log {
@@ -58,7 +67,7 @@ impl Log {
     /// Overwrites how many slots a voter is known to have applied.
     #[cfg(test)]
     pub(crate) fn set_applied(&mut self, voter: Voter, applied: u64) {
-        self.progress.reported.get_mut(&voter).expect("it was heard of").1 = applied;
+        self.progress.reported.get_mut(&voter).expect("the voter has reported").1 = applied;
     }
 
     /// The primary, as of the last poll or report.

@@ -62,7 +62,7 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) -> bool {
-        let follows = self.follows(hard_state) && self.applier.pending.is_empty();
+        let follows = self.follows(hard_state) && self.pending.is_empty();
         let is_large = self.tail_bytes() >= AGED_BYTES_MIN;
         self.ages_at = is_large.then(|| self.ages_at.unwrap_or(now + AGE_MAX));
         let (slot, voter_set) = (hard_state.ledger.slot, &hard_state.ledger.voter_set);

@@ -66,7 +66,7 @@ impl Requests {
             let entry = (lease.proposed, applied);
             cached.take_if(|(cached_entry, _)| *cached_entry != entry);
             let (_, time) = *cached.get_or_insert_with(|| {
-                (entry, cx.log.time_after(cx.state, cx.peers, cx.hard_state, entry))
+                (entry, cx.log.time.time_after(cx.state, cx.peers, cx.hard_state, entry))
             });
             // A first copy's age counts from its proposal. If it counted from its arrival, a wait in the queue would
             // hide most of a pause, and the rest would pass as skew.

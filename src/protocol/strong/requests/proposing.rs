@@ -77,7 +77,7 @@ impl Requests {
             && cx.log.group().is_some()
             // A program may drive a shard without giving it a clock.
             && cx.state.wall().0 > 0
-            && (self.has_ttls || cx.log.proposal_time(cx.state, cx.hard_state, cx.now).is_none());
+            && (self.has_ttls || cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now).is_none());
         let since = self.awaits_clocks.unwrap_or(cx.now);
         let is_known = !needs_readings
             || cx.log.read_clocks(cx.state, cx.peers, cx.hard_state, since, cx.output);
@@ -251,7 +251,8 @@ impl Requests {
         self.next_entry += 1;
         let proposer = self.terms.author(cx);
         let header = proposer.map(|proposer| {
-            let start = self.has_ttls.then(|| cx.log.ttl_start(cx.state, cx.peers, cx.hard_state));
+            let start =
+                self.has_ttls.then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
             Header { proposer, cutoffs, ttl_start: start.flatten().unwrap_or_default() }
         });
         let lease = header
@@ -344,7 +345,7 @@ impl EntryDraft {
     ) -> Self {
         let (incarnation, ledger) = (cx.log.incarnation(), &cx.hard_state.ledger);
         // Below level 28, too few clocks may be known. Each call then keeps the time of its client's node.
-        if let Some(wall) = cx.log.proposal_time(cx.state, cx.hard_state, cx.now) {
+        if let Some(wall) = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now) {
             calls.iter_mut().for_each(|call| call.moment.wall = wall);
         }
         let mut code = SharedCode::default();

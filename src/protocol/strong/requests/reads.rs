@@ -246,7 +246,7 @@ fn depends_on_time(
     let (store, wall) = (cx.state.store(), cx.hard_state.ledger.wall);
     let is_near = |deadline: WallTime| {
         let safe_after = safe_after.get_or_init(|| {
-            let now = cx.log.proposal_time(cx.state, cx.hard_state, cx.now)?.max(wall);
+            let now = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now)?.max(wall);
             Some(WallTime(now.0.saturating_add(EXPIRY_MARGIN_MILLISECONDS)))
         });
         safe_after.is_none_or(|it| deadline <= it)

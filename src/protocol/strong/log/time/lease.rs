@@ -14,12 +14,13 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::Log;
+use super::Timekeeper;
 use super::readings::{RETRY_INTERVAL, Reading, SKEW_MILLISECONDS_MAX, linked_voters};
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::VOTERS_MAX;
@@ -61,27 +62,7 @@ impl MajorityTime {
     }
 }
 
-impl Log {
-    /// Requests readings if that is due, and returns whether there are enough for [`Self::ttl_start`]. `since` is when
-    /// the caller began to wait for them.
-    pub(crate) fn read_clocks(
-        &mut self,
-        state: &mut Replicated,
-        peers: &Peers,
-        hard_state: &HardState,
-        since: Time,
-        output: &mut Output,
-    ) -> bool {
-        let is_known = self
-            .majority_time(state, peers, hard_state, since, |_, it| it.upper_bound(state, peers))
-            .is_some_and(|it| {
-                !it.expects_more || it.wall.0 - it.earliest.0 <= SKEW_MILLISECONDS_MAX
-            });
-        let interval = if is_known { REFRESH_INTERVAL } else { RETRY_INTERVAL };
-        self.request_readings(state, peers, hard_state, interval, output);
-        is_known
-    }
-
+impl Timekeeper {
     /// Returns the start of the relative TTLs in an entry that is proposed now.
     pub(crate) fn ttl_start(
         &mut self,
@@ -131,20 +112,6 @@ impl Log {
         Some(MajorityTime { wall: time.wall.min(limit), ..time })
     }
 
-    /// Requests readings from all voters, because those requested with an entry were not enough when it was `applied`.
-    pub(crate) fn read_clocks_again(
-        &mut self,
-        state: &mut Replicated,
-        peers: &Peers,
-        hard_state: &HardState,
-        applied: Time,
-        output: &mut Output,
-    ) {
-        let has_requested = self.readings.requested_at >= Some(applied);
-        let interval = if has_requested { RETRY_INTERVAL } else { Duration::ZERO };
-        self.request_readings(state, peers, hard_state, interval, output);
-    }
-
     fn start_max(&self, state: &Replicated, hard_state: &HardState) -> Option<WallTime> {
         let expiry =
             self.proposal_time(state, hard_state, state.now())?.max(hard_state.ledger.wall);
@@ -184,5 +151,42 @@ impl Log {
         clocks.sort_unstable();
         let (earliest, wall) = (*clocks.first()?, *clocks.get(ledger.majority() - 1)?);
         Some(MajorityTime { wall, without_estimates, earliest, expects_more })
+    }
+}
+
+impl Log {
+    /// Requests readings if that is due, and returns whether there are enough for [`Timekeeper::ttl_start`]. `since` is
+    /// when the caller began to wait for them.
+    pub(crate) fn read_clocks(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        hard_state: &HardState,
+        since: Time,
+        output: &mut Output,
+    ) -> bool {
+        let is_known = self
+            .time
+            .majority_time(state, peers, hard_state, since, |_, it| it.upper_bound(state, peers))
+            .is_some_and(|it| {
+                !it.expects_more || it.wall.0 - it.earliest.0 <= SKEW_MILLISECONDS_MAX
+            });
+        let interval = if is_known { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+        self.request_readings(state, peers, hard_state, interval, output);
+        is_known
+    }
+
+    /// Requests readings from all voters, because those requested with an entry were not enough when it was `applied`.
+    pub(crate) fn read_clocks_again(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        hard_state: &HardState,
+        applied: Time,
+        output: &mut Output,
+    ) {
+        let has_requested = self.time.readings.requested_at >= Some(applied);
+        let interval = if has_requested { RETRY_INTERVAL } else { Duration::ZERO };
+        self.request_readings(state, peers, hard_state, interval, output);
     }
 }

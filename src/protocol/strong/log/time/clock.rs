@@ -7,11 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use super::Log;
-use super::progress::TRACKED_VOTERS_MAX;
+use super::Timekeeper;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::log::Log;
+use crate::protocol::strong::log::progress::TRACKED_VOTERS_MAX;
 use crate::protocol::wire::hard_state::HardState;
 
 /// The smallest difference that counts as a clock being set, rather than as delay.
@@ -48,7 +49,7 @@ impl Clocks {
     }
 }
 
-impl Log {
+impl Timekeeper {
     /// Handles a member's report of its wall clock.
     pub(crate) fn on_clock_report(
         &mut self,
@@ -62,11 +63,6 @@ impl Log {
         if has_clocks && hard_state.votes() && hard_state.ledger.voter_of(peer).is_some() {
             self.readings.compare(state, peer, wall);
         }
-    }
-
-    /// A member's clock, extrapolated to `now`.
-    pub(crate) fn clock_of(&self, now: Time, node: NodeId) -> Option<WallTime> {
-        self.clocks.estimate(now, node)
     }
 
     /// The known clocks of the voters, latest first.
@@ -99,31 +95,6 @@ impl Log {
         self.voters_clocks(state, hard_state, now).get(hard_state.ledger.majority() - 1).copied()
     }
 
-    /// The clocks' time, if this node's clock and a majority's are well behind the log's time.
-    pub(crate) fn clocks_behind_log(
-        &self,
-        state: &Replicated,
-        hard_state: &HardState,
-        now: Time,
-    ) -> Option<WallTime> {
-        let limit = WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
-        let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
-        let majority_time = self
-            .voters_clocks(state, hard_state, now)
-            .into_iter()
-            .nth_back(hard_state.ledger.majority() - 1)?;
-        (majority_time < limit).then_some(majority_time.max(own))
-    }
-
-    /// Handles a step of this node's clock: schedules a report to the voters and a reading of their clocks, even if the
-    /// log is idle.
-    pub(crate) fn on_clock_set(&mut self, now: Time) {
-        self.progress.last_sent = (u64::MAX, None);
-        if self.group().is_some() {
-            self.readings.schedule_recheck(now);
-        }
-    }
-
     /// The time that a proposal would get now; `None` if too few clocks are known.
     pub(crate) fn proposal_time(
         &self,
@@ -136,5 +107,38 @@ impl Log {
         Some(
             self.log_time.running(now).filter(|_| majority_time.0 < limit).unwrap_or(majority_time),
         )
+    }
+}
+
+impl Log {
+    /// A member's clock, extrapolated to `now`.
+    pub(crate) fn clock_of(&self, now: Time, node: NodeId) -> Option<WallTime> {
+        self.time.clocks.estimate(now, node)
+    }
+
+    /// The clocks' time, if this node's clock and a majority's are well behind the log's time.
+    pub(crate) fn clocks_behind_log(
+        &self,
+        state: &Replicated,
+        hard_state: &HardState,
+        now: Time,
+    ) -> Option<WallTime> {
+        let limit = WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
+        let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
+        let majority_time = self
+            .time
+            .voters_clocks(state, hard_state, now)
+            .into_iter()
+            .nth_back(hard_state.ledger.majority() - 1)?;
+        (majority_time < limit).then_some(majority_time.max(own))
+    }
+
+    /// Handles a step of this node's clock: schedules a report to the voters and a reading of their clocks, even if the
+    /// log is idle.
+    pub(crate) fn on_clock_set(&mut self, now: Time) {
+        self.progress.last_sent = (u64::MAX, None);
+        if self.group().is_some() {
+            self.time.readings.schedule_recheck(now);
+        }
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::Log;
+use super::Timekeeper;
 use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
 use crate::msgpack;
 use crate::protocol::gossip::Peers;
@@ -21,10 +21,11 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 
-pub(super) const PREFIX: &[u8] = b"QT\x01";
+pub(crate) const PROBE_PREFIX: &[u8] = b"QT\x01";
 
 /// How long a reading stays valid. Two clocks drift apart by about 1 ms in that time.
 const READING_TIME: Duration = Duration::from_secs(10);
@@ -79,7 +80,7 @@ pub(super) struct Readings {
 
 impl ClockProbe {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
+        msgpack::decode(bytes.strip_prefix(PROBE_PREFIX)?).ok()
     }
 
     fn request(by: u64, state: &Replicated, held: Option<Duration>) -> Self {
@@ -191,6 +192,18 @@ impl Readings {
     }
 }
 
+impl Timekeeper {
+    /// Invalidates the reading of a peer whose link has ended. The cause may be that this machine was paused, with all
+    /// its clocks.
+    pub(crate) fn invalidate_reading(&mut self, hard_state: &HardState, peer: NodeId) {
+        let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
+        by_voter.entry(peer).and_modify(|it| it.is_current = false);
+        by_voter.retain(|node, _| hard_state.ledger.voter_of(*node).is_some());
+        waiting_requests.remove(&peer);
+        waiting_replies.remove(&peer);
+    }
+}
+
 impl Log {
     /// Asks all voters for their clocks, unless that was done within `interval`.
     pub(super) fn request_readings(
@@ -201,8 +214,8 @@ impl Log {
         interval: Duration,
         output: &mut Output,
     ) {
-        if self.readings.requested_at.is_none_or(|at| state.now().since(at) >= interval) {
-            self.readings.requested_at = Some(state.now());
+        if self.time.readings.requested_at.is_none_or(|at| state.now().since(at) >= interval) {
+            self.time.readings.requested_at = Some(state.now());
             for node in linked_voters(peers, hard_state) {
                 self.request_reading(state, hard_state, node, output);
             }
@@ -218,7 +231,7 @@ impl Log {
         hard_state: &HardState,
         output: &mut Output,
     ) {
-        self.readings.waiting_requests.extend(linked_voters(peers, hard_state));
+        self.time.readings.waiting_requests.extend(linked_voters(peers, hard_state));
         let lacking = hard_state.ledger.majority().saturating_sub(2);
         if lacking == 0 || self.is_primary(hard_state) {
             return;
@@ -229,7 +242,9 @@ impl Log {
         let mut others: SmallVec<[NodeId; 8]> =
             linked_voters(peers, hard_state).filter(|it| Some(*it) != primary).collect();
         let rank = |it: &Reading| (state.now().since(it.requested_at), it.round_trip);
-        others.sort_by_key(|it| self.readings.of(*it).map_or((Duration::MAX, Duration::MAX), rank));
+        others.sort_by_key(|it| {
+            self.time.readings.of(*it).map_or((Duration::MAX, Duration::MAX), rank)
+        });
         for node in others.into_iter().take(lacking) {
             self.request_reading(state, hard_state, node, output);
         }
@@ -243,15 +258,15 @@ impl Log {
         hard_state: &HardState,
         output: &mut Output,
     ) {
-        let Some(since) = self.readings.recheck_since else { return };
-        let is_read = |node| self.readings.of(node).is_some_and(|it| it.requested_at >= since);
+        let Some(since) = self.time.readings.recheck_since else { return };
+        let is_read = |node| self.time.readings.of(node).is_some_and(|it| it.requested_at >= since);
         if !hard_state.has_log()
             || !hard_state.votes()
             || state.level().get() < LEVEL_0_9
             || state.now().since(since) > READING_TIME
             || linked_voters(peers, hard_state).all(is_read)
         {
-            self.readings.recheck_since = None;
+            self.time.readings.recheck_since = None;
         } else {
             let interval = RETRY_INTERVAL + peers.slack.times(1, state.now());
             self.request_readings(state, peers, hard_state, interval, output);
@@ -270,8 +285,10 @@ impl Log {
         let Some(wall) = probe.reading else {
             let reply = ClockProbe { reading: Some(state.wall()), ..probe };
             return match probe.held {
-                Some(_) => _ = self.readings.waiting_replies.insert(peer, (reply, now)),
-                None => self.send_side_message(state, hard_state, peer, (PREFIX, &reply), output),
+                Some(_) => _ = self.time.readings.waiting_replies.insert(peer, (reply, now)),
+                None => {
+                    self.send_side_message(state, hard_state, peer, (PROBE_PREFIX, &reply), output)
+                }
             };
         };
         let since = now.since(Time::START).checked_sub(probe.requested_at);
@@ -287,19 +304,9 @@ impl Log {
                 offset: 0,
                 is_current: true,
             };
-            self.clocks.record(now, peer, reading.lower_bound(now));
-            self.readings.insert(now, peer, reading);
+            self.time.clocks.record(now, peer, reading.lower_bound(now));
+            self.time.readings.insert(now, peer, reading);
         }
-    }
-
-    /// Invalidates the reading of a peer whose link has ended. The cause may be that this machine was paused, with all
-    /// its clocks.
-    pub(crate) fn invalidate_reading(&mut self, hard_state: &HardState, peer: NodeId) {
-        let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
-        by_voter.entry(peer).and_modify(|it| it.is_current = false);
-        by_voter.retain(|node, _| hard_state.ledger.voter_of(*node).is_some());
-        waiting_requests.remove(&peer);
-        waiting_replies.remove(&peer);
     }
 
     fn request_reading(
@@ -310,9 +317,9 @@ impl Log {
         output: &mut Output,
     ) {
         let Some(by) = self.incarnation() else { return };
-        self.readings.waiting_requests.remove(&node);
+        self.time.readings.waiting_requests.remove(&node);
         let request = ClockProbe::request(by, state, None);
-        self.send_side_message(state, hard_state, node, (PREFIX, &request), output);
+        self.send_side_message(state, hard_state, node, (PROBE_PREFIX, &request), output);
     }
 }
 

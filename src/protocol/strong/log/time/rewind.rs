@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use super::Log;
+use super::Timekeeper;
 use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::Roster;
@@ -23,6 +23,7 @@ use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::store::index::Slot;
+use crate::protocol::strong::log::Log;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Entry, Rewind};
 use crate::protocol::wire::notice::Notice;
@@ -58,9 +59,9 @@ impl LogTime {
     }
 }
 
-impl Log {
+impl Timekeeper {
     /// Moves the log's time forward to `wall`, if that is later.
-    pub(super) fn advance_log_time(
+    pub(crate) fn advance_log_time(
         &mut self,
         hard_state: &mut HardState,
         now: Time,
@@ -83,7 +84,9 @@ impl Log {
             time.anchor = Some((ledger.wall, now));
         }
     }
+}
 
+impl Log {
     /// Proposes a rewind if the log has stayed ahead of the clocks. On first detection, returns the time for a no-op
     /// entry.
     pub(crate) fn poll_time(
@@ -98,13 +101,13 @@ impl Log {
             .clocks_behind_log(state, hard_state, now)
             .filter(|_| service == ServiceState::Propose)
         else {
-            self.log_time.ahead_since = None;
+            self.time.log_time.ahead_since = None;
             return None;
         };
-        self.advance_log_time(hard_state, now, to);
-        let time = &self.log_time;
+        self.time.advance_log_time(hard_state, now, to);
+        let time = &self.time.log_time;
         let (Some(ahead_since), Some(from)) = (time.ahead_since, time.running(now)) else {
-            self.log_time.ahead_since = Some(now);
+            self.time.log_time.ahead_since = Some(now);
             // The voters report their clocks again when they have applied the no-op entry.
             return Some(to);
         };
@@ -113,8 +116,8 @@ impl Log {
         if now.since(ahead_since) >= confirmation && roster.purgeable_until(state) <= to {
             let ledger = &hard_state.ledger;
             let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
-            self.log_time.ahead_since = Some(now);
-            self.log_time.steady_at = None;
+            self.time.log_time.ahead_since = Some(now);
+            self.time.log_time.steady_at = None;
             self.propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
         }
         None
@@ -138,9 +141,9 @@ impl Log {
         let old = ledger.wall.max(rewind.from);
         let new = WallTime(old.0 - step);
         (ledger.wall, ledger.rewinds) = (new, ledger.rewinds.wrapping_add(1));
-        self.applier.changed = true;
-        self.log_time = LogTime::default();
-        self.clocks.cap(now, new);
+        self.mark_hard_state_changed();
+        self.time.reset_log_time();
+        self.time.clocks.cap(now, new);
         let adjust = |(deadline, slot): (u64, Slot)| {
             let key = state.store().key_at(slot)?;
             let stamp = state.store().deadline_stamp(&key)?;

@@ -1,0 +1,54 @@
+//! Time in strong mode: the voters' clocks, and the log's time that is derived from them.
+//!
+//! [`Timekeeper`] holds this state and computes the times. The steps that also need the consensus replica, such as
+//! sending a probe or proposing an entry, are methods of `Log` in the same files.
+//!
+//! - `clock`: the log's time, by which keys expire. `rewind`: setting it back.
+//! - `lease`: the time from which a TTL counts. `readings`: the bounds on the voters' clocks that this needs.
+
+mod clock;
+mod lease;
+mod readings;
+mod rewind;
+
+pub(crate) use clock::STEP_MILLISECONDS_MIN;
+pub(super) use readings::PROBE_PREFIX;
+pub(crate) use readings::{ClockProbe, linked_voters};
+
+use crate::protocol::model::id::NodeId;
+use crate::protocol::state::Replicated;
+use clock::Clocks;
+use readings::Readings;
+use rewind::LogTime;
+
+/// What one member knows about the other members' clocks and about the log's time.
+#[derive(Debug, Default)]
+pub(crate) struct Timekeeper {
+    clocks: Clocks,
+    readings: Readings,
+    /// Whether the operator was warned that the clocks are far apart. Cleared when they no longer are.
+    has_warned_of_clocks: bool,
+    log_time: LogTime,
+}
+
+impl Timekeeper {
+    /// Whether a rewind may become due, or the clocks must be read again.
+    pub(super) fn needs_poll(&self) -> bool {
+        self.log_time.is_ahead() || self.readings.needs_recheck()
+    }
+
+    /// Forgets the observations of the log's time, because a new epoch or a rewind has set it.
+    pub(super) fn reset_log_time(&mut self) {
+        self.log_time = LogTime::default();
+    }
+
+    /// Takes the probes that wait for a consensus message to `node`.
+    pub(super) fn take_waiting_probes(
+        &mut self,
+        state: &Replicated,
+        incarnation: Option<u64>,
+        node: NodeId,
+    ) -> [Option<ClockProbe>; 2] {
+        self.readings.take_waiting(state, incarnation, node)
+    }
+}
