@@ -90,7 +90,9 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     cluster.restart(1);
     cluster.advance(Duration::from_secs(5));
     for at in [0, 1] {
-        let Answer::Misread(text) = cluster.run(at, 0, script) else { panic!("it was run") };
+        let Answer::Misread(text) = cluster.run(at, 0, script) else {
+            panic!("the script was run")
+        };
         assert!(String::from_utf8_lossy(&text).contains("(windows x86_64) may compute"));
         assert_eq!(
             cluster.run(at, 0, "eval_ro|return redis.call('get', 'n')|0"),

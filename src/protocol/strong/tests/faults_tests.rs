@@ -40,7 +40,7 @@ fn a_crash_between_a_fence_and_its_sync() {
     let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
     cluster.run_until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(3));
     cluster.advance(Duration::from_millis(200));
-    assert!(!answered.get(), "it is not durable");
+    assert!(!answered.get(), "the fence is not durable yet");
     cluster.stop(2);
     cluster.stuck_disks.clear();
     cluster.cut.extend([(0, 2), (1, 2)]);
@@ -77,7 +77,11 @@ fn a_restart_with_an_old_epoch() {
         let others = (0..4).filter(|at| *at != late);
         cluster.cut = others.map(|at| (at.min(late), at.max(late))).collect();
         cluster.start(late);
-        assert_eq!(cluster.shard(late).state().epoch(), Epoch(2), "it comes back with the old one");
+        assert_eq!(
+            cluster.shard(late).state().epoch(),
+            Epoch(2),
+            "the node restarts in the old epoch"
+        );
         let token = cluster.set(late, "k", "too late");
         cluster.advance(Duration::from_secs(1));
         assert!(!cluster.replies.contains_key(&token), "{:?}", cluster.replies.get(&token));
@@ -239,7 +243,7 @@ fn lost_and_repeated_fence_answers() {
         cluster.in_flight.push_back((now, from, to, frame));
     }
     cluster.advance(Duration::from_millis(500));
-    assert_eq!(cluster.shard(0).state().epoch(), Epoch(4), "it waits for the new answer");
+    assert_eq!(cluster.shard(0).state().epoch(), Epoch(4), "the switch waits for the new answer");
     cluster.release_messages();
     assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(5) });
     cluster.converge();
@@ -301,11 +305,11 @@ fn the_epoch_survives_truncation_of_its_opening_entry() {
     assert!(was_truncated);
     cluster.write(0, "k", "strong");
     cluster.start(2);
-    cluster.run_until("it follows", |cluster| {
+    cluster.run_until("the voter follows the log", |cluster| {
         let shard = cluster.shard(2);
         shard.state().epoch() == Epoch(3) && shard.strong_status().applied.is_some()
     });
-    assert!(cluster.has_caught_up(2), "from another's state");
+    assert!(cluster.has_caught_up(2), "the voter got a state transfer");
     for at in 0..3 {
         cluster.restart(at);
         assert_eq!(cluster.shard(at).state().epoch(), Epoch(3), "at {at}");
@@ -334,7 +338,7 @@ fn an_undrained_voter_does_not_answer_from_local_data() {
     let origin = cluster.shard(0).config().origin;
     let held = cluster.shard(2).vector().origin(origin).map_or(0, |held| held.last());
     let written = cluster.shard(0).vector().origin(origin).unwrap().last();
-    assert!(held < written, "it has not drained");
+    assert!(held < written, "the node has not drained");
     assert_eq!(set_absent(&mut cluster, 2, "lock", "stolen"), Answer::Integer(0));
     assert_eq!(set_absent(&mut cluster, 2, "free", "got"), Answer::Integer(1));
     cluster.release_messages();
@@ -364,7 +368,10 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
     shard.hard_state_mut().ledger.phase = Phase::Settled;
     cluster.write(3, "k", "straggler");
     cluster.advance(Duration::from_secs(1));
-    assert!(cluster.shard(1).state().counters().messages_gated > before, "it was sent");
+    assert!(
+        cluster.shard(1).state().counters().messages_gated > before,
+        "the message was sent and gated"
+    );
     for at in voters {
         let reader = cluster.shard(at).reader();
         let stored = reader.string(b"k", WallTime(0), |value| value.map(<[u8]>::to_vec));
@@ -427,7 +434,10 @@ fn session_tokens_stay_valid_across_epochs() {
     }
     cluster.converge();
     for at in 0..5 {
-        assert!(tokens.iter().all(|(_, dot)| cluster.shard(at).holds(*dot)), "all in the end");
+        assert!(
+            tokens.iter().all(|(_, dot)| cluster.shard(at).holds(*dot)),
+            "every write arrives eventually"
+        );
     }
     assert_eq!(cluster.orphans_and_conflicts(4), (0, 1));
 }

@@ -167,8 +167,10 @@ fn a_consensus_message_is_accepted_only_from_its_sender() {
     let at = to.0 as usize - 1;
     let forger = 3 - primary - at;
     let mut message = crate::protocol::wire::codec::decode(&frame).unwrap().message;
-    let Message::Strong(strong_message) = &mut message else { panic!("no word") };
-    let StrongMessage::Core { from, .. } = &mut **strong_message else { panic!("not of the log") };
+    let Message::Strong(strong_message) = &mut message else { panic!("not a strong-mode message") };
+    let StrongMessage::Core { from, .. } = &mut **strong_message else {
+        panic!("not a consensus message")
+    };
     *from = (cluster.shard(forger).hard_state().voter.unwrap(), 0);
     let mark = |cluster: &Cluster| cluster.shard(at).strong().log.group().unwrap().recorded_end();
     let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));

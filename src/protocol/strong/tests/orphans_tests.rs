@@ -52,7 +52,7 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
         cluster.write(1, &format!("k{number}"), "strong");
     }
     reconnect(&mut cluster);
-    assert!(cluster.shard(3).hard_state().voter.is_none(), "it does not vote");
+    assert!(cluster.shard(3).hard_state().voter.is_none(), "node 3 does not vote");
     let counters = cluster.shard(3).counters();
     assert_eq!((counters.orphans, counters.conflicts, counters.rebuilds), (0, 10, 0));
     (0..4).for_each(|at| assert_eq!(cluster.shard(at).store().cells_of(b"k0"), before));

@@ -16,7 +16,7 @@ fn all_voters_resync() {
     cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Install(_)));
     for at in 0..3 {
         cluster.request(at, Request::Rebuild);
-        cluster.run_until("it is filled", |cluster| !cluster.shard(at).is_filling());
+        cluster.run_until("the resync ends", |cluster| !cluster.shard(at).is_filling());
     }
     assert!(!cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some()));
     cluster.release_messages();
@@ -62,7 +62,7 @@ fn writes_during_a_resync_survive_a_missed_switch() {
     cluster.set(0, "k", "2");
     cluster.set(0, "late", "2");
     cluster.set_cut(0, 1, false);
-    cluster.run_until("it is filled", |cluster| !cluster.shard(0).is_filling());
+    cluster.run_until("the resync ends", |cluster| !cluster.shard(0).is_filling());
     cluster.converge_after(Duration::from_secs(2));
     ["k", "late"].into_iter().for_each(|key| cluster.assert_all_show_without_orphans(key, "2"));
 }
@@ -84,7 +84,7 @@ fn a_fenced_member_resyncs() {
     assert!(cluster.shard(0).strong_view().is_fenced());
     cluster.release_messages();
     cluster.switched(switch_token);
-    cluster.run_until("it is filled", |cluster| !cluster.shard(0).is_filling());
+    cluster.run_until("the resync ends", |cluster| !cluster.shard(0).is_filling());
     cluster.converge();
     cluster.assert_all_show_without_orphans("k", "v");
 }

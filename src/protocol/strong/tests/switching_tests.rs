@@ -211,7 +211,7 @@ fn a_member_left_out_of_an_aborted_switch_stays_active() {
     assert!((0..3).all(|at| !is_active(&cluster, at)));
     (0..3).for_each(|other| cluster.set_cut(3, other, false));
     cluster.converge_after(Duration::from_secs(5));
-    assert!((0..4).all(|at| is_active(&cluster, at)), "it has come back in a new life");
+    assert!((0..4).all(|at| is_active(&cluster, at)), "the member is back as a new incarnation");
     cluster.write(3, "k", "strong");
 }
 
@@ -364,7 +364,7 @@ fn a_member_leaves_during_a_switch() {
         let switch_token = cluster.request_switch(others[0], Mode::Strong, &[]);
         cluster.advance(Duration::from_millis(pause));
         cluster.request(leaver, Request::Leave);
-        cluster.run_until("it to be needed no more", |cluster| {
+        cluster.run_until("the member is no longer needed", |cluster| {
             let leaves = cluster.shard(leaver);
             let covers = |at: &usize| cluster.shard(*at).vector().covers(leaves.vector());
             !leaves.has_vote() && others.iter().any(covers)

@@ -65,7 +65,9 @@ fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
     let longest = burst(&mut cluster, (slow + 1) % 3, 20);
     assert!(longest.abs_diff(TAILS_BYTES_MAX / 2) < 3 * VALUE_BYTES, "{longest} bytes");
     cluster.release_messages();
-    cluster.run_until("it follows", |cluster| cluster.shard(slow).hard_state().following);
+    cluster.run_until("the voter follows the log", |cluster| {
+        cluster.shard(slow).hard_state().following
+    });
     cluster.write(slow, "k", "2");
     cluster.converge();
 }

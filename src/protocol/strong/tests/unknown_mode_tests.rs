@@ -26,7 +26,7 @@ fn a_switch_request_is_not_answered_from_a_stale_mode() {
 fn a_forwarded_switch_request_survives_the_loss_of_its_voter() {
     let mut cluster = Cluster::new(4, strong);
     cluster.write(3, "k", "v");
-    assert!(cluster.shard(3).hard_state().voter.is_none(), "it does not vote");
+    assert!(cluster.shard(3).hard_state().voter.is_none(), "node 3 does not vote");
     let first_voter = std::sync::Arc::new(std::sync::Mutex::new(None));
     let first = std::sync::Arc::clone(&first_voter);
     cluster.on_strong_messages(move |_, to, message| match message {

@@ -38,7 +38,7 @@ fn assert_recovered_allowing_orphans(cluster: &mut Cluster, mode: Mode, old_epoc
     cluster.run_until("a voter", |cluster| {
         cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
     });
-    cluster.run_until("everybody knows", |cluster| {
+    cluster.run_until("all members enter the new epoch", |cluster| {
         cluster.shards.iter().flatten().all(|it| it.state().epoch() > old_epoch && !it.is_filling())
     });
     for at in 0..cluster.shards.len() {
@@ -188,9 +188,9 @@ fn recovery_needs_every_active_member() {
             assert!(!cluster.shard(other).strong_view().is_fenced());
         }
         if retires {
-            drop(cluster.request(voter, Request::Retire { node: Cluster::id(away) }))
+            cluster.request(voter, Request::Retire { node: Cluster::id(away) });
         } else {
-            cluster.start(away)
+            cluster.start(away);
         }
         cluster.run_until("a voter", |cluster| {
             cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
@@ -219,7 +219,7 @@ fn a_member_is_down_while_the_voter_resyncs() {
         cluster.step(voter, |shard, now, output| {
             shard.begin_resync(now, Distrust::Asked, None, output)
         });
-        cluster.run_until("it is filled", |cluster| !cluster.shard(voter).is_filling());
+        cluster.run_until("the resync ends", |cluster| !cluster.shard(voter).is_filling());
         assert_eq!(cluster.shard(voter).orphans().count(), 0);
         cluster.start(away);
         cluster.run_until("a voter", |cluster| {

@@ -304,7 +304,8 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     );
     cluster.release_messages();
     cluster.write(1, "k", "2");
-    cluster.run_until("it follows", |cluster| cluster.shard(2).hard_state().following);
+    cluster
+        .run_until("the voter follows the log", |cluster| cluster.shard(2).hard_state().following);
     assert_eq!(cluster.value(2, "k").as_deref(), Some("2"));
     cluster.converge();
 }
