@@ -104,11 +104,7 @@ impl Applier<'_> {
             && self.log.has_room_in_slot()
         {
             if (count - calls.len()).is_multiple_of(GROUP) {
-                let next = operations.as_slice().iter().take(GROUP.min(calls.len()));
-                self.writer.state.store().prefetch_keys(next.filter_map(|it| match it {
-                    Action::Operate(task) => task.first_key(),
-                    _ => None,
-                }));
+                self.prefetch(operations.as_slice(), GROUP.min(calls.len()));
             }
             let Some((call, operation)) = calls.next().zip(operations.next()) else { break };
             let requester = requesters.next();
@@ -126,13 +122,8 @@ impl Applier<'_> {
                 }
                 continue;
             }
-            if let Action::Operate(task) = operation {
-                task.context.ttl_start = ttl_start;
-            }
-            let (outcome, start) = match call.ticket {
-                Some(ticket) => self.apply_once(ticket, operation, call.moment),
-                None => self.apply_call(operation, call.moment, requester.is_some()),
-            };
+            let (outcome, start) =
+                self.apply_admitted(&call, operation, ttl_start, requester.is_some());
             match requester {
                 Some(requester) => {
                     let lease = lease.zip(start).map(|(it, start)| Lease {
@@ -157,6 +148,32 @@ impl Applier<'_> {
         requesters
             .zip(calls.zip(operations).map(|(call, action)| action.standalone_call(call)))
             .collect()
+    }
+
+    /// Prefetches the first key of each of the next `count` actions.
+    fn prefetch(&self, actions: &[Action<'_>], count: usize) {
+        let keys = actions.iter().take(count).filter_map(|it| match it {
+            Action::Operate(task) => task.first_key(),
+            _ => None,
+        });
+        self.writer.state.store().prefetch_keys(keys);
+    }
+
+    /// Applies a call that has passed the check of its author's term. Its relative TTLs count from `ttl_start`.
+    fn apply_admitted(
+        &mut self,
+        call: &CallRef<'_>,
+        action: &mut Action<'_>,
+        ttl_start: WallTime,
+        needs_reply: bool,
+    ) -> (Outcome, Option<WallTime>) {
+        if let Action::Operate(task) = action {
+            task.context.ttl_start = ttl_start;
+        }
+        match call.ticket {
+            Some(ticket) => self.apply_once(ticket, action, call.moment),
+            None => self.apply_call(action, call.moment, needs_reply),
+        }
     }
 
     /// Applies a forwarded call unless it is a duplicate. Every voter keeps the reply, as any may get a retry.

@@ -302,7 +302,6 @@ impl Requests {
     pub(crate) fn enqueue(
         &mut self,
         cx: &mut RequestContext<'_>,
-
         service: ServiceState,
         requester: Requester,
         call: Call,
@@ -377,7 +376,7 @@ impl Requests {
             + self.forwarded.size().1;
     }
 
-    /// Delivers an outcome to its asker.
+    /// Delivers an outcome to its requester.
     pub(crate) fn answer(&mut self, requester: Requester, outcome: Outcome) {
         match requester {
             Requester::Client(token, _) => self.answered.push((token, outcome)),
@@ -429,12 +428,10 @@ impl Requests {
     pub(crate) fn fail_overdue(
         &mut self,
         cx: &mut RequestContext<'_>,
-
         service: ServiceState,
         is_awaited: bool,
     ) {
         let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
-        let is_switching = cx.hard_state.ledger.phase != Phase::Settled;
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let mut refused: Vec<(Requester, Refusal)> = Vec::new();
         let lacks_clocks =
@@ -444,6 +441,31 @@ impl Requests {
             let gathered = self.writes.take_all().into_iter().chain(self.reads.drain(..));
             refused.extend(gathered.map(|(requester, _)| (requester, Refusal::NoQuorum)));
         }
+        self.fail_overdue_held(cx, service, is_awaited, has_quorum, slack);
+        let delay = LogDelay::of(cx);
+        self.give_up_entries(cx, &delay, &mut refused);
+        let read_query =
+            self.read_query.take_if(|read_query| read_query.wait.has_timed_out(cx, &delay));
+        let reads = read_query.into_iter().flat_map(|read_query| read_query.reads);
+        refused.extend(reads.map(|(requester, _)| (requester, Refusal::NoQuorum)));
+        for (requester, refusal) in refused {
+            self.answer(requester, Outcome::failed(refusal));
+        }
+        self.confirm_leases(cx);
+        self.fail_over(cx);
+        self.report_pending(cx);
+    }
+
+    /// Fails the held requests that have timed out. `slack` is the extra time for slow links.
+    fn fail_overdue_held(
+        &mut self,
+        cx: &RequestContext<'_>,
+        service: ServiceState,
+        is_awaited: bool,
+        has_quorum: bool,
+        slack: Duration,
+    ) {
+        let is_switching = cx.hard_state.ledger.phase != Phase::Settled;
         // The long timeout needs a quorum or a running switch. Otherwise the wait may never end.
         let (timeout, refusal) = match (is_awaited, has_quorum || is_switching) {
             (false, true) if cx.hard_state.has_late_writes => (REQUEST_TIMEOUT, Refusal::Switching),
@@ -468,18 +490,6 @@ impl Requests {
         for (_, requester, _) in Vec::from_iter(self.held.drain(..overdue)) {
             self.answer(requester, Outcome::failed(failure.clone()));
         }
-        let delay = LogDelay::of(cx);
-        self.give_up_entries(cx, &delay, &mut refused);
-        let read_query =
-            self.read_query.take_if(|read_query| read_query.wait.has_timed_out(cx, &delay));
-        let reads = read_query.into_iter().flat_map(|read_query| read_query.reads);
-        refused.extend(reads.map(|(requester, _)| (requester, Refusal::NoQuorum)));
-        for (requester, refusal) in refused {
-            self.answer(requester, Outcome::failed(refusal));
-        }
-        self.confirm_leases(cx);
-        self.fail_over(cx);
-        self.report_pending(cx);
     }
 
     /// Makes the writes that are queued from now on come before all others. Pass the result to [`Self::end_requeue`].

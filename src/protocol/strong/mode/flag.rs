@@ -275,11 +275,12 @@ fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
 pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
     let (reachable, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
         .partition(|node| view.gossip.is_linked(view.state, *node));
-    let is_minority = match absent.is_empty() {
+    let is_minority = if absent.is_empty() {
         // A few nodes may be a minority that has retired the rest of its cluster. A larger group is assumed to have
         // retired only short-lived members.
-        true => reachable.len() < RUNNING_MIN && view.roster.backlogged().len() > reachable.len(),
-        false => !may_leave_out(view, &absent),
+        reachable.len() < RUNNING_MIN && view.roster.backlogged().len() > reachable.len()
+    } else {
+        !may_leave_out(view, &absent)
     };
     (is_minority && !view.hard_state.has_log()).then_some(
         "Without a majority of the members, strong mode here makes a separate cluster: if the \

@@ -99,6 +99,96 @@ impl SwitchRequest {
         self.forwarded_to = Some((to, id));
         cx.send(to, StrongMessage::Switch { id, order });
     }
+
+    /// Whether the request waits for the log, for another member or for the new epoch.
+    fn is_in_flight(&self) -> bool {
+        self.begun
+            || self.forwarded_to.is_some()
+            || matches!(self.mode_check, ModeCheck::Proposed(_))
+            || self.reported.is_some()
+    }
+
+    fn is_younger_than(&self, age: Duration, now: Time) -> bool {
+        now + REQUEST_TIMEOUT < self.deadline + age
+    }
+
+    /// Bootstraps a voter group among `members`, or one that `replaces` the present group. Only a dry run has an outcome.
+    fn create_group(
+        &mut self,
+        cx: &mut Context<'_>,
+        voters: &mut Voters,
+        members: Vec<NodeId>,
+        replaces: bool,
+    ) -> Option<Switched> {
+        let ledger = &cx.hard_state.ledger;
+        let usual = if replaces { ledger.wanted as usize } else { cx.state.config().voters };
+        let count = self.order.voters.map_or(usual, |it| it as usize);
+        let chosen = choose_voters(cx.view(), &members, count);
+        if self.order.dry_run {
+            return Some(Switched::Possible { members, voters: chosen });
+        }
+        // A group's initiator must vote in it, so a member that was not chosen asks the most senior one.
+        if !chosen.contains(&cx.state.config().node)
+            && !matches!(self.by, SwitchRequester::Peer(..))
+            && let Some(senior) = chosen.first()
+        {
+            let order = SwitchOrder { voters: u32::try_from(count).ok(), ..self.order.clone() };
+            self.forward(cx, *senior, order);
+        } else if replaces {
+            voters.replace_group(cx)
+        } else {
+            voters.start_bootstrap(cx, &self.order)
+        }
+        None
+    }
+
+    /// Forwards the request from a member that does not follow the log. Returns the refusal if it cannot.
+    fn forward_to_voter(&mut self, cx: &mut Context<'_>) -> Option<Switched> {
+        if cx.log.group().is_none() && cx.hard_state.is_confirmed {
+            // This node is about to vote, and can then handle the request itself.
+            return None;
+        }
+        if matches!(self.by, SwitchRequester::Peer(..)) {
+            return Some(Switched::Underway);
+        }
+        let voter_set = cx.hard_state.ledger.voter_set.values().copied();
+        let voter = voter_set
+            .filter(|node| *node != cx.state.config().node)
+            .find(|it| cx.view().is_open_to(*it));
+        let Some(voter) = voter else { return Some(Switched::NoQuorum) };
+        self.forward(cx, voter, self.order.clone());
+        None
+    }
+
+    fn propose_mode_check(&mut self, cx: &mut Context<'_>) {
+        // The entry is a no-op, because `before` never matches a real number of voters.
+        let number = cx.state.rng().u32(1 << 16..);
+        let entry = Entry::Voters { wanted: number, before: number };
+        let is_in_flight = cx.log.propose_entry(cx.now, &entry);
+        self.mode_check =
+            if is_in_flight { ModeCheck::Proposed(number) } else { ModeCheck::NotProposed };
+    }
+
+    /// Proposes the entry that begins the switch. Returns a refusal if the epoch number would overflow.
+    fn propose_switch(&mut self, cx: &mut Context<'_>, members: Vec<NodeId>) -> Option<Switched> {
+        let Some(next) = cx.hard_state.ledger.epoch.0.checked_add(1).map(Epoch) else {
+            return Some(Switched::Underway);
+        };
+        let entry = match self.order.to {
+            Mode::Strong => {
+                let by = cx.hard_state.voter.unwrap_or_default();
+                let instance = |node: &NodeId| {
+                    let member = cx.roster.member(*node);
+                    (*node, member.map_or(0, |member| member.incarnation))
+                };
+                let without = self.order.without.iter().map(instance).collect();
+                Entry::Prepare { epoch: next, members, by, without }
+            }
+            Mode::Eventual => Entry::Relax { epoch: next },
+        };
+        self.begun = cx.log.propose_entry(cx.now, &entry);
+        None
+    }
 }
 
 impl SwitchRequests {
@@ -234,15 +324,11 @@ impl Switch {
             // The cluster may have switched while this node was off, and may already have a log.
             return None;
         }
-        let is_in_flight = request.begun
-            || request.forwarded_to.is_some()
-            || matches!(request.mode_check, ModeCheck::Proposed(_));
-        let is_in_flight = is_in_flight || request.reported.is_some();
-        if is_in_flight || voters.is_bootstrapping() {
+        if request.is_in_flight() || voters.is_bootstrapping() {
             return None;
         }
         let ledger = &cx.hard_state.ledger;
-        let (epoch, to) = (ledger.epoch, request.order.to);
+        let to = request.order.to;
         let settled = ledger.phase == Phase::Settled;
         let differs = |voters: &u32| *voters != ledger.wanted && cx.hard_state.has_group();
         let wanted = request.order.voters.filter(differs);
@@ -265,35 +351,13 @@ impl Switch {
             && let Some(refused) = check_members(cx.view(), &request.order, &members)
         {
             let timeout = HANDSHAKE_TIMEOUT + cx.gossip.peers().slack.times(3, cx.now);
-            let is_new = cx.now + REQUEST_TIMEOUT < request.deadline + timeout;
-            return if is_new && are_handshaking(cx.view(), &refused) {
-                None
-            } else {
-                Some(refused)
-            };
+            let waits =
+                request.is_younger_than(timeout, cx.now) && are_handshaking(cx.view(), &refused);
+            return (!waits).then_some(refused);
         }
         let replaces = to != ledger.mode() && is_replaceable(cx.view());
         if !cx.hard_state.has_group() || replaces {
-            let usual = if replaces { ledger.wanted as usize } else { cx.state.config().voters };
-            let count = request.order.voters.map_or(usual, |it| it as usize);
-            let chosen = choose_voters(cx.view(), &members, count);
-            if request.order.dry_run {
-                return Some(Switched::Possible { members, voters: chosen });
-            }
-            // A group's initiator must vote in it, so a member that was not chosen asks the most senior one.
-            if !chosen.contains(&cx.state.config().node)
-                && !matches!(request.by, SwitchRequester::Peer(..))
-                && let Some(senior) = chosen.first()
-            {
-                let order =
-                    SwitchOrder { voters: u32::try_from(count).ok(), ..request.order.clone() };
-                request.forward(cx, *senior, order);
-            } else if replaces {
-                voters.replace_group(cx)
-            } else {
-                voters.start_bootstrap(cx, &request.order)
-            }
-            return None;
+            return request.create_group(cx, voters, members, replaces);
         }
         if !cx.view().has_quorum() {
             return Some(Switched::NoQuorum);
@@ -304,28 +368,10 @@ impl Switch {
             return Some(Switched::Possible { members, voters });
         }
         if !cx.log.follows(cx.hard_state) {
-            if cx.log.group().is_none() && cx.hard_state.is_confirmed {
-                // This node is about to vote, and can then handle the request itself.
-                return None;
-            }
-            if matches!(request.by, SwitchRequester::Peer(..)) {
-                return Some(Switched::Underway);
-            }
-            let voter_set = cx.hard_state.ledger.voter_set.values().copied();
-            let voter = voter_set
-                .filter(|node| *node != cx.state.config().node)
-                .find(|it| cx.view().is_open_to(*it));
-            let Some(voter) = voter else { return Some(Switched::NoQuorum) };
-            request.forward(cx, voter, request.order.clone());
-            return None;
+            return request.forward_to_voter(cx);
         }
         if needs_mode_check {
-            // The entry is a no-op, because `before` never matches a real number of voters.
-            let number = cx.state.rng().u32(1 << 16..);
-            let entry = Entry::Voters { wanted: number, before: number };
-            let is_in_flight = cx.log.propose_entry(cx.now, &entry);
-            request.mode_check =
-                if is_in_flight { ModeCheck::Proposed(number) } else { ModeCheck::NotProposed };
+            request.propose_mode_check(cx);
             return None;
         }
         if let Some(wanted) = wanted {
@@ -333,26 +379,10 @@ impl Switch {
             request.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
             return None;
         }
-        if is_growing(cx.view()) && cx.now + REQUEST_TIMEOUT < request.deadline + GROWTH_TIMEOUT {
+        if is_growing(cx.view()) && request.is_younger_than(GROWTH_TIMEOUT, cx.now) {
             return None;
         }
-        let Some(next) = epoch.0.checked_add(1).map(Epoch) else {
-            return Some(Switched::Underway);
-        };
-        let entry = match to {
-            Mode::Strong => {
-                let by = cx.hard_state.voter.unwrap_or_default();
-                let instance = |node: &NodeId| {
-                    let member = cx.roster.member(*node);
-                    (*node, member.map_or(0, |member| member.incarnation))
-                };
-                let without = request.order.without.iter().map(instance).collect();
-                Entry::Prepare { epoch: next, members, by, without }
-            }
-            Mode::Eventual => Entry::Relax { epoch: next },
-        };
-        request.begun = cx.log.propose_entry(cx.now, &entry);
-        None
+        request.propose_switch(cx, members)
     }
 
     /// Takes the pending requests, to consider them one by one.

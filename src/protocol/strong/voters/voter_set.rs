@@ -147,6 +147,11 @@ impl Voters {
         }
         self.checked_at = Some(cx.now);
         self.manage_voters(cx);
+        self.poll_own_vote(cx);
+    }
+
+    /// Asks to become a voter if there is an opening, or gives up a voter id that is no longer in the set.
+    fn poll_own_vote(&mut self, cx: &mut Context<'_>) {
         let yields_since = self.yields_since.take().unwrap_or(cx.now);
         let abstains =
             cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config().node);
@@ -161,18 +166,8 @@ impl Voters {
         };
         let has_opening = !abstains && (has_vacancy(cx.view()) || may_replace());
         if own.is_none() && !has_opening {
-            // This member has been removed, or another has filled the vacancy. The log sends nothing to a non-voter.
-            match cx.log.group().map(Group::is_needed) {
-                Some(false) => cx.forget_voter(StrongEvent::Unseated),
-                // A handshake shows whether the voters still need this member's records.
-                Some(true) => {
-                    let mut linked: Vec<_> = ledger.voter_set.values().copied().collect();
-                    linked.retain(|it| cx.gossip.peers().live(*it).is_some());
-                    linked.into_iter().for_each(|voter| cx.emit(Effect::RequestHandshake(voter)));
-                }
-                None => {}
-            }
-            return;
+            // This member has been removed, or another has filled the vacancy.
+            return Self::release_voter_id(cx);
         }
         if own.is_none() && is_outranked(cx.view()) {
             self.yields_since = Some(yields_since);
@@ -180,7 +175,26 @@ impl Voters {
                 return cx.log.poll_later(cx.now);
             }
         }
-        let voter = match voter {
+        Self::ask_to_vote(cx);
+    }
+
+    /// Gives up this member's voter id once the voters no longer need its records.
+    fn release_voter_id(cx: &mut Context<'_>) {
+        match cx.log.group().map(Group::is_needed) {
+            Some(false) => cx.forget_voter(StrongEvent::Unseated),
+            // The log sends nothing to a non-voter, so only a handshake shows whether they are still needed.
+            Some(true) => {
+                let mut linked: Vec<_> = cx.hard_state.ledger.voter_set.values().copied().collect();
+                linked.retain(|it| cx.gossip.peers().live(*it).is_some());
+                linked.into_iter().for_each(|voter| cx.emit(Effect::RequestHandshake(voter)));
+            }
+            None => {}
+        }
+    }
+
+    /// Asks the linked voters to add this member, which first takes a voter id if it has none.
+    fn ask_to_vote(cx: &mut Context<'_>) {
+        let voter = match cx.hard_state.voter {
             Some(voter) => voter,
             None => {
                 let voter = candidate_id(cx);
