@@ -16,7 +16,7 @@
 //!   derived from both.
 //! - `readiness`, `departure`, `switching`: whether a node is ready, may leave, or may switch the mode.
 //! - `recovery`: the plan for each shard after nodes are permanently lost.
-//! - `message`: the messages between nodes for routing and moves.
+//! - `message`: the messages between nodes for routing and moves. `reply`: the reply to one routed call.
 //!
 //! # Invariants
 //! - A replica is deleted only after every serving replica has confirmed a durable copy of its writes.

@@ -282,15 +282,11 @@ impl<'a> Planner<'a> {
         let Some(load_max) = self.loads.values().map(|load| load.replicas).max() else {
             return false;
         };
-        let is_fullest =
-            |node: &NodeId| self.loads.get(node).is_some_and(|it| it.replicas == load_max);
-        let source = |placement: &Placement, to: NodeId| {
-            let fullest = placement.serving().filter(is_fullest);
-            fullest.filter(|from| !self.would_depend_on_visitors(placement, to, Some(*from))).last()
-        };
         let can_take = |node: NodeId| {
             !self.visitors.contains(&node)
-                || shards.iter().any(|it| it.role(node).is_none() && source(it, node).is_some())
+                || shards.iter().any(|it| {
+                    it.role(node).is_none() && self.move_source(it, node, load_max).is_some()
+                })
         };
         let counts =
             self.loads.iter().filter(|(node, _)| can_take(**node)).map(|(_, it)| it.replicas);
@@ -300,14 +296,36 @@ impl<'a> Planner<'a> {
         let mut movable =
             shards.iter_mut().enumerate().filter(|(_, it)| it.is_at_rest() && self.are_up(it));
         let found = movable.find_map(|(at, placement)| {
-            let (to, from) = placement.serving().filter(is_fullest).find_map(|from| {
-                let (to, load) = self.least_loaded(at, placement, Some(from))?;
-                let is_due = load.replicas == load_min && load.joins < JOINS_PER_NODE_MAX;
-                Some((to, source(placement, to).filter(|_| is_due)?))
-            })?;
+            let (to, from) = self.balancing_move(at, placement, load_min, load_max)?;
             Some((placement, to, from))
         });
         found.map(|(placement, to, from)| self.join(placement, to, Some(from))).is_some()
+    }
+
+    /// Finds a move of shard `at` to a node with `load_min` replicas from one with `load_max`. Returns `(to, from)`.
+    fn balancing_move(
+        &self,
+        at: usize,
+        placement: &Placement,
+        load_min: usize,
+        load_max: usize,
+    ) -> Option<(NodeId, NodeId)> {
+        placement.serving().filter(|node| self.has_load(*node, load_max)).find_map(|from| {
+            let (to, load) = self.least_loaded(at, placement, Some(from))?;
+            let is_due = load.replicas == load_min && load.joins < JOINS_PER_NODE_MAX;
+            let source = self.move_source(placement, to, load_max)?;
+            is_due.then_some((to, source))
+        })
+    }
+
+    /// The last serving node with `load_max` replicas that `to` can replace without the shard depending on visitors.
+    fn move_source(&self, placement: &Placement, to: NodeId, load_max: usize) -> Option<NodeId> {
+        let fullest = placement.serving().filter(|node| self.has_load(*node, load_max));
+        fullest.filter(|from| !self.would_depend_on_visitors(placement, to, Some(*from))).last()
+    }
+
+    fn has_load(&self, node: NodeId, replicas: usize) -> bool {
+        self.loads.get(&node).is_some_and(|it| it.replicas == replicas)
     }
 
     fn are_up(&self, placement: &Placement) -> bool {

@@ -182,17 +182,8 @@ impl ReplicaAgent {
             step.shard.notify(Notice::Warning(text.to_owned()));
             return ReplicaDisposition::Delete;
         }
-        self.service.is_serving = placement.is_open && role == Some(Role::Serving);
         let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
-        // If the table has dropped this replica, keep its peers until the outcomes of its accepted requests have
-        // arrived.
-        if role.is_some() || self.service.is_idle() {
-            self.set_peers(step, peers(step.shard, placement, driver));
-        }
-        let abstaining = mover::abstaining(placement, step.shard.config().voters);
-        step.shard.set_abstaining(step.now, abstaining, step.output);
-        let preference = Vec::from_iter(placement.serving().filter(|_| placement.is_at_rest()));
-        step.shard.feed(step.now, StrongInput::Prefer(&preference), step.output);
+        self.follow_placement(step, placement, role, driver);
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {
                 // Orphans exist nowhere else: the replica stays, unlinked, until they are dismissed.
@@ -225,6 +216,26 @@ impl ReplicaAgent {
             }
         }
         ReplicaDisposition::Keep
+    }
+
+    /// Sets whether this replica serves, its peers, the members that do not vote, and the preferred primaries.
+    fn follow_placement(
+        &mut self,
+        step: &mut Step<'_>,
+        placement: &Placement,
+        role: Option<Role>,
+        driver: Option<NodeId>,
+    ) {
+        self.service.is_serving = placement.is_open && role == Some(Role::Serving);
+        // If the table has dropped this replica, keep its peers until the outcomes of its accepted requests have
+        // arrived.
+        if role.is_some() || self.service.is_idle() {
+            self.set_peers(step, peers(step.shard, placement, driver));
+        }
+        let abstaining = mover::abstaining(placement, step.shard.config().voters);
+        step.shard.set_abstaining(step.now, abstaining, step.output);
+        let preference = Vec::from_iter(placement.serving().filter(|_| placement.is_at_rest()));
+        step.shard.feed(step.now, StrongInput::Prefer(&preference), step.output);
     }
 
     /// Completes the shard's output, in place of [`Shard::finish`], and returns the messages to send.

@@ -202,6 +202,23 @@ impl<T> Calls<T> {
 }
 
 impl<T> Pending<T> {
+    /// Takes the requester of call `index`, with the reply that it gets. Returns `None` if the call stays open or was
+    /// already answered.
+    fn resolve_call(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<(T, Reply)> {
+        let mut reply = self.final_reply(from, index, reply)?;
+        if !reply.is_executed() && self.calls[index as usize].ticket.is_some() {
+            if self.is_in_doubt && reply != Reply::TicketExpired {
+                reply = Reply::Refused(Refusal::Unknown);
+            } else if matches!(reply, Reply::TicketUnused | Reply::TicketExpired) {
+                self.returned += 1;
+                return None;
+            }
+        }
+        let requester = self.requesters.get_mut(index as usize)?.take()?;
+        self.unanswered -= 1;
+        Some((requester, reply))
+    }
+
     fn new(now: Time, Calls { calls, requesters, bytes, .. }: Calls<T>) -> Self {
         Self {
             unanswered: calls.len(),
@@ -437,43 +454,37 @@ impl<T> Route<T> {
                 continue;
             }
             let reply = if is_final_reply { reply } else { pending.keep_order(from, index, reply) };
-            let Some(mut reply) = pending.final_reply(from, index, reply) else { continue };
-            if !reply.is_executed() && pending.calls[index as usize].ticket.is_some() {
-                if pending.is_in_doubt && reply != Reply::TicketExpired {
-                    reply = Reply::Refused(Refusal::Unknown);
-                } else if matches!(reply, Reply::TicketUnused | Reply::TicketExpired) {
-                    pending.returned += 1;
-                    continue;
+            if let Some((requester, reply)) = pending.resolve_call(from, index, reply) {
+                if reply == Reply::Refused(Refusal::Unknown) {
+                    self.end_term(pending.term);
                 }
+                out.replies.push((requester, self.record_outcome(now, from, reply)));
             }
-            let Some(requester) = pending.requesters.get_mut(index as usize).and_then(Option::take)
-            else {
-                continue;
-            };
-            pending.unanswered -= 1;
-            if reply == Reply::Refused(Refusal::Unknown) {
-                self.end_term(pending.term);
-            }
-            let outcome = reply.into_outcome(self.shard);
-            outcome
-                .last_write()
-                .into_iter()
-                .for_each(|(stamp, dot)| self.record_write(now, from, stamp.epoch, dot));
-            out.replies.push((requester, outcome));
         }
         match pending.unanswered {
             0 => self.pending_bytes -= pending.bytes,
-            open if open == pending.returned => {
-                Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
-                if !pending.void.is_empty() {
-                    // No copy can be applied any more, so the calls start afresh.
-                    (pending.term, pending.was_forwarded, pending.is_in_doubt) =
-                        (self.term, false, false);
-                }
-                self.repeat_only(now, pending, |_| true, Refusal::Busy.into(), out);
-            }
+            open if open == pending.returned => self.repeat_returned(now, pending, out),
             _ => drop(self.pending.insert(batch, pending)),
         }
+    }
+
+    /// Converts a final reply to its outcome, and records that `from` holds its write.
+    fn record_outcome(&mut self, now: Time, from: NodeId, reply: Reply) -> Outcome {
+        let outcome = reply.into_outcome(self.shard);
+        if let Some((stamp, dot)) = outcome.last_write() {
+            self.record_write(now, from, stamp.epoch, dot);
+        }
+        outcome
+    }
+
+    /// Repeats the unanswered calls without their old tickets, once the replica has returned them all unexecuted.
+    fn repeat_returned(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
+        Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
+        if !pending.void.is_empty() {
+            // No copy can be applied any more, so the calls start afresh.
+            (pending.term, pending.was_forwarded, pending.is_in_doubt) = (self.term, false, false);
+        }
+        self.repeat_only(now, pending, |_| true, Refusal::Busy.into(), out);
     }
 
     /// Tries another replica for a batch that was not executed.
