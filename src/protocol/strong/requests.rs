@@ -109,10 +109,12 @@ impl Requester {
         }
     }
 
-    /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`.
-    fn doubt_deadline(self, sent: Time) -> Option<Time> {
+    /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`. A write that was held
+    /// while the bytes that it waited for moved, last at `held_progress_at`, has only the ordinary timeout.
+    fn doubt_deadline(self, sent: Time, held_progress_at: Option<Time>) -> Option<Time> {
         let Self::Client(_, arrived_at) = self else { return None };
-        doubt::deadline(arrived_at, sent)
+        let waited_for_bytes = held_progress_at.is_some_and(|at| arrived_at < at && at <= sent);
+        doubt::deadline(arrived_at, sent).filter(|_| !waited_for_bytes)
     }
 }
 

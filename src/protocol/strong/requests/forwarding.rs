@@ -364,7 +364,7 @@ impl Requests {
         if let Some(at) = self.forwarded.silent_at(cx) {
             cx.log.poll_by(cx.now, at);
         }
-        let failed = self.forwarded.take_failed(cx);
+        let failed = self.forwarded.take_failed(cx, self.held_progress_at);
         // A write in doubt may still be applied, and the rest of its pipeline must not overtake it.
         let in_doubt = failed.iter().filter(|it| it.may_have_written());
         for (message, sent) in BTreeSet::from_iter(in_doubt.map(|it| (it.message, it.sent))) {

@@ -362,11 +362,16 @@ impl InFlight {
     }
 
     /// Removes the stranded and overdue requests.
-    pub(super) fn take_failed(&mut self, cx: &RequestContext<'_>) -> Vec<Forwarded> {
+    pub(super) fn take_failed(
+        &mut self,
+        cx: &RequestContext<'_>,
+        held_progress_at: Option<Time>,
+    ) -> Vec<Forwarded> {
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let failed = self.requests.extract_if(.., |number, it| {
             // A read behind a write is in the same pipeline, whose client waits for all replies.
-            let doubt_deadline = it.requester.doubt_deadline(it.sent).filter(|_| !it.is_query());
+            let doubt_deadline =
+                it.requester.doubt_deadline(it.sent, held_progress_at).filter(|_| !it.is_query());
             let deadline = doubt_deadline.unwrap_or(it.sent + REQUEST_TIMEOUT) + slack;
             !it.has(Attempt::Open) || it.is_overdue(cx, *number, deadline)
         });

@@ -11,6 +11,7 @@ use super::staging::Staging;
 use super::{Lease, RequestContext, Requester, Requests, Waiting};
 use crate::protocol::command::script::SharedCode;
 use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
+use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::InjectedBug;
 use crate::protocol::strong::group::Refused;
@@ -208,8 +209,11 @@ impl Requests {
             }
             let is_over = it.slot.is_some_and(|slot| slot < cx.hard_state.ledger.slot)
                 || it.wait.has_timed_out(cx, delay);
-            let requesters =
-                if is_over { std::mem::take(&mut it.requesters) } else { it.take_overdue(cx) };
+            let requesters = if is_over {
+                std::mem::take(&mut it.requesters)
+            } else {
+                it.take_overdue(cx, self.held_progress_at)
+            };
             if !is_over && requesters.is_empty() {
                 return true;
             }
@@ -326,9 +330,14 @@ impl Requests {
 impl Proposed {
     /// Takes the clients whose writes have been in doubt for too long. A staged entry is not in doubt, because the log
     /// has not seen it.
-    fn take_overdue(&mut self, cx: &RequestContext<'_>) -> Vec<Requester> {
+    fn take_overdue(
+        &mut self,
+        cx: &RequestContext<'_>,
+        held_progress_at: Option<Time>,
+    ) -> Vec<Requester> {
         let is_overdue = |requester: &&mut Requester| {
-            let deadline = self.proposal.and(requester.doubt_deadline(self.wait.began));
+            let deadline =
+                self.proposal.and(requester.doubt_deadline(self.wait.began, held_progress_at));
             deadline.is_some_and(|it| self.wait.has_passed(cx, it))
         };
         let overdue = self.requesters.iter_mut().filter(is_overdue);
