@@ -126,9 +126,10 @@ impl Site {
 
     fn address(&self, index: usize) -> Ipv4Addr {
         let last = u8::try_from(index + 1).expect("few machines");
-        match self.is_sealed {
-            true => Ipv4Addr::new(10, 77, 0, last),
-            false => Ipv4Addr::new(127, self.number[0], self.number[1], last),
+        if self.is_sealed {
+            Ipv4Addr::new(10, 77, 0, last)
+        } else {
+            Ipv4Addr::new(127, self.number[0], self.number[1], last)
         }
     }
 
@@ -152,12 +153,11 @@ impl Site {
         }
         let others = (0..self.size).filter(|other| *other != index);
         arguments.extend(others.map(|other| format!("--peer={}:{PEER_PORT}", self.address(other))));
-        let through = match self.is_sealed {
+        let through = if self.is_sealed {
             // Unlike `ip netns exec` it leaves the mounts as they are, so that disks can be changed.
-            true => {
-                vec!["nsenter".to_owned(), format!("--net=/run/netns/m{index}"), "--".to_owned()]
-            }
-            false => Vec::new(),
+            vec!["nsenter".to_owned(), format!("--net=/run/netns/m{index}"), "--".to_owned()]
+        } else {
+            Vec::new()
         };
         let mut environment = Vec::new();
         if index == self.clock_owner() {

@@ -130,13 +130,12 @@ fn comparable(reply: Reply, is_pending: bool) -> Reply {
 
 /// Sends one command, alone or in a transaction, where blocking commands do not wait.
 fn ask(client: &mut Client, words: &[&str], is_queued: bool) -> Reply {
-    let reply = match is_queued {
-        true => {
-            client.ask(&["MULTI"]);
-            client.ask(words);
-            client.ask(&["EXEC"])
-        }
-        false => client.ask(words),
+    let reply = if is_queued {
+        client.ask(&["MULTI"]);
+        client.ask(words);
+        client.ask(&["EXEC"])
+    } else {
+        client.ask(words)
     };
     comparable(reply, words[0] == "xpending" || words[0] == "xinfo")
 }

@@ -275,9 +275,10 @@ fn changed_bytes_behind_a_right_checksum_are_survived() {
                     let mut body = whole[4..].to_vec();
                     body[at - 4] = byte;
                     let mut pair = Pair::new(Direction::PushPull, false);
-                    match pair.receive(to, &frame(&body)) {
-                        true => taken += 1,
-                        false => refused += 1,
+                    if pair.receive(to, &frame(&body)) {
+                        taken += 1;
+                    } else {
+                        refused += 1;
                     }
                     pair.handle(to, Input::Wake(WallTime(0)));
                     while let Some((to, frame)) = pair.wire.pop() {

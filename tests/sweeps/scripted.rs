@@ -52,9 +52,10 @@ impl Setup {
         profile: Profile,
     ) -> Result<Cluster, Fault> {
         let mut conditions = Conditions::new(nodes, profile);
-        match self.is_partitioned {
-            true => conditions.layout = Some(Layout::new(1, voters).expect("a valid layout")),
-            false => conditions.voters = voters,
+        if self.is_partitioned {
+            conditions.layout = Some(Layout::new(1, voters).expect("a valid layout"));
+        } else {
+            conditions.voters = voters;
         }
         let mut cluster = Cluster::new(conditions);
         cluster.form(self.mode)?;

@@ -237,12 +237,10 @@ fn is_contrast(sentence: &str, title: &str, mut pair: [&Row; 2]) -> bool {
     pair.sort_by(|one, other| one.value(title).total_cmp(&other.value(title)));
     let [low, high] = pair;
     are_shown
-        && match sentence.contains(" times ") {
-            true => {
-                is_apart(1.0, title, pair)
-                    && is_factor(sentence, high.value(title) / low.value(title))
-            }
-            false => !is_apart(1.01, title, pair) || !low.is_complete() || !high.is_complete(),
+        && if sentence.contains(" times ") {
+            is_apart(1.0, title, pair) && is_factor(sentence, high.value(title) / low.value(title))
+        } else {
+            !is_apart(1.01, title, pair) || !low.is_complete() || !high.is_complete()
         }
 }
 

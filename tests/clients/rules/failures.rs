@@ -74,9 +74,10 @@ fn lost_voters_block_nothing_in_eventual_mode(setup: Setup) {
     load(&fleet.nodes[0], 0..100);
     order(&fleet.nodes[0], &["mode", "eventual"]);
     Setup { is_strong: false, ..setup }.await_rest(&fleet);
-    let voters = match setup.is_partitioned {
-        true => shards(&fleet.nodes[0])["shards"][0]["replicas"].clone(),
-        false => fleet.nodes[0].status()["strong"]["voters"].clone(),
+    let voters = if setup.is_partitioned {
+        shards(&fleet.nodes[0])["shards"][0]["replicas"].clone()
+    } else {
+        fleet.nodes[0].status()["strong"]["voters"].clone()
     };
     let mut take = |at: usize| fleet.nodes.remove(index_of(&fleet, &voters[at]["node"]));
     let (lost, mut third) = ([take(0), take(1)], take(2));

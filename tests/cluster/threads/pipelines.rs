@@ -193,14 +193,18 @@ fn check(is_partitioned: bool, threads: usize) {
 /// The node's role in the shard of the keys.
 fn role(node: &NodeProcess, is_partitioned: bool) -> &'static str {
     let status = node.status();
-    let (log, voters) = match is_partitioned {
-        true => (shards(node)["shards"][0].clone(), "replicas"),
-        false => (status["strong"].clone(), "voters"),
+    let (log, voters) = if is_partitioned {
+        (shards(node)["shards"][0].clone(), "replicas")
+    } else {
+        (status["strong"].clone(), "voters")
     };
-    match log[voters].as_array().unwrap().iter().any(|it| it["name"] == node.name()) {
-        true if log["primary"] == status["node"] => "primary",
-        true => "backup",
-        false => "non-voter",
+    let is_voter = log[voters].as_array().unwrap().iter().any(|it| it["name"] == node.name());
+    if !is_voter {
+        "non-voter"
+    } else if log["primary"] == status["node"] {
+        "primary"
+    } else {
+        "backup"
     }
 }
 

@@ -129,9 +129,10 @@ fn no_node_or_folder_outlives_the_command_and_a_dead_node_fails_it() {
                 Vec::from_iter(children.split_whitespace().flat_map(str::parse).filter(is_node));
             (nodes.len() == 2).then_some(nodes)
         });
-        match kills_node {
-            true => kill_process(Pid::from_raw(nodes[0]).unwrap(), Signal::KILL).unwrap(),
-            false => compare.kill().unwrap(),
+        if kills_node {
+            kill_process(Pid::from_raw(nodes[0]).unwrap(), Signal::KILL).unwrap();
+        } else {
+            compare.kill().unwrap();
         }
         let output = compare.wait_with_output().unwrap();
         assert_eq!(output.status.code(), kills_node.then_some(1), "{output:?}");

@@ -273,9 +273,10 @@ fn a_shard_without_a_replica_is_an_error_and_the_others_go_on() {
         slots(node).iter().all(|(_, ports)| ports.len() == 1 && ports[0] != dead).then_some(())
     });
     for (key, ports) in &keys {
-        match ports[0] == dead {
-            true => assert_error(node.ask(&["GET", key]), "CLUSTERDOWN shard"),
-            false => assert_eq!(node.ask(&["GET", key]), bulk(1)),
+        if ports[0] == dead {
+            assert_error(node.ask(&["GET", key]), "CLUSTERDOWN shard");
+        } else {
+            assert_eq!(node.ask(&["GET", key]), bulk(1));
         }
     }
     assert_error(node.ask(&["DBSIZE"]), "CLUSTERDOWN shard");

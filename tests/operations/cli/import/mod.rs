@@ -260,9 +260,10 @@ fn streams_keep_their_ids_groups_and_pending_entries() {
     let mut assert_fields = |request: &str, fields: &[&str]| {
         let [theirs, ours] = [&mut source, &mut target].map(|server| {
             let reply: Value = ask(server, request);
-            let rows = match request.starts_with("XINFO STREAM") {
-                true => vec![reply],
-                false => reply.into_sequence().unwrap(),
+            let rows = if request.starts_with("XINFO STREAM") {
+                vec![reply]
+            } else {
+                reply.into_sequence().unwrap()
             };
             let select = |row: Value| {
                 let row: std::collections::HashMap<String, Value> =
