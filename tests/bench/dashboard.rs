@@ -87,18 +87,11 @@ fn measure(case: &Case, load: &[&str]) -> f64 {
 
 /// Starts three linked nodes with default flags.
 fn start(binary: &str) -> Vec<NodeProcess> {
-    // `Launch` appends the built binary's path, which the shell drops as its first argument.
-    let through = ["sh", "-c", r#"shift; exec "$0" "$@""#, binary].map(str::to_owned).to_vec();
     let mut nodes: Vec<NodeProcess> = Vec::new();
     for index in 0..3 {
-        let ports = ["listen", "resp", "http"].map(|flag| format!("--{flag}=127.0.0.1:0"));
-        let peers = nodes.iter().map(|node| format!("--peer={}", node.listen));
-        nodes.push(NodeProcess::launch(Launch {
-            name: format!("node-{index}"),
-            through: through.clone(),
-            arguments: ports.into_iter().chain(peers).collect(),
-            ..Launch::default()
-        }));
+        let peers: Vec<_> = nodes.iter().map(|node| node.listen).collect();
+        let launch = Launch::on_loopback(&format!("node-{index}"), &peers, &[]);
+        nodes.push(NodeProcess::launch(launch.with_program(binary)));
     }
     for node in &nodes {
         eventually("links", || node.get("/metrics").contains("\nquorumor_peers 2\n").then_some(()));

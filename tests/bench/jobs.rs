@@ -12,23 +12,20 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod figures;
-#[allow(dead_code, reason = "shared with the bench of shards")]
-#[path = "shards/servers.rs"]
-mod servers;
 
 use std::net::SocketAddr;
 
+use common::bench::Quorumor;
 use common::script::Script;
 use common::servers::{RedisServer, STRONG, await_replication, primary};
-use common::{Client, Reply, eventually};
+use common::{Client, PROGRAM, Reply, eventually};
 use figures::spread;
-use servers::{BUILT, Quorumor};
 
 fn main() {
     let given = figures::arguments();
     let get = |name: &str, usual: &'static str| given.get(name).map_or(usual, String::as_str);
     let line = format!("jobs.js {} {}", get("jobs", "20000"), get("concurrency", "50"));
-    let binary = std::fs::canonicalize(get("binary", BUILT)).expect("the binary exists");
+    let binary = std::fs::canonicalize(get("binary", PROGRAM)).expect("the binary exists");
     let sides: [&dyn Fn() -> f64; 2] =
         [&|| on_quorumor(binary.to_str().unwrap(), &line), &|| on_redis(&line)];
 

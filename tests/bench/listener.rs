@@ -24,11 +24,12 @@ mod figures;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{eventually, free_port};
+use common::bench::Server;
+use common::eventually;
 use mio::{Events, Interest, Poll, Token};
 
 /// How long a server may take to answer.
@@ -47,9 +48,10 @@ fn main() {
         get(name, usual).split(',').map(str::to_owned).collect::<Vec<_>>()
     };
     let number = |name: &str, usual: &str| get(name, usual).parse::<u64>().unwrap();
-    let built = option_env!("CARGO_BIN_EXE_quorumor").unwrap_or("target/release/quorumor");
-    let binary = PathBuf::from(get("binary", built));
-    let folder = std::env::temp_dir().join(format!("quorumor-bench-{}", std::process::id()));
+    let binary = get("binary", common::PROGRAM);
+    // Each server runs in its own folder, where a relative path would not resolve.
+    let binary =
+        if binary.contains('/') { std::path::absolute(binary).unwrap() } else { binary.into() };
     let with_redis = get("redis", "yes") == "yes";
     figures::head(&[
         "",
@@ -79,24 +81,23 @@ fn main() {
                         continue;
                     }
                     let cluster = if ours_now {
-                        Cluster::quorumor(&binary, &folder, &durability)
+                        quorumor_cluster(&binary, &durability)
                     } else {
-                        Cluster::redis(&folder, &durability, &get("replicas", "everysec"))
+                        redis_cluster(&durability, &get("replicas", "everysec"))
                     };
+                    let port = cluster[0].redis.port();
                     let figures = if ours_now { &mut ours } else { &mut theirs };
-                    for (test, figure) in load.run(cluster.port) {
+                    for (test, figure) in load.run(port) {
                         figures.entry(test).or_default().push(figure);
                     }
                     if get("paced", "no") == "yes" {
                         let rate = number("rate", if pipeline == "1" { "20000" } else { "150000" });
                         for test in load.tests.split(',') {
-                            let figure = load.pace(test, cluster.port, rate as usize);
+                            let figure = load.pace(test, port, rate as usize);
                             let (ours, theirs) = paced.entry(test.to_uppercase()).or_default();
                             if ours_now { ours.push(figure) } else { theirs.push(figure) }
                         }
                     }
-                    drop(cluster);
-                    let _ = std::fs::remove_dir_all(&folder);
                 }
             }
             for (test, ours) in &ours {
@@ -164,51 +165,36 @@ impl Load {
     }
 }
 
-/// Three servers, until dropped.
-struct Cluster {
-    servers: Vec<Child>,
-    port: u16,
-}
-
-impl Cluster {
-    fn quorumor(binary: &Path, folder: &Path, durability: &str) -> Self {
-        let mut servers = Vec::new();
-        let mut seed: Option<String> = None;
-        let mut ports = Vec::new();
-        for number in 0..3 {
-            let [listen, resp, http] = [(); 3].map(|()| free_port());
+/// Starts three nodes, and waits until they are linked.
+fn quorumor_cluster(binary: &Path, durability: &str) -> Vec<Server> {
+    let mut servers: Vec<Server> = Vec::new();
+    for _ in 0..3 {
+        servers.push(Server::start(|resp, http, listen| {
             let mut command = Command::new(binary);
             command.args(["node", "--durability", durability]);
-            for (flag, port) in [("--listen", listen), ("--resp", resp), ("--http", http)] {
-                command.args([flag, &format!("127.0.0.1:{port}")]);
-            }
+            command.args(format!("--listen {listen} --resp {resp} --http {http}").split(' '));
             if durability != "none" {
-                command.arg("--data").arg(folder.join(format!("node{number}")));
+                command.args(["--data", "data"]);
             }
-            if let Some(seed) = &seed {
-                command.args(["--peer", seed]);
-            }
-            seed.get_or_insert(format!("127.0.0.1:{listen}"));
-            servers.push(start(command));
-            ports.push(resp);
-        }
-        let cluster = Self { servers, port: ports[0] };
-        for port in ports {
-            answers(port, "WAIT 0 0", ":2");
-        }
-        cluster
+            command.args(servers.first().map(|first| format!("--peer={}", first.peers)));
+            command
+        }));
     }
+    for server in &servers {
+        answers(server.redis.port(), "WAIT 0 0", ":2");
+    }
+    servers
+}
 
-    fn redis(folder: &Path, durability: &str, replicas: &str) -> Self {
-        let [first, second, third] = [(); 3].map(|()| free_port());
-        let mut servers = Vec::new();
-        for (port, primary) in [(first, None), (second, Some(first)), (third, Some(first))] {
-            let directory = folder.join(format!("redis{port}"));
-            std::fs::create_dir_all(&directory).unwrap();
+/// Starts a primary and then two replicas, and waits until they replicate.
+fn redis_cluster(durability: &str, replicas: &str) -> Vec<Server> {
+    let mut servers: Vec<Server> = Vec::new();
+    for _ in 0..3 {
+        let primary = servers.first().map(|first| first.redis.port());
+        let server = Server::start(|redis, _, _| {
             let mut command = Command::new("redis-server");
-            command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
-            command.arg("--dir").arg(&directory);
-            command.args(["--repl-diskless-sync-delay", "0"]);
+            command.args(["--port", &redis.port().to_string(), "--bind", "127.0.0.1"]);
+            command.args(["--save", "", "--repl-diskless-sync-delay", "0"]);
             if durability != "none" {
                 let sync = match (durability, primary) {
                     ("always", None) => "always",
@@ -220,28 +206,13 @@ impl Cluster {
             if let Some(primary) = primary {
                 command.args(["--replicaof", &format!("127.0.0.1 {primary}")]);
             }
-            servers.push(start(command));
-            answers(port, "PING", "+PONG");
-        }
-        let cluster = Self { servers, port: first };
-        answers(first, "SET ready 1\r\nWAIT 2 1000", ":2");
-        cluster
+            command
+        });
+        answers(server.redis.port(), "PING", "+PONG");
+        servers.push(server);
     }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for server in &mut self.servers {
-            let _ = server.kill();
-            let _ = server.wait();
-        }
-    }
-}
-
-fn start(mut command: Command) -> Child {
-    let program = command.get_program().to_owned();
-    let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    quiet.spawn().unwrap_or_else(|error| panic!("{}: {error}", program.display()))
+    answers(servers[0].redis.port(), "SET ready 1\r\nWAIT 2 1000", ":2");
+    servers
 }
 
 /// Waits until a server answers so.

@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{Client, Launch, NodeProcess, Reply, eventually, quorumor, succeed};
+use common::{Client, NodeProcess, Reply, eventually, quorumor, succeed};
 use serde_json::Value;
 
 /// The value of each key.
@@ -97,13 +97,8 @@ impl Place {
 
     fn start(&self, name: &str, peer: Option<&NodeProcess>) -> NodeProcess {
         let secret = self.0.path().join("secret").display().to_string();
-        let mut arguments = vec!["--data", "data", "--secret-file", &secret, "--discovery", "off"];
-        for door in ["--listen", "--resp", "--http"] {
-            arguments.extend([door, "127.0.0.1:0"]);
-        }
-        let mut arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
-        arguments.extend(peer.map(|peer| format!("--peer={}", peer.listen)));
-        NodeProcess::launch(Launch { name: name.to_owned(), arguments, ..Launch::default() })
+        let flags = ["--data", "data", "--secret-file", &secret, "--discovery", "off"];
+        NodeProcess::start_with(name, peer.map(|peer| peer.listen).as_slice(), &flags)
     }
 }
 

@@ -239,11 +239,8 @@ fn most_open_files_are_for_clients() {
         .unwrap();
     let through =
         ["/bin/sh", "-c", "ulimit -n 512 && exec \"$0\" \"$@\""].map(str::to_owned).into();
-    let mut arguments =
-        Vec::from(["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0")));
-    arguments.push("--threads=1".to_owned());
-    let launch =
-        crate::common::Launch { name: "few".into(), through, arguments, ..Default::default() };
+    let mut launch = crate::common::Launch::on_loopback("few", &[], &["--threads=1"]);
+    launch.through = through;
     let node = NodeProcess::launch(launch);
     let mut clients = Vec::new();
     for _ in 0..512 - 120 {

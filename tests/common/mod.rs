@@ -11,9 +11,11 @@
 
 #![allow(dead_code, reason = "each test binary uses a part of this")]
 
+pub(crate) mod bench;
 #[cfg(unix)]
 pub(crate) mod fixtures;
 pub(crate) mod fleet;
+pub(crate) mod lan;
 pub(crate) mod needs;
 pub(crate) mod random_commands;
 pub(crate) mod rerun;
@@ -194,13 +196,27 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
-    /// Starts it in `folder`; what it prints is added to the file `output` there, and the file
-    /// `ready` tells when its doors are open.
-    fn spawn(&self, program: &Path, folder: &Path, more: &[&str]) -> Child {
-        let output = fs::File::options().create(true).append(true).open(folder.join("output"));
-        let output = output.expect("a file of our own");
+    /// A node on loopback ports that the system chooses, with the given peers and `more` arguments.
+    pub(crate) fn on_loopback(name: &str, peers: &[SocketAddr], more: &[&str]) -> Self {
+        let mut arguments = vec!["--listen", "127.0.0.1:0"];
+        arguments.extend(["--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+        arguments.extend(more);
+        let mut arguments: Vec<_> = arguments.into_iter().map(str::to_owned).collect();
+        arguments.extend(peers.iter().map(|peer| format!("--peer={peer}")));
+        Self { name: name.to_owned(), arguments, ..Self::default() }
+    }
+
+    /// Runs another build in place of [`PROGRAM`].
+    pub(crate) fn with_program(self, program: &str) -> Self {
+        // The shell gets the path of this build as its first argument, and drops it.
+        let through = ["sh", "-c", r#"shift; exec "$0" "$@""#, program];
+        Self { through: through.map(str::to_owned).into(), ..self }
+    }
+
+    /// The command that runs `program` with default settings, wrapped in `through`.
+    fn command(&self, program: &Path) -> Command {
         let program = without_settings(program);
-        let mut command = match self.through.split_first() {
+        match self.through.split_first() {
             Some((first, rest)) => {
                 let mut command = Command::new(first);
                 command.args(rest).arg(program.get_program()).stdin(Stdio::null());
@@ -213,7 +229,15 @@ impl Launch {
                 command
             }
             None => program,
-        };
+        }
+    }
+
+    /// Starts it in `folder`; what it prints is added to the file `output` there, and the file
+    /// `ready` tells when its doors are open.
+    fn spawn(&self, program: &Path, folder: &Path, more: &[&str]) -> Child {
+        let output = fs::File::options().create(true).append(true).open(folder.join("output"));
+        let output = output.expect("a file of our own");
+        let mut command = self.command(program);
         command.args(["node", "--name", &self.name]).args(&self.arguments).args(more);
         command.arg("--ready-file").arg(folder.join("ready")).current_dir(folder);
         command.env("RUST_LOG", "info").envs(self.environment.iter().cloned());
@@ -245,12 +269,7 @@ impl NodeProcess {
 
     /// The same, with more arguments.
     pub(crate) fn start_with(name: &str, peers: &[SocketAddr], more: &[&str]) -> Self {
-        let mut arguments = vec!["--listen", "127.0.0.1:0"];
-        arguments.extend(["--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-        arguments.extend(more);
-        let mut arguments: Vec<_> = arguments.into_iter().map(str::to_owned).collect();
-        arguments.extend(peers.iter().map(|peer| format!("--peer={peer}")));
-        Self::launch(Launch { name: name.to_owned(), arguments, ..Launch::default() })
+        Self::launch(Launch::on_loopback(name, peers, more))
     }
 
     /// Starts a node just so, and waits until its doors are open.
@@ -263,6 +282,11 @@ impl NodeProcess {
             Self { child, folder, launch, program, listen: nowhere, resp: nowhere, http: nowhere };
         node.wait_until_ready();
         node
+    }
+
+    /// A command with the same wrapper as this node, for example to run in its network namespace.
+    pub(crate) fn command_beside(&self, program: &str) -> Command {
+        self.launch.command(program.as_ref())
     }
 
     /// A node that was never started.

@@ -165,12 +165,9 @@ impl Traced {
         let path = folder.path().canonicalize().expect("it is there");
         let [data, trace] = ["data", "trace"].map(|name| path.join(name).display().to_string());
         let words = |parts: &[&[&str]]| parts.concat().into_iter().map(str::to_owned).collect();
-        let doors = ["--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"];
         let node = NodeProcess::launch(Launch {
-            name: "traced".to_owned(),
             through: words(&[&strace, &[&trace], options, &["--"]]),
-            arguments: words(&[&doors, &["--data", &data, "--durability", "always"]]),
-            ..Launch::default()
+            ..Launch::on_loopback("traced", &[], &["--data", &data, "--durability", "always"])
         });
         Self { node, data, trace, _folder: folder }
     }

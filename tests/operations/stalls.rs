@@ -21,10 +21,8 @@ fn a_node_with_a_full_pipe_replicates_switches_and_exits() {
     );
     let script = format!(r#"exec "$0" "$@" >{} 2>&1"#, path.display());
     let mut paused = NodeProcess::launch(Launch {
-        name: "paused".to_owned(),
         through: ["sh", "-c", &script].map(str::to_owned).into(),
-        arguments: ["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0")).into(),
-        ..Launch::default()
+        ..Launch::on_loopback("paused", &[], &[])
     });
     while pipe.write(b"x").is_ok() {}
 

@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tempfile::TempDir;
 
+use crate::common::servers::Process;
 use crate::common::{Launch, NodeProcess, Reply, eventually, free_port, http_get};
 
 const MEMBERS: usize = 3;
@@ -18,7 +19,7 @@ pub(crate) enum Cluster {
 }
 
 pub(crate) struct EtcdProcess {
-    child: Child,
+    process: Process,
     door: SocketAddr,
     _folder: TempDir,
 }
@@ -28,17 +29,12 @@ impl Cluster {
     pub(crate) fn ours(program: Option<&str>) -> Self {
         let mut nodes: Vec<NodeProcess> = Vec::new();
         for number in 0..MEMBERS {
-            let mut arguments: Vec<String> =
-                ["--data=data", "--consistency=strong", "--voters=3"].map(str::to_owned).into();
-            arguments.extend(["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0")));
-            arguments.extend(nodes.iter().map(|peer| format!("--peer={}", peer.listen)));
-            let mut launch =
-                Launch { name: format!("node{number}"), arguments, ..Launch::default() };
+            let flags = ["--data=data", "--consistency=strong", "--voters=3"];
+            let peers: Vec<_> = nodes.iter().map(|peer| peer.listen).collect();
+            let mut launch = Launch::on_loopback(&format!("node{number}"), &peers, &flags);
             if let Some(program) = program {
                 let program = fs::canonicalize(program).expect("`beside` names programs");
-                // The shell starts it in place of this build.
-                let through = ["sh", "-c", r#"shift; exec "$0" "$@""#, program.to_str().unwrap()];
-                launch.through = through.map(str::to_owned).into();
+                launch = launch.with_program(program.to_str().unwrap());
             }
             nodes.push(NodeProcess::launch(launch));
         }
@@ -69,7 +65,7 @@ impl Cluster {
                 .stderr(Stdio::null())
                 .spawn()
                 .expect("etcd is installed (package etcd-server)");
-            EtcdProcess { child, door, _folder: folder }
+            EtcdProcess { process: Process(child), door, _folder: folder }
         };
         let members: Vec<_> = (0..MEMBERS).map(start).collect();
         for member in &members {
@@ -107,7 +103,7 @@ impl Cluster {
     pub(crate) fn processor_time(&self) -> Duration {
         let processes: Vec<u32> = match self {
             Self::Ours(nodes) => nodes.iter().map(NodeProcess::id).collect(),
-            Self::Etcd(members) => members.iter().map(|member| member.child.id()).collect(),
+            Self::Etcd(members) => members.iter().map(|member| member.process.0.id()).collect(),
         };
         let ticks = processes.iter().map(|process| {
             let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
@@ -115,12 +111,5 @@ impl Cluster {
             fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>()
         });
         Duration::from_secs_f64(ticks.sum::<f64>() / rustix::param::clock_ticks_per_second() as f64)
-    }
-}
-
-impl Drop for EtcdProcess {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }

@@ -14,8 +14,6 @@ mod common;
 #[path = "../figures.rs"]
 mod figures;
 mod placement;
-#[allow(dead_code, reason = "shared with other benches")]
-mod servers;
 mod throughput;
 
 fn main() {

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use quorumor::server::Layout;
 use quorumor::sim::partitioned::traffic;
 
-use crate::common::{Client, Reply, eventually, quorumor, succeed};
+use crate::common::bench::Quorumor;
+use crate::common::{Client, PROGRAM, Reply, eventually, quorumor, succeed};
 use crate::figures::spread;
-use crate::servers::{BUILT, Quorumor};
 
 const LAYOUT: &str = "--shards 12 --replicas 3";
 const VALUE_BYTES: usize = 100;
 
 /// A join from five nodes to six, without load: the writes that it copies, and the share of the fullest node.
 pub(crate) fn balance(keys: usize) {
-    let mut cluster = Quorumor::start(BUILT, 5, LAYOUT);
+    let mut cluster = Quorumor::start(PROGRAM, 5, LAYOUT);
     fill(&cluster, keys);
     let received = |cluster: &Quorumor| {
         cluster.each(|status| {
@@ -41,7 +41,7 @@ pub(crate) fn balance(keys: usize) {
 pub(crate) fn messages(sizes: impl Iterator<Item = usize>) {
     const WRITES: usize = 500;
     for size in sizes {
-        let cluster = Quorumor::start(BUILT, size, "--shards 48 --replicas 3 --durability none");
+        let cluster = Quorumor::start(PROGRAM, size, "--shards 48 --replicas 3 --durability none");
         let mut clients: Vec<_> =
             cluster.servers.iter().map(|it| Client::connect(it.redis)).collect();
         let sent = || ["push", "route"].map(|kind| cluster.sent(kind, "messages"));
@@ -70,7 +70,7 @@ pub(crate) fn simulated_messages() {
 /// Clients at two nodes write random keys while a fourth node joins and leaves again.
 pub(crate) fn pauses(keys: usize, runs: usize) {
     for mode in ["eventual", "strong"] {
-        let mut cluster = Quorumor::start(BUILT, 3, &format!("{LAYOUT} --consistency {mode}"));
+        let mut cluster = Quorumor::start(PROGRAM, 3, &format!("{LAYOUT} --consistency {mode}"));
         fill(&cluster, keys);
         let nodes = [cluster.servers[0].redis, cluster.servers[1].redis];
         let quiet = longest_wait(nodes, keys, || thread::sleep(Duration::from_secs(3)));

@@ -1,14 +1,15 @@
 //! Writes per second by redis-benchmark, beside Valkey Cluster and beside an earlier build.
 
+use crate::common::PROGRAM;
+use crate::common::bench::{self, Quorumor, Server};
 use crate::figures::spread;
-use crate::servers::{self, BUILT, Quorumor, Server};
 
 /// Six processes and three copies on both sides, in memory, with a client that goes to the primaries.
 pub(crate) fn beside_valkey(binary: &str, keys: usize, runs: usize) {
-    let ours = || Quorumor::start(BUILT, 6, "--shards 12 --replicas 3 --durability none").servers;
+    let ours = || Quorumor::start(PROGRAM, 6, "--shards 12 --replicas 3 --durability none").servers;
     compare(
         "beside Valkey Cluster",
-        [&ours, &|| servers::valkey(binary, 2)],
+        [&ours, &|| bench::valkey(binary, 2)],
         &["--cluster"],
         keys,
         runs,
@@ -20,7 +21,7 @@ pub(crate) fn beside_build(binary: &str, keys: usize, runs: usize) {
     let start = |binary| Quorumor::start(binary, 3, "--durability interval").servers;
     compare(
         "one shard, beside the earlier build",
-        [&|| start(BUILT), &|| start(binary)],
+        [&|| start(PROGRAM), &|| start(binary)],
         &[],
         keys,
         runs,

@@ -4,9 +4,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use crate::common::bench::{Quorumor, Server};
 use crate::common::servers::{STRONG, await_replication, primary};
 use crate::common::{Client, Reply, eventually};
-use crate::servers::{Quorumor, Server};
 
 /// How long a node may take to catch up, restart or join.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1800);

@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{kernel_bytes, megabytes, milliseconds, poll, resident};
+use crate::common::bench::{Quorumor, Server};
 use crate::common::{Client, Reply};
-use crate::servers::{Quorumor, Server};
 use crate::{Settings, load};
 
 /// Estimates for both nodes together, with room for a snapshot beside the log.

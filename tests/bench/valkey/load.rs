@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
+use crate::common::bench::Server;
 use crate::common::{Client, PATIENCE, Reply};
-use crate::servers::Server;
 
 const CLIENTS: usize = 50;
 pub(crate) const PIPELINE: usize = 16;

@@ -27,9 +27,6 @@ mod load;
 mod memory;
 mod pauses;
 mod serf;
-#[allow(dead_code, reason = "shared with the bench of shards")]
-#[path = "../shards/servers.rs"]
-mod servers;
 mod speed;
 mod table;
 mod visibility;
@@ -65,7 +62,7 @@ impl Settings {
             }
             Some(program)
         };
-        let binary = program("binary", servers::BUILT).expect("a quorumor binary");
+        let binary = program("binary", common::PROGRAM).expect("a quorumor binary");
         let (valkey, serf) = (program("valkey", "valkey-server"), program("serf", "serf"));
         Self { given, binary, valkey, serf }
     }

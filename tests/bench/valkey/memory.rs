@@ -1,7 +1,7 @@
 //! Resident memory for three shapes of data, and how much of it the memory limit counts.
 
 use crate::cluster::{System, megabytes, resident, used_memory};
-use crate::servers::Server;
+use crate::common::bench::Server;
 use crate::table::Table;
 use crate::{Settings, load};
 

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::common::bench::Server;
 use crate::common::{PATIENCE, eventually};
-use crate::servers::Server;
 
 pub(crate) struct Rpc {
     stream: BufReader<TcpStream>,

@@ -3,7 +3,7 @@
 use fastrand::Rng;
 
 use crate::cluster::{Cluster, System, megabytes, milliseconds, resident};
-use crate::servers::Server;
+use crate::common::bench::Server;
 use crate::table::{Column, Table};
 use crate::{Settings, load};
 

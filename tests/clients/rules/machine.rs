@@ -21,9 +21,7 @@ fn a_deleted_directory_takes_no_write(setup: Setup) {
 fn limited(limit: &str, more: &[&str]) -> NodeProcess {
     let script = format!("ulimit {limit} 256 && exec \"$0\" \"$@\"");
     let through = ["sh", "-c", &script].map(str::to_owned).into();
-    let addresses = ["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0"));
-    let arguments = addresses.into_iter().chain(more.iter().map(|it| (*it).to_owned())).collect();
-    NodeProcess::launch(Launch { name: "few".into(), through, arguments, ..Launch::default() })
+    NodeProcess::launch(Launch { through, ..Launch::on_loopback("few", &[], more) })
 }
 
 #[test]

@@ -48,9 +48,9 @@ fn no_attached_time_or_byte_count_is_below_what_the_links_allow() {
 fn a_peer_that_is_unplugged_for_longer_than_its_lease_is_named_and_loses_nothing() {
     let mut world = cluster(3, plain);
     begin(&mut world, "--runs 1 --writes 440 --rate 20 --deadline 30s");
-    world.plug("cyd", None);
+    world.lan.plug("cyd", None);
     std::thread::sleep(Duration::from_secs(13));
-    world.plug("cyd", Some("lan"));
+    world.lan.plug("cyd", Some("lan"));
     let said = one_line(&ended(&mut world, 0));
     assert!(said.contains("cyd dropped out for over"), "{said}");
     assert_restored(&world, &NAMES[..3], "eventual");
@@ -87,11 +87,11 @@ fn an_attached_failover_waits_for_the_user_and_reports_the_catching_up() {
 
     begin(&mut world, "failover --consistency strong --writes 500 --rate 20");
     assert!(one_line(&world.said("compare")).contains("The primary is "));
-    world.plug("cyd", None);
+    world.lan.plug("cyd", None);
     eventually("the dropout", || {
         world.said("compare").contains("cyd has dropped out").then_some(())
     });
-    world.plug("cyd", Some("lan"));
+    world.lan.plug("cyd", Some("lan"));
     let said = one_line(&ended(&mut world, 0));
     assert!(
         said.contains("strong mode, losing cyd") && said.contains("cyd caught up within"),

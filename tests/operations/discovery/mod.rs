@@ -1,9 +1,6 @@
 //! Peers that find each other on a LAN, as real processes on real (virtual) network cards.
 //!
-//! Each test builds a small world of network namespaces: one is the switch with its bridges, each
-//! other one a machine with its cables. Nothing of it touches the network of whoever runs the tests,
-//! names are unique, and everything is taken down when the test ends, however it ends. It takes root
-//! and `ip` (package iproute2).
+//! Each test builds its own [`Lan`], which needs root and `ip`.
 
 mod attach;
 mod clients;
@@ -28,76 +25,45 @@ use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::common::needs::{privileged, require, tool};
+use crate::common::lan::{Lan, Plug, ip};
+use crate::common::needs::require;
 use crate::common::{self, eventually, finish, quorumor, succeed};
-
-/// Numbers the worlds of this process.
-static WORLDS: AtomicU32 = AtomicU32::new(0);
 
 /// Fake answers in the flood.
 const FLOOD: u32 = 100_000;
 
-/// A switch and machines.
+/// A LAN and the processes on its machines.
 struct World {
-    prefix: String,
+    lan: Lan,
     folder: tempfile::TempDir,
-    namespaces: Vec<String>,
     nodes: Vec<(String, Child)>,
     /// Added to the environment of the nodes that start from now on.
     environment: Vec<(&'static str, String)>,
 }
 
-/// Where a machine is plugged in, and with which address.
-type Plug<'a> = (&'a str, &'a str);
-
 impl World {
     /// A world with these bridges.
     fn new(bridges: &[&str]) -> Self {
-        let number = WORLDS.fetch_add(1, Ordering::Relaxed);
-        let prefix = format!("quorumor-{}-{number}", std::process::id());
-        let mut world = Self {
-            prefix,
+        Self {
+            lan: Lan::new(bridges),
             folder: tempfile::tempdir().expect("a temporary folder"),
-            namespaces: Vec::new(),
             nodes: Vec::new(),
             environment: Vec::new(),
-        };
-        privileged(tool("ip").args(["netns", "add", &world.namespace("switch")]));
-        world.namespaces.push(world.namespace("switch"));
-        let switch = world.namespace("switch");
-        for bridge in bridges {
-            ip(&switch, &format!("link add {bridge} type bridge"));
-            // Nobody should wait for a port to be forwarded.
-            ip(&switch, &format!("link set {bridge} type bridge forward_delay 0"));
-            ip(&switch, &format!("link set {bridge} up"));
         }
-        world
     }
 
     fn namespace(&self, machine: &str) -> String {
-        format!("{}-{machine}", self.prefix)
+        self.lan.namespace(machine)
     }
 
     /// A machine with a network card for each plug.
     fn machine(&mut self, name: &str, plugs: &[Plug<'_>]) {
-        let (own, switch) = (self.namespace(name), self.namespace("switch"));
-        succeed(Command::new("ip").args(["netns", "add", &own]));
-        self.namespaces.push(own.clone());
-        ip(&own, "link set lo up");
-        for (card, (bridge, address)) in plugs.iter().enumerate() {
-            let port = format!("{name}-{card}");
-            ip(&own, &format!("link add eth{card} type veth peer name {port} netns {switch}"));
-            ip(&switch, &format!("link set {port} master {bridge}"));
-            ip(&switch, &format!("link set {port} up"));
-            ip(&own, &format!("addr add {address} dev eth{card}"));
-            ip(&own, &format!("link set eth{card} up"));
-        }
+        self.lan.add_machine(name, plugs);
     }
 
     /// A command on a machine.
@@ -227,12 +193,6 @@ impl World {
         }
     }
 
-    /// Plugs a machine's first cable out, or in again, at the switch.
-    fn plug(&self, machine: &str, bridge: Option<&str>) {
-        let to = bridge.map_or("nomaster".to_owned(), |bridge| format!("master {bridge}"));
-        ip(&self.namespace("switch"), &format!("link set {machine}-0 {to}"));
-    }
-
     /// Sets a key at a machine's node, with what every machine has to speak TCP.
     fn set(&self, machine: &str, key: &str) {
         let said = self.ask(machine, &format!("SET {key} x"));
@@ -260,15 +220,7 @@ impl Drop for World {
                 eprintln!("--- what {name} printed:\n{}", said.unwrap_or_default());
             }
         }
-        for namespace in &self.namespaces {
-            // The cables go with their machines.
-            let _ = Command::new("ip").args(["netns", "del", namespace]).status();
-        }
     }
-}
-
-fn ip(namespace: &str, command: &str) {
-    succeed(Command::new("ip").args(["-n", namespace]).args(command.split(' ')));
 }
 
 /// Three machines toggle the mode by flag four times and keep all data. A fourth that finds them in strong
@@ -331,12 +283,12 @@ fn peers_find_each_other_without_an_address() {
         assert!(said.contains("LAN discovery on"), "{said}");
     }
 
-    world.plug("cyd", None);
+    world.lan.plug("cyd", None);
     eventually("cyd to be alone", || world.peers("cyd").is_empty().then_some(()));
     // While the cable is out, somebody comes whom cyd has never heard of.
     world.start("dan", "secret", &[]);
     world.meet(&["ada", "bob", "dan"]);
-    world.plug("cyd", Some("lan"));
+    world.lan.plug("cyd", Some("lan"));
     let healed = Instant::now();
     world.meet(&names);
     println!("all were linked {:?} after the cable was in again", healed.elapsed());

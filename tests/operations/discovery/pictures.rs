@@ -288,7 +288,7 @@ fn toggle(group: &Group) {
 fn leave_and_return(group: &Group) {
     let post = Post::new("offline");
     let (laptop, others) = group.primary(&post);
-    group.world.plug(laptop, None);
+    group.world.lan.plug(laptop, None);
     group.post(laptop, &post);
     // In eventual mode, a write that is forwarded to a peer as it leaves has an unknown outcome.
     group.world.meet(&others);
@@ -301,7 +301,7 @@ fn leave_and_return(group: &Group) {
     });
     group.step("the laptop's return", &others, || {
         assert!(!group.shows(others[0], &post));
-        group.world.plug(laptop, Some("lan"));
+        group.world.lan.plug(laptop, Some("lan"));
         group.await_shown(&others, &post);
         group.await_rest();
         group.assert_shown(&[laptop], &post);

@@ -114,7 +114,7 @@ impl<'a> Trial<'a> {
     /// Kills the guest after it has acknowledged writes, and starts it again without a flag.
     fn kill_guest(&mut self, mode: &str) {
         self.world.signal("guest", "-KILL");
-        self.world.plug("guest", Some("lan"));
+        self.world.lan.plug("guest", Some("lan"));
         self.write("bob");
         self.start("guest", &[]);
         self.await_ready(mode);
@@ -180,7 +180,7 @@ fn mixed_cluster(guest: &[&str], layout: &[&str]) {
     trial.await_agreement();
 
     // These writes are only on the guest's disk.
-    trial.world.plug("guest", None);
+    trial.world.lan.plug("guest", None);
     trial.write("guest");
     trial.kill_guest("eventual");
 

@@ -2,64 +2,20 @@
 //!
 //! This needs root, `ip` and `redis-cli`.
 
-use std::process::Command;
-
 use serde_json::Value;
 
 use super::attach::{COMPARE, assert_measured};
-use crate::common::needs::{privileged, require, tool};
+use crate::common::lan::Lan;
+use crate::common::needs::require;
 use crate::common::{
     Finished, Launch, NodeProcess, PROGRAM, eventually, finish, quorumor, succeed,
 };
 
 const NAMES: [&str; 6] = ["ada", "bob", "cyd", "dan", "eve", "fay"];
 
-/// A namespace for each of [`NAMES`], joined by a bridge in one more. They are deleted on drop.
-struct Lan;
-
-impl Lan {
-    fn new() -> Self {
-        privileged(tool("ip").args(["netns", "add", &namespace("switch")]));
-        let lan = Self;
-        ip("switch", "link add lan up type bridge forward_delay 0");
-        for (number, name) in (1..).zip(NAMES) {
-            succeed(Command::new("ip").args(["netns", "add", &namespace(name)]));
-            let (own, cable) =
-                (namespace(name), format!("link add {name} up master lan type veth"));
-            ip("switch", &format!("{cable} peer name eth0 netns {own}"));
-            ip(name, &format!("addr add 10.77.0.{number}/24 dev eth0"));
-            ip(name, "link set eth0 up");
-            ip(name, "link set lo up");
-        }
-        lan
-    }
-}
-
-impl Drop for Lan {
-    fn drop(&mut self) {
-        for name in NAMES.into_iter().chain(["switch"]) {
-            // It may not have been made.
-            let _ = Command::new("ip").args(["netns", "del", &namespace(name)]).output();
-        }
-    }
-}
-
-fn namespace(name: &str) -> String {
-    format!("quorumor-lan-{}-{name}", std::process::id())
-}
-
-fn ip(name: &str, command: &str) {
-    succeed(Command::new("ip").args(["-n", &namespace(name)]).args(command.split(' ')));
-}
-
 /// Runs a program on the node's machine, with default settings.
 fn run(node: &NodeProcess, program: &str, arguments: &str) -> Finished {
-    let mut command = Command::new("ip");
-    for (name, _) in quorumor().get_envs() {
-        command.env_remove(name);
-    }
-    command.args(["netns", "exec", &namespace(node.name()), program]);
-    finish(command.args(arguments.split(' ')))
+    finish(node.command_beside(program).args(arguments.split(' ')))
 }
 
 fn status(node: &NodeProcess) -> Value {
@@ -108,12 +64,15 @@ fn compare(nodes: &[NodeProcess]) -> String {
 #[test]
 fn two_of_six_peers_are_switched_off_and_return() {
     require("redis-cli");
-    let _lan = Lan::new();
+    let mut lan = Lan::new(&["lan"]);
+    for (number, name) in (1..).zip(NAMES) {
+        lan.add_machine(name, &[("lan", &format!("10.77.0.{number}/24"))]);
+    }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let secret = folder.path().join("secret");
     succeed(quorumor().arg("keygen").arg(&secret));
     let mut nodes = NAMES.map(|name| {
-        let through = ["ip", "netns", "exec", &namespace(name)].map(str::to_owned).to_vec();
+        let through = ["ip", "netns", "exec", &lan.namespace(name)].map(str::to_owned).to_vec();
         let arguments = vec![format!("--secret-file={}", secret.display())];
         NodeProcess::launch(Launch { name: name.into(), through, arguments, ..Launch::default() })
     });
@@ -122,12 +81,12 @@ fn two_of_six_peers_are_switched_off_and_return() {
     write_everywhere(&nodes, "before", &mut keys);
 
     let [present @ .., eve, fay] = &mut nodes;
-    ip("switch", "link set fay nomaster");
+    lan.plug("fay", None);
     await_reply(fay, "SET lone lone", "OK");
     eve.kill();
     await_cluster(std::slice::from_ref(fay), "eventual");
     fay.end();
-    ip("switch", "link set fay master lan");
+    lan.plug("fay", Some("lan"));
     await_cluster(present, "eventual");
 
     let notes = compare(present);

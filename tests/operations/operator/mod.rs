@@ -69,8 +69,7 @@ impl Fleet {
 }
 
 fn on_free_ports(name: &str) -> Launch {
-    let arguments = ["listen", "resp", "http"].map(|flag| format!("--{flag}=127.0.0.1:0")).into();
-    Launch { name: name.to_owned(), arguments, ..Launch::default() }
+    Launch::on_loopback(name, &[], &[])
 }
 
 fn load(node: &NodeProcess, keys: std::ops::Range<usize>) {

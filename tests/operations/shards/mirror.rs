@@ -267,9 +267,7 @@ fn a_mirror_follows_steps_of_the_clock() {
         .to_vec();
     through.push(format!("LD_PRELOAD={}", faketime().display()));
     through.push(format!("FAKETIME_TIMESTAMP_FILE={}", clock.path().display()));
-    let arguments = ["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0")).into();
-    let node =
-        NodeProcess::launch(Launch { name: "ada".into(), through, arguments, ..Launch::default() });
+    let node = NodeProcess::launch(Launch { through, ..Launch::on_loopback("ada", &[], &[]) });
     // An absent member keeps the expired key from being purged.
     let mut absent = NodeProcess::start("bob", &[node.listen]);
     eventually("a write at both", || {

@@ -1,13 +1,11 @@
-//! Clusters of Quorumor and Valkey processes, until dropped.
+//! The benchmarks' clusters of Quorumor and Valkey processes, which run until dropped and keep no output.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use crate::common::{Client, Reply, eventually, free_port, http_get};
-
-pub(crate) const BUILT: &str = env!("CARGO_BIN_EXE_quorumor");
+use super::{Client, Reply, eventually, free_port, http_get};
 
 pub(crate) struct Server {
     child: Child,
@@ -32,7 +30,8 @@ impl Server {
     ) -> Self {
         let [redis, http, peers] =
             [(); 3].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())));
-        let (folder, mut command) = (tempfile::tempdir().unwrap(), command(redis, http, peers));
+        let (folder, mut command) =
+            (tempfile::tempdir().expect("a temporary folder"), command(redis, http, peers));
         command
             .current_dir(&folder)
             .stdin(Stdio::null())
@@ -52,7 +51,7 @@ impl Server {
 
     /// Starts it in the same folder after a kill, and does not wait for it to listen.
     pub(crate) fn start_again(&mut self) {
-        self.child = self.command.spawn().unwrap();
+        self.child = self.command.spawn().expect("it has started before");
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -65,7 +64,7 @@ impl Server {
         command.args(["--csv", "-p", &self.redis.port().to_string()]);
         command.args(load.split(' ')).args(flags).stderr(Stdio::inherit());
         let output = command.output().expect("redis-benchmark is installed");
-        let text = String::from_utf8(output.stdout).unwrap();
+        let text = String::from_utf8(output.stdout).expect("text");
         let rate = |row: &str| row.split(',').nth(1)?.trim_matches('"').parse().ok();
         text.lines().find_map(rate).unwrap_or_else(|| panic!("{load}: {text}"))
     }
@@ -77,7 +76,7 @@ impl Server {
     pub(crate) fn json(&self, path: &str) -> Value {
         eventually("the HTTP listener", || std::net::TcpStream::connect(self.http).ok());
         let response = http_get(self.http, path);
-        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+        serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON")
     }
 }
 
@@ -128,7 +127,10 @@ impl Quorumor {
 
     /// A figure of each node's status.
     pub(crate) fn each(&self, figure: impl Fn(&Value) -> Option<f64>) -> Vec<f64> {
-        self.servers.iter().map(|server| figure(&server.json("/status")).unwrap()).collect()
+        self.servers
+            .iter()
+            .map(|server| figure(&server.json("/status")).expect("a figure"))
+            .collect()
     }
 
     /// The `messages` or `bytes` of one kind that all nodes have sent.
