@@ -136,17 +136,11 @@ impl Candidates {
                 (_, Source::Discovered(_)) | (Source::Reported, Source::Reported) => false,
                 (_, Source::Seed | Source::Reported) => true,
             };
-            let mut added = AddOutcome::Known;
-            if is_more_trusted
-                && self.has_room(source, now)
-                && let Some(known) = self.entries.get_mut(&address)
-                && let Source::Remembered(_) = std::mem::replace(&mut known.source, source)
-            {
-                // The dial task of a remembered address accepts only members, so a new task replaces it.
-                self.last_ticket += 1;
-                known.ticket = Ticket(self.last_ticket);
-                added = AddOutcome::New(known.ticket);
-            }
+            let added = if is_more_trusted && self.has_room(source, now) {
+                self.change_source(address, source)
+            } else {
+                AddOutcome::Known
+            };
             if source == Source::Seed && self.is_seed(address) {
                 self.entries.entry(address).and_modify(|known| known.pins += 1);
             }
@@ -170,6 +164,20 @@ impl Candidates {
         };
         self.entries.insert(address, candidate);
         AddOutcome::New(ticket)
+    }
+
+    /// Changes the source of a known address. Returns `New` if the address needs a new dial task.
+    fn change_source(&mut self, address: SocketAddr, source: Source) -> AddOutcome {
+        let Some(known) = self.entries.get_mut(&address) else { return AddOutcome::Known };
+        let was_remembered = matches!(known.source, Source::Remembered(_));
+        known.source = source;
+        if !was_remembered {
+            return AddOutcome::Known;
+        }
+        // The dial task of a remembered address accepts only members, so a new task replaces it.
+        self.last_ticket += 1;
+        known.ticket = Ticket(self.last_ticket);
+        AddOutcome::New(known.ticket)
     }
 
     /// Adds a seed that a host name now resolves to; `None` if the table is full. A known address
@@ -343,7 +351,7 @@ mod tests {
         (Ipv4Addr::from(0x0a00_0000 + number), 7400).into()
     }
 
-    fn new(added: AddOutcome) -> Ticket {
+    fn expect_new(added: AddOutcome) -> Ticket {
         match added {
             AddOutcome::New(ticket) => ticket,
             other => panic!("{other:?}"),
@@ -377,7 +385,7 @@ mod tests {
         let began = Instant::now();
         for many_sources in [false, true] {
             let mut table = Candidates::default();
-            let seed = (address(1), new(table.add(address(1), Source::Seed, began)));
+            let seed = (address(1), expect_new(table.add(address(1), Source::Seed, began)));
             let mut taken = Vec::new();
             for number in 0..100_000 {
                 let flooder = Ipv4Addr::from(0x0b00_0000 + number).into();
@@ -403,7 +411,7 @@ mod tests {
                 "the seed is not held up"
             );
             let late = began + HINT_LIFETIME;
-            let honest = new(table.add(address(2), Source::Discovered(FLOODER), late));
+            let honest = expect_new(table.add(address(2), Source::Discovered(FLOODER), late));
             assert_eq!(table.next_action(address(2), honest, late), DialAction::Dial);
             assert_eq!(table.hints(), 1, "the flood is forgotten");
             assert_eq!(
@@ -420,8 +428,8 @@ mod tests {
     fn hints_expire_and_seeds_do_not() {
         let began = Instant::now();
         let mut table = Candidates::default();
-        let seed = new(table.add(address(1), Source::Seed, began));
-        let hint = new(table.add(address(2), Source::Reported, began));
+        let seed = expect_new(table.add(address(1), Source::Seed, began));
+        let hint = expect_new(table.add(address(2), Source::Reported, began));
         let just_before = began + HINT_LIFETIME - Duration::from_millis(1);
         assert_eq!(table.add(address(2), Source::Reported, just_before), AddOutcome::Known);
         assert_eq!(table.next_action(address(2), hint, just_before), DialAction::Dial);
@@ -430,7 +438,7 @@ mod tests {
 
         let confirmed: Vec<_> = (10..20)
             .map(|number| {
-                let ticket = new(table.add(address(number), Source::Reported, began));
+                let ticket = expect_new(table.add(address(number), Source::Reported, began));
                 table.confirm(address(number), ticket, NodeId(number.into()), began);
                 (address(number), ticket)
             })
@@ -457,14 +465,14 @@ mod tests {
         let reported = u32::try_from(REPORTED_MAX).unwrap();
         let seeds = u32::try_from(SEEDS_MAX).unwrap();
         for number in 0..reported {
-            new(table.add(address(number), Source::Reported, now));
+            expect_new(table.add(address(number), Source::Reported, now));
         }
         assert_eq!(table.add(address(reported), Source::Reported, now), AddOutcome::Full);
         for number in 0..seeds {
-            new(table.add(address(100_000 + number), Source::Seed, now));
+            expect_new(table.add(address(100_000 + number), Source::Seed, now));
         }
         assert_eq!(table.add(address(200_000), Source::Seed, now), AddOutcome::Full);
-        let discovered = new(table.add(address(300_000), Source::Discovered(FLOODER), now));
+        let discovered = expect_new(table.add(address(300_000), Source::Discovered(FLOODER), now));
         assert_eq!(table.add(address(300_000), Source::Reported, now), AddOutcome::Known);
         assert_eq!(
             table.next_action(address(300_000), discovered, now + HINT_LIFETIME),
@@ -472,7 +480,7 @@ mod tests {
         );
 
         let mut table = Candidates::default();
-        let ticket = new(table.add(address(1), Source::Discovered(FLOODER), now));
+        let ticket = expect_new(table.add(address(1), Source::Discovered(FLOODER), now));
         assert_eq!(table.add(address(1), Source::Seed, now), AddOutcome::Known);
         assert_eq!(table.next_action(address(1), ticket, now + HINT_LIFETIME), DialAction::Dial);
         assert_eq!(table.hints(), 0);
@@ -498,10 +506,10 @@ mod tests {
     fn a_stale_ticket_stops_its_dial_task() {
         let began = Instant::now();
         let mut table = Candidates::default();
-        let old = new(table.add(address(1), Source::Reported, began));
+        let old = expect_new(table.add(address(1), Source::Reported, began));
         let late = began + HINT_LIFETIME;
         assert_eq!(table.next_action(address(1), old, late), DialAction::Stop);
-        let fresh = new(table.add(address(1), Source::Reported, late));
+        let fresh = expect_new(table.add(address(1), Source::Reported, late));
         assert_eq!(table.next_action(address(1), old, late), DialAction::Stop);
         assert_eq!(table.next_action(address(1), fresh, late), DialAction::Dial);
         assert!(table.is_current(address(1), fresh) && !table.is_current(address(1), old));

@@ -9,6 +9,7 @@
 //! enough that a healed network is noticed within seconds.
 
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,93 +72,189 @@ impl DialBackoff {
     }
 }
 
-impl Net {
-    /// Keeps dialling `address` until the node closes, the candidate is removed, or the address turns out to be this
-    /// node.
-    pub(super) async fn keep_dialled(self, address: SocketAddr, ticket: Ticket) {
-        let mut backoff = DialBackoff::new();
-        let mut known_peer = self.inner.candidates.lock().remembered(address);
-        let (members_only, mut was_dialled) = (known_peer.is_some(), false);
-        while self.is_candidate(address, ticket) {
+/// The state of the task that dials one candidate.
+struct DialTask<'a> {
+    net: &'a Net,
+    address: SocketAddr,
+    ticket: Ticket,
+    /// Whether the address is remembered from an earlier run, so that only a member is accepted there.
+    members_only: bool,
+    /// The peer that was last found at the address.
+    known_peer: Option<NodeId>,
+    /// Whether this task dialled the current link.
+    was_dialled: bool,
+    backoff: DialBackoff,
+}
+
+impl<'a> DialTask<'a> {
+    fn new(net: &'a Net, address: SocketAddr, ticket: Ticket) -> Self {
+        let known_peer = net.inner.candidates.lock().remembered(address);
+        Self {
+            net,
+            address,
+            ticket,
+            members_only: known_peer.is_some(),
+            known_peer,
+            was_dialled: false,
+            backoff: DialBackoff::new(),
+        }
+    }
+
+    async fn run(&mut self) {
+        let (net, address) = (self.net, self.address);
+        while self.is_candidate() {
             // An incoming link from this address also confirms the candidate.
-            known_peer = known_peer.or_else(|| self.linked_at(address));
-            if self.link_for(address, known_peer).is_some() {
-                self.record_peer_at(address, ticket, known_peer);
-                let (since, is_better) =
-                    (self.now(), self.wait_while_linked(address, ticket, known_peer).await);
-                self.record_peer_at(address, ticket, known_peer);
-                if !is_better {
-                    // Reset the backoff, unless this task dialled the link and it broke right away.
-                    if since.elapsed() > BACKOFF_MAX || !was_dialled {
-                        backoff = DialBackoff::new();
-                    }
-                    self.pause(backoff.next(false)).await;
-                    was_dialled = false;
+            self.known_peer = self.known_peer.or_else(|| net.linked_at(address));
+            if self.link().is_some() {
+                self.confirm_peer();
+                let since = net.now();
+                let should_replace = self.wait_while_linked().await;
+                self.confirm_peer();
+                if !should_replace {
+                    self.back_off_after_link(since.elapsed()).await;
                     continue;
                 }
             }
-            match self.next_dial_action(address, ticket) {
-                DialAction::Dial => {}
+            match self.next_action() {
+                DialAction::Dial => {
+                    if self.attempt().await.is_break() {
+                        return;
+                    }
+                }
                 DialAction::WaitUntil(instant) => {
-                    self.pause(instant.saturating_duration_since(self.now())).await;
-                    continue;
+                    net.pause(instant.saturating_duration_since(net.now())).await;
                 }
                 DialAction::Stop => {
                     log::debug!("nobody answers at {address}; forgotten");
                     return;
                 }
             }
-            let mut healed = pin!(self.wait_for_heal(address));
-            // An unanswered attempt stays open during the backoff that follows it, because the link may just be slow.
-            let (began, grace) = (self.now(), backoff.grace());
-            let Some(outcome) = self.connect(address, members_only, grace, healed.as_mut()).await
-            else {
-                backoff = DialBackoff::new();
-                continue;
-            };
-            log::debug!("dialled {address}: {outcome:?}");
-            if matches!(
-                outcome,
-                ConnectOutcome::Linked(_)
-                    | ConnectOutcome::AlreadyLinked(_)
-                    | ConnectOutcome::SelfConnection
-            ) {
-                self.inner.unlinked.clear(address, None);
+        }
+    }
+
+    /// Pauses after the loss of a link that lasted for `lifetime`.
+    async fn back_off_after_link(&mut self, lifetime: Duration) {
+        // Reset the backoff, unless this task dialled the link and it broke right away.
+        if lifetime > BACKOFF_MAX || !self.was_dialled {
+            self.backoff = DialBackoff::new();
+        }
+        self.net.pause(self.backoff.next(false)).await;
+        self.was_dialled = false;
+    }
+
+    /// Dials once, and backs off if that brings no new link. Returns `Break` if the task should end.
+    async fn attempt(&mut self) -> ControlFlow<()> {
+        let (net, address) = (self.net, self.address);
+        let mut healed = pin!(net.wait_for_heal(address));
+        // An unanswered attempt stays open during the backoff that follows it, because the link may just be slow.
+        let (began, grace) = (net.now(), self.backoff.grace());
+        let Some(outcome) = net.connect(address, self.members_only, grace, healed.as_mut()).await
+        else {
+            self.backoff = DialBackoff::new();
+            return ControlFlow::Continue(());
+        };
+        log::debug!("dialled {address}: {outcome:?}");
+        let mut already_waited = Duration::ZERO;
+        match outcome {
+            ConnectOutcome::Linked(peer) | ConnectOutcome::AlreadyLinked(peer) => {
+                net.inner.unlinked.clear(address, None);
+                self.known_peer = Some(peer);
+                if matches!(outcome, ConnectOutcome::Linked(_)) && net.is_linked(peer) {
+                    self.was_dialled = true;
+                    return ControlFlow::Continue(());
+                }
+                self.confirm_peer();
             }
-            let refused = matches!(outcome, ConnectOutcome::Refused);
-            let already_waited = match outcome {
-                ConnectOutcome::Lost(_) | ConnectOutcome::Unanswered => {
-                    began.elapsed().saturating_sub(CONNECT_TIMEOUT)
-                }
-                _ => Duration::ZERO,
-            };
-            match outcome {
-                ConnectOutcome::Linked(peer) if self.is_linked(peer) => {
-                    (known_peer, was_dialled) = (Some(peer), true);
-                    continue;
-                }
-                ConnectOutcome::Linked(peer) | ConnectOutcome::AlreadyLinked(peer) => {
-                    known_peer = Some(peer);
-                    self.record_peer_at(address, ticket, known_peer);
-                }
-                ConnectOutcome::SelfConnection => {
-                    log::debug!("{address} is this node itself and is dialled no more");
-                    return;
-                }
-                ConnectOutcome::NotAMember => {
-                    return self.inner.candidates.lock().forget(address, ticket);
-                }
-                ConnectOutcome::Unanswered => self.report_unanswered(address, known_peer),
-                ConnectOutcome::Refused => {}
-                ConnectOutcome::Lost(reason) => {
-                    log::debug!("the handshake with {address} broke off: {reason}")
-                }
+            ConnectOutcome::SelfConnection => {
+                net.inner.unlinked.clear(address, None);
+                log::debug!("{address} is this node itself and is dialled no more");
+                return ControlFlow::Break(());
             }
-            let pause = backoff.next(refused).saturating_sub(already_waited);
-            if unless(healed, self.pause(pause)).await.is_none() {
-                backoff = DialBackoff::new();
+            ConnectOutcome::NotAMember => {
+                net.inner.candidates.lock().forget(address, self.ticket);
+                return ControlFlow::Break(());
+            }
+            ConnectOutcome::Unanswered => {
+                already_waited = began.elapsed().saturating_sub(CONNECT_TIMEOUT);
+                net.report_unanswered(address, self.known_peer);
+            }
+            ConnectOutcome::Lost(ref reason) => {
+                already_waited = began.elapsed().saturating_sub(CONNECT_TIMEOUT);
+                log::debug!("the handshake with {address} broke off: {reason}");
+            }
+            ConnectOutcome::Refused => {}
+        }
+        let refused = matches!(outcome, ConnectOutcome::Refused);
+        let pause = self.backoff.next(refused).saturating_sub(already_waited);
+        if unless(healed, net.pause(pause)).await.is_none() {
+            self.backoff = DialBackoff::new();
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Waits while the candidate's peer is linked. Returns true as soon as this address should replace that link.
+    async fn wait_while_linked(&self) -> bool {
+        let (net, address) = (self.net, self.address);
+        let current = || self.link().filter(|_| self.is_candidate());
+        while let Some(link) = current() {
+            let is_other_path = link.hops() > 1 || link.address != canonical(address);
+            let has_failed = || is_other_path && link.outage.is_stalled();
+            let is_gone = || current().is_none_or(|it| !Arc::ptr_eq(&it, &link));
+            let better = async {
+                loop {
+                    until(&net.inner.links_changed, || {
+                        is_other_path && link.path().can_be_beaten()
+                    })
+                    .await;
+                    let next = tick(PROBE_INTERVAL);
+                    if net.is_better_at(address, &link).await {
+                        return;
+                    }
+                    next.await;
+                }
+            };
+            let changed = until(&net.inner.links_changed, || is_gone() || has_failed());
+            let changed = future::or(changed, net.wait_for_heal(address));
+            if unless(changed, better).await.is_some() || !is_gone() && has_failed() {
+                return true;
             }
         }
+        false
+    }
+
+    /// The direct link at this address, or else any link to the peer that was found there.
+    fn link(&self) -> Option<Arc<Link>> {
+        self.net.direct_link_at(canonical(self.address)).or_else(|| self.net.link(self.known_peer?))
+    }
+
+    /// Whether the node is open, and the table of candidates still assigns the address to this task.
+    fn is_candidate(&self) -> bool {
+        !self.net.is_closing()
+            && self.net.inner.candidates.lock().is_current(self.address, self.ticket)
+    }
+
+    fn next_action(&self) -> DialAction {
+        self.net.inner.candidates.lock().next_action(self.address, self.ticket, self.net.now())
+    }
+
+    /// Records the known peer, if any, in the table of candidates.
+    fn confirm_peer(&self) {
+        if let Some(peer) = self.known_peer {
+            self.net.inner.candidates.lock().confirm(
+                self.address,
+                self.ticket,
+                peer,
+                self.net.now(),
+            );
+        }
+    }
+}
+
+impl Net {
+    /// Keeps dialling `address` until the node closes, the candidate is removed, or the address turns out to be this
+    /// node.
+    pub(super) async fn keep_dialled(self, address: SocketAddr, ticket: Ticket) {
+        DialTask::new(&self, address, ticket).run().await;
     }
 
     /// Reports an unanswered dial if a node is expected at `address`: it is a seed that never linked, or was announced
@@ -183,46 +280,6 @@ impl Net {
                 None => future::pending().await,
             }
         }
-    }
-
-    /// The direct link at `address`, or else any link to the peer that was found there.
-    fn link_for(&self, address: SocketAddr, known_peer: Option<NodeId>) -> Option<Arc<Link>> {
-        self.direct_link_at(canonical(address)).or_else(|| self.link(known_peer?))
-    }
-
-    /// Waits while the candidate's peer is linked. Returns true as soon as `address` should replace that link.
-    async fn wait_while_linked(
-        &self,
-        address: SocketAddr,
-        ticket: Ticket,
-        known_peer: Option<NodeId>,
-    ) -> bool {
-        let current =
-            || self.link_for(address, known_peer).filter(|_| self.is_candidate(address, ticket));
-        while let Some(link) = current() {
-            let is_other_path = link.hops() > 1 || link.address != canonical(address);
-            let has_failed = || is_other_path && link.outage.is_stalled();
-            let is_gone = || current().is_none_or(|it| !Arc::ptr_eq(&it, &link));
-            let better = async {
-                loop {
-                    until(&self.inner.links_changed, || {
-                        is_other_path && link.path().can_be_beaten()
-                    })
-                    .await;
-                    let next = tick(PROBE_INTERVAL);
-                    if self.is_better_at(address, &link).await {
-                        return;
-                    }
-                    next.await;
-                }
-            };
-            let changed = until(&self.inner.links_changed, || is_gone() || has_failed());
-            let changed = future::or(changed, self.wait_for_heal(address));
-            if unless(changed, better).await.is_some() || !is_gone() && has_failed() {
-                return true;
-            }
-        }
-        false
     }
 
     /// Makes one connection attempt. Returns `None` if `healed` completes during the TLS handshake, because a new

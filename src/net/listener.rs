@@ -28,7 +28,7 @@ use super::link::Link;
 use super::link_failure::LinkFailure;
 use super::tunnels::alias_of;
 use super::wait::unless;
-use super::{Net, NetEvent};
+use super::{LinkFault, Net, NetEvent};
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
 use crate::protocol::wire::level::Levels;
@@ -190,11 +190,7 @@ impl Net {
     ) -> Result<ConnectOutcome, HelloError> {
         let peer = peer_of(connection)?;
         self.inner.quarantine.check(peer)?;
-        // Faults apply only to the direct path, not to relayed connections.
-        let faults =
-            self.inner.faults.as_ref().filter(|_| alias_of(connection.remote_address()).is_none());
-        if faults.is_some_and(|faults| faults.record_address(connection.remote_address(), peer).cut)
-        {
+        if self.register_with_faults(connection, peer).is_some_and(|fault| fault.cut) {
             let reason = "the link is cut";
             connection.close(CloseCode::Unanswered.number(), reason.as_bytes());
             return Ok(ConnectOutcome::Lost(reason.to_owned()));
@@ -202,27 +198,53 @@ impl Net {
         self.await_recovery(peer).await;
         let sends_first = self.node_id() > peer || (self.node_id() == peer && dialled);
         if sends_first {
-            let (was_empty, hello) = (self.is_empty(), self.hello(self.reaches(peer)));
-            let to_peer = Link::open_push(connection, hello).await?;
-            let peer_hello = self.read_hello(connection).await?;
-            if peer == self.node_id() {
-                let message = "a node with our own identity answered";
-                return Err(CloseReason::new(CloseCode::DuplicateIdentity, message).into());
-            }
-            let link = self.create_link(connection, peer, &peer_hello)?;
-            self.resolve_duplicate_identity(&link).await?;
-            let is_peer_empty =
-                peer_hello.hello.cluster_info.as_ref().is_some_and(|info| info.empty);
-            if is_peer_empty && was_empty && !self.is_empty() {
-                // This node has adopted a cluster ID since it sent its hello. Reconnect, so that the peer sees that ID.
-                let reason = "joined a cluster; reconnecting";
-                connection.close(CloseCode::Replaced.number(), reason.as_bytes());
-                return Ok(ConnectOutcome::Lost(reason.to_owned()));
-            }
-            self.check_cluster_id(peer, &peer_hello.hello)?;
-            self.admit(&link)?;
-            return Ok(self.start_link(link, to_peer, peer_hello));
+            self.initiate_hellos(connection, peer).await
+        } else {
+            self.answer_hello(connection, peer).await
         }
+    }
+
+    /// Records the peer's address in the table of faults, and returns the fault that applies to the connection.
+    fn register_with_faults(&self, connection: &Connection, peer: NodeId) -> Option<LinkFault> {
+        let faults = self.inner.faults.as_ref()?;
+        // Faults apply only to the direct path, not to relayed connections.
+        let is_direct = alias_of(connection.remote_address()).is_none();
+        is_direct.then(|| faults.record_address(connection.remote_address(), peer))
+    }
+
+    /// The role of the node with the larger id: sends the first hello, and admits the link if the peer answers.
+    async fn initiate_hellos(
+        &self,
+        connection: &Connection,
+        peer: NodeId,
+    ) -> Result<ConnectOutcome, HelloError> {
+        let (was_empty, hello) = (self.is_empty(), self.hello(self.reaches(peer)));
+        let to_peer = Link::open_push(connection, hello).await?;
+        let peer_hello = self.read_hello(connection).await?;
+        if peer == self.node_id() {
+            let message = "a node with our own identity answered";
+            return Err(CloseReason::new(CloseCode::DuplicateIdentity, message).into());
+        }
+        let link = self.create_link(connection, peer, &peer_hello)?;
+        self.resolve_duplicate_identity(&link).await?;
+        let is_peer_empty = peer_hello.hello.cluster_info.as_ref().is_some_and(|info| info.empty);
+        if is_peer_empty && was_empty && !self.is_empty() {
+            // This node has adopted a cluster ID since it sent its hello. Reconnect, so that the peer sees that ID.
+            let reason = "joined a cluster; reconnecting";
+            connection.close(CloseCode::Replaced.number(), reason.as_bytes());
+            return Ok(ConnectOutcome::Lost(reason.to_owned()));
+        }
+        self.check_cluster_id(peer, &peer_hello.hello)?;
+        self.admit(&link)?;
+        Ok(self.start_link(link, to_peer, peer_hello))
+    }
+
+    /// The role of the node with the smaller id: reads the peer's hello, and answers only if it admits the link.
+    async fn answer_hello(
+        &self,
+        connection: &Connection,
+        peer: NodeId,
+    ) -> Result<ConnectOutcome, HelloError> {
         let peer_hello = self.read_hello(connection).await?;
         if peer == self.node_id() {
             return Err(self.reject_own_identity(&peer_hello.hello, connection).into());
@@ -432,7 +454,7 @@ mod tests {
                 if let Some(found) = events.iter().find_map(&wanted) {
                     return found;
                 }
-                assert!(Instant::now() < deadline, "never {what}; heard {events:#?}");
+                assert!(Instant::now() < deadline, "timed out waiting for {what}; got {events:#?}");
                 events = self.event_log.1.wait_until(events, deadline);
             }
         }
@@ -452,7 +474,7 @@ mod tests {
         }
 
         fn wait_down(&self, id: NodeId) -> String {
-            self.wait("a peer go", |event| match event {
+            self.wait("a link to go down", |event| match event {
                 NetEvent::Down { peer, reason } if *peer == id => Some(reason.clone()),
                 _ => None,
             })

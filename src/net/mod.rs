@@ -114,7 +114,7 @@ pub(crate) use trial::Trial;
 pub(crate) use unlinked::UnlinkedPeer;
 pub(crate) use watchdog::WATCH_INTERVAL;
 
-use candidates::{AddOutcome, Candidates, DialAction, Source, Ticket};
+use candidates::{AddOutcome, Candidates, Source};
 use cluster_id::{ClusterIdCheck, SharedClusterIdCheck};
 use discovery::Discovery;
 use duplicate_identity::Run;
@@ -241,10 +241,7 @@ impl Net {
         let PeerPolicy { level_min, layout, second_secret, membership, merges } = policy;
         boundary::check_config(&config)?;
         let address = config.listen;
-        let listen_error = |source: io::Error| match source.kind() {
-            io::ErrorKind::AddrInUse => NetError::PortInUse { address },
-            _ => NetError::Listen { address, source },
-        };
+        let listen_error = |source| listen_error(address, source);
         // Skip emulation entirely if the profile has no effect.
         let emulation = config.emulation.filter(|it| !it.profile().is_transparent());
         let emulated = emulation.is_some();
@@ -257,16 +254,8 @@ impl Net {
             .map_err(listen_error)?;
         let (weak_socket, tunnels) = (Arc::downgrade(&socket), Arc::clone(&socket.tunnels));
         let sideband = socket.sideband.receiver.clone();
-        // This default only sets the limits on pending connections. Each connection is accepted with the configuration
-        // for its remote address.
-        let server = quinn::ServerConfig::clone(&quic.connections.select(address, 0).server);
-        let endpoint = quinn::Endpoint::new_with_abstract_socket(
-            quic.endpoint,
-            Some(server),
-            socket,
-            Arc::new(DriverRuntime),
-        )
-        .map_err(listen_error)?;
+        let endpoint = new_endpoint(quic.endpoint, &quic.connections, address, socket)
+            .map_err(listen_error)?;
         let run_id = getrandom::u64().map_err(IdentityError::from)?;
         let discovery = Discovery::new(second_secret, &config.cluster);
         let cluster_check = ClusterIdCheck::new(
@@ -546,22 +535,8 @@ impl Net {
         profile.into_iter().chain(fault).sum()
     }
 
-    fn is_candidate(&self, address: SocketAddr, ticket: Ticket) -> bool {
-        !self.is_closing() && self.inner.candidates.lock().is_current(address, ticket)
-    }
-
     fn is_seed(&self, address: SocketAddr) -> bool {
         self.inner.candidates.lock().is_seed(address)
-    }
-
-    fn next_dial_action(&self, address: SocketAddr, ticket: Ticket) -> DialAction {
-        self.inner.candidates.lock().next_action(address, ticket, self.now())
-    }
-
-    fn record_peer_at(&self, address: SocketAddr, ticket: Ticket, peer: Option<NodeId>) {
-        if let Some(peer) = peer {
-            self.inner.candidates.lock().confirm(address, ticket, peer, self.now());
-        }
     }
 
     fn links(&self) -> Vec<Arc<Link>> {
@@ -601,6 +576,26 @@ impl Net {
         let closing = wait::until(&self.inner.links_changed, || self.is_closing());
         future::or(Alarm::new(Instant::now() + duration), closing).await;
     }
+}
+
+fn listen_error(address: SocketAddr, source: io::Error) -> NetError {
+    match source.kind() {
+        io::ErrorKind::AddrInUse => NetError::PortInUse { address },
+        _ => NetError::Listen { address, source },
+    }
+}
+
+/// Starts QUIC on `socket`, which listens on `address`.
+fn new_endpoint(
+    config: quinn::EndpointConfig,
+    connections: &tuning::ConnectionConfigs,
+    address: SocketAddr,
+    socket: Arc<Socket>,
+) -> io::Result<quinn::Endpoint> {
+    // This default only sets the limits on pending connections. Each connection is accepted with the configuration
+    // for its remote address.
+    let server = quinn::ServerConfig::clone(&connections.select(address, 0).server);
+    quinn::Endpoint::new_with_abstract_socket(config, Some(server), socket, Arc::new(DriverRuntime))
 }
 
 /// The canonical form of an address, which keeps the scope id of a link-local one.

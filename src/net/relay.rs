@@ -192,9 +192,11 @@ impl Net {
         let mut near = BTreeSet::new();
         let (relays, mut previous_state) = (&self.inner.relays, (0, 0));
         while !self.is_closing() {
-            let link_state = (self.sum_of_ids(), self.inner.links_up.load(Ordering::Relaxed));
+            let id_sum = self.sum_of_ids();
+            let links_up = self.inner.links_up.load(Ordering::Relaxed);
             relays.cut_off.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
-            let has_changed = std::mem::replace(&mut previous_state, link_state) != link_state;
+            let has_changed = previous_state != (id_sum, links_up);
+            previous_state = (id_sum, links_up);
             for link in self.relay_links() {
                 if has_changed {
                     relays.query_later(link.peer);
@@ -205,17 +207,21 @@ impl Net {
             }
             let were_near = std::mem::replace(&mut near, self.near_relays());
             near.difference(&were_near).for_each(|peer| relays.query_next(*peer));
-            let mut waiting = std::iter::from_fn(|| relays.query_queue.lock().pop_front());
-            if let Some(link) =
-                waiting.find(|peer| self.reaches(*peer)).and_then(|peer| self.relay_link(peer))
-                && !send(
-                    &link,
-                    &Frame::Ask(if near.contains(&link.peer) { NO_SUM } else { link_state.0 }),
-                )
-            {
-                relays.query_later(link.peer);
-            }
+            self.query_one_peer(id_sum, &near);
             driver::tick(QUERY_INTERVAL).await;
+        }
+    }
+
+    /// Asks the first reachable peer in the queue for its peer list, and queues it again if the query cannot be sent.
+    /// A peer answers only if its own sum differs from the one sent, so the `near` relays are sent [`NO_SUM`].
+    fn query_one_peer(&self, id_sum: u128, near: &BTreeSet<NodeId>) {
+        let relays = &self.inner.relays;
+        let mut queued = std::iter::from_fn(|| relays.query_queue.lock().pop_front());
+        let Some(peer) = queued.find(|peer| self.reaches(*peer)) else { return };
+        let Some(link) = self.relay_link(peer) else { return };
+        let sum = if near.contains(&link.peer) { NO_SUM } else { id_sum };
+        if !send(&link, &Frame::Ask(sum)) {
+            relays.query_later(link.peer);
         }
     }
 

@@ -153,33 +153,43 @@ pub(super) fn read(packet: &[u8]) -> Option<MdnsPacket> {
     let mut reader = Reader { packet, at: 0 };
     let [_, flags, questions, answers, authorities, additional] = reader.numbers()?;
     if flags & FLAG_RESPONSE == 0 {
-        let mut nodes = Vec::new();
-        for _ in 0..usize::from(questions).min(RECORDS_MAX) {
-            let name = reader.name()?;
-            let [kind, _class] = reader.numbers()?;
-            if matches!(kind, TYPE_PTR | TYPE_ANY) && is_service(&name) {
-                return Some(MdnsPacket::Query);
-            }
-            if matches!(kind, TYPE_SRV | TYPE_TXT | TYPE_ANY) {
-                nodes.extend(instance(&name).map(|(node, _)| node));
-            }
-            if matches!(kind, TYPE_A | TYPE_AAAA | TYPE_ANY) {
-                nodes.extend(host(&name));
-            }
-        }
-        return Some(if nodes.is_empty() { MdnsPacket::Other } else { MdnsPacket::Lookup(nodes) });
+        return read_query(reader, questions);
     }
+    let records = [answers, authorities, additional].map(usize::from).iter().sum::<usize>();
+    read_response(reader, questions, records)
+}
+
+/// Parses the body of a query, which may ask for the whole service or for particular nodes.
+fn read_query(mut reader: Reader<'_>, questions: u16) -> Option<MdnsPacket> {
+    let mut nodes = Vec::new();
+    for _ in 0..usize::from(questions).min(RECORDS_MAX) {
+        let name = reader.name()?;
+        let [kind, _class] = reader.numbers()?;
+        if matches!(kind, TYPE_PTR | TYPE_ANY) && is_service(&name) {
+            return Some(MdnsPacket::Query);
+        }
+        if matches!(kind, TYPE_SRV | TYPE_TXT | TYPE_ANY) {
+            nodes.extend(instance(&name).map(|(node, _)| node));
+        }
+        if matches!(kind, TYPE_A | TYPE_AAAA | TYPE_ANY) {
+            nodes.extend(host(&name));
+        }
+    }
+    Some(if nodes.is_empty() { MdnsPacket::Other } else { MdnsPacket::Lookup(nodes) })
+}
+
+/// Parses the body of a response: skips its questions, and pairs each announced node with its host's addresses.
+fn read_response(mut reader: Reader<'_>, questions: u16, records: usize) -> Option<MdnsPacket> {
     for _ in 0..usize::from(questions).min(RECORDS_MAX) {
         reader.name()?;
         reader.take(4)?;
     }
-    let records = [answers, authorities, additional].map(usize::from).iter().sum::<usize>();
     let mut nodes: Vec<(Vec<u8>, Announcement)> = Vec::new();
     let mut hosts: Vec<(Vec<u8>, IpAddr)> = Vec::new();
     for _ in 0..records.min(RECORDS_MAX) {
         let name = reader.name()?;
         let [kind, _class, ttl_high, ttl_low, length] = reader.numbers()?;
-        let mut data = Reader { packet, at: reader.at };
+        let mut data = Reader { packet: reader.packet, at: reader.at };
         let bytes = reader.take(usize::from(length))?;
         // Skip goodbye records (TTL 0). A node that has left simply stops answering.
         if (ttl_high, ttl_low) == (0, 0) {
@@ -311,7 +321,11 @@ mod tests {
         assert_eq!(read(&query()), Some(MdnsPacket::Query));
         let sent = announcement();
         assert_eq!(read(&sent.to_bytes(false)), Some(MdnsPacket::Nodes(vec![sent.clone()])));
-        assert_eq!(read(&sent.to_bytes(true)), Some(MdnsPacket::Other), "a goodbye invites nobody");
+        assert_eq!(
+            read(&sent.to_bytes(true)),
+            Some(MdnsPacket::Other),
+            "a goodbye announces no node"
+        );
         let many_addresses = vec![sent.addresses[0]; 50];
         let bytes =
             Announcement { addresses: many_addresses.clone(), ..sent.clone() }.to_bytes(false);
@@ -354,7 +368,7 @@ mod tests {
         packet.extend([0xc0, local, 0, 12, 0x80, 1]);
         assert_eq!(read(&packet), Some(MdnsPacket::Query));
         packet[15] = b'x';
-        assert_eq!(read(&packet), Some(MdnsPacket::Query), "the other question matters not");
+        assert_eq!(read(&packet), Some(MdnsPacket::Query), "the other question is ignored");
     }
 
     /// Truncating a packet at any byte or flipping any bit causes no panic, and the result stays within the limits.
