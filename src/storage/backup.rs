@@ -226,12 +226,14 @@ impl BackupReader {
     /// # Errors
     /// When the footer has not been read.
     pub fn finish(&self) -> Result<(), BackupError> {
-        match self.ended {
-            true => Ok(()),
-            false if self.salt.is_none() && self.buffer.is_empty() => Err(BackupError::Foreign),
-            false if !self.matches_magic() => Err(BackupError::Foreign),
-            false => Err(BackupError::Truncated { bytes: self.offset + self.buffer.len() as u64 }),
+        if self.ended {
+            return Ok(());
         }
+        let is_input_empty = self.salt.is_none() && self.buffer.is_empty();
+        if is_input_empty || !self.matches_magic() {
+            return Err(BackupError::Foreign);
+        }
+        Err(BackupError::Truncated { bytes: self.offset + self.buffer.len() as u64 })
     }
 
     /// Whether the bytes so far match a backup's magic bytes.

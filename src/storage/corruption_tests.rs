@@ -394,7 +394,10 @@ fn a_segment_inside_a_record() {
 proptest! {
     /// Random bytes never cause a panic, and never yield a record.
     #[test]
-    fn any_bytes(mut bytes in proptest::collection::vec(any::<u8>(), 0..400), tail in 0_usize..300) {
+    fn random_bytes_yield_no_record(
+        mut bytes in proptest::collection::vec(any::<u8>(), 0..400),
+        tail in 0_usize..300
+    ) {
         let directory = [7; 16];
         let salt = frame::Salt::new(frame::FileKind::Segment, directory, 1);
         bytes.resize(bytes.len() + tail, 0);
@@ -411,7 +414,7 @@ proptest! {
 
     /// All appended records are recovered, whatever their sizes and batching.
     #[test]
-    fn what_goes_in_comes_out(
+    fn appended_records_are_recovered(
         records in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..700), 1..12)
     ) {
         let (_folder, directory) = fresh();

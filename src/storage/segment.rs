@@ -177,7 +177,7 @@ impl Segment {
     /// Writes the end marker, truncates any large unused space, and syncs. Returns the new length. All records must
     /// already be synced, because the marker declares them so.
     pub(super) fn finalize(&mut self, kind: Kind) -> io::Result<usize> {
-        assert_eq!(self.synced, self.used, "an end vouches for all before it");
+        assert_eq!(self.synced, self.used, "records must be synced before the end marker");
         let end = frame::encode_frame(kind, &[], self.salt, self.used as u64, self.synced as u32);
         self.append(&end)?;
         if self.bytes - self.used > self.bytes / TRUNCATION_DIVISOR {
