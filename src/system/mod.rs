@@ -2,6 +2,9 @@
 //!
 //! `unix` and `windows` define the same items, and `advice` has the commands that messages suggest. Outside this module
 //! only tests depend on the operating system. `docs/design.md` names the sources.
+//!
+//! `deadline` has deadlines that also expire while the machine sleeps, `files` divides the limit on open files, and
+//! `sddl` reads Windows access control lists.
 
 pub(crate) mod advice;
 mod deadline;
