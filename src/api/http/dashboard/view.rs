@@ -138,13 +138,7 @@ impl View {
     ) -> Self {
         let (cluster, faults) = (&dashboard.cluster, faults(&all));
         if !cluster.is_local() {
-            // The link of a peer that was just cut off stays up until it times out.
-            for ObservedMember { peer, .. } in &mut all {
-                let pair = (peer.id.min(node.id()), peer.id.max(node.id()));
-                if faults.get(&pair).is_some_and(|fault| fault.cut) {
-                    peer.presence = Presence::Unreachable;
-                }
-            }
+            mark_cut_peers(&mut all, node, &faults);
         }
         let live = || all.iter().filter_map(ObservedMember::live);
         let unknown = Snapshot::default();
@@ -153,15 +147,7 @@ impl View {
         let best = best.unwrap_or(&unknown);
         let uptime = node.host().uptime();
         let diverged = divergence.update(&all, uptime);
-        let shards = node.layout().map(|layout| {
-            let stored = cluster.placement();
-            let mut map = ShardMap::of(layout, &stored.table, &all, &diverged);
-            // The table learns of `--consistency` only when the cluster forms.
-            if stored.table.shards.is_empty() && node.config().consistency == Mode::Strong {
-                map.mode = Some(Mode::Strong);
-            }
-            map
-        });
+        let shards = shard_map(dashboard, node, &all, &diverged);
         let mut alerts = alerts::collect(&all, cluster.is_local(), diverged.clone());
         alerts.splice(..0, alerts::diagnosis(node));
         alerts.extend(alerts::orphans(&all, absence::orphan_counts(node.replicas())));
@@ -243,6 +229,37 @@ fn faults(members: &[ObservedMember]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
         faults.map(|(to, fault)| (it.peer.id, *to, *fault))
     });
     Link::combine(ends).into_iter().map(|link| ((link.a, link.b), link.fault)).collect()
+}
+
+/// Shows the peers that a fault cuts off from `node` as unreachable, although their links stay up until they time out.
+fn mark_cut_peers(
+    members: &mut [ObservedMember],
+    node: &Node,
+    faults: &BTreeMap<(NodeId, NodeId), LinkFault>,
+) {
+    for ObservedMember { peer, .. } in members {
+        let pair = (peer.id.min(node.id()), peer.id.max(node.id()));
+        if faults.get(&pair).is_some_and(|fault| fault.cut) {
+            peer.presence = Presence::Unreachable;
+        }
+    }
+}
+
+/// Returns the map of shards, if the cluster is partitioned.
+fn shard_map(
+    dashboard: &Dashboard,
+    node: &Node,
+    members: &[ObservedMember],
+    diverged: &BTreeSet<NodeId>,
+) -> Option<ShardMap> {
+    let layout = node.layout()?;
+    let stored = dashboard.cluster.placement();
+    let mut map = ShardMap::of(layout, &stored.table, members, diverged);
+    // The table learns of `--consistency` only when the cluster forms.
+    if stored.table.shards.is_empty() && node.config().consistency == Mode::Strong {
+        map.mode = Some(Mode::Strong);
+    }
+    Some(map)
 }
 
 fn peers(
