@@ -6,7 +6,7 @@
 //!
 //! An aggregate is written as a header followed by its elements: `map(2)` must be followed by two keys and two values.
 //! Only each command's tests check that. The replies of a whole batch accumulate here and are sent in one write. A
-//! *deferred* reply, whose outcome the shard delivers later, reserves its position with [`Replies::deferred`].
+//! *deferred* reply, whose outcome the shard delivers later, reserves its position with [`Replies::later`].
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 

@@ -360,7 +360,7 @@ fn malformed_requests_end_the_connection() {
     assert_eq!(listener.counters().protocol_errors, 7);
     let mut browser = Client::connect(&listener);
     browser.send("POST / HTTP/1.1\r\nHost: x\r\n\r\n").assert_closed();
-    wait_until("everybody else leaves", || listener.clients() == 1);
+    wait_until("the other clients disconnect", || listener.clients() == 1);
 }
 
 /// `CLIENT LIST` shows the connected clients, and `CLIENT KILL` closes those that match.
@@ -518,7 +518,10 @@ fn a_client_that_never_reads_gets_backpressure() {
             Ok(count) => {
                 sent += count;
                 blocked_since = None;
-                assert!(sent < 200 << 20, "the door goes on reading from a client that does not");
+                assert!(
+                    sent < 200 << 20,
+                    "the listener keeps reading from a client that reads no replies"
+                );
             }
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::WouldBlock);
@@ -530,7 +533,7 @@ fn a_client_that_never_reads_gets_backpressure() {
     Client::connect(&listener).check("PING", "+PONG\r\n");
     assert!(listener.counters().commands < 10_000);
     drop(non_reader);
-    wait_until("it leaves", || listener.clients() <= 1);
+    wait_until("the client disconnects", || listener.clients() <= 1);
 }
 
 /// A closing listener answers what it has read, closes all connections including waiting ones, and accepts no new ones.
@@ -553,12 +556,16 @@ fn disconnecting_ends_a_wait() {
     let listener = open(Settings::default());
     let (mut waiting, mut other) = (Client::connect(&listener), Client::connect(&listener));
     waiting.check("SET k v\r\nWAIT 1 0", "+OK\r\n");
-    wait_until("it waits", || other.query("INFO clients").contains("blocked_clients:1\r\n"));
+    wait_until("the client is blocked", || {
+        other.query("INFO clients").contains("blocked_clients:1\r\n")
+    });
     assert_eq!(other.query("CLIENT LIST").matches(" flags=b ").count(), 1);
     drop(waiting);
-    wait_until("it is gone", || other.query("INFO clients").contains("blocked_clients:0\r\n"));
+    wait_until("no client is blocked", || {
+        other.query("INFO clients").contains("blocked_clients:0\r\n")
+    });
     drop(other);
-    wait_until("it leaves", || listener.clients() == 0);
+    wait_until("the client disconnects", || listener.clients() == 0);
 }
 
 /// A thread that sends a single reply inline wakes the listener thread for the requests queued behind that reply.
@@ -573,7 +580,9 @@ fn requests_behind_an_inline_reply_are_resumed() {
                 .send("EXISTS none\r\nSET key value\r\n")
                 .expect_reply(":0\r\n+OK\r\n", "a read, then a write");
         }
-        client.send("SET key value\r\nQUIT\r\n").expect_reply("+OK\r\n+OK\r\n", "the last words");
+        client
+            .send("SET key value\r\nQUIT\r\n")
+            .expect_reply("+OK\r\n+OK\r\n", "the replies before closing");
         assert_eq!(client.0.read(&mut [0]).unwrap(), 0);
     }
 }

@@ -42,7 +42,11 @@ impl SharedEventLoop {
             let timeout = event_loop.prepare_to_park();
             *self.event_loop.lock() = Some(event_loop);
             let polled = poll.poll(&mut events, timeout);
-            event_loop = self.event_loop.lock().take().expect("nobody else takes it away");
+            event_loop = self
+                .event_loop
+                .lock()
+                .take()
+                .expect("only the listener thread removes the event loop");
             if let Err(error) = polled
                 && error.kind() != ErrorKind::Interrupted
             {

@@ -35,7 +35,7 @@ fn a_client_reads_its_writes_at_another_peer() {
     // A client that disconnects during an endless wait is cleaned up.
     reader.send(format!("QUORUMOR.WAITFOR {unwritten_id} 0\r\n"));
     drop(reader);
-    wait_until("it leaves", || there.clients() == 0);
+    wait_until("the client disconnects", || there.clients() == 0);
     // Both the queried node and its peer hold the write.
     let holder_reply = |node: &Node| {
         format!(
@@ -87,7 +87,7 @@ fn info_reports_read_consistency_and_lag() {
     assert!(line(&log, "voter0").contains(",state=up,behind="));
     client.check("READONLY", "+OK\r\n");
     assert_eq!(line(&client.query("INFO log"), "reads"), "local");
-    wait_until("the other one says what it holds", || {
+    wait_until("the peer reports its writes", || {
         line(&client.query("INFO gossip"), "peer0").contains(",behind=0,")
     });
 }

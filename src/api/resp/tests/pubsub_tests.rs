@@ -122,7 +122,7 @@ fn resp2_subscribers_are_limited_to_subscription_commands() {
     other.check("PUBLISH one x", ":0\r\n").check("PUBSUB CHANNELS", "*0\r\n");
     client.check("SUBSCRIBE one", "*3\r\n$9\r\nsubscribe\r\n$3\r\none\r\n:1\r\n");
     drop(client);
-    wait_until("it leaves", || listener.clients() == 1);
+    wait_until("the client disconnects", || listener.clients() == 1);
     other.check("PUBLISH one x", ":0\r\n");
     other.check(
         &format!("PSUBSCRIBE {}", "*".repeat(4097)),
@@ -311,6 +311,6 @@ fn assert_keyspace_events(
         .check("PUBLISH __key end", ":1\r\n");
     local.expect_reply(
         &bulk_strings('*', &["pmessage", "__key*", "__key", "end"]),
-        "nothing more is told",
+        "no further notifications",
     );
 }

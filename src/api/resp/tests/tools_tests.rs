@@ -114,10 +114,12 @@ fn client_unblock_ends_a_wait() {
         (&format!("QUORUMOR.WAITFOR {unwritten_id} 0"), " error", unblocked),
     ] {
         waiting.send(format!("{command}\r\nPING\r\n"));
-        wait_until("it waits", || other.query("INFO clients").contains("blocked_clients:1"));
+        wait_until("the client is blocked", || {
+            other.query("INFO clients").contains("blocked_clients:1")
+        });
         other.check(&format!("CLIENT UNBLOCK {id}{option}"), ":1\r\n");
         waiting.expect_reply(&format!("{answer}+PONG\r\n"), command);
-        wait_until("it waits no more", || {
+        wait_until("no client is blocked", || {
             other.query("INFO clients").contains("blocked_clients:0")
         });
     }
