@@ -382,13 +382,34 @@ impl EventLoop {
         }
         let began = Instant::now();
 
-        let (mut failed, mut has_published) = (Vec::new(), false);
+        let (executes, failed) = self.read_requests(&served);
+        // Deliver queued messages first: once a publisher has its reply, its message must precede the replies to any
+        // commands sent afterwards.
+        shared.thread.completions.take_messages().into_iter().for_each(|it| self.deliver(it));
+        let replicas = OwnReplicas::new(shared.node().requests());
+        let position = self.execute_batch(&replicas, &served, &executes);
+        for index in failed {
+            self.drop_connection(index);
+        }
+        self.send_replies(&served, position, began);
+        served.clear();
+        self.served = served;
+
+        if position.is_some() {
+            // The journal may have synced or stopped before these connections were queued to wait for it.
+            self.release_durable();
+        }
+    }
+
+    /// Reads from the `served` connections. Returns whether each has requests to execute, and those that failed.
+    fn read_requests(&mut self, served: &[usize]) -> ([bool; SERVED_MAX], Vec<usize>) {
+        let mut failed = Vec::new();
         let mut executes = [false; SERVED_MAX];
         for (index, executes) in served.iter().zip(&mut executes) {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
-            match connection.read(&shared.inputs) {
+            match connection.read(&self.shared.inputs) {
                 Ok(has_input) => *executes = has_input,
                 Err(error) => {
                     connection.fail(&error);
@@ -396,18 +417,27 @@ impl EventLoop {
                 }
             }
         }
-        // Deliver queued messages first: once a publisher has its reply, its message must precede the replies to any
-        // commands sent afterwards.
-        shared.thread.completions.take_messages().into_iter().for_each(|it| self.deliver(it));
-        let replicas = OwnReplicas::new(shared.node().requests());
-        let mut batch = Batch::new(&replicas, Some(&self.thread));
-        for (index, _) in served.iter().zip(&executes).filter(|(_, executes)| **executes) {
+        (executes, failed)
+    }
+
+    /// Executes the connections' requests in one batch, and sends the messages for subscribers and monitors. Returns
+    /// the journal position, if any, that must be durable before the replies are sent.
+    fn execute_batch(
+        &mut self,
+        replicas: &OwnReplicas<'_>,
+        served: &[usize],
+        executes: &[bool],
+    ) -> Option<Position> {
+        let shared = &self.shared;
+        let mut has_published = false;
+        let mut batch = Batch::new(replicas, Some(&self.thread));
+        for (index, _) in served.iter().zip(executes).filter(|(_, executes)| **executes) {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
             let key = connection.key();
             let deferred = &mut self.deferred;
-            has_published |= connection.execute(&shared, &mut batch, &mut self.outputs, |token| {
+            has_published |= connection.execute(shared, &mut batch, &mut self.outputs, |token| {
                 deferred.insert(token, key);
             });
             if connection.take_waits_for_lock() {
@@ -421,11 +451,13 @@ impl EventLoop {
             shared.send_published();
         }
         shared.monitors.send(&shared.threads);
-        for index in failed {
-            self.drop_connection(index);
-        }
-        let (count, mut writes) = (served.len(), 0);
-        for index in served.drain(..) {
+        position
+    }
+
+    /// Sends each connection's replies, or holds them until the journal is durable up to `position`.
+    fn send_replies(&mut self, served: &[usize], position: Option<Position>, began: Instant) {
+        let mut writes = 0;
+        for &index in served {
             let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
             };
@@ -438,13 +470,7 @@ impl EventLoop {
             connection.start_timing(began);
             self.advance(index);
         }
-        self.mostly_writes = 2 * writes > count;
-        self.served = served;
-
-        if position.is_some() {
-            // The journal may have synced or stopped before these connections were queued to wait for it.
-            self.release_durable();
-        }
+        self.mostly_writes = 2 * writes > served.len();
     }
 
     /// Advances a connection and carries out the action that it returns.

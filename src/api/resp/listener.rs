@@ -31,9 +31,7 @@ use crate::protocol::message::Published;
 use crate::server::{Listener, Node};
 use crate::system::ExtraFiles;
 
-pub use super::shared::Shared;
-
-pub use super::shared::Counters;
+pub use super::shared::{Counters, Shared};
 
 #[deprecated(note = "renamed to `RespListener`")]
 pub use RespListener as Door;
@@ -102,57 +100,12 @@ impl RespListener {
         let queues = polls.iter().map(|poll| Completions::new(poll.registry(), COMPLETIONS));
         let threads = Arc::new(Threads::new(queues.collect::<io::Result<Vec<_>>>()?.into_iter()));
 
-        let (subscriptions, notify, clients, watched) = Default::default();
-        let outbox = Arc::<Outbox>::default();
-        let (slowlog, monitors, thresholds) = Default::default();
-        let (inputs, listener) = (Buffers::new(), listen(node, &threads, &subscriptions, &notify));
-        let waiting = BlockedClients::new(node.clone(), Arc::clone(&threads));
-        let (rate, clients_max) =
-            (Arc::new(Rate::new(Instant::now())), Arc::new(settings.clients_max.into()));
-        let loops = threads.all().iter().enumerate().map(|(loop_index, thread)| {
-            let (queue, shared_loop) = (
-                Arc::clone(&thread.completions),
-                Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions))),
-            );
-            let messages = Arc::clone(&outbox);
-            let on_outcome = move |token, mut outcome| {
-                if messages.add_outcome(token, &mut outcome) {
-                    queue.push_without_wake(Completion::Publish);
-                }
-                queue.push_without_wake(Completion::Answer(token, outcome));
-            };
-            let shared = Shared {
-                thread: Arc::clone(thread),
-                loop_index,
-                inputs: inputs.sibling(),
-                answers: node
-                    .host()
-                    .pending
-                    .register_handler(Box::new(on_outcome), Arc::clone(&shared_loop).into()),
-                threads: Arc::clone(&threads),
-                node: node.clone(),
-                settings: settings.clone(),
-                address,
-                clients: Arc::clone(&clients),
-                listener: Arc::clone(&listener),
-                subscriptions: Arc::clone(&subscriptions),
-                outbox: Arc::clone(&outbox),
-                notify: Arc::clone(&notify),
-                watched: Arc::clone(&watched),
-                clients_max: Arc::clone(&clients_max),
-                rate: Arc::clone(&rate),
-                waiting: Arc::clone(&waiting),
-                slowlog: Arc::clone(&slowlog),
-                monitors: Arc::clone(&monitors),
-                thresholds: Arc::clone(&thresholds),
-                tls: tls.cloned(),
-            };
-            (Arc::new(shared), shared_loop)
-        });
-        let (loops, (exit_guard, ended)): (Vec<_>, _) = (loops.collect(), channel::bounded(1));
+        let loops = loop_states(node, &threads, address, settings, tls);
+        let (exit_guard, ended) = channel::bounded(1);
 
         // If a thread fails to start, dropping `this` stops the others.
-        let (this, mut socket) = (Self { shared: Arc::clone(&loops[0].0), ended }, Some(socket));
+        let this = Self { shared: Arc::clone(&loops[0].0), ended };
+        let mut socket = Some(socket);
         node.router().register_redis(address);
         node.redis().scripts.open();
         node.redis().add_listener(Arc::<Shared>::downgrade(&this.shared));
@@ -193,6 +146,63 @@ impl Drop for RespListener {
     fn drop(&mut self) {
         self.shared.threads.close(true);
     }
+}
+
+/// Creates the listener's shared state. Returns each event loop's handle to it, and the [`SharedEventLoop`] to run.
+fn loop_states(
+    node: &Node,
+    threads: &Arc<Threads>,
+    address: SocketAddr,
+    settings: &Settings,
+    tls: Option<&Tls>,
+) -> Vec<(Arc<Shared>, Arc<SharedEventLoop>)> {
+    let (subscriptions, notify, clients, watched) = Default::default();
+    let outbox = Arc::<Outbox>::default();
+    let (slowlog, monitors, thresholds) = Default::default();
+    let inputs = Buffers::new();
+    let listener = listen(node, threads, &subscriptions, &notify);
+    let waiting = BlockedClients::new(node.clone(), Arc::clone(threads));
+    let rate = Arc::new(Rate::new(Instant::now()));
+    let clients_max = Arc::new(settings.clients_max.into());
+    let loops = threads.all().iter().enumerate().map(|(loop_index, thread)| {
+        let queue = Arc::clone(&thread.completions);
+        let shared_loop = Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions)));
+        let messages = Arc::clone(&outbox);
+        let on_outcome = move |token, mut outcome| {
+            if messages.add_outcome(token, &mut outcome) {
+                queue.push_without_wake(Completion::Publish);
+            }
+            queue.push_without_wake(Completion::Answer(token, outcome));
+        };
+        let shared = Shared {
+            thread: Arc::clone(thread),
+            loop_index,
+            inputs: inputs.sibling(),
+            answers: node
+                .host()
+                .pending
+                .register_handler(Box::new(on_outcome), Arc::clone(&shared_loop).into()),
+            threads: Arc::clone(threads),
+            node: node.clone(),
+            settings: settings.clone(),
+            address,
+            clients: Arc::clone(&clients),
+            listener: Arc::clone(&listener),
+            subscriptions: Arc::clone(&subscriptions),
+            outbox: Arc::clone(&outbox),
+            notify: Arc::clone(&notify),
+            watched: Arc::clone(&watched),
+            clients_max: Arc::clone(&clients_max),
+            rate: Arc::clone(&rate),
+            waiting: Arc::clone(&waiting),
+            slowlog: Arc::clone(&slowlog),
+            monitors: Arc::clone(&monitors),
+            thresholds: Arc::clone(&thresholds),
+            tls: tls.cloned(),
+        };
+        (Arc::new(shared), shared_loop)
+    });
+    loops.collect()
 }
 
 /// Forwards pub/sub messages and key changes to the event loops, unless they certainly have no subscriber.

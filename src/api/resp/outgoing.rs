@@ -92,10 +92,13 @@ impl Outgoing {
 
     /// Fills in a deferred reply with its outcome, and returns the encoded reply.
     pub(super) fn answer(&mut self, token: Token, outcome: Outcome) -> &[u8] {
-        let waits = |barrier: &&mut ReplyBarrier| matches!(&barrier.state, BarrierState::Answer(deferred) if deferred.token == token);
-        let Some(barrier) = self.barriers.iter_mut().find(waits) else { return &[] };
-        let waits = std::mem::replace(&mut barrier.state, BarrierState::Answered(Vec::new()));
-        let BarrierState::Answer(deferred) = waits else { return &[] };
+        let awaits_token = |barrier: &&mut ReplyBarrier| match &barrier.state {
+            BarrierState::Answer(deferred) => deferred.token == token,
+            _ => false,
+        };
+        let Some(barrier) = self.barriers.iter_mut().find(awaits_token) else { return &[] };
+        let previous = std::mem::replace(&mut barrier.state, BarrierState::Answered(Vec::new()));
+        let BarrierState::Answer(deferred) = previous else { return &[] };
         barrier.state = BarrierState::Answered(deferred.write(outcome));
         match &barrier.state {
             BarrierState::Answered(reply) => reply,
@@ -269,7 +272,7 @@ mod tests {
         String::from_utf8(bytes).unwrap()
     }
 
-    fn count(outcome: Outcome, replies: &mut Replies) {
+    fn write_outcome(outcome: Outcome, replies: &mut Replies) {
         outcome.write(replies);
     }
 
@@ -286,8 +289,8 @@ mod tests {
         let cursor = outgoing.cursor();
         let replies = outgoing.replies(&mut buffers);
         replies.simple("b");
-        replies.reserve(Token(1), count);
-        replies.reserve(Token(2), count);
+        replies.reserve(Token(1), write_outcome);
+        replies.reserve(Token(2), write_outcome);
         replies.simple("c");
         outgoing.add_deferred_barriers(|token| awaited.push(token));
         outgoing.hold(cursor, Position(7));

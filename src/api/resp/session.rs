@@ -32,7 +32,7 @@ use super::completions::{ConnectionKey, WaitResult};
 use super::loading::{Gate, LoadingGate, loading_error};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{self, ClientSubscriptions, Topic};
-use super::recorder::{self, Recorder};
+use super::recorder::{Recorder, RequestDisposition};
 use super::reply::{Protocol, Replies};
 use super::reply_window::ReplyWindow;
 use super::scripts::{self, ScriptLookup};
@@ -342,17 +342,11 @@ impl Session {
             && lookup.as_ref().is_ok_and(|command| command.verb.changes_subscriptions());
         let admission = match lookup {
             Ok(command) if self.authenticated => {
-                self.loading.admit(batch, &self.handle, command, arguments.len())
+                self.admit(shared, batch, Call { command, arguments })
             }
             _ => Gate::Execute,
         };
-        let admission = match lookup {
-            Ok(command) if self.authenticated && admission == Gate::Execute => self
-                .script_lookup
-                .admit(&shared.node().redis().scripts, Call { command, arguments }),
-            _ => admission,
-        };
-        let mut disposition = recorder::RequestDisposition::Rejected(match lookup {
+        let mut disposition = RequestDisposition::Rejected(match lookup {
             Ok(command) | Err(Refusal::Arity(command)) => Some(command),
             Err(_) => None,
         });
@@ -364,20 +358,17 @@ impl Session {
                 SessionFlow::Continue
             }
             Ok(command)
-                if self.subscribed.count() > 0
-                    && self.protocol == Protocol::Resp2
-                    && !command.verb.is_allowed_while_subscribed() =>
+                if self.is_resp2_subscriber() && !command.verb.is_allowed_while_subscribed() =>
             {
                 replies.error(not_for_subscribers(command.name));
                 SessionFlow::Continue
             }
             Ok(command) if self.authenticated || command.flags.has(Flags::NO_AUTH) => {
                 *last_command = Some(command.name);
-                disposition = if self.transaction.is_open() && !command.verb.bypasses_multi_queue()
-                {
-                    recorder::RequestDisposition::Queued(command)
+                disposition = if self.queues(command) {
+                    RequestDisposition::Queued(command)
                 } else {
-                    recorder::RequestDisposition::Executed(command)
+                    RequestDisposition::Executed(command)
                 };
                 let next = self.execute(shared, batch, command, arguments, replies);
                 if !matches!(next, SessionFlow::Retry) {
@@ -385,28 +376,11 @@ impl Session {
                 }
                 next
             }
-            // The command table lists these as unsupported on every node, but a partitioned node serves them.
-            Err(Refusal::NotYet(name @ ("cluster" | "asking")))
-                if self.authenticated && is_cluster(shared) =>
-            {
-                *last_command = Some(name);
-                self.cluster(shared, name, arguments, replies);
-                SessionFlow::Continue
-            }
-            Err(Refusal::OtherProtocol) => {
-                shared.thread.stats.counters.protocol_errors.add(1);
-                log::debug!("client {} speaks HTTP; closing", self.handle.id());
-                SessionFlow::Close
-            }
-            Err(refusal) if self.authenticated || refusal.precedes_authentication() => {
-                refusal.write(arguments, replies);
-                self.transaction.refuse(refusal);
-                SessionFlow::Continue
-            }
-            Ok(_) | Err(_) => {
+            Ok(_) => {
                 replies.error(NOAUTH);
                 SessionFlow::Continue
             }
+            Err(refusal) => self.on_refusal(shared, refusal, arguments, replies, last_command),
         };
         if !matches!(next, SessionFlow::Retry) {
             self.recorder.record(shared, &self.handle, disposition, arguments, replies, start);
@@ -420,6 +394,62 @@ impl Session {
             }
         }
         next
+    }
+
+    /// Decides whether a command runs now. The node may be catching up, or may have to fetch the command's script.
+    #[inline]
+    fn admit(&mut self, shared: &Shared, batch: &mut Batch<'_>, call: Call<'static, '_>) -> Gate {
+        match self.loading.admit(batch, &self.handle, call.command, call.arguments.len()) {
+            Gate::Execute => self.script_lookup.admit(&shared.node().redis().scripts, call),
+            gate => gate,
+        }
+    }
+
+    /// Answers a request that the command table has refused.
+    fn on_refusal(
+        &mut self,
+        shared: &Shared,
+        refusal: Refusal,
+        arguments: Arguments<'_>,
+        replies: &mut Replies,
+        last_command: &mut Option<&'static str>,
+    ) -> SessionFlow {
+        match refusal {
+            // The command table lists these as unsupported on every node, but a partitioned node serves them.
+            Refusal::NotYet(name @ ("cluster" | "asking"))
+                if self.authenticated && is_cluster(shared) =>
+            {
+                *last_command = Some(name);
+                self.cluster(shared, name, arguments, replies);
+                SessionFlow::Continue
+            }
+            Refusal::OtherProtocol => {
+                shared.thread.stats.counters.protocol_errors.add(1);
+                log::debug!("client {} speaks HTTP; closing", self.handle.id());
+                SessionFlow::Close
+            }
+            _ if self.authenticated || refusal.precedes_authentication() => {
+                refusal.write(arguments, replies);
+                self.transaction.refuse(refusal);
+                SessionFlow::Continue
+            }
+            _ => {
+                replies.error(NOAUTH);
+                SessionFlow::Continue
+            }
+        }
+    }
+
+    /// Whether the client is subscribed over RESP2, which limits the commands that it may send.
+    #[inline]
+    fn is_resp2_subscriber(&self) -> bool {
+        self.subscribed.count() > 0 && self.protocol == Protocol::Resp2
+    }
+
+    /// Whether `command` is queued for `EXEC` instead of being executed now.
+    #[inline]
+    fn queues(&self, command: &Command) -> bool {
+        self.transaction.is_open() && !command.verb.bypasses_multi_queue()
     }
 
     /// Advances the state of `CLIENT REPLY SKIP` by one command.
@@ -437,6 +467,7 @@ impl Session {
         SessionFlow::Retry
     }
 
+    /// Queues, postpones, submits or executes an admitted command.
     #[inline]
     fn execute(
         &mut self,
@@ -446,7 +477,7 @@ impl Session {
         arguments: Arguments<'_>,
         replies: &mut Replies,
     ) -> SessionFlow {
-        if self.transaction.is_open() && !command.verb.bypasses_multi_queue() {
+        if self.queues(command) {
             let context = self.context(batch);
             self.transaction.queue(batch, context, command, arguments, replies);
             return SessionFlow::Continue;
@@ -476,6 +507,19 @@ impl Session {
         {
             return self.wait_for_lock();
         }
+        self.execute_in_batch(shared, batch, command, arguments, replies)
+    }
+
+    /// Executes a command that submits no task. The batch may still hold a shard's lock.
+    #[inline]
+    fn execute_in_batch(
+        &mut self,
+        shared: &Shared,
+        batch: &mut Batch<'_>,
+        command: &Command,
+        arguments: Arguments<'_>,
+        replies: &mut Replies,
+    ) -> SessionFlow {
         match command.verb {
             Verb::Multi => self.transaction.begin(replies),
             Verb::Discard => self.transaction.discard(replies),
@@ -611,7 +655,7 @@ impl Session {
         if self.transaction.is_open() {
             self.transaction.refuse(Refusal::NotYet(name));
             replies.error(operate::not_in_transaction(&name.to_ascii_uppercase()));
-        } else if self.subscribed.count() > 0 && self.protocol == Protocol::Resp2 {
+        } else if self.is_resp2_subscriber() {
             replies.error(not_for_subscribers(name));
         } else if let Some(topology) = shared.node().redis().topology(self.handle.local_address()) {
             cluster::answer(&topology, name, arguments, replies);
@@ -768,7 +812,7 @@ impl Session {
     fn ping(&self, arguments: Arguments<'_>, replies: &mut Replies) {
         match arguments.len() {
             3.. => replies.error("ERR wrong number of arguments for 'ping' command"),
-            _ if self.subscribed.count() > 0 && self.protocol == Protocol::Resp2 => {
+            _ if self.is_resp2_subscriber() => {
                 replies.array(2);
                 replies.bulk("pong");
                 replies.bulk(arguments.get(1).unwrap_or_default());

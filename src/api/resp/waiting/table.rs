@@ -160,9 +160,10 @@ impl WaitQueue {
             && !self.is_skipping
             && self.passed_over < PASSED_OVER_MAX
             && self.classes.keys().all(commutes);
-        (self.writes > 0 || self.is_fed || self.round == Some(true) || self.is_skipping)
-            && self.classes.values().filter_map(BTreeSet::first).any(|number| *number < arrival)
-            && !may_pass
+        let is_serving_waiters =
+            self.writes > 0 || self.is_fed || self.round == Some(true) || self.is_skipping;
+        let mut oldest_per_class = self.classes.values().filter_map(BTreeSet::first);
+        is_serving_waiters && oldest_per_class.any(|number| *number < arrival) && !may_pass
     }
 }
 
@@ -247,9 +248,9 @@ impl WaitTable {
         let mut reserved = BTreeSet::new();
         while let Some(name) = self.pending.pop_front() {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
+            let needs_round = queue.is_fed || (!queue.due.is_empty() && queue.writes == 0);
             // The key becomes pending again when its current round or write ends.
-            if queue.round.is_some() || !queue.is_fed && (queue.due.is_empty() || queue.writes > 0)
-            {
+            if queue.round.is_some() || !needs_round {
                 queue.is_pending = false;
                 continue;
             }
@@ -308,6 +309,9 @@ impl WaitTable {
         let Some(waiter) = self.waiters.get_mut(&number) else { return Vec::new() };
         waiter.is_in_flight = false;
         let blocked = reply.effects.take().and_then(|effects| effects.blocked);
+        let may_have_found_element = |reply: &Outcome| {
+            !reply.is_error() || reply.may_have_written() || reply.answer == Ok(wrong_destination())
+        };
         // The sends below fail only if the client has disconnected.
         match blocked {
             Some(blocked) if was_due => {
@@ -318,11 +322,7 @@ impl WaitTable {
                     .try_send(AttemptResult::Blocked(waiter.client.clone(), timeout));
             }
             // A waiter that was not woken gets an error only if there was an element for it.
-            None if was_due
-                || !reply.is_error()
-                || reply.may_have_written()
-                || reply.answer == Ok(wrong_destination()) =>
-            {
+            None if was_due || may_have_found_element(&reply) => {
                 let _ = waiter.outcomes.try_send(AttemptResult::Done(reply));
                 let destinations = waiter.keys(true).cloned().collect();
                 self.remove(number);
