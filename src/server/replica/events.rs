@@ -1,5 +1,6 @@
 //! Logs a shard's events, and passes them to the observer, the listeners and the watches.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -7,9 +8,11 @@ use log::Level;
 
 use super::Replica;
 use super::advice::display_name;
+use super::progress::SyncLog;
+use crate::lock::Mutex;
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::event::{Distrust, Event};
-use crate::protocol::id::NodeId;
+use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::roster::{MEMBERS_MAX, State};
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::StrongEvent;
@@ -23,38 +26,22 @@ const QUARANTINE: Duration = Duration::from_secs(60);
 
 /// Like the macros of `log`, for a line about one replica.
 macro_rules! replica_log {
-    ($replica:expr, $level:ident, $($text:tt)+) => {
-        $replica.log(Level::$level, format_args!($($text)+))
+    ($event_log:expr, $level:ident, $($text:tt)+) => {
+        $event_log.log(Level::$level, format_args!($($text)+))
     };
 }
 
+/// Writes the log lines about one replica, and suppresses repeated ones.
+pub(super) struct EventLog {
+    id: ShardId,
+    /// Whether the replica is a data shard of a partitioned cluster.
+    is_placed: bool,
+    sync_log: SyncLog,
+    /// The nodes that were logged as members. A member rewrites its entry whenever a detail changes.
+    logged_members: Mutex<BTreeSet<NodeId>>,
+}
+
 impl Replica {
-    /// Logs a notice at its level.
-    pub(super) fn log_notice(&self, notice: Notice) {
-        match notice {
-            Notice::Info(text) => replica_log!(self, Info, "{text}"),
-            Notice::Decision(text) if self.id == CONTROL => replica_log!(self, Info, "{text}"),
-            Notice::Decision(text) => {
-                let shard =
-                    if self.is_placed { format!("shard {}: ", self.id) } else { String::new() };
-                log::info!(target: "quorumor::server::cluster", "{shard}{text}");
-            }
-            Notice::Warning(text) => replica_log!(self, Warn, "{text}"),
-            Notice::Error(text) => replica_log!(self, Error, "{text}"),
-        }
-    }
-
-    /// Logs a line about this replica. A partitioned node prefixes the shard, and demotes info lines to debug because
-    /// it has many shards.
-    fn log(&self, level: Level, text: fmt::Arguments<'_>) {
-        let quiet = if level == Level::Info { Level::Debug } else { level };
-        match self.id {
-            CONTROL => log::log!(quiet, "control shard: {text}"),
-            shard if self.is_placed => log::log!(quiet, "shard {shard}: {text}"),
-            _ => log::log!(level, "{text}"),
-        }
-    }
-
     /// Emits an output's events, and reports the changed keys to listeners and watches.
     pub(super) fn emit_events(
         &self,
@@ -82,6 +69,51 @@ impl Replica {
 
     /// Logs an event and passes it to the observer. Also disconnects a quarantined peer.
     fn emit_event(&self, shard: &Shard, now: Time, event: &Event) {
+        self.event_log.log_event(shard, now, event);
+        if let Event::Quarantined { peer, why } = event
+            && let Some(net) = self.host.net.get()
+        {
+            net.disconnect(*peer, &why.to_string(), QUARANTINE);
+        }
+        if self.id != CONTROL {
+            self.host.observe(now, event);
+        }
+    }
+}
+
+impl EventLog {
+    pub(super) fn new(id: ShardId, is_placed: bool) -> Self {
+        Self { id, is_placed, sync_log: SyncLog::default(), logged_members: Mutex::default() }
+    }
+
+    /// Logs a notice at its level.
+    pub(super) fn log_notice(&self, notice: Notice) {
+        match notice {
+            Notice::Info(text) => replica_log!(self, Info, "{text}"),
+            Notice::Decision(text) if self.id == CONTROL => replica_log!(self, Info, "{text}"),
+            Notice::Decision(text) => {
+                let shard =
+                    if self.is_placed { format!("shard {}: ", self.id) } else { String::new() };
+                log::info!(target: "quorumor::server::cluster", "{shard}{text}");
+            }
+            Notice::Warning(text) => replica_log!(self, Warn, "{text}"),
+            Notice::Error(text) => replica_log!(self, Error, "{text}"),
+        }
+    }
+
+    /// Logs a line about this replica. A partitioned node prefixes the shard, and demotes info lines to debug because
+    /// it has many shards.
+    fn log(&self, level: Level, text: fmt::Arguments<'_>) {
+        let quiet = if level == Level::Info { Level::Debug } else { level };
+        match self.id {
+            CONTROL => log::log!(quiet, "control shard: {text}"),
+            shard if self.is_placed => log::log!(quiet, "shard {shard}: {text}"),
+            _ => log::log!(level, "{text}"),
+        }
+    }
+
+    /// Logs an event, unless it is too frequent or minor.
+    fn log_event(&self, shard: &Shard, now: Time, event: &Event) {
         let name = |node: &NodeId| printable(&display_name(shard, *node));
         match event {
             Event::Visible { .. } | Event::RoundOpened { .. } | Event::Changed { .. } => {}
@@ -185,13 +217,7 @@ impl Replica {
                     "{peer} is quarantined for {QUARANTINE:?}: {why}",
                     peer = name(peer)
                 );
-                if let Some(net) = self.host.net.get() {
-                    net.disconnect(*peer, &why.to_string(), QUARANTINE);
-                }
             }
-        }
-        if self.id != CONTROL {
-            self.host.observe(now, event);
         }
     }
 

@@ -10,7 +10,6 @@ use crate::net::Lane;
 use crate::protocol::message::{Message, Published};
 use crate::protocol::strong::event::{Disk, StrongInput};
 use crate::protocol::time::Time;
-use crate::server::host::wakeup::NEVER;
 use crate::storage::Position;
 
 /// The delay before due pushes are tried again, if the shard is locked.
@@ -57,14 +56,10 @@ impl Replica {
         if let Some(lost) = shard.take_losses() {
             self.host.record_losses(shard, lost);
         }
-        shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
-        let pushes_due = shard.speaks_at().map_or(NEVER, Time::as_nanos);
-        self.pushes_due.store(pushes_due, Ordering::Release);
-        let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);
+        shard.take_notices().into_iter().for_each(|notice| self.event_log.log_notice(notice));
         // No listener flushes the batched pushes of a data shard, so its timer must.
-        let wake_at = if placed.is_some() { wake_at.min(pushes_due) } else { wake_at };
-        self.wake_at.store(wake_at, Ordering::SeqCst);
-        self.wakeup.request(wake_at);
+        let timer_sends_pushes = placed.is_some();
+        self.deadlines.set(shard.speaks_at(), output.wake.take(), timer_sends_pushes);
         self.sharing.record_flush(wait_for);
         wait_for
     }
@@ -76,7 +71,7 @@ impl Replica {
 
     /// Sends the batched pushes if they are due. Otherwise returns when to call again.
     pub(crate) fn flush_pushes_if_due(&self) -> Option<Instant> {
-        let due = Some(self.pushes_due.load(Ordering::Acquire)).filter(|it| *it != NEVER)?;
+        let due = self.deadlines.pushes_due()?;
         if due > self.host.now().as_nanos() {
             return self.host.instant(due);
         }
@@ -87,7 +82,7 @@ impl Replica {
 
     /// Sends the batched writes to the peers, and then these messages.
     pub(super) fn send_published(&self, data: &mut Guarded, now: Time, messages: Vec<Published>) {
-        if self.pushes_due.load(Ordering::Acquire) != NEVER || !self.is_local() {
+        if self.deadlines.pushes_due().is_some() || !self.is_local() {
             data.shard.feed(now, StrongInput::SendDecisions, &mut data.output);
             data.output.comes_back = false;
             self.flush(data, now);

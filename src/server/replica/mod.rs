@@ -22,7 +22,6 @@ pub(crate) mod sharing;
 mod timers;
 pub(crate) mod turns;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -32,13 +31,13 @@ use event_listener::Event as Signal;
 use self::convergence::{Convergence, Sampler};
 use self::durable::Durable;
 use self::durable::unsynced::Unsynced;
+use self::events::EventLog;
 use self::inbox::Inbox;
 use self::placed::Placed;
-use self::progress::SyncLog;
 use self::recorder::Recorder;
 use self::sharing::Sharing;
+use self::timers::Deadlines;
 use super::host::pending::Mailboxes;
-use super::host::wakeup::{NEVER, Wakeup};
 use super::host::{Host, wall};
 use super::rpc::timeline::Timeline;
 use crate::lock::Mutex;
@@ -80,15 +79,8 @@ pub(crate) struct Replica {
     serves_directly: AtomicBool,
     /// Its part of the node's memory budget; `None` in the control shard.
     account: Option<Mutex<Usage>>,
-    /// When the shard wants to be woken, in nanoseconds of the host's clock.
-    wake_at: AtomicU64,
-    /// When its batched pushes are due.
-    pushes_due: AtomicU64,
-    wakeup: Wakeup,
-
-    sync_log: SyncLog,
-    /// The nodes that were logged as members. A member rewrites its entry whenever a detail changes.
-    logged_members: Mutex<BTreeSet<NodeId>>,
+    deadlines: Deadlines,
+    event_log: EventLog,
     convergence: Convergence,
     recorder: Recorder,
     /// The replica itself, for work on other threads.
@@ -111,7 +103,9 @@ impl Replica {
         durable: Option<Arc<Durable>>,
         sampler: &Sampler,
     ) -> Arc<Self> {
-        let has_data = data.shard.config().shard != CONTROL;
+        let id = data.shard.config().shard;
+        let is_placed = data.placed.is_some();
+        let has_data = id != CONTROL;
         if has_data {
             data.shard.use_overlay(host.overlay.clone());
             data.shard.record_losses();
@@ -120,13 +114,13 @@ impl Replica {
         data.shard.use_transfers(&host.transfers);
         let convergence = Convergence::new(&host, sampler, has_data);
         let replica = Arc::new_cyclic(|this| Self {
-            id: data.shard.config().shard,
+            id,
             reader: data.shard.reader(),
             durable,
             unsynced: Unsynced::default(),
             snapshot_bytes: AtomicU64::new(0),
             replies: Mailboxes::default(),
-            is_placed: data.placed.is_some(),
+            is_placed,
             message_received: Signal::new(),
             host,
             inbox: Inbox::default(),
@@ -135,12 +129,8 @@ impl Replica {
             turns: turns::Turns::default(),
             serves_directly: AtomicBool::new(false),
             account: has_data.then(Mutex::default),
-            wake_at: AtomicU64::new(NEVER),
-            pushes_due: AtomicU64::new(NEVER),
-            wakeup: Wakeup::new(),
-
-            sync_log: SyncLog::default(),
-            logged_members: Mutex::default(),
+            deadlines: Deadlines::new(),
+            event_log: EventLog::new(id, is_placed),
             convergence,
             recorder: Recorder::default(),
             shard: Mutex::new(data),
@@ -176,7 +166,7 @@ impl Replica {
 
     /// Stops the timer and sends the batched pushes, once the host is closed.
     pub(crate) fn stop(&self) {
-        self.wakeup.interrupt();
+        self.deadlines.interrupt_timer();
         self.flush_pushes();
     }
 

@@ -1,7 +1,7 @@
-//! A replica's timer tasks. None keeps the replica alive while it sleeps.
+//! A replica's deadlines and timer tasks. No task keeps the replica alive while it sleeps.
 
 use std::sync::Weak;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
@@ -11,8 +11,9 @@ use super::Replica;
 use crate::net::{Alarm, tick};
 use crate::protocol::boundary::Input;
 use crate::protocol::model::replica_state::ServiceState;
+use crate::protocol::time::Time;
 use crate::protocol::transfer;
-use crate::server::host::wakeup::NEVER;
+use crate::server::host::wakeup::{NEVER, Wakeup};
 use crate::server::host::wall;
 
 /// How often the measured round trips are passed to the shard.
@@ -21,6 +22,54 @@ const ROUND_TRIP_INTERVAL: Duration = transfer::TICK;
 /// The longest wait that uses the precise timer. Longer ones may end a millisecond late.
 const FINE_WAIT_MAX: Duration = Duration::from_millis(5);
 
+/// A shard's deadlines, in nanoseconds of the host's clock. Each flush sets them, and [`run_timer`] and the listeners
+/// read them without the shard's lock.
+pub(super) struct Deadlines {
+    /// When the shard wants to be woken.
+    wake_at: AtomicU64,
+    /// When its batched pushes are due.
+    pushes_due: AtomicU64,
+    wakeup: Wakeup,
+}
+
+impl Deadlines {
+    pub(super) fn new() -> Self {
+        Self {
+            wake_at: AtomicU64::new(NEVER),
+            pushes_due: AtomicU64::new(NEVER),
+            wakeup: Wakeup::new(),
+        }
+    }
+
+    /// Replaces both deadlines, and interrupts the timer if it would sleep too long. With `timer_sends_pushes`, the
+    /// timer also fires when the pushes are due.
+    #[inline]
+    pub(super) fn set(
+        &self,
+        pushes_due: Option<Time>,
+        wake_at: Option<Time>,
+        timer_sends_pushes: bool,
+    ) {
+        let pushes_due = pushes_due.map_or(NEVER, Time::as_nanos);
+        self.pushes_due.store(pushes_due, Ordering::Release);
+        let wake_at = wake_at.map_or(NEVER, Time::as_nanos);
+        let wake_at = if timer_sends_pushes { wake_at.min(pushes_due) } else { wake_at };
+        self.wake_at.store(wake_at, Ordering::SeqCst);
+        self.wakeup.request(wake_at);
+    }
+
+    /// Returns when the batched pushes are due, if there are any.
+    #[inline]
+    pub(super) fn pushes_due(&self) -> Option<u64> {
+        Some(self.pushes_due.load(Ordering::Acquire)).filter(|due| *due != NEVER)
+    }
+
+    /// Wakes the timer task, which ends if the host is closed.
+    pub(super) fn interrupt_timer(&self) {
+        self.wakeup.interrupt();
+    }
+}
+
 /// Wakes the shard at the times that it requests. Runs on the QUIC thread, which also sends the resulting messages.
 ///
 /// A busy voter's deadlines are always a few milliseconds away, and tolerate a millisecond of delay. They use that
@@ -28,28 +77,29 @@ const FINE_WAIT_MAX: Duration = Duration::from_millis(5);
 /// window is under a millisecond.
 pub(super) async fn run_timer(replica: Weak<Replica>) {
     while let Some(replica) = replica.upgrade() {
-        let interrupted = replica.wakeup.listen();
+        let deadlines = &replica.deadlines;
+        let interrupted = deadlines.wakeup.listen();
         if replica.host.is_closed() {
             return;
         }
-        let wake_at = replica.wake_at.load(Ordering::SeqCst);
+        let wake_at = deadlines.wake_at.load(Ordering::SeqCst);
         if wake_at <= replica.host.now().as_nanos() {
             // The shard sets a new time when it handles this input, which may happen later if it is locked.
-            replica.wake_at.store(NEVER, Ordering::SeqCst);
+            deadlines.wake_at.store(NEVER, Ordering::SeqCst);
             replica.handle(Input::Wake(wall()));
             drop(replica);
             future::yield_now().await;
             continue;
         }
-        replica.wakeup.arm(wake_at);
-        if replica.wake_at.load(Ordering::SeqCst) != wake_at {
+        deadlines.wakeup.arm(wake_at);
+        if deadlines.wake_at.load(Ordering::SeqCst) != wake_at {
             // The thread that changed the time may have seen the old deadline, and not interrupted this task.
             continue;
         }
         let deadline = replica.host.instant(wake_at);
         let may_be_late = deadline > Some(Instant::now() + FINE_WAIT_MAX)
             || replica.state().service == ServiceState::Propose
-            || replica.pushes_due.load(Ordering::Acquire) == wake_at;
+            || deadlines.pushes_due.load(Ordering::Acquire) == wake_at;
         drop(replica);
         let woken = async {
             match deadline {
