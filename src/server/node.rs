@@ -23,6 +23,7 @@ use super::placement::partition::Partition;
 use super::placement::{Router, Unpartitioned};
 use super::redis::Redis;
 use super::replica::convergence::Sampler;
+use super::replica::durable::Durable;
 use super::replica::durable::open::RecoveredNode;
 use super::replica::eviction::Evictor;
 use super::replica::list::Replicas;
@@ -31,10 +32,11 @@ use super::requests::Requests;
 use super::watch::leases::Leases;
 use crate::net::{Membership, Net};
 use crate::protocol::boundary::Output;
-use crate::protocol::cluster::layout::CONTROL;
+use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::cluster::template::Template;
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
+use crate::storage::Directory;
 use crate::task;
 
 /// A running member of a cluster; clones are handles to the same one.
@@ -51,6 +53,17 @@ struct Parts {
     redis: Redis,
     leases: Leases,
     probes: Arc<Probes>,
+}
+
+/// A node's shards at its start: empty, or recovered from its data directory.
+struct Loaded {
+    /// The configuration, with the data directory's identity if there is one.
+    config: NodeConfig,
+    layout: Option<Layout>,
+    home: Shard,
+    /// The data shards of a partitioned node.
+    others: Vec<Shard>,
+    storage: Option<(Arc<Durable>, Directory)>,
 }
 
 impl Node {
@@ -86,43 +99,11 @@ impl Node {
         let stored = stored.unwrap_or_default();
         let expects_peers = config.expects_peers || stored.addresses().next().is_some();
         let config = NodeConfig { consistency, expects_peers, ..config };
-        if config.secret.is_none() && !config.listen.ip().is_loopback() {
-            return Err(StartError::NeedsSecret { listen: config.listen });
-        }
-        if config.secret.is_none() && stored.had_secret() {
-            log::warn!(
-                "the data directory was used with a secret; without it, this node reaches none of those members"
-            );
-        }
+        check_secret(&config, &stored)?;
         let levels = setup::supported_levels(&options)?;
-        let wanted = options.layout;
-        let (config, layout, mut shard, others, durable) = match config.storage.clone() {
-            None => {
-                let part = wanted.map(|layout| (layout, CONTROL));
-                let shard = Shard::new(shard_config(&config, config.identity.node_id(), part)?);
-                (config, wanted, shard, Vec::new(), None)
-            }
-            Some(storage) => {
-                let recovered = task::spawn_blocking(move || {
-                    let random = random()? as u32;
-                    let shard_config = |id, part| shard_config(&config, id, part);
-                    let recovered = durable::recover_node(
-                        &storage,
-                        &config.identity,
-                        wanted,
-                        shard_config,
-                        random,
-                    )?;
-                    Ok::<_, StartError>((config, recovered))
-                });
-                let (mut config, recovered) = recovered.await?;
-                let RecoveredNode { durable, directory, identity, layout, home, others } =
-                    recovered;
-                config.identity = identity;
-                (config, layout, home, others, Some((Arc::new(durable), directory)))
-            }
-        };
-        let (durable, directory) = durable.unzip();
+        let Loaded { config, layout, home: mut shard, others, storage } =
+            load_shards(config, options.layout).await?;
+        let (durable, directory) = storage.unzip();
         let membership = Membership {
             home: stored.membership.home,
             has_data: super::replica::has_data(&shard) || !others.is_empty(),
@@ -138,9 +119,9 @@ impl Node {
         shard.launch(host.now(), launch, &mut output);
         let home = Guarded { shard, output, placed: None };
         let sampler = Sampler::new(!options.skips_sampling);
-        let replicas = Arc::new(Replicas::new(Arc::clone(&host), home, durable, sampler));
-        let (home, members) =
-            (Arc::clone(&replicas.home), Members { home: Arc::clone(&replicas.home) });
+        let replicas = Arc::new(Replicas::new(host, home, durable, sampler));
+        let home = Arc::clone(&replicas.home);
+        let members = Members { home: Arc::clone(&home) };
         home.start_journal();
         let (router, procedures, partitioned): (Arc<dyn Router>, Arc<dyn Procedures>, _) =
             match layout {
@@ -160,30 +141,7 @@ impl Node {
                     (partition, Arc::clone(&partitioned) as _, Some(partitioned))
                 }
             };
-        let evictor = Arc::new(Evictor::new(&replicas));
-        let stored_in = (Arc::clone(&replicas), directory.clone());
-        let conflict_file =
-            task::spawn_blocking(move || ConflictFile::open(stored_in.0, stored_in.1));
-        let admin = Arc::new(Admin {
-            conflict_file: Arc::new(conflict_file.await),
-            host,
-            replicas,
-            requests: Requests::new(router),
-            members,
-            procedures,
-            outage: Default::default(),
-        });
-        let cluster_file = Arc::new(ClusterFile::new(Arc::clone(&home), directory, stored.clone()));
-        // Resume before the links open, or a peer could delete the marker of an interrupted session.
-        let (probes, redis) = (Probes::resume(&admin), Redis::new(&admin));
-        let parts = Arc::new(Parts {
-            admin,
-            evictor,
-            cluster_file,
-            redis,
-            leases: Leases::default(),
-            probes,
-        });
+        let parts = Parts::new(replicas, router, members, procedures, directory, &stored).await;
         if let Err(error) = parts.open_links(level, membership, options) {
             // Unlock the directory now, so that the caller can retry.
             home.host.close();
@@ -201,10 +159,7 @@ impl Node {
         stored
             .addresses()
             .for_each(|(member, address)| home.host.net().dial_remembered(member, address));
-        task::spawn(cluster_file::record_periodically(Arc::downgrade(&parts.cluster_file)));
-        task::spawn(conflicts::save_periodically(Arc::downgrade(&parts.admin.conflict_file)));
-        task::spawn(absence::share_totals_periodically(Arc::downgrade(&parts.admin.replicas)));
-        task::spawn(super::admin::diagnosis::log_changes(Arc::downgrade(&parts.admin)));
+        parts.spawn_periodic_tasks();
         Ok(Self(parts))
     }
 
@@ -276,6 +231,77 @@ impl fmt::Debug for Node {
             .field("id", &self.host().id)
             .finish()
     }
+}
+
+impl Parts {
+    /// Builds the parts above the replicas and the router. Call it before the links open.
+    async fn new(
+        replicas: Arc<Replicas>,
+        router: Arc<dyn Router>,
+        members: Members,
+        procedures: Arc<dyn Procedures>,
+        directory: Option<Directory>,
+        stored: &ClusterRecord,
+    ) -> Arc<Self> {
+        let home = Arc::clone(&replicas.home);
+        let evictor = Arc::new(Evictor::new(&replicas));
+        let conflict_file = task::spawn_blocking({
+            let (replicas, directory) = (Arc::clone(&replicas), directory.clone());
+            move || ConflictFile::open(replicas, directory)
+        });
+        let admin = Arc::new(Admin {
+            conflict_file: Arc::new(conflict_file.await),
+            host: Arc::clone(&home.host),
+            replicas,
+            requests: Requests::new(router),
+            members,
+            procedures,
+            outage: Default::default(),
+        });
+        let cluster_file = Arc::new(ClusterFile::new(home, directory, stored.clone()));
+        // Resume before the links open, or a peer could delete the marker of an interrupted session.
+        let probes = Probes::resume(&admin);
+        let redis = Redis::new(&admin);
+        Arc::new(Self { admin, evictor, cluster_file, redis, leases: Leases::default(), probes })
+    }
+
+    fn spawn_periodic_tasks(&self) {
+        task::spawn(cluster_file::record_periodically(Arc::downgrade(&self.cluster_file)));
+        task::spawn(conflicts::save_periodically(Arc::downgrade(&self.admin.conflict_file)));
+        task::spawn(absence::share_totals_periodically(Arc::downgrade(&self.admin.replicas)));
+        task::spawn(super::admin::diagnosis::log_changes(Arc::downgrade(&self.admin)));
+    }
+}
+
+/// Requires a secret if other machines can reach the node. Warns if only an earlier start had one.
+fn check_secret(config: &NodeConfig, stored: &ClusterRecord) -> Result<(), StartError> {
+    if config.secret.is_none() && !config.listen.ip().is_loopback() {
+        return Err(StartError::NeedsSecret { listen: config.listen });
+    }
+    if config.secret.is_none() && stored.had_secret() {
+        log::warn!(
+            "the data directory was used with a secret; without it, this node reaches none of those members"
+        );
+    }
+    Ok(())
+}
+
+/// Recovers the shards from the data directory. Without one, creates an empty home shard for the `wanted` layout.
+async fn load_shards(mut config: NodeConfig, wanted: Option<Layout>) -> Result<Loaded, StartError> {
+    let Some(storage) = config.storage.clone() else {
+        let part = wanted.map(|layout| (layout, CONTROL));
+        let home = Shard::new(shard_config(&config, config.identity.node_id(), part)?);
+        return Ok(Loaded { config, layout: wanted, home, others: Vec::new(), storage: None });
+    };
+    task::spawn_blocking(move || {
+        let random = random()? as u32;
+        let shard_config = |id, part| shard_config(&config, id, part);
+        let RecoveredNode { durable, directory, identity, layout, home, others } =
+            durable::recover_node(&storage, &config.identity, wanted, shard_config, random)?;
+        config.identity = identity;
+        Ok(Loaded { config, layout, home, others, storage: Some((Arc::new(durable), directory)) })
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -275,23 +275,7 @@ impl SwitchReport {
 
     pub(crate) fn of(members: &Members, to: Mode, outcome: Switched) -> Self {
         let (caution, members) = (members.split_caution(), members.list());
-        let named = |nodes: &[NodeId]| -> Vec<String> {
-            let name = |node: &NodeId| {
-                let id = node.to_string();
-                let member = members.iter().find(|member| member.node == id);
-                named(member.map(|member| member.name.as_str()).unwrap_or_default(), *node)
-            };
-            nodes.iter().map(name).collect()
-        };
-        let nodes = match &outcome {
-            Switched::Possible { members: nodes, .. }
-            | Switched::Unreachable { nodes }
-            | Switched::LeavesOut { nodes }
-            | Switched::Aborted { nodes, .. } => named(nodes),
-            Switched::CannotLeaveOut { node } => named(&[*node]),
-            Switched::NoMember { node } => vec![node.to_string()],
-            _ => Vec::new(),
-        };
+        let nodes = nodes_concerned(&members, &outcome);
         let node_names = nodes.join(", ");
         let mut report = Self {
             outcome: "unknown",
@@ -311,7 +295,7 @@ impl SwitchReport {
                 ("already", format!("{to} mode is active already, since epoch {}", epoch.0))
             }
             Switched::Possible { voters, .. } => {
-                report.voters = named(&voters);
+                report.voters = labels(&members, &voters);
                 let voter_names = report.voters.join(", ");
                 (
                     "possible",
@@ -385,4 +369,27 @@ impl SwitchReport {
         };
         report
     }
+}
+
+/// Returns the labels of the nodes that the outcome of a switch refers to.
+fn nodes_concerned(members: &[MemberStatus], outcome: &Switched) -> Vec<String> {
+    match outcome {
+        Switched::Possible { members: nodes, .. }
+        | Switched::Unreachable { nodes }
+        | Switched::LeavesOut { nodes }
+        | Switched::Aborted { nodes, .. } => labels(members, nodes),
+        Switched::CannotLeaveOut { node } => labels(members, &[*node]),
+        Switched::NoMember { node } => vec![node.to_string()],
+        _ => Vec::new(),
+    }
+}
+
+/// Labels each node with its name and id.
+fn labels(members: &[MemberStatus], nodes: &[NodeId]) -> Vec<String> {
+    let name = |node: &NodeId| {
+        let id = node.to_string();
+        let member = members.iter().find(|member| member.node == id);
+        named(member.map(|member| member.name.as_str()).unwrap_or_default(), *node)
+    };
+    nodes.iter().map(name).collect()
 }

@@ -12,6 +12,7 @@ use crate::protocol::boundary::Counters;
 use crate::protocol::config::Durability;
 use crate::protocol::delta::Progress;
 use crate::protocol::digest::DigestHash;
+use crate::protocol::id::NodeId;
 use crate::protocol::membership::{MembershipCounters, PeerState};
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
@@ -307,46 +308,13 @@ fn without_data(admin: &Admin) -> Status {
     let (host, home, config) = (&admin.host, &admin.replicas.home, &admin.host.config);
     let (strong, uptime_seconds) = (admin.procedures.mode_status(), host.uptime().as_secs_f64());
     let liveness = host.detector.liveness(host.now());
-    let mut peers = host.net().peers();
-    peers.retain(|peer| !home.lock().shard().is_foreign(peer.id));
-    let peers = peers.into_iter().map(|peer| {
-        let known = liveness.iter().find(|(node, _)| *node == peer.id);
-        let (state, state_seconds) =
-            known.map_or((PeerState::Up, 0.0), |(_, it)| (it.state, it.state_seconds));
-        PeerStatus {
-            node: peer.id.to_string(),
-            name: peer.name,
-            address: peer.address.to_string(),
-            round_trip_ms: host.round_trip(peer.id).unwrap_or(peer.round_trip).as_secs_f64() * 1e3,
-            state,
-            state_seconds,
-            filling: false,
-            behind_writes: None,
-            behind_seconds: None,
-            up_seconds: peer.since.elapsed().as_secs_f64(),
-            sent_bytes: peer.sent.bytes,
-            received_bytes: peer.received.bytes,
-            queued_bytes: (peer.push_queue_bytes + peer.exchange_queue_bytes) as u64,
-        }
-    });
-    let peers = peers.collect();
+    let peers = linked_peers(admin, &liveness);
     let (gone, active): (Vec<_>, Vec<_>) = admin
         .members
         .list()
         .into_iter()
         .partition(|it| matches!(it.state, MemberState::Left | MemberState::Retired));
-    // Members that are gone are not expected to answer.
-    let is_active = |it: &Liveness| gone.iter().all(|member| member.node != it.node);
-    let mut liveness: Vec<_> =
-        liveness.into_iter().map(|(_, liveness)| liveness).filter(is_active).collect();
-    for member in active.into_iter().filter(|member| member.state == MemberState::Down) {
-        // The detector knows only the members that have had a link since this node started.
-        if liveness.iter().all(|known| known.node != member.node) {
-            let (state, state_seconds) = (PeerState::Down, uptime_seconds);
-            let MemberStatus { node, name, .. } = member;
-            liveness.push(Liveness { node, name, state, state_seconds });
-        }
-    }
+    let liveness = member_liveness(liveness, active, &gone, uptime_seconds);
     let (storage, writes_refused) =
         (home.durable.as_deref().map(StorageStatus::of), home.refuses_growth());
     let (refused, detector) = (host.net().stats().refused.values().sum(), host.detector.counters());
@@ -401,6 +369,56 @@ fn without_data(admin: &Admin) -> Status {
         unmet: has_others && shard.counters().rounds_equal + shard.counters().deltas_filled == 0,
         detector,
     }
+}
+
+/// Returns the status of each linked peer of this cluster, without its replication progress.
+fn linked_peers(admin: &Admin, liveness: &[(NodeId, Liveness)]) -> Vec<PeerStatus> {
+    let (host, home) = (&admin.host, &admin.replicas.home);
+    let mut peers = host.net().peers();
+    peers.retain(|peer| !home.lock().shard().is_foreign(peer.id));
+    let peers = peers.into_iter().map(|peer| {
+        let known = liveness.iter().find(|(node, _)| *node == peer.id);
+        let (state, state_seconds) =
+            known.map_or((PeerState::Up, 0.0), |(_, it)| (it.state, it.state_seconds));
+        PeerStatus {
+            node: peer.id.to_string(),
+            name: peer.name,
+            address: peer.address.to_string(),
+            round_trip_ms: host.round_trip(peer.id).unwrap_or(peer.round_trip).as_secs_f64() * 1e3,
+            state,
+            state_seconds,
+            filling: false,
+            behind_writes: None,
+            behind_seconds: None,
+            up_seconds: peer.since.elapsed().as_secs_f64(),
+            sent_bytes: peer.sent.bytes,
+            received_bytes: peer.received.bytes,
+            queued_bytes: (peer.push_queue_bytes + peer.exchange_queue_bytes) as u64,
+        }
+    });
+    peers.collect()
+}
+
+/// Adjusts the failure detector's list to the roster: drops the members that are gone, and adds those never seen.
+fn member_liveness(
+    detected: Vec<(NodeId, Liveness)>,
+    active: Vec<MemberStatus>,
+    gone: &[MemberStatus],
+    uptime_seconds: f64,
+) -> Vec<Liveness> {
+    // Members that are gone are not expected to answer.
+    let is_active = |it: &Liveness| gone.iter().all(|member| member.node != it.node);
+    let mut liveness: Vec<_> =
+        detected.into_iter().map(|(_, liveness)| liveness).filter(is_active).collect();
+    for member in active.into_iter().filter(|member| member.state == MemberState::Down) {
+        // The detector knows only the members that have had a link since this node started.
+        if liveness.iter().all(|known| known.node != member.node) {
+            let (state, state_seconds) = (PeerState::Down, uptime_seconds);
+            let MemberStatus { node, name, .. } = member;
+            liveness.push(Liveness { node, name, state, state_seconds });
+        }
+    }
+    liveness
 }
 
 fn add_data(sum: &mut Status, shard: &Shard, now: Time, wall: WallTime) {

@@ -17,13 +17,16 @@ use crate::net::NodeIdentity;
 use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::config::Config;
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::record::Append;
 use crate::protocol::recovery::Recovery;
 use crate::protocol::roster::State as MemberState;
 use crate::protocol::shard::Shard;
 use crate::server::config::StorageConfig;
 use crate::server::config::error::StartError;
 use crate::server::host::identity::{Identified, UnsavedIdentity, identify};
-use crate::storage::{Directory, Journal, JournalOptions, Position, RecoveredFrame, State, Sync};
+use crate::storage::{
+    Directory, Journal, JournalOptions, Position, Progress, RecoveredFrame, Skipped, State, Sync,
+};
 
 /// How often the progress of a long recovery is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,29 +67,9 @@ pub(crate) fn recover_node(
     let hash_seed = home_config.hash_seed;
     let mut replay = Replay::start(layout, hash_seed);
     let mut visit = |frame: RecoveredFrame<'_>| replay.read(frame.bytes);
-    let mut logged_at = Instant::now();
-    let mut progress = |progress: crate::storage::Progress| {
-        if logged_at.elapsed() >= PROGRESS_INTERVAL {
-            logged_at = Instant::now();
-            let percent = progress.bytes_read * 100 / progress.bytes_total.max(1);
-            log::info!("reading {}: {percent} %", storage.directory.display());
-        }
-    };
+    let mut progress = progress_logger(storage);
     let replicas = Arc::<Replicas>::default();
-    let to_notify = Arc::clone(&replicas);
-    let options = JournalOptions {
-        salvage: storage.salvage,
-        on_durable: Box::new(move |position| {
-            let replicas = alive(&to_notify);
-            replicas
-                .iter()
-                .take(1)
-                .flat_map(|it| &it.durable)
-                .for_each(|durable| durable.on_synced());
-            replicas.iter().for_each(|replica| replica.on_synced(position));
-        }),
-        ..JournalOptions::new(Sync::Interval(storage.sync_interval))
-    };
+    let options = journal_options(storage, Arc::clone(&replicas));
     let opened = Journal::open(&directory, options, &mut visit, &mut progress);
     let (has_stray, mut recoveries) = (replay.has_stray, replay.finish());
     if has_stray {
@@ -95,23 +78,7 @@ pub(crate) fn recover_node(
     }
     let (journal, found) = opened?;
     let cells = recoveries.all().map(|recovery| recovery.cells()).sum();
-    if let Some(cut) = &found.cut {
-        log::warn!(
-            "{}: truncated {} bytes at byte {}: a crash left an incomplete write",
-            cut.path.display(),
-            cut.bytes,
-            cut.offset
-        );
-    }
-    for skipped in lost.iter().chain(&found.skipped) {
-        log::warn!("{} at byte {}: {}", skipped.path.display(), skipped.offset, skipped.what);
-    }
-    if let Some(folder) = &found.set_aside {
-        log::warn!(
-            "damaged snapshots were moved to {}: the older state was intact",
-            folder.display()
-        );
-    }
+    log_damage(&found, &lost);
     if storage.salvage && had_journal && found.frames == 0 {
         log::warn!(
             "no record could be read in {}: this node starts empty and syncs from its peers",
@@ -132,31 +99,8 @@ pub(crate) fn recover_node(
     resolved.confirm(&directory, &shard, others.iter().map(|(other, _)| other))?;
     // Reserve space before anything is written: a crash may have left the disk full.
     directory.reserve(others.iter().map(|(other, _)| other).chain([&shard]).map(live_bytes).sum());
-    let mut members = shard.members();
-    if members.any(|(node, member)| node == identity.node_id() && member.state == MemberState::Left)
-    {
-        // The operator's restart overrides the earlier `leave`. Refusing to start would leave no way to undo a mistaken
-        // `leave` except giving up the directory.
-        log::warn!(
-            "this node was restarted after leaving its cluster and rejoins when it connects to a \
-             member; to keep it out, stop it and remove {}",
-            storage.directory.display()
-        );
-    }
-    drop(members);
-    let mut position = Position::default();
-    for piece in append.pieces() {
-        position = journal.append(piece);
-    }
-    for (other, append) in &others {
-        for piece in append.pieces() {
-            position = journal.append(tag::records(other.config().shard, piece, &mut Vec::new()));
-        }
-    }
-    journal.sync_now();
-    if journal.state() == State::Open {
-        future::block_on(journal.synced(position))?;
-    }
+    warn_if_left(&shard, identity.node_id(), storage);
+    persist_start(&journal, &append, &others)?;
     let took = started.elapsed();
     journal.measure_space();
     let durable = Durable {
@@ -175,4 +119,88 @@ pub(crate) fn recover_node(
     };
     let others = others.into_iter().map(|(other, _)| other).collect();
     Ok(RecoveredNode { durable, directory, identity, layout, home: shard, others })
+}
+
+/// Returns a callback that logs the progress of a recovery, at most once per [`PROGRESS_INTERVAL`].
+fn progress_logger(storage: &StorageConfig) -> impl FnMut(Progress) {
+    let mut logged_at = Instant::now();
+    move |progress| {
+        if logged_at.elapsed() >= PROGRESS_INTERVAL {
+            logged_at = Instant::now();
+            let percent = progress.bytes_read * 100 / progress.bytes_total.max(1);
+            log::info!("reading {}: {percent} %", storage.directory.display());
+        }
+    }
+}
+
+/// Returns the options of a journal that notifies `replicas` after each sync.
+fn journal_options(storage: &StorageConfig, replicas: Arc<Replicas>) -> JournalOptions {
+    JournalOptions {
+        salvage: storage.salvage,
+        on_durable: Box::new(move |position| {
+            let replicas = alive(&replicas);
+            // All replicas share one `Durable`.
+            if let Some(durable) = replicas.first().and_then(|first| first.durable.as_ref()) {
+                durable.on_synced();
+            }
+            replicas.iter().for_each(|replica| replica.on_synced(position));
+        }),
+        ..JournalOptions::new(Sync::Interval(storage.sync_interval))
+    }
+}
+
+/// Logs what the journal's recovery truncated, skipped or set aside, and what the directory's salvage `lost`.
+fn log_damage(found: &crate::storage::Recovery, lost: &[Skipped]) {
+    if let Some(cut) = &found.cut {
+        log::warn!(
+            "{}: truncated {} bytes at byte {}: a crash left an incomplete write",
+            cut.path.display(),
+            cut.bytes,
+            cut.offset
+        );
+    }
+    for skipped in lost.iter().chain(&found.skipped) {
+        log::warn!("{} at byte {}: {}", skipped.path.display(), skipped.offset, skipped.what);
+    }
+    if let Some(folder) = &found.set_aside {
+        log::warn!(
+            "damaged snapshots were moved to {}: the older state was intact",
+            folder.display()
+        );
+    }
+}
+
+/// Warns if the roster says that this node has left its cluster.
+fn warn_if_left(home: &Shard, own: NodeId, storage: &StorageConfig) {
+    if home.members().any(|(node, member)| node == own && member.state == MemberState::Left) {
+        // The operator's restart overrides the earlier `leave`. Refusing to start would leave no way to undo a mistaken
+        // `leave` except giving up the directory.
+        log::warn!(
+            "this node was restarted after leaving its cluster and rejoins when it connects to a \
+             member; to keep it out, stop it and remove {}",
+            storage.directory.display()
+        );
+    }
+}
+
+/// Appends the records with which the recovered shards start. Blocks until they are durable, if the journal is writable.
+fn persist_start(
+    journal: &Journal,
+    home: &Append,
+    others: &[(Shard, Append)],
+) -> Result<(), StartError> {
+    let mut position = Position::default();
+    for piece in home.pieces() {
+        position = journal.append(piece);
+    }
+    for (other, append) in others {
+        for piece in append.pieces() {
+            position = journal.append(tag::records(other.config().shard, piece, &mut Vec::new()));
+        }
+    }
+    journal.sync_now();
+    if journal.state() == State::Open {
+        future::block_on(journal.synced(position))?;
+    }
+    Ok(())
 }
