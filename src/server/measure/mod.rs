@@ -67,9 +67,10 @@ pub(crate) async fn serve(
         Command::Hold(dot, within) => {
             let holds =
                 replica.await_dot(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
-            match holds && replica.lock().shard().wire_level() >= LEVEL_0_6 {
-                true => CommandOutput::Arrived(replica.arrived_ago(dot)),
-                false => CommandOutput::Holds(holds),
+            if holds && replica.lock().shard().wire_level() >= LEVEL_0_6 {
+                CommandOutput::Arrived(replica.arrived_ago(dot))
+            } else {
+                CommandOutput::Holds(holds)
             }
         }
         Command::Timeline { cursor, notes_max } => {

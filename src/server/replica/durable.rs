@@ -130,11 +130,15 @@ impl Durable {
         position: Position,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), Stopped>> {
-        let is_synced = || match self.journal.durable() >= position {
-            true => Some(Ok(())),
-            false if self.is_open() => None,
-            // The journal may have synced this position before it stopped.
-            false => self.journal.is_synced(position),
+        let is_synced = || {
+            if self.journal.durable() >= position {
+                Some(Ok(()))
+            } else if self.is_open() {
+                None
+            } else {
+                // The journal may have synced this position before it stopped.
+                self.journal.is_synced(position)
+            }
         };
         if let Some(result) = is_synced() {
             return Poll::Ready(result);

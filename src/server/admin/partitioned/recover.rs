@@ -82,10 +82,10 @@ impl ClusterRecovery<'_> {
         let control = self.control().lock().shard().plan_forced_recovery(Mode::Strong)?;
         let plans = survey.plan(&self.table(), &BTreeSet::new());
         let plans = plans.map_err(|undecided| RecoverError::Blocked(undecided.to_string()))?;
-        match plans.is_empty() && self.control().lock().shard().plan_recovery(None).is_err() {
-            true => Err(RecoveryRefused::HasQuorum.into()),
-            false => Ok((control, plans)),
+        if plans.is_empty() && self.control().lock().shard().plan_recovery(None).is_err() {
+            return Err(RecoveryRefused::HasQuorum.into());
         }
+        Ok((control, plans))
     }
 
     /// Collects the replicas of all reachable nodes. Fails unless they agree on which nodes are up.
