@@ -149,7 +149,7 @@ fn agreement_requires_a_live_peer() {
     async_std::task::block_on(second.close());
     let deadline = soon();
     while first.enter().shard().peers().count() > 0 {
-        assert!(Instant::now() < deadline, "the peer did not say farewell");
+        assert!(Instant::now() < deadline, "the closed peer's link is still up");
     }
     assert!(!async_std::task::block_on(first.agreement(Instant::now())).is_unanimous());
 }

@@ -3,6 +3,7 @@
 //! A [`Batch`] sends each task on its path: to the local store, through the log or to another node. The Redis listener
 //! builds one per tick of its event loop. Other callers await [`Requests::submit`], which is a batch of one.
 //!
+//! - `batch`: the paths of tasks. `locks`: how a batch takes and releases the shards' locks.
 //! - `flush`: an asynchronous `FLUSHALL` in slices. `publish`: pub/sub messages to all peers.
 //! - `writes`: one client's latest writes. `copies`: which replicas hold a write.
 //! - `policy`: what eventual mode does with conditional writes. `listing`: pages of keys, and whole values.

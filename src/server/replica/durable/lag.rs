@@ -51,6 +51,6 @@ mod tests {
         // Replies wait from 2 s after the first sampled write that is not synced.
         assert_eq!(waiting, Vec::from_iter(31..=60));
         assert!(lag.0.len() <= 8, "{lag:?}");
-        assert!(!lag.is_long(Position(60), Position(61), at(61)), "it has come up");
+        assert!(!lag.is_long(Position(60), Position(61), at(61)), "the disk has caught up");
     }
 }
