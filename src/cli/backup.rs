@@ -91,7 +91,7 @@ pub(super) fn bytes_bar(total: Option<u64>) -> ProgressBar {
         None => "{prefix}{bytes} · {bytes_per_sec}",
     };
     let bar = total.map_or_else(ProgressBar::no_length, ProgressBar::new);
-    bar.with_style(ProgressStyle::with_template(template).expect("a template of ours"))
+    bar.with_style(ProgressStyle::with_template(template).expect("the constant template is valid"))
 }
 
 /// Prints the warning that a backup carries.

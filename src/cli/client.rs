@@ -369,7 +369,7 @@ impl Connection {
         }
         let empty_body = || Empty::new().map_err(|never| match never {}).boxed_unsync();
         let request = request.body(body.unwrap_or_else(empty_body));
-        let request = request.expect("a path of ours is well formed");
+        let request = request.expect("the CLI builds only well-formed paths");
         self.sender.send_request(request).await.map_err(if is_change {
             FetchError::Interrupted
         } else {
