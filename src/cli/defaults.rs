@@ -23,9 +23,12 @@ pub(super) fn machine_name() -> String {
 /// Returns the `--http` flag with which a local command reaches the HTTP listener at `address`; empty for the default
 /// address.
 pub(super) fn http_flag(address: SocketAddr) -> String {
-    match address.ip().is_unspecified() || address.ip() == Ipv4Addr::LOCALHOST {
-        true if address.port() == HTTP_PORT => String::new(),
-        true => format!(" --http {}", address.port()),
-        false => format!(" --http {}", quoted(&address.to_string())),
+    let is_default_host = address.ip().is_unspecified() || address.ip() == Ipv4Addr::LOCALHOST;
+    if !is_default_host {
+        format!(" --http {}", quoted(&address.to_string()))
+    } else if address.port() == HTTP_PORT {
+        String::new()
+    } else {
+        format!(" --http {}", address.port())
     }
 }

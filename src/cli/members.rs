@@ -149,18 +149,18 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
         }
     }
     let retired = answers.iter().filter(|answer| answer.get("error").is_none());
-    let output = match args.json {
-        true if members.len() > 1 => format!("{:#}\n", json!(answers)),
-        true => retired.map(|answer| format!("{answer:#}\n")).collect(),
-        false => {
-            warn(&last);
-            // Search all responses, because the node stops reporting itself as a minority once enough others are
-            // retired.
-            if let Some(caution) = answers.iter().find_map(|it| it["caution"].as_str()) {
-                eprintln!("quorumor: {caution}");
-            }
-            retired.map(|answer| outcome_line(answer, "is retired")).collect()
+    let output = if args.json && members.len() > 1 {
+        format!("{:#}\n", json!(answers))
+    } else if args.json {
+        retired.map(|answer| format!("{answer:#}\n")).collect()
+    } else {
+        warn(&last);
+        // Search all responses, because the node stops reporting itself as a minority once enough others are
+        // retired.
+        if let Some(caution) = answers.iter().find_map(|it| it["caution"].as_str()) {
+            eprintln!("quorumor: {caution}");
         }
+        retired.map(|answer| outcome_line(answer, "is retired")).collect()
     };
     // `lacks_quorum` means that strong mode still has no quorum, so retiring has not helped.
     let lacks_quorum = last.get("is_missed").and_then(Value::as_bool) == Some(true);

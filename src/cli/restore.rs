@@ -225,10 +225,12 @@ async fn send(args: RestoreArgs) -> Exit {
         Err(error) => return error.report(&args.peer.endpoint),
     };
     let counts = describe(answer.counts, *count.lock());
-    let printed = match args.json {
-        true => print(&json_text(&answer)),
-        false if answer.error.is_none() => print(&format!("{counts}\n")),
-        false => Exit::Ok,
+    let printed = if args.json {
+        print(&json_text(&answer))
+    } else if answer.error.is_none() {
+        print(&format!("{counts}\n"))
+    } else {
+        Exit::Ok
     };
     match answer.error {
         Some(error) if answer.counts.cells() == 0 => {

@@ -161,10 +161,12 @@ fn page(status: &ShardsStatus) -> String {
 
 fn shard_row(shard: &ShardStatus, is_forming: bool) -> [String; 5] {
     let replicas: Vec<_> = shard.replicas.iter().map(|it| replica(it, shard)).collect();
-    let outage = match shard.available {
-        true => "",
-        false if is_forming && shard.replicas.iter().all(|it| it.up) => "  (opening)",
-        false => "  UNAVAILABLE",
+    let outage = if shard.available {
+        ""
+    } else if is_forming && shard.replicas.iter().all(|it| it.up) {
+        "  (opening)"
+    } else {
+        "  UNAVAILABLE"
     };
     [
         shard.shard.to_string(),

@@ -86,20 +86,21 @@ impl RunningNode {
         let peers = counted(self.status["peers"].as_array()?.len(), "peer");
         let description =
             format!("listens on {listen}, {secret} a secret, and is linked with {peers}");
-        Some(match listen.ip().is_loopback() && !settings.listen().ip().is_loopback() {
-            true => Finding::fail(
+        let is_loopback = listen.ip().is_loopback();
+        Some(if is_loopback && !settings.listen().ip().is_loopback() {
+            Finding::fail(
                 "running node",
                 description,
                 "no other machine can reach it: restart it with these settings",
-            ),
-            false if listen.ip().is_loopback() && self.has_secret() && self.links().is_empty() => {
-                Finding::warn(
-                    "running node",
-                    description,
-                    "no other machine can reach a loopback address: restart it without --listen",
-                )
-            }
-            false => Finding::ok("running node", description),
+            )
+        } else if is_loopback && self.has_secret() && self.links().is_empty() {
+            Finding::warn(
+                "running node",
+                description,
+                "no other machine can reach a loopback address: restart it without --listen",
+            )
+        } else {
+            Finding::ok("running node", description)
         })
     }
 

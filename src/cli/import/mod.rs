@@ -209,10 +209,12 @@ fn import(
     let (has_conditions, shards) = (target.identify_as_import()?, target.first_slots());
     let mut expected_keys = ExpectedKeys::new();
     for server in &mut servers {
-        let field_ttls = match server.has_field_ttls {
-            false => FieldTtls::Absent,
-            true if args.without.contains(&Feature::FieldTtls) => FieldTtls::Drop,
-            true => FieldTtls::Refuse,
+        let field_ttls = if !server.has_field_ttls {
+            FieldTtls::Absent
+        } else if args.without.contains(&Feature::FieldTtls) {
+            FieldTtls::Drop
+        } else {
+            FieldTtls::Refuse
         };
         let mut source = server.endpoint.open()?;
         for (database, keys) in server.databases.clone() {

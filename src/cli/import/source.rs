@@ -75,10 +75,11 @@ impl Server {
         if info.field("master_link_status").is_some_and(|status| status != "up") {
             return Err(Error::SourceIsStale);
         }
-        let (mut databases, members) = match is_quorumor(&info) {
+        let (mut databases, members) = if is_quorumor(&info) {
             // A partitioned node's `INFO` counts only its own replicas.
-            true => ((0..).zip(connection.database_sizes()?).collect(), connection.members()?),
-            false => (key_counts(&info), Vec::new()),
+            ((0..).zip(connection.database_sizes()?).collect(), connection.members()?)
+        } else {
+            (key_counts(&info), Vec::new())
         };
         databases.retain(|database, keys| {
             *keys > 0 && endpoint.database.is_none_or(|only| only == *database)

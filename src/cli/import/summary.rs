@@ -194,10 +194,12 @@ impl Summary {
         let is_partial = self.failed > 0 || self.pending_dropped > 0 || !self.gaps.is_empty();
         self.complete = error.is_none() && !is_partial;
         let has_begun = self.bar.length().is_some();
-        let printed = match json {
-            true => print(&json_text(&self)),
-            false if has_begun => print(&self.text()),
-            false => Exit::Ok,
+        let printed = if json {
+            print(&json_text(&self))
+        } else if has_begun {
+            print(&self.text())
+        } else {
+            Exit::Ok
         };
         match error {
             Some(error) if has_begun => {
