@@ -104,6 +104,35 @@ fn memory_text(status: &Value) -> Option<String> {
 }
 
 fn status_text(status: &Value) -> String {
+    let mut lines = overview_text(status);
+    lines.extend(discovery_text(status));
+    if let Some(why) = status.get("writes_refused").and_then(Value::as_str) {
+        lines.push(format!("writes       refused: {why}"));
+    }
+    lines.extend(memory_text(status));
+    if status.get("filling").and_then(Value::as_bool) == Some(true) {
+        lines.push("resync       in progress".to_owned());
+    }
+    lines.extend(sync_text(status));
+    lines.extend(collection_text(status));
+    lines.extend(backlog_text(status));
+    lines.extend(orphans_text(status));
+    if status.get("roster_full").and_then(Value::as_bool) == Some(true) {
+        lines.push(
+            "members      the list is full: new members are rejected; see the log".to_owned(),
+        );
+    }
+    let peers = status.get("peers").and_then(Value::as_array).cloned().unwrap_or_default();
+    lines.push(format!("peers        {}", peers.len()));
+    lines.extend(peers.iter().map(|peer| peer_text(status, peer)));
+    lines.extend(absent_text(status));
+    lines.extend(unlinked_text(status));
+    lines.splice(..0, status["verdict"]["text"].as_str().map(|it| printable(it) + "\n"));
+    lines.join("\n") + "\n"
+}
+
+/// The opening lines: identity, layout, mode, gossip settings and counters.
+fn overview_text(status: &Value) -> Vec<String> {
     let text = |name: &str| match status.get(name) {
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
@@ -141,70 +170,60 @@ fn status_text(status: &Value) -> String {
         let rest = "figures here cover this node's replicas (see `quorumor shards`)";
         lines.insert(2, format!("shards       {shards}, {replicas} each; {rest}"));
     }
-    let peers = status.get("peers").and_then(Value::as_array).cloned().unwrap_or_default();
-    if let Some(discovery) = status.get("discovery") {
-        let field = |name: &str| discovery.get(name).map(ToString::to_string).unwrap_or_default();
-        let state = discovery.get("state").and_then(Value::as_str).unwrap_or("?");
-        lines.push(match (state, discovery.get("trouble").and_then(Value::as_str)) {
-            ("on", _) => format!(
-                "discovery    on: {} found on the LAN, {} addresses tried",
-                field("found"),
-                field("candidates")
-            ),
-            (state, Some(failure)) => format!("discovery    {state}: {failure}"),
-            (state, None) => format!("discovery    {state}"),
-        });
+    lines
+}
+
+fn discovery_text(status: &Value) -> Option<String> {
+    let discovery = status.get("discovery")?;
+    let field = |name: &str| discovery.get(name).map(ToString::to_string).unwrap_or_default();
+    let state = discovery.get("state").and_then(Value::as_str).unwrap_or("?");
+    Some(match (state, discovery.get("trouble").and_then(Value::as_str)) {
+        ("on", _) => format!(
+            "discovery    on: {} found on the LAN, {} addresses tried",
+            field("found"),
+            field("candidates")
+        ),
+        (state, Some(failure)) => format!("discovery    {state}: {failure}"),
+        (state, None) => format!("discovery    {state}"),
+    })
+}
+
+/// Describes a linked peer. Its state goes on further lines if it does not fit beside the address.
+fn peer_text(status: &Value, peer: &Value) -> String {
+    let text = |name: &str| peer.get(name).and_then(Value::as_str).unwrap_or("?").to_owned();
+    let round_trip = peer.get("round_trip_ms").and_then(Value::as_f64).unwrap_or_default();
+    let resyncing = match peer.get("filling").and_then(Value::as_bool) {
+        Some(true) => ", resyncing",
+        _ => "",
+    };
+    let writes = peer.get("behind_writes").and_then(Value::as_u64);
+    let seconds = peer.get("behind_seconds").and_then(Value::as_f64);
+    let behind = match (writes, seconds) {
+        (Some(writes), Some(seconds)) => {
+            format!(", {} behind {seconds:.1} s ago", counted(writes, "write"))
+        }
+        _ => String::new(),
+    };
+    let mut relayed = status["relayed"].as_array().into_iter().flatten();
+    let relay = relayed.find(|it| it["node"] == peer["node"]).and_then(|it| it["through"].as_str());
+    let via = relay.map(|name| format!(" through {}", printable(name))).unwrap_or_default();
+    let label = format!("  {:<12} {:<21} ", text("name"), text("address"));
+    let loss = status["packet_loss"][text("node")].as_f64().filter(|it| *it >= 0.01);
+    let loss = loss.map(|it| format!(", {:.0}% of packets lost", 100.0 * it)).unwrap_or_default();
+    let state = format!("round trip {round_trip:.2} ms{via}{loss}{behind}{resyncing}");
+    match label.chars().count() + state.chars().count() {
+        ..=COLUMNS_DEFAULT => label + &state,
+        _ => format!(
+            "{}\n{}",
+            label.trim_end(),
+            wrapped(&format!("    {state}"), "    ", COLUMNS_DEFAULT).trim_end()
+        ),
     }
-    if let Some(why) = status.get("writes_refused").and_then(Value::as_str) {
-        lines.push(format!("writes       refused: {why}"));
-    }
-    lines.extend(memory_text(status));
-    if status.get("filling").and_then(Value::as_bool) == Some(true) {
-        lines.push("resync       in progress".to_owned());
-    }
-    lines.extend(sync_text(status));
-    lines.extend(collection_text(status));
-    lines.extend(backlog_text(status));
-    lines.extend(orphans_text(status));
-    if status.get("roster_full").and_then(Value::as_bool) == Some(true) {
-        lines.push(
-            "members      the list is full: new members are rejected; see the log".to_owned(),
-        );
-    }
-    lines.push(format!("peers        {}", peers.len()));
-    for peer in peers {
-        let text = |name: &str| peer.get(name).and_then(Value::as_str).unwrap_or("?").to_owned();
-        let round_trip = peer.get("round_trip_ms").and_then(Value::as_f64).unwrap_or_default();
-        let resyncing = match peer.get("filling").and_then(Value::as_bool) {
-            Some(true) => ", resyncing",
-            _ => "",
-        };
-        let writes = peer.get("behind_writes").and_then(Value::as_u64);
-        let seconds = peer.get("behind_seconds").and_then(Value::as_f64);
-        let behind = match (writes, seconds) {
-            (Some(writes), Some(seconds)) => {
-                format!(", {} behind {seconds:.1} s ago", counted(writes, "write"))
-            }
-            _ => String::new(),
-        };
-        let mut relayed = status["relayed"].as_array().into_iter().flatten();
-        let relay =
-            relayed.find(|it| it["node"] == peer["node"]).and_then(|it| it["through"].as_str());
-        let via = relay.map(|name| format!(" through {}", printable(name))).unwrap_or_default();
-        let label = format!("  {:<12} {:<21} ", text("name"), text("address"));
-        let loss = status["packet_loss"][text("node")].as_f64().filter(|it| *it >= 0.01);
-        let loss =
-            loss.map(|it| format!(", {:.0}% of packets lost", 100.0 * it)).unwrap_or_default();
-        let state = format!("round trip {round_trip:.2} ms{via}{loss}{behind}{resyncing}");
-        lines.push(match label.chars().count() + state.chars().count() {
-            ..=COLUMNS_DEFAULT => label + &state,
-            _ => format!(
-                "{}\n{}",
-                label.trim_end(),
-                wrapped(&format!("    {state}"), "    ", COLUMNS_DEFAULT).trim_end()
-            ),
-        });
-    }
+}
+
+/// The peers that are not up, and the members that are gone.
+fn absent_text(status: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
     let known = status.get("liveness").and_then(Value::as_array).cloned().unwrap_or_default();
     for peer in known {
         let text = |name: &str| peer.get(name).and_then(Value::as_str).unwrap_or("?").to_owned();
@@ -217,9 +236,7 @@ fn status_text(status: &Value) -> String {
         let text = |name: &str| member.get(name).and_then(Value::as_str).unwrap_or("?").to_owned();
         lines.push(format!("  {:<12} {}", text("name"), text("state")));
     }
-    lines.extend(unlinked_text(status));
-    lines.splice(..0, status["verdict"]["text"].as_str().map(|it| printable(it) + "\n"));
-    lines.join("\n") + "\n"
+    lines
 }
 
 /// The peers that were seen and are not linked, each with cause and remedy.

@@ -73,22 +73,7 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn of(options: &Options, baseline: Option<&Baseline>) -> Result<Self, String> {
         let (more, is_attached) = (&options.more, options.endpoint().is_some());
-        let replicas = more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT));
-        let mut axes = Axes {
-            voters: more.voters.clone(),
-            do_all_vote: !more.voters.is_empty() && options.args.nodes.is_none(),
-            programs: more.program.clone(),
-            mixes: more.workload.clone(),
-            read_at: more.read_at.clone(),
-            losses: more.loss.clone(),
-            downs: more.down.clone(),
-            topologies: more.topology.clone(),
-            missed: more.missed.clone(),
-            clocks: more.clock.clone(),
-            layout: parse::layout(more.shards, replicas)?,
-            keeps_clients: more.question.as_deref() == Some("failover"),
-            ..options.lists.axes.clone()
-        };
+        let mut axes = requested_axes(options)?;
         let stores = more.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
         check_lists(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
         let mut config = config(&options.args, &axes).map_err(|error| error.to_string())?;
@@ -101,24 +86,8 @@ impl Plan {
         }
         let mut points = axes.points(&config);
         drop_missing_backups(&mut points)?;
-        // Skip the failure counts that would leave a smaller cluster without a node. For the largest size, such a count
-        // is an error below.
-        let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
-        points.retain(|it| !(it.configuration.nodes..largest).contains(&it.conditions.down));
-        // With `--fail-if`, large clusters keep strong mode by default, but only at the sizes that fit into memory.
-        let is_large = has_large_defaults(&options.args, &axes)
-            && axes.voters.is_empty()
-            && !axes.varies_gossip();
-        let all = points.len();
-        points.retain(|it| !is_large || !it.is_strong() || check_memory(it).is_ok());
-        let note = (is_large && (points.len() < all || !points.iter().any(Point::is_strong))).then(|| {
-            format!(
-                "Strong mode is left out{}: above {SWEEP_NODES_MAX} nodes its cost grows too fast. To run it, pass \
-                 --consistency eventual,strong.",
-                if points.iter().any(Point::is_strong) { " of the largest sizes" } else { "" }
-            )
-        });
-        notes.extend(note);
+        drop_total_failures(&mut points);
+        notes.extend(limit_strong_mode(&options.args, &axes, &mut points));
         for point in &points {
             check(point).map_err(|error| error.to_string())?;
             check_faults(point)?;
@@ -140,14 +109,7 @@ impl Plan {
             );
         }
         if !stores.is_empty() {
-            let rates = if axes.rates.is_empty() { vec![config.rate] } else { axes.rates.clone() };
-            let at = |store: &Store, rate: &f64| {
-                store.point(&CompareConfig { rate: *rate, ..config.clone() })
-            };
-            points = stores
-                .iter()
-                .flat_map(|store| rates.iter().map(move |rate| at(store, rate)))
-                .collect();
+            points = store_points(&stores, &axes, &config);
         }
         points.retain(|_| !is_attached);
         Ok(Self { config, axes, points, stores, notes })
@@ -184,6 +146,27 @@ impl Plan {
         }
         command
     }
+}
+
+/// The axes that the flags give, before any default list is added.
+fn requested_axes(options: &Options) -> Result<Axes, String> {
+    let more = &options.more;
+    let replicas = more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT));
+    Ok(Axes {
+        voters: more.voters.clone(),
+        do_all_vote: !more.voters.is_empty() && options.args.nodes.is_none(),
+        programs: more.program.clone(),
+        mixes: more.workload.clone(),
+        read_at: more.read_at.clone(),
+        losses: more.loss.clone(),
+        downs: more.down.clone(),
+        topologies: more.topology.clone(),
+        missed: more.missed.clone(),
+        clocks: more.clock.clone(),
+        layout: parse::layout(more.shards, replicas)?,
+        keeps_clients: more.question.as_deref() == Some("failover"),
+        ..options.lists.axes.clone()
+    })
 }
 
 /// Applies those defaults of a question that depend on the network profiles.
@@ -235,6 +218,39 @@ fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
         return Err("--read-at backup needs 3 voters: raise --nodes or --voters".to_owned());
     }
     Ok(())
+}
+
+/// Drops the failure counts that would leave a smaller cluster without a node. For the largest size, such a count
+/// stays, and validation rejects it.
+fn drop_total_failures(points: &mut Vec<Point>) {
+    let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
+    points.retain(|it| !(it.configuration.nodes..largest).contains(&it.conditions.down));
+}
+
+/// Applies the defaults for large clusters to the points of strong mode. Returns a note if any are left out.
+fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
+    // With `--fail-if`, large clusters keep strong mode by default, but only at the sizes that fit into memory.
+    let is_large =
+        has_large_defaults(args, axes) && axes.voters.is_empty() && !axes.varies_gossip();
+    let all = points.len();
+    points.retain(|it| !is_large || !it.is_strong() || check_memory(it).is_ok());
+    let has_strong = points.iter().any(Point::is_strong);
+    let is_left_out = is_large && (points.len() < all || !has_strong);
+    is_left_out.then(|| {
+        format!(
+            "Strong mode is left out{}: above {SWEEP_NODES_MAX} nodes its cost grows too fast. To run it, pass \
+             --consistency eventual,strong.",
+            if has_strong { " of the largest sizes" } else { "" }
+        )
+    })
+}
+
+/// The points of `--against`: one for each store and rate.
+fn store_points(stores: &[Store], axes: &Axes, config: &CompareConfig) -> Vec<Point> {
+    let rates = if axes.rates.is_empty() { vec![config.rate] } else { axes.rates.clone() };
+    let at =
+        |store: &Store, rate: &f64| store.point(&CompareConfig { rate: *rate, ..config.clone() });
+    stores.iter().flat_map(|store| rates.iter().map(move |rate| at(store, rate))).collect()
 }
 
 /// Whether the reduced defaults apply: a size exceeds [`SWEEP_NODES_MAX`], and `--consistency` is not given.
@@ -376,6 +392,11 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
     axes.missed
         .iter()
         .try_for_each(|missed| check_bounds("--missed", *missed, 1, WRITES_MAX, "writes"))?;
+    check_contradictions(axes, is_attached)
+}
+
+/// Rejects the lists that cannot be used together.
+fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArgsError> {
     let is_only_strong = axes.levels.len() + axes.voters.len() > 0
         && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
     let has_strong = axes.levels.is_empty() && !axes.varies_gossip()

@@ -150,16 +150,24 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Ok(settings) => settings,
         Err(exit) => return exit,
     };
+    let mut findings = check_all(&settings, running.as_ref());
+    findings.insert(0, service);
+    let verdict =
+        findings.iter().filter(|it| it.checked).map(|it| it.health).max().unwrap_or(Health::Ok);
+    let report = Report { verdict, findings };
+    print_report(&report, args.json)
+}
+
+/// Runs the checks that need the resolved settings, in the order of the report.
+fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding> {
     let listen = settings.listen();
-    let listeners =
-        [("redis port", "--resp", settings.resp()), ("http port", "--http", settings.http())];
-    let mut findings = vec![match stored::missing_secret(&settings) {
+    let mut findings = vec![match stored::missing_secret(settings) {
         Some(fix) => Finding::fail("secret", "none, but the data directory was used with one", fix),
         None => files::secret(settings.secret_file.as_deref(), listen),
     }];
-    findings.extend(running.as_ref().and_then(|node| node.check_reachable(&settings)));
+    findings.extend(running.and_then(|node| node.check_reachable(settings)));
     findings.extend(
-        problems(&settings).map(|(check, problem)| {
+        problems(settings).map(|(check, problem)| {
             Finding::fail(check, problem, "correct or remove this setting")
         }),
     );
@@ -169,12 +177,36 @@ pub fn run(args: &DoctorArgs) -> Exit {
         let wanted = parse::layout(settings.shards, settings.replicas);
         findings.extend(wanted.ok().and_then(|wanted| files::layout(path, wanted)));
     }
-    findings.extend(files::earlier(&settings));
+    findings.extend(files::earlier(settings));
+    findings.extend(check_ports(settings, running));
+    // Check the LAN permission even before a join, while the node would still listen on loopback.
+    let needs_links =
+        !listen.ip().is_loopback() && !running.is_some_and(RunningNode::has_all_links);
+    findings.extend(network::permission(settings.listen_with(true), needs_links));
+    findings.extend(network::check_interfaces(listen));
+    findings.extend(firewall::firewall(listen));
+    findings.extend(peers::handshakes(settings, data, running));
+    if !running.is_some_and(RunningNode::has_secret) {
+        findings.extend(peers::unjoined_lan_nodes(settings));
+    }
+    findings.extend(machine::clock());
+    findings.push(machine::open_files());
+    findings.push(machine::buffers());
+    findings.extend(running.into_iter().flat_map(RunningNode::consistency));
+    findings.extend(running.into_iter().flat_map(RunningNode::holding));
+    findings.extend(running.into_iter().flat_map(RunningNode::losses));
+    findings
+}
+
+/// Checks that each of the node's ports is free or held by a node.
+fn check_ports(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding> {
+    let listen = settings.listen();
+    let listeners =
+        [("redis port", "--resp", settings.resp()), ("http port", "--http", settings.http())];
     let node = running
-        .as_ref()
         .map(|_| network::tcp_holder(settings.http().port()))
-        .or_else(|| data.and_then(crate::storage::lock_holder));
-    findings.push(network::udp_port(listen, node));
+        .or_else(|| settings.data_directory().and_then(crate::storage::lock_holder));
+    let mut findings = vec![network::udp_port(listen, node)];
     findings.extend(
         listeners.map(|(check, flag, address)| network::tcp_port(check, flag, address, node)),
     );
@@ -183,27 +215,12 @@ pub fn run(args: &DoctorArgs) -> Exit {
         let port = network::tcp_port("join port", "--listen", listen, node);
         findings.push(Finding { health: port.health.min(Health::Warn), ..port });
     }
-    // Check the LAN permission even before a join, while the node would still listen on loopback.
-    let needs_links =
-        !listen.ip().is_loopback() && !running.as_ref().is_some_and(RunningNode::has_all_links);
-    findings.extend(network::permission(settings.listen_with(true), needs_links));
-    findings.extend(network::check_interfaces(listen));
-    findings.extend(firewall::firewall(listen));
-    findings.extend(peers::handshakes(&settings, data, running.as_ref()));
-    if !running.as_ref().is_some_and(RunningNode::has_secret) {
-        findings.extend(peers::unjoined_lan_nodes(&settings));
-    }
-    findings.extend(machine::clock());
-    findings.push(machine::open_files());
-    findings.push(machine::buffers());
-    findings.extend(running.iter().flat_map(RunningNode::consistency));
-    findings.extend(running.iter().flat_map(RunningNode::holding));
-    findings.extend(running.iter().flat_map(RunningNode::losses));
-    findings.insert(0, service);
-    let verdict =
-        findings.iter().filter(|it| it.checked).map(|it| it.health).max().unwrap_or(Health::Ok);
-    let report = Report { verdict, findings };
-    let text = if args.json { json_text(&report) } else { as_text(&report) };
+    findings
+}
+
+/// Prints the report, and returns a failure if a check failed.
+fn print_report(report: &Report, is_json: bool) -> Exit {
+    let text = if is_json { json_text(report) } else { as_text(report) };
     let printed = print(&text);
     let failed = report.findings.iter().filter(|it| it.health == Health::Fail).count();
     match (printed, failed) {

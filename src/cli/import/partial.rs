@@ -158,15 +158,15 @@ impl<'a> PageWriter<'a> {
 
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
         let mut target_length = self.target_length.clone()?;
-        let length = self.key.kind.length(self.key.target());
+        let read_length = self.key.kind.length(self.key.target());
         // A read after a write doubles a transaction's cost, so only streams are recounted. For other types, the length
         // is derived from the writes' replies.
-        let recount = (self.key.kind == Kind::Stream).then(|| length.clone());
+        let recount = (self.key.kind == Kind::Stream).then(|| read_length.clone());
         let queued = [commands, recount.as_slice()].concat();
         let mut all = [&[cmd("MULTI")], &queued[..], &[cmd("EXEC")]].concat();
         let watch = (self.guard == Guard::Watch).then(|| command("WATCH", self.key.target()));
         let watches = usize::from(watch.is_some());
-        all.extend(watch.into_iter().chain([length]));
+        all.extend(watch.into_iter().chain([read_length]));
 
         let mut replies = self.target.pipeline(&all)?;
         let executed = replies.take_transaction(queued.len()).and_then(|results| {
@@ -176,8 +176,9 @@ impl<'a> PageWriter<'a> {
             results.truncate(commands.len());
             Ok(results)
         });
-        self.target_length = match (&executed, replies.check(watches).and_then(|()| replies.take()))
-        {
+        let reported_length = replies.check(watches).and_then(|()| replies.take());
+        // An unexpected length or type means that another client has changed the key, so the next transaction fails.
+        self.target_length = match (&executed, reported_length) {
             _ if self.guard == Guard::None => Ok(target_length),
             (Err(Error::Changed), _) => Err(Error::Changed),
             (_, Ok(current_length)) if target_length == current_length => Ok(current_length),

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use redis::{FromRedisValue, Value};
+use redis::{Cmd, FromRedisValue, Value};
 
 use super::connection::{CommandExecutor, Error, Side, command, parse};
 use super::key::{Key, PAGE_ELEMENTS_MAX, check_size};
@@ -22,6 +22,16 @@ type Info = HashMap<String, Value>;
 
 /// A pending entry's id, consumer, idle time and number of deliveries.
 type Pending = (String, Vec<u8>, u64, u64);
+
+/// What [`copy_entries`] wrote to the target.
+struct CopiedEntries {
+    /// The number of messages, without placeholders.
+    length: usize,
+    /// The id of the first message.
+    first: Option<(u64, u64)>,
+    /// Placeholders before the first message stand for trimmed ones, the others for deleted ones.
+    placeholders: Vec<(u64, u64)>,
+}
 
 /// Copies a stream to a key that the target does not have.
 pub(super) fn copy(
@@ -41,40 +51,7 @@ pub(super) fn copy(
         command("XGROUP", ("CREATE", target_name, "import", 0, "MKSTREAM")),
         command("XGROUP", ("DESTROY", target_name, "import")),
     ])?;
-    let (mut start, mut length) = ("-".to_owned(), 0);
-    // Placeholders before the first message stand for trimmed ones, the others for deleted ones.
-    let (mut first, mut placeholders) = (None, Vec::new());
-    loop {
-        let read = command("XRANGE", (name, &start, &last, "COUNT", key.page_elements()));
-        let (mut page, mut end) = (BTreeMap::new(), last.clone());
-        for entry in source.query::<Vec<Value>>(&read)? {
-            let (id, fields): (String, Vec<Vec<u8>>) = parse(entry)?;
-            check_size(fields.iter().map(Vec::len).sum())?;
-            page.insert(parse_id(&id)?, command("XADD", (target_name, &id, fields)));
-            end = id;
-        }
-        length += page.len();
-        first = first.or(page.keys().next().copied());
-        for group in &groups {
-            each_pending(name, group, &start, &end, source, |pending| {
-                for (id, ..) in pending {
-                    let parsed_id = parse_id(&id)?;
-                    if !page.contains_key(&parsed_id) && placeholders.len() < PLACEHOLDERS_MAX {
-                        page.insert(parsed_id, command("XADD", (target_name, &id, &PLACEHOLDER)));
-                        placeholders.push(parsed_id);
-                    }
-                }
-                Ok(())
-            })?;
-        }
-        let writes: Vec<_> = page.into_values().collect();
-        writes.chunks(PAGE_ELEMENTS_MAX).try_for_each(|writes| target.execute(writes))?;
-        summary.tick();
-        if end == last {
-            break;
-        }
-        start = format!("({end}");
-    }
+    let entries = copy_entries(key, &groups, &last, source, target, summary)?;
     // Redis 6 has neither counter.
     let added = field::<Option<u64>>(&info, "entries-added")?.map(|it| ("ENTRIESADDED", it));
     let deleted =
@@ -85,17 +62,7 @@ pub(super) fn copy(
     for group in &groups {
         summary.drop_pending(copy_group(key, group, source, target)?);
     }
-    if placeholders.is_empty() {
-        return Ok(());
-    }
-    // `XDEL` raises the highest deleted id, which `XSETID` cannot reset to 0-0. `XTRIM` leaves it.
-    placeholders.retain(|id| first.is_some_and(|first| *id > first));
-    for page in placeholders.chunks(PAGE_ELEMENTS_MAX) {
-        let ids: Vec<_> =
-            page.iter().map(|(time, sequence)| format!("{time}-{sequence}")).collect();
-        target.execute(&[command("XDEL", (target_name, ids))])?;
-    }
-    target.execute(&[command("XTRIM", (target_name, "MAXLEN", length)), set_counters])
+    remove_placeholders(key, entries, set_counters, target)
 }
 
 /// Whether the target's stream is only a partial copy, which no client has appended to or read in a group. That holds
@@ -118,6 +85,74 @@ pub(super) fn is_subset(
     let (id, fields): (String, Vec<Vec<u8>>) = parse(entry.clone())?;
     Ok(fields == PLACEHOLDER.map(str::as_bytes)
         || source.query::<Vec<Value>>(&command("XRANGE", (name, &id, &id)))? == last)
+}
+
+/// Copies the messages up to the id `last`, and adds a placeholder for each pending entry that has no message.
+fn copy_entries(
+    key: &Key,
+    groups: &[Info],
+    last: &str,
+    source: &mut dyn CommandExecutor,
+    target: &mut dyn CommandExecutor,
+    summary: &mut Summary,
+) -> Result<CopiedEntries, Error> {
+    let (name, target_name) = (&key.name, key.target());
+    let (mut start, mut length) = ("-".to_owned(), 0);
+    let (mut first, mut placeholders) = (None, Vec::new());
+    loop {
+        let read = command("XRANGE", (name, &start, last, "COUNT", key.page_elements()));
+        let (mut page, mut end) = (BTreeMap::new(), last.to_owned());
+        for entry in source.query::<Vec<Value>>(&read)? {
+            let (id, fields): (String, Vec<Vec<u8>>) = parse(entry)?;
+            check_size(fields.iter().map(Vec::len).sum())?;
+            page.insert(parse_id(&id)?, command("XADD", (target_name, &id, fields)));
+            end = id;
+        }
+        length += page.len();
+        first = first.or(page.keys().next().copied());
+        for group in groups {
+            each_pending(name, group, &start, &end, source, |pending| {
+                for (id, ..) in pending {
+                    let parsed_id = parse_id(&id)?;
+                    if !page.contains_key(&parsed_id) && placeholders.len() < PLACEHOLDERS_MAX {
+                        page.insert(parsed_id, command("XADD", (target_name, &id, &PLACEHOLDER)));
+                        placeholders.push(parsed_id);
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        let writes: Vec<_> = page.into_values().collect();
+        writes.chunks(PAGE_ELEMENTS_MAX).try_for_each(|writes| target.execute(writes))?;
+        summary.tick();
+        if end == last {
+            break;
+        }
+        start = format!("({end}");
+    }
+    Ok(CopiedEntries { length, first, placeholders })
+}
+
+/// Removes the placeholders, if any, and then restores the stream's counters with `set_counters`.
+fn remove_placeholders(
+    key: &Key,
+    entries: CopiedEntries,
+    set_counters: Cmd,
+    target: &mut dyn CommandExecutor,
+) -> Result<(), Error> {
+    let CopiedEntries { length, first, mut placeholders } = entries;
+    let target_name = key.target();
+    if placeholders.is_empty() {
+        return Ok(());
+    }
+    // `XDEL` raises the highest deleted id, which `XSETID` cannot reset to 0-0. `XTRIM` leaves it.
+    placeholders.retain(|id| first.is_some_and(|first| *id > first));
+    for page in placeholders.chunks(PAGE_ELEMENTS_MAX) {
+        let ids: Vec<_> =
+            page.iter().map(|(time, sequence)| format!("{time}-{sequence}")).collect();
+        target.execute(&[command("XDEL", (target_name, ids))])?;
+    }
+    target.execute(&[command("XTRIM", (target_name, "MAXLEN", length)), set_counters])
 }
 
 /// Copies a consumer group. Returns the number of pending entries that were dropped, because the target has neither

@@ -56,13 +56,13 @@ pub(super) fn report(
         let each: Vec<_> = replicas.iter().map(describe).collect();
         output::line(&printable(&format!("OK on {holding} of {all}: {}", each.join(", "))))
     };
-    match converged {
-        true => printed,
-        false if is_everywhere => {
-            Err(Exit::NotConverged.because(format!("written everywhere, but not within {limit:?}")))
-        }
-        false => Err(Exit::NotConverged
-            .because("written, but not everywhere yet; the others get it when they catch up")),
+    if converged {
+        printed
+    } else if is_everywhere {
+        Err(Exit::NotConverged.because(format!("written everywhere, but not within {limit:?}")))
+    } else {
+        Err(Exit::NotConverged
+            .because("written, but not everywhere yet; the others get it when they catch up"))
     }
 }
 
@@ -77,13 +77,11 @@ fn poll_replicas(
         let holders = connection.members("QUORUMOR.TRACE")?;
         let answered_at = sent.elapsed();
         for holder in holders.iter().filter(|it| it.field("state") == "holds") {
-            let time = |name| holder.field(name).parse().ok().map(Duration::from_micros);
-            let confirmed = requested_at + time("answered-after-us").unwrap_or_default();
-            let arrived = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
-            // A replica that has not recorded the arrival, as below wire level 25, reports the time of a later query.
-            // The confirmation time is an upper bound.
-            let arrived = arrived.unwrap_or(confirmed).min(confirmed);
-            times.entry(holder.field("node").to_owned()).or_insert((arrived, confirmed));
+            times.entry(holder.field("node").to_owned()).or_insert(holder_times(
+                holder,
+                requested_at,
+                answered_at,
+            ));
         }
         let members = connection.members("QUORUMOR.MEMBERS")?;
         let up = members.iter().filter(|it| it.field("state") == "up");
@@ -94,10 +92,11 @@ fn poll_replicas(
             limit.saturating_sub(sent.elapsed()).min(SLOW_LINK_TIME).as_millis() as u64;
         let peers = holders.len().saturating_sub(1);
         // A 0.5.0 node reports no arrival times. If its only unconfirmed peers are up but slow, fall back to `WAIT`.
-        if holders.iter().all(|it| it.field("arrived-us-ago").is_empty())
-            && holders.iter().any(is_silent)
-            && !holders.iter().any(|it| is_away(it) || it.field("state") == "lacks")
-            && peers > 0
+        let lacks_arrival_times = holders.iter().all(|it| it.field("arrived-us-ago").is_empty());
+        let only_slow_peers_remain = holders.iter().any(is_silent)
+            && !holders.iter().any(|it| is_away(it) || it.field("state") == "lacks");
+        let needs_wait = lacks_arrival_times && only_slow_peers_remain && peers > 0;
+        if needs_wait
             && timeout_ms > 0
             && connection.query::<usize>(&command("WAIT", (peers, timeout_ms)))? >= peers
         {
@@ -120,6 +119,21 @@ fn poll_replicas(
         }
         std::thread::sleep(sent.elapsed() / PAUSE_DIVISOR);
     }
+}
+
+/// Returns when the write arrived at `holder` and when it was confirmed, given the start and end of the poll.
+fn holder_times(
+    holder: &Member,
+    requested_at: Duration,
+    answered_at: Duration,
+) -> (Duration, Duration) {
+    let time = |name| holder.field(name).parse().ok().map(Duration::from_micros);
+    let confirmed = requested_at + time("answered-after-us").unwrap_or_default();
+    let arrived = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
+    // A replica that has not recorded the arrival, as below wire level 25, reports the time of a later query.
+    // The confirmation time is an upper bound.
+    let arrived = arrived.unwrap_or(confirmed).min(confirmed);
+    (arrived, confirmed)
 }
 
 fn describe(Replica { name, arrived_ms, away, .. }: &Replica) -> String {

@@ -92,31 +92,8 @@ fn summary(opened: &ServingNode, settings: &Settings, is_new: bool) -> String {
         None => "no secret: this machine only",
     };
     let discovery = if config.discovery { "LAN discovery on" } else { "LAN discovery off" };
-    let is_unprotected = settings.protected_mode == Some(YesNo::No);
-    let redis_access =
-        match (settings.requirepass_file.is_some(), resp.address().ip().is_loopback()) {
-            (true, _) => "password required",
-            (false, true) => "no password: this machine only",
-            (false, false) if is_unprotected && settings.tls_ca_cert_file.is_some() => {
-                "client certificate required"
-            }
-            (false, false) if is_unprotected => "NO PASSWORD: open to anyone who can connect",
-            (false, false) => "no password: clients of other machines are refused",
-        };
-    let http_access = match http.address().ip().is_loopback() {
-        _ if settings.http_auth == Some(HttpAuth::Always) => {
-            "status is open; backup and admin need the password, on this machine too"
-        }
-        true if settings.requirepass_file.is_some() => {
-            "this machine only, without the password; --http-auth always requires it"
-        }
-        true => "this machine only",
-        false if settings.requirepass_file.is_some() => {
-            "status is open; backup and admin need the password, except on this machine"
-        }
-        false if is_unprotected => "STATUS, BACKUP AND RESTORE are open to anyone who can connect",
-        false => "status and metrics are open to anyone who can connect",
-    };
+    let redis_access = redis_access(settings, resp.address().ip().is_loopback());
+    let http_access = http_access(settings, http.address().ip().is_loopback());
     let shards = node.layout().map_or_else(String::new, |layout| {
         let (shards, replicas) = (layout.shards(), layout.replicas());
         format!("  shards {shards}, each on {replicas} of the nodes  (quorumor shards)\n")
@@ -152,6 +129,39 @@ fn summary(opened: &ServingNode, settings: &Settings, is_new: bool) -> String {
         resp.address().port(),
         http = http.address(),
     )
+}
+
+/// Describes who can use the Redis listener.
+fn redis_access(settings: &Settings, is_loopback: bool) -> &'static str {
+    let is_unprotected = settings.protected_mode == Some(YesNo::No);
+    match (settings.requirepass_file.is_some(), is_loopback) {
+        (true, _) => "password required",
+        (false, true) => "no password: this machine only",
+        (false, false) if is_unprotected && settings.tls_ca_cert_file.is_some() => {
+            "client certificate required"
+        }
+        (false, false) if is_unprotected => "NO PASSWORD: open to anyone who can connect",
+        (false, false) => "no password: clients of other machines are refused",
+    }
+}
+
+/// Describes who can use the HTTP listener.
+fn http_access(settings: &Settings, is_loopback: bool) -> &'static str {
+    let is_unprotected = settings.protected_mode == Some(YesNo::No);
+    match (settings.requirepass_file.is_some(), is_loopback) {
+        _ if settings.http_auth == Some(HttpAuth::Always) => {
+            "status is open; backup and admin need the password, on this machine too"
+        }
+        (true, true) => "this machine only, without the password; --http-auth always requires it",
+        (false, true) => "this machine only",
+        (true, false) => {
+            "status is open; backup and admin need the password, except on this machine"
+        }
+        (false, false) if is_unprotected => {
+            "STATUS, BACKUP AND RESTORE are open to anyone who can connect"
+        }
+        (false, false) => "status and metrics are open to anyone who can connect",
+    }
 }
 
 /// Describes the data directory and its durability.
