@@ -84,7 +84,7 @@ impl Challenge {
             self.latency_ms,
             if self.has_partitions { PARTITIONS } else { "" }
         );
-        Profile::parse(self.name, &text).expect("a test parses every challenge's")
+        Profile::parse(self.name, &text).expect("a test parses every challenge's profile")
     }
 }
 
