@@ -31,12 +31,12 @@ fn pause(rows: &[&Row]) -> Option<String> {
     let is_paused = |row: &&Row| {
         WORST.value(row) > TO_ALL.value(row).map(|it| PAUSE_MS_MIN.max(PAUSE_FACTOR * it))
     };
-    let cause = match names.is_empty() {
-        true => rows.iter().any(is_paused).then(|| "there was a pause".to_owned())?,
-        false if seconds >= 1.0 => {
-            format!("during the run, {names} dropped out for over {seconds} s")
-        }
-        false => format!("during the run, {names} dropped out"),
+    let cause = if names.is_empty() {
+        rows.iter().any(is_paused).then(|| "there was a pause".to_owned())?
+    } else if seconds >= 1.0 {
+        format!("during the run, {names} dropped out for over {seconds} s")
+    } else {
+        format!("during the run, {names} dropped out")
     };
     let longest = |metric: Metric| {
         let (time, row) = rows

@@ -155,16 +155,15 @@ impl Run {
         let history = recorder.history(&observed.final_states);
         let has_reads =
             point.is_strong() || conditions.reads_back || conditions.external_system().is_some();
-        let staleness = match is_unsharded && !has_reads {
+        let staleness = if conditions.has_readers() {
             // These reads follow no write, so they have no time since its acknowledgement.
-            _ if conditions.has_readers() => {
-                Staleness { curve: Vec::new(), ..Staleness::of_reads(&observed.reads) }
-            }
-            true => Staleness::of_replicas(&history),
-            false if point.shape.is_some() && !has_reads => {
-                Staleness::of_reads_at_once(&observed.reads)
-            }
-            false => Staleness::of_reads(&observed.reads),
+            Staleness { curve: Vec::new(), ..Staleness::of_reads(&observed.reads) }
+        } else if is_unsharded && !has_reads {
+            Staleness::of_replicas(&history)
+        } else if point.shape.is_some() && !has_reads {
+            Staleness::of_reads_at_once(&observed.reads)
+        } else {
+            Staleness::of_reads(&observed.reads)
         };
         let margin = observed.clock_error.unwrap_or_default();
         let detail = Detail {
