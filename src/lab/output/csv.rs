@@ -19,35 +19,35 @@ pub(in crate::lab) fn write(
     let mut csv = csv::Writer::from_writer(to);
     let (nodes_max, default_detail) =
         (runs.iter().map(|run| run.nodes).max().unwrap_or(0), Detail::default());
-    let appended_cells = |detail: &Detail| {
-        let mut cells = vec![("format_version".to_owned(), version.to_string())];
-        cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
-        let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
-        let fields = objects.iter().filter_map(Value::as_object).flatten();
-        cells.extend(fields.map(|(name, value)| (name.clone(), cell(value))));
-        cells.sort_by_key(|(name, _)| {
-            LATER_COLUMNS.iter().position(|it| it.contains(&name.as_str()))
-        });
-        let times = detail.issue_to_all_ms.as_ref().map(|it| it.times).unwrap_or_default();
-        let times = PERCENTILE_NAMES.iter().zip([times.p50, times.p90, times.p99, times.max]);
-        cells.extend(times.map(|(name, time)| {
-            (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), number_cell))
-        }));
-        cells.sort_by_key(|(name, _)| LAST_COLUMNS.iter().position(|it| it == name));
-        cells.into_iter()
-    };
+    let appended = |detail| appended_cells(detail, version, nodes_max).into_iter();
     csv.write_record(
-        names().chain(
-            appended_cells(details.first().unwrap_or(&default_detail)).map(|(name, _)| name),
-        ),
+        names().chain(appended(details.first().unwrap_or(&default_detail)).map(|(name, _)| name)),
     )?;
     for (at, run) in runs.iter().enumerate() {
         let detail = details.get(at).unwrap_or(&default_detail);
         csv.write_record(
-            values(run, detail).into_iter().chain(appended_cells(detail).map(|(_, value)| value)),
+            values(run, detail).into_iter().chain(appended(detail).map(|(_, value)| value)),
         )?;
     }
     csv.flush()
+}
+
+/// The name and value of each column from `format_version` on, in the order in which the formats added them.
+fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(String, String)> {
+    let mut cells = vec![("format_version".to_owned(), version.to_string())];
+    cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
+    let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
+    let fields = objects.iter().filter_map(Value::as_object).flatten();
+    cells.extend(fields.map(|(name, value)| (name.clone(), cell(value))));
+    // Both sorts are stable and `None` sorts first, so they move the listed columns to the end.
+    cells.sort_by_key(|(name, _)| LATER_COLUMNS.iter().position(|it| it.contains(&name.as_str())));
+    let times = detail.issue_to_all_ms.as_ref().map(|it| it.times).unwrap_or_default();
+    let times = PERCENTILE_NAMES.iter().zip([times.p50, times.p90, times.p99, times.max]);
+    cells.extend(times.map(|(name, time)| {
+        (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), number_cell))
+    }));
+    cells.sort_by_key(|(name, _)| LAST_COLUMNS.iter().position(|it| it == name));
+    cells
 }
 
 fn cell(value: &Value) -> String {

@@ -19,8 +19,32 @@ impl Network {
     /// Returns the profile as TOML. If it is used with more nodes than were measured, the extra ones join the largest
     /// group.
     pub(crate) fn profile(&self) -> String {
-        let (groups, size) = (self.groups(), self.members.len());
+        let groups = self.groups();
         let typical = (0..groups.len()).rev().max_by_key(|it| groups[*it].len()).unwrap_or(0);
+        let mut lines = self.header_lines();
+        let port = self
+            .own_rate(median(groups[typical].iter().filter_map(|it| self.members[*it].sends_mbit)));
+        lines.push(format!("port = {}", rate(port)));
+        if self.medium_mbit.is_some() {
+            let wireless = (0..groups.len()).filter(|it| self.members[groups[*it][0]].wireless);
+            lines.push(format!(
+                "medium = {} # inferred from transfers that ran at once",
+                rate(self.medium_mbit)
+            ));
+            lines.push(format!(
+                "wireless = [{}] # inferred",
+                Vec::from_iter(wireless.map(group)).join(", ")
+            ));
+        }
+        self.write_groups(&groups, typical, &mut lines);
+        self.write_rates(port, &mut lines);
+        self.write_links(&groups, typical, &mut lines);
+        lines.join("\n") + "\n"
+    }
+
+    /// The opening comments, the description and the number of nodes.
+    fn header_lines(&self) -> Vec<String> {
+        let size = self.members.len();
         let comment = |text: &str| {
             wrapped(&format!("# {}", printable(text)), "# ", 100).trim_end().to_owned()
         };
@@ -36,24 +60,12 @@ impl Network {
             quoted(&format!("A measured LAN of {size} members. {}", self.weakest()))
         ));
         lines.push(format!("nodes = {size}"));
-        // Ignore a rate close to the shared medium's: it measures the medium, or is only a lower bound for the member.
-        let own_rate = |rate: Option<f64>| {
-            rate.filter(|it| self.medium_mbit.is_none_or(|all| !(0.4..1.3).contains(&(it / all))))
-        };
-        let port =
-            own_rate(median(groups[typical].iter().filter_map(|it| self.members[*it].sends_mbit)));
-        lines.push(format!("port = {}", rate(port)));
-        if self.medium_mbit.is_some() {
-            let wireless = (0..groups.len()).filter(|it| self.members[groups[*it][0]].wireless);
-            lines.push(format!(
-                "medium = {} # inferred from transfers that ran at once",
-                rate(self.medium_mbit)
-            ));
-            lines.push(format!(
-                "wireless = [{}] # inferred",
-                Vec::from_iter(wireless.map(group)).join(", ")
-            ));
-        }
+        lines
+    }
+
+    /// Writes `[groups]`. `typical` is the index of the largest group.
+    fn write_groups(&self, groups: &[Vec<usize>], typical: usize, lines: &mut Vec<String>) {
+        let size = self.members.len();
         lines.push("\n[groups] # node 0 is the first primary".to_owned());
         lines.extend(
             self.members
@@ -72,21 +84,30 @@ impl Network {
                 Vec::from_iter(members.iter().map(usize::to_string).chain(further)).join(", ")
             ));
         }
-        let entry = |it: &Member, mbit| format!("{} = {}", key(&it.name), rate(own_rate(mbit)));
-        let differs = |it: &&Member| match own_rate(it.sends_mbit).zip(port) {
+    }
+
+    /// Writes `[ports]` for the members whose rate differs from the typical `port`, and then `[downlinks]`.
+    fn write_rates(&self, port: Option<f64>, lines: &mut Vec<String>) {
+        let entry =
+            |it: &Member, mbit| format!("{} = {}", key(&it.name), rate(self.own_rate(mbit)));
+        let differs = |it: &&Member| match self.own_rate(it.sends_mbit).zip(port) {
             Some((one, other)) => one.max(other) > RATE_FACTOR * one.min(other),
-            None => it.sends_mbit.is_some() && own_rate(it.sends_mbit) != port,
+            None => it.sends_mbit.is_some() && self.own_rate(it.sends_mbit) != port,
         };
         lines.push("\n[ports]".to_owned());
         lines.extend(self.members.iter().filter(differs).map(|it| entry(it, it.sends_mbit)));
         lines.push("\n[downlinks] # where the receiver was the limit".to_owned());
         let is_limited = |member: &&Member| {
             let mut others = self.members.iter().filter(|it| it.name != member.name);
-            own_rate(member.receives_mbit)
+            self.own_rate(member.receives_mbit)
                 .is_some_and(|rate| others.any(|it| it.sends_mbit > Some(1.5 * rate)))
         };
         lines.extend(self.members.iter().filter(is_limited).map(|it| entry(it, it.receives_mbit)));
-        let all = Vec::from_iter(0..size);
+    }
+
+    /// Writes `[default]` from the typical group, and a `[[link]]` for each other pair of groups and each outlier.
+    fn write_links(&self, groups: &[Vec<usize>], typical: usize, lines: &mut Vec<String>) {
+        let all = Vec::from_iter(0..self.members.len());
         let default_path =
             self.between(&groups[typical], &groups[typical]).or_else(|| self.between(&all, &all));
         lines.extend(default_path.map(|it| {
@@ -107,7 +128,11 @@ impl Network {
                 .take(OUTLIER_PAIRS_MAX)
                 .map(|it| link(key(&it.names[0]), key(&it.names[1]), it.path)),
         );
-        lines.join("\n") + "\n"
+    }
+
+    /// Ignores a rate close to the shared medium's: it measures the medium, or is only a lower bound for the member.
+    fn own_rate(&self, rate: Option<f64>) -> Option<f64> {
+        rate.filter(|it| self.medium_mbit.is_none_or(|all| !(0.4..1.3).contains(&(it / all))))
     }
 }
 

@@ -367,93 +367,7 @@ impl Report {
     fn results_table(&self, columns: Option<usize>) -> String {
         let has_several_runs = self.config.runs > 1;
         let has_theory = self.configurations.iter().any(|summary| summary.theory_ms.is_some());
-        let has_modes = self.rows.iter().any(|row| row.level() != "eventual");
-        let mut names = vec!["profile", "nodes", "strategy"];
-        names.extend(has_modes.then_some("mode"));
-        names.extend(["verdict", "issue to all p50", "p90", "p99", "max", "ack p50", "ack p99"]);
-        names.push("acked/s");
-        names.extend(["available", "gap", "msgs/write", "bytes/write", "conflicts"]);
-        names.extend(if has_several_runs { &["p50 of runs", "p99 of runs"][..] } else { &[] });
-        names.extend(if has_theory { &["theory p50", "p99"][..] } else { &[] });
-        // Newer columns go last, because scripts select columns by position.
-        let (base_columns, has_details) =
-            (names.len(), self.rows.iter().any(|row| row.totals.inversions.is_some()));
-        if has_details {
-            names.extend(["ack to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
-        }
-        names.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
-        let swept = self.rows.first().map_or(&[][..], |row| &row.swept);
-        let has_topologies = self.rows.iter().any(|row| row.names_topology);
-        names.extend(has_topologies.then_some("topology"));
-        names.extend(swept.iter().map(|axis| axis.titles().0));
-        names.extend(swept.contains(&Swept::Missed).then_some("joiner"));
-        let has_faults = self.rows.iter().any(|row| row.totals.conditions.faults.is_some());
-        names.extend(has_faults.then_some("faults"));
-        let has_voters = self.rows.iter().any(|row| row.totals.measures.voters.is_some());
-        names.extend(has_voters.then_some("voters down"));
-        let mut lists = vec![("workload", List::Workload), ("read at", List::ReadAt)];
-        lists.retain(|it| self.rows.iter().any(|row| it.1.value(row).is_some()));
-        names.extend(lists.iter().map(|it| it.0));
-        let mut rows = Vec::new();
-        for result_row in &self.rows {
-            let (summary, conditions) = (&result_row.summary, &result_row.totals.conditions);
-            let to_all = &result_row.totals.issue_to_all_ms;
-            let mut row = vec![
-                printable(&summary.profile),
-                summary.nodes.to_string(),
-                conditions
-                    .external_system()
-                    .map_or(result_row.method().to_string(), |_| "-".to_owned()),
-            ];
-            row.extend(has_modes.then(|| result_row.level()));
-            row.push(summary.verdict.word().to_owned());
-            row.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(median));
-            row.extend([summary.ack_ms.p50, summary.ack_ms.p99].map(median));
-            row.extend([
-                median(result_row.acked_per_second()),
-                result_row.available(),
-                median(summary.gap_ms.worst()),
-            ]);
-            row.extend(result_row.costs().map(median));
-            row.push(summary.conflicts.to_string());
-            if has_several_runs {
-                row.extend([to_all.p50, to_all.p99].map(range));
-            }
-            if let Some(expected) = summary.theory_ms {
-                let (low, high) = (short(expected.run_p50_low), short(expected.run_p50_high));
-                row.push(format!("{} [{low}..{high}]", short(expected.p50)));
-                row.push(short(expected.p99));
-            }
-            if has_details {
-                row.resize(base_columns, "-".to_owned());
-                let clock = conditions
-                    .external_system()
-                    .map_or(result_row.totals.clock.to_string(), |_| "-".to_owned());
-                row.extend([summary.converge_ms.p50, summary.converge_ms.p99].map(median));
-                row.extend([result_row.stale(), clock, result_row.older_won()]);
-                row.push(if result_row.totals.saturated { "yes" } else { "no" }.to_owned());
-                row.extend(result_row.shape().map(|shape| shape.to_string()));
-                row.extend(has_topologies.then(|| conditions.topology.to_string()));
-                row.extend(
-                    swept.iter().map(|axis| result_row.value(*axis).map_or("-".to_owned(), plain)),
-                );
-                row.extend(conditions.joiner.map(|it| it.to_string().replace(" node", "")));
-                row.extend(
-                    has_faults
-                        .then(|| conditions.faults.as_deref().unwrap_or("-").replace(' ', ",")),
-                );
-                let voters =
-                    result_row.totals.measures.voters_down.zip(result_row.totals.measures.voters);
-                row.extend(
-                    has_voters.then(|| {
-                        voters.map_or("-".to_owned(), |(down, all)| format!("{down}/{all}"))
-                    }),
-                );
-            }
-            row.extend(lists.iter().map(|it| it.1.value(result_row).unwrap_or("-".to_owned())));
-            rows.push(row);
-        }
-        table::fitted(&names, &rows, if has_modes { 5 } else { 4 }, columns)
+        ResultsTable::new(&self.rows, has_several_runs, has_theory).text(columns)
     }
 
     fn findings(&self) -> Findings<'_> {
@@ -605,6 +519,134 @@ impl Report {
         let _ = writeln!(text, "{}\n{result}", brief::all_notes(&self.rows, &self.notes, columns));
         let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);
         let _ = writeln!(text, "  {}", self.command);
+    }
+}
+
+/// The table with one line per row. Each `_names` method has a `_cells` method that yields the same columns.
+struct ResultsTable<'a> {
+    rows: &'a [Row],
+    swept: &'a [Swept],
+    has_several_runs: bool,
+    has_theory: bool,
+    has_modes: bool,
+    has_details: bool,
+    has_topologies: bool,
+    has_faults: bool,
+    has_voters: bool,
+}
+
+impl<'a> ResultsTable<'a> {
+    fn new(rows: &'a [Row], has_several_runs: bool, has_theory: bool) -> Self {
+        Self {
+            rows,
+            swept: rows.first().map_or(&[][..], |row| &row.swept),
+            has_several_runs,
+            has_theory,
+            has_modes: rows.iter().any(|row| row.level() != "eventual"),
+            has_details: rows.iter().any(|row| row.totals.inversions.is_some()),
+            has_topologies: rows.iter().any(|row| row.names_topology),
+            has_faults: rows.iter().any(|row| row.totals.conditions.faults.is_some()),
+            has_voters: rows.iter().any(|row| row.totals.measures.voters.is_some()),
+        }
+    }
+
+    fn text(&self, columns: Option<usize>) -> String {
+        let mut names = self.base_names();
+        let base_columns = names.len();
+        // Newer columns go last, because scripts select columns by position.
+        names.extend(self.detail_names());
+        let mut lists = vec![("workload", List::Workload), ("read at", List::ReadAt)];
+        lists.retain(|it| self.rows.iter().any(|row| it.1.value(row).is_some()));
+        names.extend(lists.iter().map(|it| it.0));
+        let mut lines = Vec::new();
+        for row in self.rows {
+            let mut cells = self.base_cells(row);
+            if self.has_details {
+                cells.resize(base_columns, "-".to_owned());
+                cells.extend(self.detail_cells(row));
+            }
+            cells.extend(lists.iter().map(|(_, list)| list.value(row).unwrap_or("-".to_owned())));
+            lines.push(cells);
+        }
+        table::fitted(&names, &lines, if self.has_modes { 5 } else { 4 }, columns)
+    }
+
+    fn base_names(&self) -> Vec<&'static str> {
+        let mut names = vec!["profile", "nodes", "strategy"];
+        names.extend(self.has_modes.then_some("mode"));
+        names.extend(["verdict", "issue to all p50", "p90", "p99", "max", "ack p50", "ack p99"]);
+        names.push("acked/s");
+        names.extend(["available", "gap", "msgs/write", "bytes/write", "conflicts"]);
+        names.extend(if self.has_several_runs { &["p50 of runs", "p99 of runs"][..] } else { &[] });
+        names.extend(if self.has_theory { &["theory p50", "p99"][..] } else { &[] });
+        names
+    }
+
+    fn base_cells(&self, row: &Row) -> Vec<String> {
+        let (summary, conditions) = (&row.summary, &row.totals.conditions);
+        let to_all = &row.totals.issue_to_all_ms;
+        let mut cells = vec![
+            printable(&summary.profile),
+            summary.nodes.to_string(),
+            conditions.external_system().map_or(row.method().to_string(), |_| "-".to_owned()),
+        ];
+        cells.extend(self.has_modes.then(|| row.level()));
+        cells.push(summary.verdict.word().to_owned());
+        cells.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(median));
+        cells.extend([summary.ack_ms.p50, summary.ack_ms.p99].map(median));
+        cells.extend([
+            median(row.acked_per_second()),
+            row.available(),
+            median(summary.gap_ms.worst()),
+        ]);
+        cells.extend(row.costs().map(median));
+        cells.push(summary.conflicts.to_string());
+        if self.has_several_runs {
+            cells.extend([to_all.p50, to_all.p99].map(range));
+        }
+        if let Some(expected) = summary.theory_ms {
+            let (low, high) = (short(expected.run_p50_low), short(expected.run_p50_high));
+            cells.push(format!("{} [{low}..{high}]", short(expected.p50)));
+            cells.push(short(expected.p99));
+        }
+        cells
+    }
+
+    fn detail_names(&self) -> Vec<&'static str> {
+        let mut names = Vec::new();
+        if self.has_details {
+            names.extend(["ack to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
+        }
+        names.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
+        names.extend(self.has_topologies.then_some("topology"));
+        names.extend(self.swept.iter().map(|axis| axis.titles().0));
+        names.extend(self.swept.contains(&Swept::Missed).then_some("joiner"));
+        names.extend(self.has_faults.then_some("faults"));
+        names.extend(self.has_voters.then_some("voters down"));
+        names
+    }
+
+    fn detail_cells(&self, row: &Row) -> Vec<String> {
+        let (summary, conditions) = (&row.summary, &row.totals.conditions);
+        let mut cells = Vec::new();
+        let clock =
+            conditions.external_system().map_or(row.totals.clock.to_string(), |_| "-".to_owned());
+        cells.extend([summary.converge_ms.p50, summary.converge_ms.p99].map(median));
+        cells.extend([row.stale(), clock, row.older_won()]);
+        cells.push(if row.totals.saturated { "yes" } else { "no" }.to_owned());
+        cells.extend(row.shape().map(|shape| shape.to_string()));
+        cells.extend(self.has_topologies.then(|| conditions.topology.to_string()));
+        cells.extend(self.swept.iter().map(|axis| row.value(*axis).map_or("-".to_owned(), plain)));
+        cells.extend(conditions.joiner.map(|it| it.to_string().replace(" node", "")));
+        cells.extend(
+            self.has_faults.then(|| conditions.faults.as_deref().unwrap_or("-").replace(' ', ",")),
+        );
+        let voters = row.totals.measures.voters_down.zip(row.totals.measures.voters);
+        cells.extend(
+            self.has_voters
+                .then(|| voters.map_or("-".to_owned(), |(down, all)| format!("{down}/{all}"))),
+        );
+        cells
     }
 }
 

@@ -200,22 +200,32 @@ impl Axes {
             it.conditions.read_at = Some(if it.is_strong() { place } else { ReadAt::Local });
         });
         for point in &mut points {
-            point.keeps_clients = self.keeps_clients;
-            point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
-            point.configuration.nodes += usize::from(point.has_non_voter);
-            point.zipf_ranks = point.conditions.has_readers().then_some(YCSB_RANKS);
-            point.conditions.reads_back = self.reads_back();
-            if self.reads_back() || point.conditions.has_readers() {
-                point.config.value_bytes = point.config.value_bytes.max(VALUE_BYTES_DISTINCT);
-            }
-            if point.conditions.workload == Some(Mix::Append) {
-                point.config.keys = 1;
-            }
-            point.has_distinct_keys = self.missed.len() + self.programs.len() > 0;
-            if !self.programs.is_empty() {
-                point.config.keys = point.config.writes;
-            }
+            self.complete(point);
         }
+        self.vary_layouts(points)
+    }
+
+    /// Sets the parameters that follow from the axes and from the values that the point has on them.
+    fn complete(&self, point: &mut Point) {
+        point.keeps_clients = self.keeps_clients;
+        point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
+        point.configuration.nodes += usize::from(point.has_non_voter);
+        point.zipf_ranks = point.conditions.has_readers().then_some(YCSB_RANKS);
+        point.conditions.reads_back = self.reads_back();
+        if self.reads_back() || point.conditions.has_readers() {
+            point.config.value_bytes = point.config.value_bytes.max(VALUE_BYTES_DISTINCT);
+        }
+        if point.conditions.workload == Some(Mix::Append) {
+            point.config.keys = 1;
+        }
+        point.has_distinct_keys = self.missed.len() + self.programs.len() > 0;
+        if !self.programs.is_empty() {
+            point.config.keys = point.config.writes;
+        }
+    }
+
+    /// With `--shards`, replaces each point with one for each layout that is compared.
+    fn vary_layouts(&self, points: Vec<Point>) -> Vec<Point> {
         let Some(layout) = self.layout else { return points };
         let shaped = |point: Point| {
             let shapes = Shape::compared(layout, point.configuration.nodes).into_iter();

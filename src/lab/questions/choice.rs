@@ -64,22 +64,9 @@ impl<'a> Findings<'a> {
         );
         let answered = answered.or_else(|| fitting.find_map(try_answer));
         let views = views(answered.as_ref().map(|it| it.0), &all);
-        let ratio = |list: List, sentences| {
-            let (scope, rows) = fix_other_lists(all.clone(), |it| it == list);
-            paragraph(&scope, sweep::answer(list, &rows).into_iter().take(sentences).collect())
-        };
-        parts.push(match (answered, &custom_lists[..]) {
-            (Some((_, answer)), _) => answer,
-            (None, [] | [_]) => {
-                ratio(custom_lists.first().copied().unwrap_or(List::Mode), usize::MAX)
-            }
-            (None, [_, _]) => {
-                let both = custom_lists.iter().map(|list| ratio(*list, 1));
-                let short =
-                    both.filter(|it| (1..=WORDS_MAX).contains(&it.split_whitespace().count()));
-                short.reduce(|one, other| format!("{one} {other}")).unwrap_or(NO_RANKING.to_owned())
-            }
-            (None, _) => NO_RANKING.to_owned(),
+        parts.push(match answered {
+            Some((_, answer)) => answer,
+            None => ratio_text(&custom_lists, &all),
         });
         parts.extend(attached::remarks(&all, name).filter(|_| is_attached));
         parts.extend(losses::remarks(&all));
@@ -119,6 +106,23 @@ impl Study {
             );
         }
         Some(sentences.join(" "))
+    }
+}
+
+/// The answer for rows that fit no question: a ratio for each list that the user varied, if there are at most two.
+fn ratio_text(custom_lists: &[List], all: &[&Row]) -> String {
+    let ratio = |list: List, sentences| {
+        let (scope, rows) = fix_other_lists(all.to_vec(), |it| it == list);
+        paragraph(&scope, sweep::answer(list, &rows).into_iter().take(sentences).collect())
+    };
+    match custom_lists {
+        [] | [_] => ratio(custom_lists.first().copied().unwrap_or(List::Mode), usize::MAX),
+        [_, _] => {
+            let both = custom_lists.iter().map(|list| ratio(*list, 1));
+            let short = both.filter(|it| (1..=WORDS_MAX).contains(&it.split_whitespace().count()));
+            short.reduce(|one, other| format!("{one} {other}")).unwrap_or(NO_RANKING.to_owned())
+        }
+        _ => NO_RANKING.to_owned(),
     }
 }
 

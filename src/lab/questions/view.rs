@@ -64,6 +64,7 @@ impl<'a> View<'a> {
             || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
         let lists = [List::Profile].into_iter().chain((!shows_sizes).then_some(SIZE));
         let defaults = Vec::from_iter(lists.filter_map(|it| Some((it, it.primary_default(rows)?))));
+        // The key has one letter per list, `a` for its default value and `b` for any other, so defaults sort first.
         let mut settings = split_by(rows.iter().copied(), |row| {
             let is_usual = defaults.iter().map(|(list, it)| list.value(row).as_deref() == Some(it));
             is_usual.map(|it| if it { 'a' } else { 'b' }).collect()

@@ -95,32 +95,9 @@ impl Measures {
         let latency = point.configuration.profile.common_latency();
         measures.latency_ms =
             latency.filter(|_| is_ideal && point.conditions.store.is_none()).map(milliseconds);
-        let budget = point
-            .configuration
-            .profile
-            .medium
-            .map(|it| it.get() as f64 * point.config.issuing().as_secs_f64().max(1.0));
-        measures.medium_percent =
-            budget.map(|it| (100.0 * observed.costs.bytes as f64 / it).round());
+        measures.record_medium_load(point, observed);
         measures.zipf_ranks = point.zipf_ranks;
-        // Profiles and node names both number the nodes starting at the first primary.
-        let first = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
-        let number = |node| {
-            if node == 0 {
-                first
-            } else if node == first {
-                0
-            } else {
-                node
-            }
-        };
-        let ports = &point.configuration.profile.ports;
-        let mut rates =
-            Vec::from_iter(history.writes.iter().map(|it| ports.rate(number(it.planned.node))));
-        rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
-        let port = rates.get(rates.len() / 2).copied().unwrap_or(ports.rate(0));
-        measures.port_mbit = port.or(ports.lowest()).map(|it| it.get() as f64 * 8.0 / 1e6);
-        measures.writer_port_unlimited = port.is_none() && measures.port_mbit.is_some();
+        measures.record_port_rate(point, history, observed);
         if let Some(k) = point.conditions.rumor {
             measures.record_rumors(history, observed);
             let theory = rounded(100.0 * theory::rumor_residue(k));
@@ -141,6 +118,39 @@ impl Measures {
             (measures.hops_p50_ms, measures.hops_max_ms) = (times.p50, times.max);
         }
         measures
+    }
+
+    /// Records how much of a shared medium's capacity the run used.
+    fn record_medium_load(&mut self, point: &Point, observed: &Observed) {
+        let capacity_bytes = point
+            .configuration
+            .profile
+            .medium
+            .map(|it| it.get() as f64 * point.config.issuing().as_secs_f64().max(1.0));
+        self.medium_percent =
+            capacity_bytes.map(|it| (100.0 * observed.costs.bytes as f64 / it).round());
+    }
+
+    /// Records the median rate of the writers' ports, or the lowest rate of any port if that median is unlimited.
+    fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
+        // Profiles and node names both number the nodes starting at the first primary.
+        let first = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
+        let number = |node| {
+            if node == 0 {
+                first
+            } else if node == first {
+                0
+            } else {
+                node
+            }
+        };
+        let ports = &point.configuration.profile.ports;
+        let mut rates =
+            Vec::from_iter(history.writes.iter().map(|it| ports.rate(number(it.planned.node))));
+        rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
+        let port = rates.get(rates.len() / 2).copied().unwrap_or(ports.rate(0));
+        self.port_mbit = port.or(ports.lowest()).map(|it| it.get() as f64 * 8.0 / 1e6);
+        self.writer_port_unlimited = port.is_none() && self.port_mbit.is_some();
     }
 
     /// Records the polling resolution. `gaps` holds, for each arrival, the most by which it may be timed late.

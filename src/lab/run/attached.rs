@@ -17,7 +17,7 @@ use futures_lite::future;
 use crate::lab::plan::axes::{Axes, Method};
 use crate::lab::plan::config::{CompareConfig, Consistency, Links, Spreading};
 use crate::lab::plan::point::{ATTACHED, Point};
-use crate::lab::results::finished::Measurements;
+use crate::lab::results::finished::{Measurements, Run};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_9;
@@ -174,48 +174,8 @@ impl Attached<'_> {
             let why = "the node reaches no peer: start another and check `quorumor members`";
             return Err(AttachError::Refused(why.to_owned()));
         };
-        let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
-        if let Some(((shards, replicas), live)) = layout.zip(fewest_replicas) {
-            let needs_majority = cluster.mode == Mode::Strong || self.switches_mode(&cluster);
-            if live == 0 || needs_majority && 2 * live <= replicas {
-                return Err(AttachError::Refused(format!(
-                    "a shard has only {live} of {replicas} replicas up: start the nodes that `quorumor shards` \
-                     shows as down. Nothing was changed"
-                )));
-            }
-            measurements.notes.push(format!(
-                "The cluster is partitioned with --shards {shards} --replicas {replicas}. A write has reached \
-                 all when every live replica of its shard holds it."
-            ));
-        }
-        if measurements.question.as_deref() == Some("failover") {
-            let refuse = |why: &str| Err(AttachError::Refused(why.to_owned()));
-            if self.points(&cluster, session.names().len()).len() * self.config.runs > 1 {
-                return refuse(
-                    "one failure shows one run: give each flag a single value, and leave out --runs",
-                );
-            } else if layout.and(fewest_replicas) == Some(1) {
-                return refuse(
-                    "a shard has only one replica up, so no other could take over: see `quorumor shards`",
-                );
-            } else if cluster.mode == Mode::Strong && self.switches_mode(&cluster) {
-                return refuse(
-                    "strong mode could not be restored while a machine is down: run `quorumor mode eventual` first",
-                );
-            }
-        }
-        if measurements.question.as_deref() == Some("gossip")
-            && cluster.mode == Mode::Strong
-            && !self.switches_mode(&cluster)
-        {
-            return Err(AttachError::NoGossip);
-        } else if session.level < LEVEL_0_9 && !self.axes.read_at.is_empty() {
-            return Err(AttachError::Refused(
-                "timing reads needs wire level 28: finish the upgrade".to_owned(),
-            ));
-        } else if session.level < LEVEL_0_9 && self.config.value_bytes >= VALUE_BYTES_MIN {
-            self.announce(EQUAL_VALUES.to_owned(), measurements);
-        }
+        self.check_shards(&cluster, measurements)?;
+        self.check_question(&session, &cluster, measurements)?;
         self.announce_absent(&session, &cluster, measurements)?;
         if !session.reports_dots() {
             self.announce(NOT_UPGRADED.to_owned(), measurements);
@@ -231,6 +191,68 @@ impl Attached<'_> {
                 .push(format!("Gossip settings are shown for {own} and differ at {others}."));
         }
         Ok((session, cluster))
+    }
+
+    /// In a partitioned cluster, refuses to measure if a shard has too few live replicas, and notes the layout.
+    fn check_shards(
+        &self,
+        cluster: &Description,
+        measurements: &mut Measurements,
+    ) -> Result<(), AttachError> {
+        let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
+        if let Some(((shards, replicas), live)) = layout.zip(fewest_replicas) {
+            let needs_majority = cluster.mode == Mode::Strong || self.switches_mode(cluster);
+            if live == 0 || needs_majority && 2 * live <= replicas {
+                return Err(AttachError::Refused(format!(
+                    "a shard has only {live} of {replicas} replicas up: start the nodes that `quorumor shards` \
+                     shows as down. Nothing was changed"
+                )));
+            }
+            measurements.notes.push(format!(
+                "The cluster is partitioned with --shards {shards} --replicas {replicas}. A write has reached \
+                 all when every live replica of its shard holds it."
+            ));
+        }
+        Ok(())
+    }
+
+    /// Refuses an experiment that the flags or the cluster's mode, layout or wire level rule out.
+    fn check_question<R: Relay>(
+        &self,
+        session: &Session<'_, R>,
+        cluster: &Description,
+        measurements: &mut Measurements,
+    ) -> Result<(), AttachError> {
+        let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
+        if measurements.question.as_deref() == Some("failover") {
+            let refuse = |why: &str| Err(AttachError::Refused(why.to_owned()));
+            if self.points(cluster, session.names().len()).len() * self.config.runs > 1 {
+                return refuse(
+                    "one failure shows one run: give each flag a single value, and leave out --runs",
+                );
+            } else if layout.and(fewest_replicas) == Some(1) {
+                return refuse(
+                    "a shard has only one replica up, so no other could take over: see `quorumor shards`",
+                );
+            } else if cluster.mode == Mode::Strong && self.switches_mode(cluster) {
+                return refuse(
+                    "strong mode could not be restored while a machine is down: run `quorumor mode eventual` first",
+                );
+            }
+        }
+        if measurements.question.as_deref() == Some("gossip")
+            && cluster.mode == Mode::Strong
+            && !self.switches_mode(cluster)
+        {
+            return Err(AttachError::NoGossip);
+        } else if session.level < LEVEL_0_9 && !self.axes.read_at.is_empty() {
+            return Err(AttachError::Refused(
+                "timing reads needs wire level 28: finish the upgrade".to_owned(),
+            ));
+        } else if session.level < LEVEL_0_9 && self.config.value_bytes >= VALUE_BYTES_MIN {
+            self.announce(EQUAL_VALUES.to_owned(), measurements);
+        }
+        Ok(())
     }
 
     /// Reports the unreachable members. Refuses a comparison that switches modes, unless they are a minority.
@@ -269,18 +291,7 @@ impl Attached<'_> {
         cluster: &Description,
         measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
-        let restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
-        let keys = self.config.keys + READ_KEYS;
-        let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
-        let terms = SessionTerms { coordinator: self.coordinator, keys, restore, absent };
-        // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
-        // decode.
-        let open =
-            if session.reports_dots() { Command::OpenHidden(terms) } else { Command::Open(terms) };
-        for peers in [&[0], &session.live()[1..]] {
-            session.request(peers, |_| open.clone()).await?;
-        }
-
+        self.open_session(session, cluster).await?;
         let (mut mode, mut epoch) = (cluster.mode, cluster.epoch);
         let mut points = self.points(cluster, session.names().len());
         points.sort_by_key(|it| it.configuration.consistency != consistency(mode));
@@ -323,34 +334,7 @@ impl Attached<'_> {
             let mut delays = Delays::default();
             for run in 0..self.config.runs {
                 (self.report)(Update::Run { point, total });
-                let before = Disks::read(session).await?;
-                let (mut watch, notify) =
-                    (DropoutMonitor::new(session).await?, |it: &str| self.notify(it));
-                if point.keeps_clients {
-                    notify(&watch.instruction(point.config.issuing()));
-                }
-                let mut run = future::or(
-                    Box::pin(runner.run(run, &mut delays)),
-                    watch.run(point.keeps_clients, &notify),
-                )
-                .await?;
-                run.detail.dropouts = watch.dropouts();
-                if 2 * session.dropout_messages().len()
-                    > session.ids().len() + session.absent().len()
-                {
-                    // Their leases may have expired, in which case they have deleted the probe keys.
-                    return Err(AttachError::Unreachable(
-                        "most peers dropped out, so the run was discarded".to_owned(),
-                    ));
-                } else if point.keeps_clients && run.detail.dropouts.is_empty() {
-                    return Err(AttachError::NoFailure);
-                }
-                let disks = Disks::read(session).await?.since(&before);
-                if session.ready().await?.values().any(|it| (it.mode, it.epoch) != (mode, epoch)) {
-                    session.request_all(|_| Command::KeepMode).await?;
-                    return Err(AttachError::ModeChanged);
-                }
-                disks.record_in(&mut run);
+                let run = self.run_once(&runner, run, (mode, epoch), &mut delays).await?;
                 measurements.runs.push(run);
             }
             let slowest = delays.describe(&session.names()).filter(|_| !self.axes.is_focused());
@@ -363,6 +347,63 @@ impl Attached<'_> {
         measurements.runs.first().map(drop).ok_or_else(|| {
             AttachError::Refused("no peer has the role that --read-at names".to_owned())
         })
+    }
+
+    /// Opens the session at every live peer, with the mode to restore at its end.
+    async fn open_session<R: Relay>(
+        &self,
+        session: &Session<'_, R>,
+        cluster: &Description,
+    ) -> Result<(), AttachError> {
+        let restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
+        let keys = self.config.keys + READ_KEYS;
+        let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
+        let terms = SessionTerms { coordinator: self.coordinator, keys, restore, absent };
+        // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
+        // decode.
+        let open =
+            if session.reports_dots() { Command::OpenHidden(terms) } else { Command::Open(terms) };
+        for peers in [&[0], &session.live()[1..]] {
+            session.request(peers, |_| open.clone()).await?;
+        }
+        Ok(())
+    }
+
+    /// Measures one run while it watches for dropouts. Fails if most peers drop out, if an expected failure does not
+    /// happen, or if a peer has left `mode_and_epoch`.
+    async fn run_once<R: Relay>(
+        &self,
+        runner: &Runner<'_, R>,
+        run: usize,
+        mode_and_epoch: (Mode, u32),
+        delays: &mut Delays,
+    ) -> Result<Run, AttachError> {
+        let Runner { session, point, .. } = *runner;
+        let before = Disks::read(session).await?;
+        let (mut watch, notify) = (DropoutMonitor::new(session).await?, |it: &str| self.notify(it));
+        if point.keeps_clients {
+            notify(&watch.instruction(point.config.issuing()));
+        }
+        let mut run =
+            future::or(Box::pin(runner.run(run, delays)), watch.run(point.keeps_clients, &notify))
+                .await?;
+        run.detail.dropouts = watch.dropouts();
+        let members = session.ids().len() + session.absent().len();
+        if 2 * session.dropout_messages().len() > members {
+            // Their leases may have expired, in which case they have deleted the probe keys.
+            return Err(AttachError::Unreachable(
+                "most peers dropped out, so the run was discarded".to_owned(),
+            ));
+        } else if point.keeps_clients && run.detail.dropouts.is_empty() {
+            return Err(AttachError::NoFailure);
+        }
+        let disks = Disks::read(session).await?.since(&before);
+        if session.ready().await?.values().any(|it| (it.mode, it.epoch) != mode_and_epoch) {
+            session.request_all(|_| Command::KeepMode).await?;
+            return Err(AttachError::ModeChanged);
+        }
+        disks.record_in(&mut run);
+        Ok(run)
     }
 
     fn points(&self, cluster: &Description, nodes: usize) -> Vec<Point> {

@@ -42,39 +42,17 @@ pub(in crate::lab) async fn measure(
     point: &Point,
     run_state: &RunState,
 ) -> Result<Run, RunError> {
-    let (deadline, last) = (point.config.deadline, testbed.size() - 1);
+    let deadline = point.config.deadline;
     let placement = form(testbed, point).await?;
     let clients =
         Clients { testbed, point, run_state, placement: &placement, latest: Default::default() };
-    if point.conditions.workload.is_some() {
-        clients.store_keys().await.then_some(()).ok_or(RunError::NotLoaded)?;
-        let agreed =
-            poll_until(testbed, FORMING_TIME_MAX, || agree(testbed, &placement).then_some(()))
-                .await;
-        agreed.ok_or(RunError::NotLoaded)?;
-    }
-    if let Some(joiner) = point.conditions.joiner {
-        clients.preload().await;
-        poll_until(testbed, deadline, || agree(testbed, &placement).then_some(())).await;
-        if joiner == Joiner::Returning {
-            if point.has_late_joiner {
-                testbed.start(last).await?;
-                let joined = || Placement::read(testbed).filter(|it| agree(testbed, it));
-                poll_until(testbed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
-            }
-            testbed.stop(last).await;
-        }
-    }
+    preload(&clients).await?;
 
     let first = placement.shards[0].primary(testbed).unwrap_or(placement.shards[0].replicas[0]);
     // Profiles, charts and exports number the nodes starting at the first primary.
     let mut numbers: Vec<_> = (0..testbed.size()).collect();
     numbers.swap(0, first);
-    let mut down = run_state.failure_order.clone();
-    if point.conditions.voters_wanted.is_some() || point.has_non_voter {
-        down.sort_by_key(|node| !placement.shards[0].voters.contains(node));
-    }
-    down.truncate(point.conditions.down);
+    let down = nodes_down(point, run_state, &placement);
     let outages = Outages::new(point, &numbers, &placement, &down);
     testbed.begin(first);
     down.iter().for_each(|node| testbed.silence(*node, true));
@@ -93,12 +71,7 @@ pub(in crate::lab) async fn measure(
         conflicts: run_state.conflicts(),
         seconds,
     };
-    let live = placement
-        .shards
-        .iter()
-        .flat_map(|it| &it.replicas)
-        .filter(|node| testbed.id(**node).is_some());
-    let copies = live.count() as f64 / placement.shards.len() as f64;
+    let copies = live_copies(testbed, &placement);
     let peers = numbers.iter().map(|it| format!("n{}", it + 1)).collect();
     let mut observed = Observed {
         costs,
@@ -124,11 +97,11 @@ pub(in crate::lab) async fn measure(
     let mut run = Run::new(point, run_state.run, &run_state.recorder, observed);
     run.detail.stranded = stranded;
     run.traces.iter_mut().for_each(|it| it.planned.node = numbers[it.planned.node]);
-    (run.detail.busy_percent, run.detail.measures.queued_percent) =
-        load.map(|it| (it.busy_percent, it.queued_percent)).unzip();
+    run.detail.busy_percent = load.as_ref().map(|it| it.busy_percent);
+    run.detail.measures.queued_percent = load.map(|it| it.queued_percent);
     let voters = Some(placement.shards[0].voters.len()).filter(|it| *it > 0);
-    (run.detail.measures.voters, run.detail.measures.voters_down) =
-        (voters, voters.and(Some(voters_down)));
+    run.detail.measures.voters = voters;
+    run.detail.measures.voters_down = voters.and(Some(voters_down));
     run.detail.layout = point.shape.map(|shape| {
         Footprint::of_run(
             shape,
@@ -177,6 +150,51 @@ async fn form(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunErr
     Ok(placement)
 }
 
+/// Writes the keys that must exist before the load, and stops the node that will return after it.
+async fn preload(clients: &Clients<'_, impl Testbed>) -> Result<(), RunError> {
+    let Clients { testbed, point, placement, .. } = *clients;
+    let (deadline, last) = (point.config.deadline, testbed.size() - 1);
+    if point.conditions.workload.is_some() {
+        clients.store_keys().await.then_some(()).ok_or(RunError::NotLoaded)?;
+        let agreed =
+            poll_until(testbed, FORMING_TIME_MAX, || agree(testbed, placement).then_some(())).await;
+        agreed.ok_or(RunError::NotLoaded)?;
+    }
+    if let Some(joiner) = point.conditions.joiner {
+        clients.preload().await;
+        poll_until(testbed, deadline, || agree(testbed, placement).then_some(())).await;
+        if joiner == Joiner::Returning {
+            if point.has_late_joiner {
+                testbed.start(last).await?;
+                let joined = || Placement::read(testbed).filter(|it| agree(testbed, it));
+                poll_until(testbed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
+            }
+            testbed.stop(last).await;
+        }
+    }
+    Ok(())
+}
+
+/// The nodes that are down from the start of the load. If the point distinguishes voters, they fail first.
+fn nodes_down(point: &Point, run_state: &RunState, placement: &Placement) -> Vec<usize> {
+    let mut down = run_state.failure_order.clone();
+    if point.conditions.voters_wanted.is_some() || point.has_non_voter {
+        down.sort_by_key(|node| !placement.shards[0].voters.contains(node));
+    }
+    down.truncate(point.conditions.down);
+    down
+}
+
+/// The mean number of running replicas per shard.
+fn live_copies(hosts: &impl Hosts, placement: &Placement) -> f64 {
+    let live = placement
+        .shards
+        .iter()
+        .flat_map(|it| &it.replicas)
+        .filter(|node| hosts.id(**node).is_some());
+    live.count() as f64 / placement.shards.len() as f64
+}
+
 /// Polls until the closure returns a value, or `within` has passed.
 pub(in crate::lab) async fn poll_until<T>(
     testbed: &impl Testbed,
@@ -220,7 +238,9 @@ fn drop_stranded(
         let held = Vec::from_iter(
             replicas.map(|node| hosts.with_shard(*node, shard, |it, _| it.holds(dot))),
         );
-        !point.is_strong() && held.contains(&None) && held.iter().flatten().max() == Some(&false)
+        let has_failed_replica = held.contains(&None);
+        let live_replicas_lack_it = held.contains(&Some(false)) && !held.contains(&Some(true));
+        !point.is_strong() && has_failed_replica && live_replicas_lack_it
     };
     let mut stranded = 0;
     for write in &run_state.recorder.history(&[]).writes {

@@ -42,6 +42,13 @@ const HUB_CANDIDATES: usize = 5;
 /// on a switch, and 1.0 on one medium.
 const SHARED_BELOW: f64 = 1.4;
 
+/// A transfer has slowed down if it reaches less than this fraction of its solo rate.
+const SLOWED_BELOW: f64 = 0.9;
+
+/// The hub may be wireless too if a transfer between two wireless members exceeds this fraction of the rate to the
+/// hub. With a wired hub, the fraction is 0.5.
+const WIRELESS_HUB_ABOVE: f64 = 0.75;
+
 /// The highest rate that is tested for a shared medium. Faster transfers may slow each other in the hub's CPU.
 const MEDIUM_MBIT_MAX: f64 = 300.0;
 
@@ -354,7 +361,7 @@ impl<R: Relay> LinkTest<'_, R> {
         slow.retain(|(node, sends, receives)| {
             *node != hub && sends.max(*receives) < MEDIUM_MBIT_MAX
         });
-        slow.sort_by(|one, other| one.1.total_cmp(&other.1));
+        slow.sort_by(|(_, sends, _), (_, other_sends, _)| sends.total_cmp(other_sends));
         for first in [0, slow.len().div_ceil(2)] {
             let Some([(anchor, sends, _), others @ ..]) = slow.get(first..) else { break };
             let mut sharing = Vec::new();
@@ -367,19 +374,21 @@ impl<R: Relay> LinkTest<'_, R> {
                     self.rates(&[(*anchor, hub), (hub, *node)], self.transfer_time()).await?;
                 // On a shared medium both transfers slow down. If only one does, its acknowledgements have queued
                 // behind the other.
-                let rate_fractions =
-                    <[f64; 2]>::try_from(both).ok().map(|it| [it[0] / sends, it[1] / receives]);
-                if rate_fractions
-                    .is_some_and(|[one, other]| one + other < SHARED_BELOW && one.max(other) < 0.9)
-                {
+                let is_shared = <[f64; 2]>::try_from(both).is_ok_and(|[to_hub, from_hub]| {
+                    let (one, other) = (to_hub / sends, from_hub / receives);
+                    one + other < SHARED_BELOW && one.max(other) < SLOWED_BELOW
+                });
+                if is_shared {
                     sharing.push((*node, *receives));
                 }
             }
-            let Some(rate) = median(sharing.iter().map(|it| it.1)) else { continue };
+            let Some(rate) = median(sharing.iter().map(|(_, rate)| *rate)) else { continue };
             // Between two wireless members, a packet is on the air twice.
-            let is_hub_wireless = self.total(&[(*anchor, sharing[0].0)]).await?
-                > Some(0.75 * sends)
-                && sharing.len() + 2 == members.len();
+            let (partner, _) = sharing[0];
+            let direct_rate = self.total(&[(*anchor, partner)]).await?;
+            let all_others_share = sharing.len() + 2 == members.len();
+            let is_hub_wireless =
+                direct_rate > Some(WIRELESS_HUB_ABOVE * sends) && all_others_share;
             for (node, member) in members {
                 member.wireless =
                     is_hub_wireless || node == anchor || sharing.iter().any(|it| it.0 == *node);

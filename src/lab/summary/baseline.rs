@@ -125,8 +125,16 @@ impl Baseline {
     /// Adjusts run number `run` of `point` to match the baseline's experiment, where an earlier release gave the same
     /// flags another meaning. Returns a note for each adjustment.
     pub(crate) fn align(&self, point: &mut Point, run: usize) -> Vec<&'static str> {
-        let (config, profile, mut notes) =
-            (&mut point.config, &mut point.configuration.profile, Vec::new());
+        let mut notes = Vec::new();
+        self.align_seed(point, run, &mut notes);
+        self.align_network(point, &mut notes);
+        self.align_load(point, &mut notes);
+        self.align_joiner(point, &mut notes);
+        notes
+    }
+
+    fn align_seed(&self, point: &mut Point, run: usize, notes: &mut Vec<&'static str>) {
+        let config = &mut point.config;
         let seed = |run| self.runs.iter().find(|it| it.result.run == run).map(|it| it.result.seed);
         if seed(0) == Some(config.seed)
             && let Some(earlier) = seed(run).filter(|it| *it != config.run_seed(run))
@@ -136,6 +144,10 @@ impl Baseline {
                 "The runs use the baseline's seeds. Pass the same --baseline to repeat them.",
             );
         }
+    }
+
+    fn align_network(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
+        let profile = &mut point.configuration.profile;
         let lacks_medium = |old: &Run| {
             old.result.profile == profile.name() && old.detail.measures.medium_percent.is_none()
         };
@@ -151,6 +163,9 @@ impl Baseline {
             Arc::make_mut(profile).ports = Ports::default();
             notes.push("As in the baseline, each link has its own 1 Gbit/s. Without --baseline, a node's links share one port.");
         }
+    }
+
+    fn align_load(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let details = || self.runs.iter().map(|it| &it.detail);
         if details().any(|it| it.conditions.has_readers() && it.measures.zipf_ranks.is_none())
             && point.zipf_ranks.take().is_some()
@@ -162,6 +177,9 @@ impl Baseline {
         {
             notes.push("As in the baseline, the failing node has no clients. Without --baseline, it keeps them until it fails.");
         }
+    }
+
+    fn align_joiner(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let had_voter = |Run { result, detail, .. }: &Run| {
             (result.consistency, result.nodes) == (Consistency::Strong, point.configuration.nodes)
                 && detail.conditions.joiner == Some(Joiner::Returning)
@@ -173,7 +191,6 @@ impl Baseline {
         {
             notes.push("As in the baseline, the returning node votes. Without --baseline it does not, like the new node.");
         }
-        notes
     }
 
     pub(crate) fn runs(&self) -> &[Run] {

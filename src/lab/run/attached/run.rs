@@ -13,6 +13,7 @@ use super::{AttachError, Relay};
 use crate::lab::plan::config::Spreading;
 use crate::lab::plan::point::Point;
 use crate::lab::plan::read_at::ReadAt;
+use crate::lab::plan::workload::PlannedWrite;
 use crate::lab::results::finished::Run;
 use crate::lab::results::record::{Measured, NodeEnd, Observed, ReachedBy, Recorder, Route};
 use crate::lab::results::result::Costs;
@@ -68,51 +69,13 @@ impl<R: Relay> Runner<'_, R> {
     pub(super) async fn run(&self, run: usize, delays: &mut Delays) -> Result<Run, AttachError> {
         let mut offsets = self.session.offsets().await?;
         let (live, peers) = (self.session.live(), self.session.names());
-        let mut plan = self.point.config.workload(live.len(), run).plan();
-        let mut steps = Vec::new();
-        for write in &mut plan {
-            write.node = live[write.node];
-            let step = Step {
-                write: write.index,
-                at: write.at,
-                key: write.key,
-                is_read: false,
-                is_local: false,
-            };
-            steps.push((write.node, step));
-        }
+        let (plan, steps) = self.plan_writes(&live, run);
         let load = self.phase(&steps, self.point.config.value_bytes, &mut offsets).await?;
 
         let reached_by =
             if self.session.reports_dots() { ReachedBy::Dot } else { ReachedBy::Stamp };
         let recorder = Recorder::with(reached_by, peers.len(), &plan);
-        for named in load.arrivals.writes.iter().filter(|it| it.write < plan.len()) {
-            recorder.amend(named.write, |it| it.dot = Some((named.shard, named.dot)));
-        }
-        let (mut final_states, mut routes, ids) =
-            (vec![None; peers.len()], Vec::new(), self.session.ids());
-        for (peer, records) in &load.records {
-            for (write, at) in records.issued.iter().filter(|it| it.0 < plan.len()) {
-                recorder.issued(*write, *at);
-            }
-            for (write, stamp, at) in records.acked.iter().filter(|it| it.0 < plan.len()) {
-                recorder.acked(*write, *stamp, *at);
-            }
-            for (key, stamp, at) in records.seen.iter().filter(|it| it.0 < self.point.config.keys) {
-                recorder.seen(*peer, *key, *stamp, *at);
-            }
-            for (write, at) in load.arrivals.received.get(peer).into_iter().flatten() {
-                recorder.received(*peer, *write, *at);
-            }
-            let (digest_hash, fingerprint) = records.summary;
-            final_states[*peer] =
-                Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint });
-            for shard in &records.shards {
-                routes.extend(Route::all(*peer, &shard.arrivals, |id| {
-                    ids.iter().position(|it| *it == id)
-                }));
-            }
-        }
+        let (mut final_states, routes) = self.replay(&load, plan.len(), peers.len(), &recorder);
         delays.add(&recorder.history_at(load.records.keys().copied()));
         let by_shard = self.layout.map(|layout| self.evaluate_shards(layout, &recorder, &load));
         final_states.retain(|_| by_shard.is_none());
@@ -166,6 +129,66 @@ impl<R: Relay> Runner<'_, R> {
             self.record_read_waits(&operations, read_phase.costs, &mut run).await?;
         }
         Ok(run)
+    }
+
+    /// Plans the run's writes on the `live` peers. Also returns each write as a step, with the peer that issues it.
+    fn plan_writes(&self, live: &[usize], run: usize) -> (Vec<PlannedWrite>, Vec<(usize, Step)>) {
+        let mut plan = self.point.config.workload(live.len(), run).plan();
+        let mut steps = Vec::new();
+        for write in &mut plan {
+            write.node = live[write.node];
+            let step = Step {
+                write: write.index,
+                at: write.at,
+                key: write.key,
+                is_read: false,
+                is_local: false,
+            };
+            steps.push((write.node, step));
+        }
+        (plan, steps)
+    }
+
+    /// Feeds the peers' records into `recorder`, and returns each peer's final state and the routes of the writes.
+    fn replay(
+        &self,
+        load: &Phase,
+        write_count: usize,
+        peer_count: usize,
+        recorder: &Recorder,
+    ) -> (Vec<Option<NodeEnd>>, Vec<Route>) {
+        for named in load.arrivals.writes.iter().filter(|it| it.write < write_count) {
+            recorder.amend(named.write, |it| it.dot = Some((named.shard, named.dot)));
+        }
+        let (mut final_states, mut routes, ids) =
+            (vec![None; peer_count], Vec::new(), self.session.ids());
+        for (peer, records) in &load.records {
+            for (write, at) in records.issued.iter().filter(|(write, ..)| *write < write_count) {
+                recorder.issued(*write, *at);
+            }
+            for (write, stamp, at) in
+                records.acked.iter().filter(|(write, ..)| *write < write_count)
+            {
+                recorder.acked(*write, *stamp, *at);
+            }
+            for (key, stamp, at) in
+                records.seen.iter().filter(|(key, ..)| *key < self.point.config.keys)
+            {
+                recorder.seen(*peer, *key, *stamp, *at);
+            }
+            for (write, at) in load.arrivals.received.get(peer).into_iter().flatten() {
+                recorder.received(*peer, *write, *at);
+            }
+            let (digest_hash, fingerprint) = records.summary;
+            final_states[*peer] =
+                Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint });
+            for shard in &records.shards {
+                routes.extend(Route::all(*peer, &shard.arrivals, |id| {
+                    ids.iter().position(|it| *it == id)
+                }));
+            }
+        }
+        (final_states, routes)
     }
 
     async fn record_read_waits(
@@ -293,7 +316,8 @@ impl<R: Relay> Runner<'_, R> {
         let (session, seed) = (self.session, fastrand::u64(..));
         let spreading = self.spreading.map(|it| (it.strategy, it.eager));
         let prepare = |peer| {
-            let steps = steps.iter().filter(|it| it.0 == peer).map(|it| it.1).collect();
+            let steps =
+                steps.iter().filter(|(owner, _)| *owner == peer).map(|(_, step)| *step).collect();
             Command::Prepare(Plan {
                 spreading,
                 seed,
@@ -306,7 +330,7 @@ impl<R: Relay> Runner<'_, R> {
         let one_way = offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
         let start = session.now() + START_MARGIN + 2 * one_way;
         session.request_all(|peer| Command::Start(offsets[&peer].to_peer(start))).await?;
-        let end = start + steps.last().map(|it| it.1.at).unwrap_or_default();
+        let end = start + steps.last().map(|(_, step)| step.at).unwrap_or_default();
         Timer::after(end.saturating_sub(session.now())).await;
         let deadline = Instant::now() + self.point.config.deadline;
         let (mut sent, mut arrivals) = (self.converge(deadline).await?, Arrivals::default());
@@ -319,24 +343,12 @@ impl<R: Relay> Runner<'_, R> {
 
         let mut records = self.collect(steps.len()).await?;
         let earlier = std::mem::replace(offsets, session.offsets().await?);
-        let mut errors = Vec::new();
-        for (peer, Records { issued, acked, seen, reads, .. }) in &mut records {
-            let before = earlier[peer];
-            let after = offsets.get(peer).copied().unwrap_or(before);
-            errors.push(before.error().max(after.error()));
-            let times = issued.iter_mut().map(|it| &mut it.1);
-            let times = times.chain(acked.iter_mut().chain(seen).map(|it| &mut it.2));
-            let received = arrivals.received.get_mut(peer).into_iter().flatten();
-            let times = times.chain(received.map(|it| &mut it.1));
-            for time in times.chain(reads.iter_mut().map(|it| &mut it.1)) {
-                *time = before.to_coordinator(after, *time).saturating_sub(start);
-            }
-        }
-        errors.sort_unstable();
+        let clock_error =
+            to_coordinator_times(&mut records, &mut arrivals, &earlier, offsets, start);
         let losers: BTreeSet<_> = records.values().flat_map(|it| &it.losers).collect();
         let conflicts = arrivals.conflicts.unwrap_or(losers.len()) as u64;
         let costs = Costs { messages, bytes, conflicts, seconds };
-        Ok(Phase { records, arrivals, costs, clock_error: errors.iter().rev().take(2).sum() })
+        Ok(Phase { records, arrivals, costs, clock_error })
     }
 
     /// Waits until the peers agree on the probe keys or the deadline passes. Returns the messages and bytes that they
@@ -428,6 +440,32 @@ impl<R: Relay> Runner<'_, R> {
         });
         Ok(records.collect())
     }
+}
+
+/// Converts the peers' times to the coordinator's clock, counted from `start`. `earlier` and `later` are the offsets
+/// before and after the phase. Returns the sum of the two largest errors, which bounds that between any two peers.
+fn to_coordinator_times(
+    records: &mut ByPeer<Records>,
+    arrivals: &mut Arrivals,
+    earlier: &ByPeer<Offset>,
+    later: &ByPeer<Offset>,
+    start: Duration,
+) -> Duration {
+    let mut errors = Vec::new();
+    for (peer, Records { issued, acked, seen, reads, .. }) in records {
+        let before = earlier[peer];
+        let after = later.get(peer).copied().unwrap_or(before);
+        errors.push(before.error().max(after.error()));
+        let times = issued.iter_mut().map(|(_, at)| at);
+        let times = times.chain(acked.iter_mut().chain(seen).map(|(_, _, at)| at));
+        let received = arrivals.received.get_mut(peer).into_iter().flatten();
+        let times = times.chain(received.map(|(_, at)| at));
+        for time in times.chain(reads.iter_mut().map(|(_, at, _)| at)) {
+            *time = before.to_coordinator(after, *time).saturating_sub(start);
+        }
+    }
+    errors.sort_unstable();
+    errors.iter().rev().take(2).sum()
 }
 
 impl Phase {
