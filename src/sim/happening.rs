@@ -80,7 +80,7 @@ pub(super) enum Timer {
     Stream,
     /// A client that pipelines, by its number.
     Pipeline(u32),
-    /// A client of `promises`.
+    /// A client of `guarantees`.
     Guarantee,
     /// A client of a partitioned cluster, by its number.
     Client(u32),

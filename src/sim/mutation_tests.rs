@@ -76,7 +76,7 @@ impl MutationTest {
     }
 
     fn run(&self, seed: u64, broken: bool) -> Option<Fault> {
-        let scenario = Scenario::named(self.scenario).expect("there is one of this name");
+        let scenario = Scenario::named(self.scenario).expect("the scenario exists");
         let mut plan = scenario.plan(seed, None);
         (self.plan)(&mut plan);
         if self.hidden_loss == HiddenLoss::ReusesOrigin {
@@ -330,7 +330,7 @@ fn traffic_after_convergence_is_noticed() {
             true
         })
     };
-    MutationTest::new("calm", chatter).assert_detected("quiet", "nothing to say");
+    MutationTest::new("calm", chatter).assert_detected("quiet", "while idle");
 }
 
 #[test]
@@ -474,7 +474,8 @@ fn late_at_a_relay(plan: &mut Plan) {
     let profile = "description = 'one way is slow'\n[default]\nlatency = '1ms'\n\
                    [[link]]\nfrom = 0\nto = 1\none_way = true\nlatency = '2s'";
     plan.nodes = 4;
-    plan.wires = Wires::Profile(Box::new(Profile::parse("late", profile).expect("it is one")));
+    plan.wires =
+        Wires::Profile(Box::new(Profile::parse("late", profile).expect("the profile is valid")));
     plan.delivery = Delivery::Lossy;
     plan.detection = Duration::from_secs(60);
     plan.settings.fanout = 1;

@@ -69,8 +69,8 @@ impl Story {
             Wires::Profile(profile) => format!("as profile {} says", profile.name()),
         };
         let lost = match plan.delivery {
-            Delivery::Lossy => "what is lost stays lost",
-            Delivery::Reliable => "what is lost is sent again",
+            Delivery::Lossy => "lost messages are not resent",
+            Delivery::Reliable => "lost messages are resent",
         };
         self.line(world.now(), &format!("links: {wires}; {lost}"));
         let setup = &world.setup;
@@ -84,7 +84,7 @@ impl Story {
     pub(super) fn end(&mut self, world: &World, fault: Option<&Fault>) {
         let sentence = match fault {
             Some(fault) => format!("BROKEN {fault}"),
-            None => "the end: everybody has the same, and nobody has anything to say".to_owned(),
+            None => "the end: all replicas have converged and are idle".to_owned(),
         };
         self.line(world.now(), &sentence);
     }
@@ -228,17 +228,19 @@ impl Story {
                 format!("part {} of a delta{last}: {writes}{digest}", chunk.number + 1)
             }
             Message::Credit { .. } => "credit for one more part".to_owned(),
-            Message::Decline { .. } => "no more of this, another sends it".to_owned(),
+            Message::Decline { .. } => {
+                "a request to stop the delta, which another peer is sending".to_owned()
+            }
             Message::Ask { .. } => "the question whether it has a write".to_owned(),
             Message::Answer { covers: true, .. } => "the answer that it has it".to_owned(),
             Message::Answer { covers: false, .. } => "the answer that it lacks it".to_owned(),
             Message::Greet(handshake) => {
-                let resyncing = if handshake.filling { ", filling itself" } else { "" };
+                let resyncing = if handshake.filling { ", resyncing" } else { "" };
                 let you = handshake.you.map(|(_, member_state)| member_state);
                 let asks = if handshake.asks { ", asking for one" } else { "" };
                 let entry = handshake.entry.as_ref().map(|entry| self.stamp(entry.stamp));
                 format!(
-                    "greeting {} of life {} at {}{resyncing}, entry {entry:?}: you are {you:?}{asks}",
+                    "handshake {} of incarnation {} at {}{resyncing}, entry {entry:?}: you are {you:?}{asks}",
                     handshake.number, handshake.incarnation, handshake.lamport.0
                 )
             }
@@ -295,7 +297,7 @@ impl Story {
                 progress.expected.cells
             ),
             Event::Repaired { peer, cells } => {
-                format!("has compared everything with {}: {cells} cells mended", name(*peer))
+                format!("has compared everything with {}: {cells} cells repaired", name(*peer))
             }
             Event::GivenUp { peer, .. } => format!("gives up a delta with {}", name(*peer)),
             Event::Damage { peer, .. } => {
@@ -309,7 +311,7 @@ impl Story {
             Event::Unlisted { node } => format!("has no room in its roster for {}", name(*node)),
             Event::Claimed { dot } => format!("writes {dot}: by when deadlines have passed"),
             Event::Expired { count } => format!("forgets {count} keys that have expired"),
-            Event::Renewed { .. } => "goes on as a new origin".to_owned(),
+            Event::Renewed { .. } => "continues as a new origin".to_owned(),
             Event::Rebuilding { why } => format!("RESYNCS: {why}"),
             Event::Refilling => "asks another peer for a copy".to_owned(),
             Event::Redeleted { .. } | Event::Rewritten { .. } => return None,
@@ -375,8 +377,8 @@ fn describe_request(request: &ClientRequest) -> String {
         ClientRequest::Note(_, field) => {
             format!("set the field {} of {}", field.escape_ascii(), keys.join(", "))
         }
-        ClientRequest::Expire(_, Some(after)) => format!("end {} in {after:?}", keys.join(", ")),
-        ClientRequest::Expire(_, None) => format!("take the deadline of {} away", keys.join(", ")),
+        ClientRequest::Expire(_, Some(after)) => format!("expire {} in {after:?}", keys.join(", ")),
+        ClientRequest::Expire(_, None) => format!("remove the TTL of {}", keys.join(", ")),
         ClientRequest::Switch { to, without } => format!("switch to {to} without {without:?}"),
     }
 }
@@ -394,7 +396,7 @@ fn describe_act(world: &World, act: &Act) -> String {
         Act::Cut { from, to, one_way: false } => {
             format!("the links between {} and {} are cut", names(from), names(to))
         }
-        Act::Heal => "all cut links are mended".to_owned(),
+        Act::Heal => "all cut links are restored".to_owned(),
         Act::Pause(node) => format!("n{} freezes", node + 1),
         Act::Resume(node) => format!("n{} goes on", node + 1),
         Act::Crash(node) => match world.host(*node) {
@@ -404,7 +406,7 @@ fn describe_act(world: &World, act: &Act) -> String {
             }
             None => format!("n{} is dead already", node + 1),
         },
-        Act::End(node) => format!("n{} ends in order", node + 1),
+        Act::End(node) => format!("n{} shuts down cleanly", node + 1),
         Act::Restart(node) => match world.shard(*node) {
             Some(_) => format!("n{} is up already", node + 1),
             None if world.has_disks() => {
@@ -422,8 +424,8 @@ fn describe_act(world: &World, act: &Act) -> String {
         Act::Rebuild(node) => format!("n{} is told to resync", node + 1),
         Act::Tell { node, counter, value } => {
             let value = value.escape_ascii();
-            format!("n{} hears late of a write of {value} with counter {counter}", node + 1)
+            format!("n{} receives a delayed write of {value} with counter {counter}", node + 1)
         }
-        Act::FaultsEnd => "the faults end: links are whole, everybody is up".to_owned(),
+        Act::FaultsEnd => "the faults end: all links and nodes are up".to_owned(),
     }
 }

@@ -222,7 +222,7 @@ impl Trial<'_, StrongChecker> {
         // Locks are set with `SET NX`, so only one write may succeed.
         let done = writes.iter().filter(|it| acknowledged_at(it).is_some());
         if record.key().starts_with("lock") && done.count() > 1 {
-            let what = format!("was set twice where nothing was: {}", format_records(&writes));
+            let what = format!("was set twice by set-if-absent: {}", format_records(&writes));
             return Err(self.fault(node, "kept", what));
         }
         if record.read_value().is_none_or(|shown| {

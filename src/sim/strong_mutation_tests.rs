@@ -23,7 +23,7 @@ fn assert_caught(
     nodes: Option<usize>,
     checkers: &[&str],
 ) {
-    let scenario = Scenario::named(scenario).expect("it is one");
+    let scenario = Scenario::named(scenario).expect("the scenario exists");
     let mut others = Vec::new();
     for plan in (1..=SEEDS).map(|seed| scenario.plan(seed, nodes)) {
         let mut setup = Setup::trial(&plan);
@@ -133,7 +133,7 @@ fn a_trial_reaches_its_wire_level() {
         ("log", 2, super::setup::LEVEL_PREVIOUS),
         ("log", 16, LEVEL_FIRST),
     ] {
-        let plan = Scenario::named(scenario).expect("it is one").plan(seed, Some(3));
+        let plan = Scenario::named(scenario).expect("the scenario exists").plan(seed, Some(3));
         let mut world = World::with_setup(plan.clone(), Setup::trial(&plan), false);
         while let Some(happening) = world.next(world.faults_end() + plan.detection) {
             world.perform(happening);

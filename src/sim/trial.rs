@@ -232,7 +232,7 @@ impl<J: TrialChecker> Trial<'_, J> {
     pub(super) fn record_convergence(&mut self) {
         self.verdict.converged_after = Some(self.world.now().since(self.world.faults_end()));
         self.verdict.tally = *self.world.tally();
-        self.trace(|_| "everybody has the same".to_owned());
+        self.trace(|_| "all replicas have converged".to_owned());
     }
 
     /// Adds a line to the trace, if tracing is on.

@@ -525,7 +525,8 @@ impl Lan {
                 return self.compare();
             }
         }
-        let what = format!("no rest: {}", self.world.unsettled_reason().unwrap_or_default());
+        let what =
+            format!("did not converge: {}", self.world.unsettled_reason().unwrap_or_default());
         self.oracle.fail_with_stall(&self.world, None, &what);
     }
 

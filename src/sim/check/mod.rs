@@ -22,7 +22,7 @@
 //! | bounds | concurrent exchanges, and so their memory, stay within the limit | `bounds` |
 //! | alarm | no correct node is reported as damaged or malicious | `bounds` |
 //!
-//! The tests in `broken` inject bugs to show that each checker can fail.
+//! The tests in `mutation_tests` inject bugs to show that each checker can fail.
 
 mod acknowledged;
 mod answer;
@@ -451,7 +451,7 @@ impl Checks {
                     }
                 }
             }
-            // The oracle does not model these requests. `judged` checks those of strong mode.
+            // The oracle does not model these requests. `strong_check` checks those of strong mode.
             ClientRequest::Ask(_)
             | ClientRequest::Get(_)
             | ClientRequest::SetAbsent(..)

@@ -88,7 +88,7 @@ fn content(shard: &Shard, key: &[u8]) -> Option<(Stamp, Content)> {
 pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
     for (kind, count) in world.tally().kinds() {
         if kind != "open" && count.messages > 0 {
-            let text = format!("{} messages of kind {kind} with nothing to say", count.messages);
+            let text = format!("{} messages of kind {kind} while idle", count.messages);
             return Err(Fault::anywhere("quiet", text));
         }
     }
@@ -111,7 +111,7 @@ pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
                 return Err(Fault::at(node, "expired", text));
             }
             if shard.is_filling() {
-                return Err(Fault::at(node, "collected", "still fills itself".to_owned()));
+                return Err(Fault::at(node, "collected", "is still resyncing".to_owned()));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Fault scenarios for clusters in strong mode, and for clusters that switch modes.
 //!
 //! Clients at all nodes send requests on a few keys, of the kinds that the linearizability checker supports; see
-//! [`judged`](crate::sim::strong_check). In scenarios that switch, each key is written once or through one node only, and a
+//! [`strong_check`](crate::sim::strong_check). In scenarios that switch, each key is written once or through one node only, and a
 //! write that was acknowledged in either mode must survive.
 
 use std::time::Duration;
