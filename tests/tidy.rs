@@ -12,6 +12,8 @@
 mod jargon;
 #[path = "tidy/parts.rs"]
 mod parts;
+#[path = "tidy/serialized.rs"]
+mod serialized;
 #[path = "tidy/source.rs"]
 mod source;
 #[path = "tidy/tour.rs"]

@@ -168,6 +168,20 @@ fn tokens(code: &str) -> Vec<Token> {
     found
 }
 
+/// The tokens of a source text, in which each plain string literal is one token, with its quotes.
+pub(crate) fn tokens_and_strings(text: &str) -> Vec<String> {
+    let (code, pieces) = split(text);
+    let (mut found, mut rest, mut consumed) = (Vec::new(), code.chars(), 0);
+    for (at, string) in pieces.into_iter().filter(|(_, piece)| piece.starts_with('"')) {
+        let before: String = rest.by_ref().take(at - consumed).collect();
+        found.extend(tokens(&before).into_iter().map(|token| token.text));
+        found.push(string);
+        consumed = at;
+    }
+    found.extend(tokens(rest.as_str()).into_iter().map(|token| token.text));
+    found
+}
+
 fn is_name(text: &str) -> bool {
     text.starts_with(|c: char| c.is_alphabetic() || c == '_')
 }
