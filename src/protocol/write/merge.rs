@@ -7,22 +7,43 @@ use super::WritePath;
 use crate::protocol::command::change::Change;
 use crate::protocol::gossip::overlay::Carrier;
 use crate::protocol::lifecycle::roster::is_entry_of;
-use crate::protocol::model::cell::{CellWrite, Content, Write};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen, Write};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::role;
-use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Merge;
 use crate::protocol::store::claim::is_claims_key;
 use crate::protocol::store::flushed::is_marks_key;
-use crate::protocol::store::{Merged, NewCell};
+use crate::protocol::store::{Loser, Merged, NewCell};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::message::{RoundId, Span};
+use crate::protocol::wire::record::{Append, Mark};
 
 /// How many writes of a message are prefetched at a time: few enough to stay in the cache.
 const PREFETCHED_WRITES: usize = 64;
+
+/// Where a cell stands in its write, and how that write is merged.
+#[derive(Clone, Copy)]
+struct CellContext {
+    stamp: Stamp,
+    dot: Dot,
+    /// See [`Write::covers`].
+    covers: u32,
+    /// The writer's hint for the keyspace notification.
+    hint: Option<u64>,
+    /// Whether the write's next cell, if any, has another key.
+    is_last: bool,
+    is_join: bool,
+}
+
+/// A cell's journal record, which is written before the merge because the store consumes the cell.
+struct TentativeRecord {
+    start: Mark,
+    seen: Seen,
+}
 
 impl WritePath<'_> {
     /// Merges the cells of a write that this replica has not seen.
@@ -46,7 +67,6 @@ impl WritePath<'_> {
         let dots = write.dot()..=write.last_dot();
         self.state.hold_covered(&write);
         let Write { stamp, seq: first_seq, cells, covers, apart } = write;
-        let keeps_records = self.state.keeps_records();
         let (mut has_new_cell, mut all_won) = (false, true);
         // Readers must not see half of an atomic write or of a flush.
         let is_atomic =
@@ -64,95 +84,14 @@ impl WritePath<'_> {
             }
             has_new_cell = true;
             if role::is_filler(&cell) {
-                if keeps_records {
+                if self.state.keeps_records() {
                     output.append.lost(stamp, dot.seq, covers, &cell.key, &cell.field, &cell.seen);
                 }
                 continue;
             }
-            self.expiry.clear(self.state, self.gossip, &cell.key, output);
-            let append = &mut output.append;
-            let mark = append.mark();
-            let lost = keeps_records.then(|| cell.seen.clone());
-            if keeps_records {
-                // Journal it now, because the store takes the cell. The record is corrected below if it loses.
-                append.cell(stamp, dot.seq, covers, &cell);
-            }
-            let CellWrite { key, field, content, seen } = cell;
-            let is_last = cells.peek().is_none_or(|(_, next)| next.key != key);
-            let change = self.state.emits_changes().then(|| {
-                (
-                    Change::hinted(hint, &field, &content, is_last),
-                    self.state.store().reader().has_stored_value(&key),
-                )
-            });
-            self.waiters.record_write(&key);
-            self.state.touch(&key);
-            let reserved = key.is_reserved().then(|| content.clone());
-            // A join may bring a cell that this replica has had before.
-            let is_new_value = !is_join && content.value().is_some();
-            let store = self.state.store_mut();
-            let new = NewCell { stamp, seq: dot.seq, content, seen };
-            let merged = store.merge_cell(&key, &field, new, is_last);
-            match (lost, &merged) {
-                (Some(seen), Merged::Ended { .. }) => {
-                    append.roll_back(mark);
-                    // Journal the cell as a tombstone: the expiry that covers it may be collected before the journal is
-                    // replayed.
-                    let (key, field) = (key.clone(), field.clone());
-                    let cell = CellWrite { key, field, content: Content::Tombstone, seen };
-                    append.cell(stamp, dot.seq, covers, &cell);
-                }
-                (Some(seen), Merged::Lost { .. } | Merged::Known) => {
-                    append.roll_back(mark);
-                    append.lost(stamp, dot.seq, covers, &key, &field, &seen);
-                }
-                (None, _) | (_, Merged::Won { .. }) => {}
-            }
-            if let Some(content) = reserved {
-                match merged {
-                    Merged::Won { .. } if is_claims_key(&key) => {
-                        self.expiry.on_claim(self.state, &content)
-                    }
-                    Merged::Won { .. } if is_marks_key(&key) => {}
-                    Merged::Won { .. } => self.roster.apply_entry(&field, stamp, &content),
-                    Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => all_won = false,
-                }
-                continue;
-            }
-            match merged {
-                Merged::Won { lost } => {
-                    for loser in lost {
-                        let was_seen = loser.is_deletion
-                            && self.collection.had_collected(self.state, dot, loser.dot);
-                        if !was_seen {
-                            let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
-                            self.state.conflict(key.clone(), field.clone(), high, low, output);
-                        }
-                        // Only the first replica to get both the write and the delete knows whether the writer had
-                        // collected the delete.
-                        if was_seen
-                            || loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot)
-                        {
-                            self.state.store_mut().withdraw_loss(loser.dot);
-                        }
-                    }
-                    if let Some((change, existed)) = change {
-                        self.state.emit_change(stamp, &key, change, existed, output);
-                    }
-                    if self.state.config().trace {
-                        output.events.push(Event::Visible { key, stamp, dot });
-                    }
-                }
-                Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
-                    all_won = false;
-                    let store = Some(self.state.store()).filter(|_| is_new_value);
-                    let own = || store?.own_replacement(&key, &field, stamp);
-                    if let Some(winner) = concurrent_with.or_else(own) {
-                        self.state.conflict(key, field, winner, stamp, output);
-                    }
-                }
-                Merged::Known => all_won = false,
-            }
+            let is_last = cells.peek().is_none_or(|(_, next)| next.key != cell.key);
+            let context = CellContext { stamp, dot, covers, hint, is_last, is_join };
+            all_won &= self.merge_cell(context, cell, output);
         }
         output.append.end_unit();
         drop(atomic_write);
@@ -161,6 +100,96 @@ impl WritePath<'_> {
             (true, true) => Merge::Applied,
             (true, false) => Merge::PartlyApplied,
             (false, _) => Merge::Known,
+        }
+    }
+
+    /// Journals and stores one cell, and reports the change or conflict. Returns whether the cell won.
+    #[inline]
+    fn merge_cell(&mut self, context: CellContext, cell: CellWrite, output: &mut Output) -> bool {
+        let CellContext { stamp, dot, hint, is_last, is_join, .. } = context;
+        self.expiry.clear(self.state, self.gossip, &cell.key, output);
+        let keeps_records = self.state.keeps_records();
+        let record =
+            keeps_records.then(|| TentativeRecord::append(context, &cell, &mut output.append));
+        let CellWrite { key, field, content, seen } = cell;
+        let change = self.state.emits_changes().then(|| {
+            (
+                Change::hinted(hint, &field, &content, is_last),
+                self.state.store().reader().has_stored_value(&key),
+            )
+        });
+        self.waiters.record_write(&key);
+        self.state.touch(&key);
+        let reserved = key.is_reserved().then(|| content.clone());
+        // A join may bring a cell that this replica has had before.
+        let is_new_value = !is_join && content.value().is_some();
+        let store = self.state.store_mut();
+        let new = NewCell { stamp, seq: dot.seq, content, seen };
+        let merged = store.merge_cell(&key, &field, new, is_last);
+        if let Some(record) = record {
+            record.correct(context, &key, &field, &merged, &mut output.append);
+        }
+
+        let has_won = matches!(merged, Merged::Won { .. });
+        if let Some(content) = reserved {
+            if has_won {
+                self.apply_reserved(&key, &field, stamp, &content);
+            }
+            return has_won;
+        }
+        match merged {
+            Merged::Won { lost } => {
+                self.report_losers(context, &key, &field, lost, output);
+                if let Some((change, existed)) = change {
+                    self.state.emit_change(stamp, &key, change, existed, output);
+                }
+                if self.state.config().trace {
+                    output.events.push(Event::Visible { key, stamp, dot });
+                }
+            }
+            Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
+                let store = Some(self.state.store()).filter(|_| is_new_value);
+                let own = || store?.own_replacement(&key, &field, stamp);
+                if let Some(winner) = concurrent_with.or_else(own) {
+                    self.state.conflict(key, field, winner, stamp, output);
+                }
+            }
+            Merged::Known => {}
+        }
+        has_won
+    }
+
+    /// Passes a winning cell of a reserved key to expiry or the roster. The store itself applies flush marks.
+    fn apply_reserved(&mut self, key: &Key, field: &Field, stamp: Stamp, content: &Content) {
+        if is_claims_key(key) {
+            self.expiry.on_claim(self.state, content);
+        } else if !is_marks_key(key) {
+            self.roster.apply_entry(field, stamp, content);
+        }
+    }
+
+    /// Reports the conflicts between a winning cell and the versions that its writer had not seen.
+    #[inline]
+    fn report_losers(
+        &mut self,
+        CellContext { stamp, dot, .. }: CellContext,
+        key: &Key,
+        field: &Field,
+        lost: Vec<Loser>,
+        output: &mut Output,
+    ) {
+        for loser in lost {
+            let was_seen =
+                loser.is_deletion && self.collection.had_collected(self.state, dot, loser.dot);
+            if !was_seen {
+                let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
+                self.state.conflict(key.clone(), field.clone(), high, low, output);
+            }
+            // Only the first replica to get both the write and the delete knows whether the writer had
+            // collected the delete.
+            if was_seen || loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot) {
+                self.state.store_mut().withdraw_loss(loser.dot);
+            }
         }
     }
 
@@ -267,5 +296,43 @@ impl WritePath<'_> {
         };
         let Some((span, writes)) = relayed else { return };
         self.gossip.relay(self.state, now, span, writes, merged, output);
+    }
+}
+
+impl TentativeRecord {
+    /// Journals the cell as if it had won.
+    #[inline]
+    fn append(context: CellContext, cell: &CellWrite, append: &mut Append) -> Self {
+        let record = Self { start: append.mark(), seen: cell.seen.clone() };
+        append.cell(context.stamp, context.dot.seq, context.covers, cell);
+        record
+    }
+
+    /// Replaces the record unless the cell has won. Nothing else may have been journaled in between.
+    #[inline]
+    fn correct(
+        self,
+        CellContext { stamp, dot, covers, .. }: CellContext,
+        key: &Key,
+        field: &Field,
+        merged: &Merged,
+        append: &mut Append,
+    ) {
+        let Self { start, seen } = self;
+        match merged {
+            Merged::Won { .. } => {}
+            Merged::Ended { .. } => {
+                append.roll_back(start);
+                // Journal the cell as a tombstone: the expiry that covers it may be collected before the journal is
+                // replayed.
+                let (key, field) = (key.clone(), field.clone());
+                let cell = CellWrite { key, field, content: Content::Tombstone, seen };
+                append.cell(stamp, dot.seq, covers, &cell);
+            }
+            Merged::Lost { .. } | Merged::Known => {
+                append.roll_back(start);
+                append.lost(stamp, dot.seq, covers, key, field, &seen);
+            }
+        }
     }
 }
