@@ -51,17 +51,17 @@ impl WritePath<'_> {
             Moment { wall: self.expiry.evaluation_time(self.state, moment.wall), ..moment };
         let TaskResult { cells, answer, effects, .. } =
             task.execute(self.state.store(), moment, Mode::Eventual, origin, self.state.is_full());
-        let written = match task.step.may_grow() {
-            true => self.write_if_room(now, cells, output),
+        let written = if task.step.may_grow() {
+            self.write_if_room(now, cells, output)
+        } else if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() {
             // One write has a size limit, and a flush has none.
-            false if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() => {
-                let _atomic_write = self.state.store().reader().begin_multi_cell_write();
-                cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
-                    let written = self.write(now, slice.into(), output);
-                    written.map_err(|why| last.map_or(why, |_| Failure::FlushInterrupted))
-                })
-            }
-            false => self.write(now, cells, output),
+            let _atomic_write = self.state.store().reader().begin_multi_cell_write();
+            cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
+                let written = self.write(now, slice.into(), output);
+                written.map_err(|why| last.map_or(why, |_| Failure::FlushInterrupted))
+            })
+        } else {
+            self.write(now, cells, output)
         };
         let effects = effects.filter(|_| written.is_ok());
         Outcome { effects, ..outcome(written, answer) }
