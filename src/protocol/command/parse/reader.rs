@@ -291,10 +291,12 @@ impl<'a> CommandRequest<'a> {
         let milliseconds = if unit.seconds { number.checked_mul(1_000) } else { Some(number) };
         let milliseconds = milliseconds.ok_or(CommandError::BadTime)?;
         let now = i64::try_from(self.now.0).unwrap_or(i64::MAX);
-        match unit.absolute {
-            true => Ok(Ends::At(milliseconds)),
-            false if milliseconds.checked_add(now).is_none() => Err(CommandError::BadTime),
-            false => Ok(Ends::After(milliseconds)),
+        if unit.absolute {
+            Ok(Ends::At(milliseconds))
+        } else if milliseconds.checked_add(now).is_none() {
+            Err(CommandError::BadTime)
+        } else {
+            Ok(Ends::After(milliseconds))
         }
     }
 
