@@ -174,10 +174,13 @@ impl<'a> Editor<'a> {
     #[inline]
     fn keeps_single_type(&self, name: &SplitField<'_>) -> bool {
         let has_string = || self.record().control(Role::Other).is_some_and(|it| it.value.is_some());
-        match self.header.count > self.header.controls {
-            _ if !name.is_element() => true,
-            true => name.role == self.header.role,
-            false => name.role == Role::Count || !has_string(),
+        let has_elements = self.header.count > self.header.controls;
+        if !name.is_element() {
+            true
+        } else if has_elements {
+            name.role == self.header.role
+        } else {
+            name.role == Role::Count || !has_string()
         }
     }
 
