@@ -173,10 +173,12 @@ impl Startup {
         match self.stage {
             Stage::Ready => None,
             Stage::Alone { since } if !view.has_peer => {
-                let timeout = match view.is_durable {
-                    true if !view.has_members && view.has_data => Duration::ZERO,
-                    true => LINK_TIME,
-                    false => REDIAL_TIME,
+                let timeout = if !view.is_durable {
+                    REDIAL_TIME
+                } else if !view.has_members && view.has_data {
+                    Duration::ZERO
+                } else {
+                    LINK_TIME
                 };
                 (now.since(since) < timeout).then_some(Unready::Alone)
             }
