@@ -351,7 +351,9 @@ fn large_scans_do_not_fail_a_batch() {
     let mut operations = vec![Operation::set("k", "1", Expiry::None)];
     operations.extend((0..6).map(|_| scan()));
     let answer = node.execute_at(0, Operation::Batch { watched: Vec::new(), operations });
-    let Answer::Array(answers) = answer else { panic!("it is done: {answer:?}") };
+    let Answer::Array(answers) = answer else {
+        panic!("the batch should return an array: {answer:?}")
+    };
     let empty_page = Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
     assert_eq!(answers.iter().filter(|answer| **answer == empty_page).count(), 3);
     assert_eq!(node.execute_at(0, get("k")), Answer::bulk("1"));
