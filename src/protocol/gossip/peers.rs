@@ -394,7 +394,7 @@ mod tests {
                 let (reached, _) = reach(me, count, fanout);
                 let distinct: BTreeSet<_> = reached.iter().filter(|id| id.0 != me).collect();
                 assert_eq!(distinct.len() as u128, count - 1, "{count} nodes, fan-out {fanout}");
-                assert!(reached.len() as u128 <= count + 1, "hardly anybody is told twice");
+                assert!(reached.len() as u128 <= count + 1, "at most 2 pushes are redundant");
             }
         }
     }
@@ -426,7 +426,7 @@ mod tests {
         }
         peers.down(NodeId(5));
         peers.up(NodeId(20), Duration::ZERO, true);
-        assert_eq!(peers.next_partner(&mut rng), Some(NodeId(20)), "strangers first");
+        assert_eq!(peers.next_partner(&mut rng), Some(NodeId(20)), "a new peer comes first");
     }
 
     #[test]
