@@ -487,13 +487,13 @@ mod tests {
         let writes: Vec<_> = nodes.wire.drain(..).collect();
         nodes.wire = late;
         nodes.deliver();
-        assert_eq!(nodes.conflicts, 1, "at the first");
+        assert_eq!(nodes.conflicts, 1, "the first node sees the conflict");
         // The first node's report, which covers the delete and the writes, overtakes those writes.
         let report = nodes.shards[0].state().reportable().clone();
         let report = Message::Report { vector: Some(Digest(report)), wants: None };
         nodes.wire = vec![(1, nodes.shards[0].state().sender().envelope(report))];
         nodes.wire.extend(writes);
         nodes.deliver();
-        assert_eq!(nodes.conflicts, 3, "at the second as well, and the first write to it there");
+        assert_eq!(nodes.conflicts, 3, "the second node sees it too, and one with the first write");
     }
 }

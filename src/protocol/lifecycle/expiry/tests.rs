@@ -53,7 +53,7 @@ fn expired_keys_are_purged_without_a_write_per_key() {
             }
             let written = counted(&cluster) - local;
             cluster.advance(PURGE_TIME);
-            assert_eq!(counted(&cluster), local + written, "and then nobody says anything more");
+            assert_eq!(counted(&cluster), local + written, "no further claims are written");
             assert!(cluster.is_consistent());
             written
         })
@@ -95,12 +95,16 @@ fn ttl_removed_during_a_partition_keeps_the_key() {
         }
         cluster.advance(PURGE_TIME);
         assert_eq!(cluster.get(0, "key"), Answer::Nil);
-        assert_eq!(cluster.cells(0), 4, "not without the third");
+        assert_eq!(cluster.cells(0), 4, "purging waits for the third node");
         [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, false));
         cluster.advance(PURGE_TIME);
         for at in 0..3 {
             assert_eq!(cluster.get(at, "key"), Answer::bulk("value"), "{at}");
-            assert_eq!(cluster.shard(at).counters().keys_expired, 1, "the other one");
+            assert_eq!(
+                cluster.shard(at).counters().keys_expired,
+                1,
+                "only the other key has expired"
+            );
         }
         assert!(cluster.is_consistent());
     }
@@ -161,7 +165,11 @@ fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
                 assert_eq!(visible, [names(&["new"]), names(&["new"])]);
                 assert!(cluster.is_consistent());
                 cluster.start(1);
-                assert_eq!(cluster.hkeys(1, "key"), names(&["new"]), "nor after a start");
+                assert_eq!(
+                    cluster.hkeys(1, "key"),
+                    names(&["new"]),
+                    "a restart revives no expired field"
+                );
             }
             _ => assert_ne!(visible[0], visible[1], "the claims are needed"),
         }
