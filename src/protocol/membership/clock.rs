@@ -139,7 +139,7 @@ mod tests {
     fn clock_follows_real_time_while_wakes_are_punctual() {
         let mut clock = Clock::new(at(5_000));
         assert_eq!(clock.schedule_wake(Some(Time::START + SECOND)), Some(at(6_000)));
-        assert_eq!(clock.advance(at(5_400)), at(400), "something came before");
+        assert_eq!(clock.advance(at(5_400)), at(400), "an input arrives before the wake-up");
         clock.schedule_wake(Some(Time::START + SECOND));
         assert_eq!(clock.advance(at(6_050)), at(1_050), "a little late is on time");
         assert!(clock.may_check());
@@ -150,8 +150,8 @@ mod tests {
     fn stopped_node_discounts_the_pause_and_delays_its_checks() {
         let mut clock = Clock::new(at(0));
         clock.schedule_wake(Some(at(500)));
-        assert_eq!(clock.advance(at(10_000)), at(600), "what was meant, and a little");
-        assert!(!clock.may_check(), "first what has arrived");
+        assert_eq!(clock.advance(at(10_000)), at(600), "the scheduled time plus the tolerance");
+        assert!(!clock.may_check(), "queued messages are handled before any check");
         assert_eq!(clock.schedule_wake(Some(at(500))), Some(at(10_100)));
         assert_eq!(clock.timeout_factor(), 8);
         assert_eq!(clock.advance(at(10_100)), at(700));
