@@ -299,7 +299,7 @@ fn corruption_is_detected_and_repaired() {
         cluster.shards[0].state.store_mut().corrupt(b"k3", corrupted.map(str::as_bytes));
         assert!(!cluster.is_converged(), "the fingerprint shows it");
         cluster.advance(Duration::from_secs(30));
-        assert!(cluster.is_converged(), "mended: {corrupted:?}");
+        assert!(cluster.is_converged(), "repaired: {corrupted:?}");
         let shown: Vec<_> = (0..2).map(|at| cluster.value(at, "k3")).collect();
         assert_eq!(shown[0], shown[1]);
         assert!(expected == "either" || shown[0].as_deref() == Some(expected), "{shown:?}");
@@ -317,7 +317,11 @@ fn beyond_the_fan_out_relays_forward_writes() {
             cluster.set(node, &format!("k{node}"), "v");
         }
         cluster.deliver();
-        assert_eq!(cluster.is_converged(), window.is_none(), "on fast links nobody waits unasked");
+        assert_eq!(
+            cluster.is_converged(),
+            window.is_none(),
+            "on fast links only a configured window delays pushes"
+        );
         cluster.advance(Duration::from_millis(10));
         assert!(cluster.is_converged());
         let pushes = cluster.sent.iter().filter(|kind| **kind == "push").count();
@@ -580,9 +584,9 @@ fn a_single_chunk_delta_bypasses_the_exchange_limit() {
     };
     assert!(
         (10..18).all(|peer| replies_to_digest(peer, vector_of(&[])) == 1),
-        "it may be declined"
+        "each peer gets a reply, which it may decline"
     );
-    assert_eq!(replies_to_digest(18, vector_of(&[])), 0, "no room");
+    assert_eq!(replies_to_digest(18, vector_of(&[])), 0, "the limit on deltas is reached");
     let nearly_all: Vec<_> = (1..50).map(|seq| (1, seq)).collect();
     assert_eq!(replies_to_digest(19, vector_of(&nearly_all)), 1);
 }
@@ -655,7 +659,7 @@ fn a_stalled_sender_does_not_block_catch_up() {
     let mut cluster = cluster_with_empty_node(3, 1_000);
     cluster.link_first(true);
     let source = loop {
-        let (from, to, frame) = cluster.in_flight.pop_front().expect("somebody sends a part");
+        let (from, to, frame) = cluster.in_flight.pop_front().expect("a peer sends a chunk");
         let envelope: Envelope = codec::decode(&frame).unwrap();
         let at = cluster.shards.iter().position(|shard| shard.state.config().node == to).unwrap();
         let begins =
@@ -705,5 +709,5 @@ fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
     let pairs: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"b", b"2")];
     let reader = clusters[1].shards[0].reader();
     let set = Input::Request(Token(0), Request::SetAll(&pairs));
-    assert_eq!(reader.undivided(|_| clusters[1].handle(0, set)), None, "these come together");
+    assert_eq!(reader.undivided(|_| clusters[1].handle(0, set)), None, "the write is atomic");
 }
