@@ -255,7 +255,7 @@ impl Deref for GuardMut<'_> {
     fn deref(&self) -> &Entry {
         self.unpacked.as_ref().unwrap_or_else(|| match self.locked.stored() {
             Some(Stored::Unpacked(entry, _)) => entry,
-            _ => unreachable!("the guard has what the partition has not"),
+            _ => unreachable!("either the guard or the partition holds the unpacked entry"),
         })
     }
 }
@@ -264,7 +264,7 @@ impl DerefMut for GuardMut<'_> {
     #[inline]
     fn deref_mut(&mut self) -> &mut Entry {
         let entry = self.unpacked.as_mut().or_else(|| self.locked.unpacked_mut());
-        entry.expect("the guard has what the partition has not")
+        entry.expect("either the guard or the partition holds the unpacked entry")
     }
 }
 

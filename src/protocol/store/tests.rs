@@ -380,7 +380,7 @@ impl Writer {
                     prop_assert_eq!(lost, unseen);
                 }
             }
-            Merged::Ended { .. } => prop_assert!(false, "nothing ends here"),
+            Merged::Ended { .. } => prop_assert!(false, "this test writes no end markers"),
             Merged::Lost { concurrent_with } => {
                 let cells = self.store.dump();
                 let winners = cells.values().filter(|(winner, _, _)| *winner > stamp);
@@ -392,7 +392,7 @@ impl Writer {
                     None => prop_assert!(unseen.next().is_none()),
                 }
             }
-            Merged::Known => prop_assert!(false, "no write is taken in twice"),
+            Merged::Known => prop_assert!(false, "no write is merged twice"),
         }
         Ok(())
     }
