@@ -47,13 +47,13 @@ fn bit(text: &[u8], at: usize) -> bool {
 /// `BITOP AND|OR|XOR|NOT destination key [key ...]`.
 pub(in crate::protocol::command) fn bitop(
     cx: &mut Execution<'_>,
-    it: &CommandRequest<'_>,
+    request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let combine: fn(u8, u8) -> u8 = match &it.argument(1).to_ascii_lowercase()[..] {
+    let combine: fn(u8, u8) -> u8 = match &request.argument(1).to_ascii_lowercase()[..] {
         b"and" => |one, other| one & other,
         b"or" => |one, other| one | other,
         b"xor" => |one, other| one ^ other,
-        b"not" if it.len() == 4 => |one, _| one,
+        b"not" if request.len() == 4 => |one, _| one,
         b"not" => {
             return Err(CommandError::Text(
                 "ERR BITOP NOT must be called with a single source key.",
@@ -61,9 +61,10 @@ pub(in crate::protocol::command) fn bitop(
         }
         _ => return Err(Refused::Syntax.into()),
     };
-    let mut result =
-        cx.read_as(&it.argument(3), Kind::Text, |it| it.text().unwrap_or_default().into_owned())?;
-    for key in it.arguments_from(4) {
+    let mut result = cx.read_as(&request.argument(3), Kind::Text, |it| {
+        it.text().unwrap_or_default().into_owned()
+    })?;
+    for key in request.arguments_from(4) {
         cx.read_as(&key, Kind::Text, |view| {
             let text = view.text().unwrap_or_default();
             result.resize(result.len().max(text.len()), 0);
@@ -71,13 +72,13 @@ pub(in crate::protocol::command) fn bitop(
             result.iter_mut().zip(padded).for_each(|(byte, other)| *byte = combine(*byte, other));
         })?;
     }
-    if it.is(1, "not") {
+    if request.is(1, "not") {
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
     if result.is_empty() {
-        drop(cx.delete(&it.argument(2)))
+        cx.delete(&request.argument(2));
     } else {
-        write_text(cx, &it.argument(2), &result, Expiry::None)
+        write_text(cx, &request.argument(2), &result, Expiry::None);
     }
     Ok(Answer::count(result.len()))
 }
@@ -124,13 +125,13 @@ pub(in crate::protocol::command) fn bitpos(
 
 impl Bitfield {
     /// Parses `type offset`, starting at argument `at`.
-    fn parse(it: &CommandRequest<'_>, at: usize) -> Result<Self, CommandError> {
-        let (is_signed, bits) = match it.argument(at).split_first() {
+    fn parse(request: &CommandRequest<'_>, at: usize) -> Result<Self, CommandError> {
+        let (is_signed, bits) = match request.argument(at).split_first() {
             Some((b'i', bits)) => (true, integer(bits).filter(|bits| (1..=64).contains(bits))),
             Some((b'u', bits)) => (false, integer(bits).filter(|bits| (1..=63).contains(bits))),
             _ => (false, None),
         };
-        let (bits, argument) = (bits.ok_or(BAD_TYPE)?, it.argument(at + 1));
+        let (bits, argument) = (bits.ok_or(BAD_TYPE)?, request.argument(at + 1));
         let offset = match argument.strip_prefix(b"#") {
             Some(index) => integer(index).and_then(|index| index.checked_mul(bits)),
             None => integer(&argument),

@@ -17,16 +17,16 @@ pub(in crate::protocol::command) fn database_at(
 /// `COPY source destination [DB index] [REPLACE]`.
 pub(in crate::protocol::command) fn copy(
     cx: &mut Execution<'_>,
-    it: &CommandRequest<'_>,
+    request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (from, to) = (it.argument(1), it.argument(2));
+    let (from, to) = (request.argument(1), request.argument(2));
     let (mut target, mut replace, mut at) = (cx.context.database, false, 3);
-    while at < it.len() {
-        if it.is(at, "replace") {
+    while at < request.len() {
+        if request.is(at, "replace") {
             replace = true;
-        } else if it.is(at, "db") && at + 1 < it.len() {
+        } else if request.is(at, "db") && at + 1 < request.len() {
             at += 1;
-            target = database_at(it, at)?;
+            target = database_at(request, at)?;
         } else {
             return Err(Refused::Syntax.into());
         }
@@ -47,9 +47,9 @@ pub(in crate::protocol::command) fn copy(
 /// `MOVE key index`.
 pub(in crate::protocol::command) fn move_key(
     cx: &mut Execution<'_>,
-    it: &CommandRequest<'_>,
+    request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (key, target) = (it.argument(1), database_at(it, 2)?);
+    let (key, target) = (request.argument(1), database_at(request, 2)?);
     if target == cx.context.database {
         return Err(Refused::SameKey.into());
     }

@@ -102,17 +102,18 @@ fn with_group<'k>(
 
 pub(in crate::protocol::command) fn create(
     cx: &mut Execution<'_>,
-    it: &CommandRequest<'_>,
+    request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (key, name, (makes_stream, entries_read)) = (it.argument(2), it.argument(3), options(it)?);
+    let (key, name, (makes_stream, entries_read)) =
+        (request.argument(2), request.argument(3), options(request)?);
     let existing = Stream::open(cx, &key)?;
     if existing.is_none() && !makes_stream {
         return Err(NO_KEY);
     }
-    let last_delivered = if it.is(4, "$") {
+    let last_delivered = if request.is(4, "$") {
         existing.map_or(Id::MIN, |it| it.meta.last)
     } else {
-        Id::parse(&it.argument(4))?
+        Id::parse(&request.argument(4))?
     };
     check_name_lengths(&name, b"")?;
     if existing.and_then(|stream| stream.group(cx, &name)).is_some() {
@@ -165,9 +166,10 @@ pub(in crate::protocol::command) fn create_consumer(
 
 pub(in crate::protocol::command) fn delete_consumer(
     cx: &mut Execution<'_>,
-    it: &CommandRequest<'_>,
+    request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (stream, group, consumer) = (with_group(cx, it)?, it.argument(3), it.argument(4));
+    let (stream, group, consumer) =
+        (with_group(cx, request)?, request.argument(3), request.argument(4));
     let own = stream
         .pending_in(cx, &group, (Id::MIN, Id::MAX), usize::MAX, |it| **it.consumer == *consumer);
     cx.set_events("", "xgroup-delconsumer");

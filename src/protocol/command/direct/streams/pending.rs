@@ -102,25 +102,30 @@ pub(in crate::protocol::command) fn xack(
 /// `XPENDING key group [[IDLE ms] start end count [consumer]]`.
 pub(in crate::protocol::command) fn xpending(
     cx: &mut Execution<'_>,
-    it: &CommandRequest<'_>,
+    request: &CommandRequest<'_>,
 ) -> DirectResult {
-    if it.len() == 3 {
-        return Ok(summary(&with_group(cx, it)?.0.all_pending(cx, &it.argument(2))));
-    } else if !(6..=9).contains(&it.len()) {
+    if request.len() == 3 {
+        return Ok(summary(&with_group(cx, request)?.0.all_pending(cx, &request.argument(2))));
+    } else if !(6..=9).contains(&request.len()) {
         return Err(Refused::Syntax.into());
     }
-    let (min_idle, at) =
-        if it.is(3, "idle") { (u64::try_from(it.integer(4)?).unwrap_or(0), 5) } else { (0, 3) };
-    if at + 3 > it.len() {
+    let (min_idle, at) = if request.is(3, "idle") {
+        (u64::try_from(request.integer(4)?).unwrap_or(0), 5)
+    } else {
+        (0, 3)
+    };
+    if at + 3 > request.len() {
         return Err(Refused::Syntax.into());
     }
-    let count = usize::try_from(it.integer(at + 2)?).unwrap_or(0);
-    let range = (Id::parse_start(&it.argument(at))?, Id::parse_end(&it.argument(at + 1))?);
-    let consumer = (at + 3 < it.len()).then(|| it.argument(at + 3));
+    let count = usize::try_from(request.integer(at + 2)?).unwrap_or(0);
+    let range =
+        (Id::parse_start(&request.argument(at))?, Id::parse_end(&request.argument(at + 1))?);
+    let consumer = (at + 3 < request.len()).then(|| request.argument(at + 3));
     let is_wanted = |it: &Pending| {
         it.idle(cx) >= min_idle && consumer.is_none_or(|name| **it.consumer == *name)
     };
-    let listed = with_group(cx, it)?.0.pending_in(cx, &it.argument(2), range, count, is_wanted);
+    let listed =
+        with_group(cx, request)?.0.pending_in(cx, &request.argument(2), range, count, is_wanted);
     let row = |(id, it): (Id, Pending)| {
         let numbers =
             [it.idle(cx), it.deliveries].map(|number| Answer::Integer(number.cast_signed()));
@@ -153,46 +158,51 @@ fn summary(all: &[(Id, Pending)]) -> Answer {
 
 pub(in crate::protocol::command) fn xclaim(
     cx: &mut Execution<'_>,
-    it: &CommandRequest<'_>,
+    request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (stream, mut state) = with_group(cx, it)?;
+    let (stream, mut state) = with_group(cx, request)?;
     let mut claim = Claim::new(
         cx,
-        it,
+        request,
         stream,
-        integer_or(it, 4, "ERR Invalid min-idle-time argument for XCLAIM")?,
+        integer_or(request, 4, "ERR Invalid min-idle-time argument for XCLAIM")?,
     )?;
-    let ids: Vec<_> = it.arguments_from(5).iter().map_while(|id| Id::parse(id).ok()).collect();
+    let ids: Vec<_> = request.arguments_from(5).iter().map_while(|id| Id::parse(id).ok()).collect();
     let (now, mut is_forced, mut last, mut at) = (cx.now().0, false, Id::MIN, 5 + ids.len());
     let in_the_past = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
-    while at < it.len() {
-        let (option, has_value) = (it.argument(at).to_ascii_lowercase(), at + 1 < it.len());
+    while at < request.len() {
+        let (option, has_value) =
+            (request.argument(at).to_ascii_lowercase(), at + 1 < request.len());
         at += if matches!(&option[..], b"force" | b"justid") { 1 } else { 2 };
         match (&option[..], has_value) {
             (b"force", _) => is_forced = true,
             (b"justid", _) => claim.wants_ids = true,
             (b"idle", true) => {
-                let idle = integer_or(it, at - 1, "ERR Invalid IDLE option argument for XCLAIM")?;
+                let idle =
+                    integer_or(request, at - 1, "ERR Invalid IDLE option argument for XCLAIM")?;
                 claim.delivered_at = in_the_past(now.cast_signed().saturating_sub(idle));
             }
             (b"time", true) => {
                 claim.delivered_at = in_the_past(integer_or(
-                    it,
+                    request,
                     at - 1,
                     "ERR Invalid TIME option argument for XCLAIM",
                 )?);
             }
             (b"retrycount", true) => {
-                claim.deliveries =
-                    integer_or(it, at - 1, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?
-                        .try_into()
-                        .ok();
+                claim.deliveries = integer_or(
+                    request,
+                    at - 1,
+                    "ERR Invalid RETRYCOUNT option argument for XCLAIM",
+                )?
+                .try_into()
+                .ok();
             }
-            (b"lastid", true) => last = Id::parse(&it.argument(at - 1))?,
+            (b"lastid", true) => last = Id::parse(&request.argument(at - 1))?,
             _ => {
                 return Err(error_with(
                     "ERR Unrecognized XCLAIM option '{}'{}",
-                    [&it.argument(at - 2), b""],
+                    [&request.argument(at - 2), b""],
                 ));
             }
         }
