@@ -9,7 +9,7 @@
 //! - `round`, `delta`: digests and the deltas that answer them. An *exchange* is the transfer of one delta.
 //! - `source`: moving a slow full sync to a faster peer.
 //! - `repair`: a full comparison when vectors are equal but cells differ.
-//! - `questions`: queries about whether a peer holds a write.
+//! - `queries`: queries about whether a peer holds a write.
 //! - `lag`: how far this node is behind its peers.
 
 pub mod delta;
