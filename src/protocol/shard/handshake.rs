@@ -25,7 +25,7 @@ use crate::protocol::model::fold::{Context, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::integrity::Integrity;
 use crate::protocol::model::replica_state::ServiceState;
-use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::stamp::{Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::event::{Remote, StrongInput};
@@ -94,14 +94,7 @@ impl Shard {
         let from = Remote { peer, origin, epoch };
         self.feed(now, StrongInput::PeerGeneration(from, &handshake), output);
         if !self.strong.generations().is_same(peer) {
-            self.gossip.close(&mut self.state, peer, output);
-            // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
-            let is_stale =
-                self.state.fold().is_some_and(|it| it.is_successor_of(&handshake.digest.0));
-            if self.gossip.suspend(&mut self.state, peer, is_stale, output) || handshake.asks {
-                self.handshake(now, peer, false, output);
-            }
-            return;
+            return self.suspend_other_generation(now, peer, &handshake, output);
         }
         if handshake.yours > self.state.config().incarnation && handshake.yours <= INCARNATION_MAX {
             // The data directory is an old copy: peers know a later incarnation, and would reject this one.
@@ -123,16 +116,9 @@ impl Shard {
             return;
         };
         self.gossip.record_known_as(peer, &handshake);
-        let (theirs, ours) = (handshake.lamport, self.state.lamport());
-        if self.state.is_runaway(theirs) {
-            return self.gossip.quarantine(
-                &mut self.state,
-                peer,
-                ProtocolViolation::Runaway { theirs, ours },
-                output,
-            );
+        if !self.adopt_lamport(peer, &handshake, output) {
+            return;
         }
-        self.state.raise_lamport(theirs);
         if is_new_incarnation {
             self.gossip.close(&mut self.state, peer, output);
         }
@@ -145,9 +131,54 @@ impl Shard {
             // The source of this node's resync is itself resyncing, so it cannot send a full copy.
             self.gossip.close(&mut self.state, peer, output);
         }
-        if !self.reconcile_folds(now, peer, epoch, &mut handshake, output) {
-            return;
+        if self.reconcile_folds(now, peer, epoch, &mut handshake, output) {
+            self.decide_clearance(now, from, handshake, is_new_incarnation, output);
         }
+    }
+
+    /// Stops gossip with a peer of another generation, and answers its handshake if necessary.
+    fn suspend_other_generation(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        handshake: &Handshake,
+        output: &mut Output,
+    ) {
+        self.gossip.close(&mut self.state, peer, output);
+        // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
+        let is_stale = self.state.fold().is_some_and(|it| it.is_successor_of(&handshake.digest.0));
+        if self.gossip.suspend(&mut self.state, peer, is_stale, output) || handshake.asks {
+            self.handshake(now, peer, false, output);
+        }
+    }
+
+    /// Raises the Lamport counter to the peer's. If that is implausibly high, quarantines the peer and returns false.
+    fn adopt_lamport(&mut self, peer: NodeId, handshake: &Handshake, output: &mut Output) -> bool {
+        let (theirs, ours) = (handshake.lamport, self.state.lamport());
+        if self.state.is_runaway(theirs) {
+            self.gossip.quarantine(
+                &mut self.state,
+                peer,
+                ProtocolViolation::Runaway { theirs, ours },
+                output,
+            );
+            return false;
+        }
+        self.state.raise_lamport(theirs);
+        true
+    }
+
+    /// The last step of a handshake: checks the peer's vector, merges its roster entry, and opens the link as far as
+    /// both sides' clearances allow.
+    fn decide_clearance(
+        &mut self,
+        now: Time,
+        from: Remote,
+        mut handshake: Handshake,
+        is_new_incarnation: bool,
+        output: &mut Output,
+    ) {
+        let Remote { peer, origin, epoch } = from;
         let Digest(held) = &handshake.digest;
         if self.state.validate_peer_vector(held).is_err() {
             self.begin_resync(now, Distrust::Amnesia, None, output);
@@ -404,7 +435,7 @@ impl Shard {
         let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {
             return;
         };
-        let Plan { removed, to_merge: taken, orphans, kept, vector, horizon, shrinks } = plan;
+        let Plan { removed, to_merge, orphans, kept, vector, horizon, shrinks } = plan;
         if self.has_log() {
             self.feed(now, StrongInput::StopFollowing, output);
         }
@@ -413,14 +444,9 @@ impl Shard {
         self.gossip.give_up_repair();
         output.append.begin_unit();
         let multi_key_guard = self.state.store().reader().begin_multi_cell_write();
-        let highest = |(key, dots): &(Key, VersionVector)| {
-            let store = self.state.store();
-            let live = store.live_dots(key).into_iter().filter(|dot| dots.contains(*dot));
-            Some((key.clone(), live.filter_map(|dot| store.stamp(dot)).max()?))
-        };
-        let removed_stamps: Vec<_> = removed.iter().filter_map(highest).collect();
+        let removed_stamps = self.highest_live_stamps(&removed);
         removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
-        for (stamp, dot, cell) in taken {
+        for (stamp, dot, cell) in to_merge {
             self.state.raise_lamport(stamp.lamport);
             self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
         }
@@ -440,7 +466,32 @@ impl Shard {
         output.append.end_unit();
         self.resync.end();
 
-        self.state.counters_mut().rebuilds += u64::from(need.is_none());
+        self.restart_after_join(now, source, need.is_some(), output);
+        output
+            .events
+            .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });
+        self.handshake_all(now, output);
+    }
+
+    /// For each key, the highest stamp of its live cells among the given dots. Keys without such a cell are left out.
+    fn highest_live_stamps(&self, keys: &[(Key, VersionVector)]) -> Vec<(Key, Stamp)> {
+        let store = self.state.store();
+        let highest = |(key, dots): &(Key, VersionVector)| {
+            let live = store.live_dots(key).into_iter().filter(|dot| dots.contains(*dot));
+            Some((key.clone(), live.filter_map(|dot| store.stamp(dot)).max()?))
+        };
+        keys.iter().filter_map(highest).collect()
+    }
+
+    /// Drops the reports from before a join, and renews this node's origin, roster entry and expiry claim as needed.
+    fn restart_after_join(
+        &mut self,
+        now: Time,
+        source: Option<NodeId>,
+        was_resync: bool,
+        output: &mut Output,
+    ) {
+        self.state.counters_mut().rebuilds += u64::from(!was_resync);
         self.roster.forget_past(&self.state, &self.gossip);
         self.collection.forget_reports(&self.roster);
         self.gossip.forget_reports();
@@ -448,19 +499,15 @@ impl Shard {
         // Take a new origin: the old one's reports may no longer be true, and its counter increments may be orphans. A
         // resync already took one when it began.
         let origin = self.state.config().origin;
-        if need.is_none() || self.state.fold().is_some_and(|it| it.drops(origin)) {
+        if !was_resync || self.state.fold().is_some_and(|it| it.drops(origin)) {
             self.writer().begin_incarnation(0, output);
         }
         if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
             self.enroll_self(now, output);
         }
-        if let Some(watermark) = self.expiry.adopt_claim(&self.state, source, need.is_none()) {
+        if let Some(watermark) = self.expiry.adopt_claim(&self.state, source, !was_resync) {
             self.writer().write_watermark(now, watermark, output);
         }
         self.expiry.restore_agreed(&mut self.state);
-        output
-            .events
-            .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });
-        self.handshake_all(now, output);
     }
 }

@@ -209,17 +209,27 @@ impl Shard {
         let (own, ledger) = (self.state.config().node, self.ledger());
         // A member that has left is still handing over its writes.
         let has_left = |peer| self.roster.member(peer).is_some_and(|it| it.state == State::Left);
-        self.wire_level() >= LEVEL_0_3
-            && self.roster.awaited().all(|(node, _)| node >= own && self.is_open_to(node))
-            && !self.peers().any(|peer| has_left(peer) || self.fills_itself(peer))
-            && ledger
+        let is_lowest_and_linked =
+            || self.roster.awaited().all(|(node, _)| node >= own && self.is_open_to(node));
+        let has_unsettled_peer =
+            || self.peers().any(|peer| has_left(peer) || self.fills_itself(peer));
+        let holds_base = || {
+            ledger
                 .opened
                 .as_ref()
                 .is_none_or(|it| self.state.vector().covers_across_folds(&it.base.0))
+        };
+        let is_leaving_or_joining = || self.roster.is_leaving() || self.gossip.source().is_some();
+        let is_history_changing =
+            || self.is_switching() || self.is_recovering() || self.hard_state().is_superseded();
+        self.wire_level() >= LEVEL_0_3
+            && is_lowest_and_linked()
+            && !has_unsettled_peer()
+            && holds_base()
             && ledger.is_ready(self.state.vector())
             && self.state.may(Duty::Upkeep)
-            && !(self.roster.is_leaving() || self.gossip.source().is_some())
-            && !(self.is_switching() || self.is_recovering() || self.hard_state().is_superseded())
+            && !is_leaving_or_joining()
+            && !is_history_changing()
     }
 
     /// Returns the latest member that this node replaces, whose `--consistency` flag it inherits, and all members to

@@ -424,15 +424,19 @@ impl Shard {
             }
             return;
         }
-        match envelope.message {
+        self.dispatch_message(now, Remote { peer, origin, epoch }, envelope.message, output);
+    }
+
+    /// Passes an admitted message to its component.
+    fn dispatch_message(&mut self, now: Time, from: Remote, message: Message, output: &mut Output) {
+        let Remote { peer, origin, epoch } = from;
+        match message {
             Message::Greet(handshake) => {
                 self.receive_handshake(now, peer, origin, epoch, *handshake, output)
             }
-            Message::Strong(message) => self.feed(
-                now,
-                StrongInput::Message(Remote { peer, origin, epoch }, *message),
-                output,
-            ),
+            Message::Strong(message) => {
+                self.feed(now, StrongInput::Message(from, *message), output)
+            }
             Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
                 let report = Report { origin, vector, wants };

@@ -68,8 +68,10 @@ pub struct Recovery {
     /// Whether records of the replicated log are missing.
     has_holes: bool,
     hard_state: HardState,
-    /// The number of the last record of the replicated log, and the records.
-    group: (u64, Vec<Bytes>),
+    /// The number of the last record of the replicated log.
+    last_log_record: u64,
+    /// The records of the replicated log.
+    log_records: Vec<Bytes>,
     orphans: Orphans,
     decoder: Decoder,
     /// The records of the current unit, until its end is read.
@@ -124,7 +126,8 @@ impl Recovery {
             is_damaged: false,
             has_holes: false,
             hard_state: HardState::default(),
-            group: (0, Vec::new()),
+            last_log_record: 0,
+            log_records: Vec::new(),
             orphans: Orphans::default(),
             decoder: Decoder::default(),
             unit: None,
@@ -238,14 +241,14 @@ impl Recovery {
             Record::Damaged => self.is_damaged = true,
             Record::Resynced => (self.stashed, self.is_damaged) = (None, false),
             // Skip a record that appears in both the snapshot and the journal after it.
-            Record::Group(number, ..) if number <= self.group.0 => {}
+            Record::Group(number, ..) if number <= self.last_log_record => {}
             Record::Group(number, replace, records) => {
-                self.has_holes |= !replace && number != self.group.0 + 1;
-                self.group.0 = number;
+                self.has_holes |= !replace && number != self.last_log_record + 1;
+                self.last_log_record = number;
                 if replace {
-                    self.group.1.clear();
+                    self.log_records.clear();
                 }
-                self.group.1.extend(records);
+                self.log_records.extend(records);
             }
             Record::HardState(hard_state) => self.hard_state = *hard_state,
             Record::Applied(applied) => self.hard_state.apply(applied),
@@ -369,42 +372,11 @@ impl Recovery {
         // Reserve counters now, so that the next incarnation's stamps are above this one's, however early it crashes.
         let mut reservation = LamportReservation::default();
         reservation.reserve(self.lamport, &mut append);
-        // The horizon is recorded before collection starts, so it may cover tombstones that are still stored. Collect
-        // them now, and add the versions that they superseded to the vector, as collection would have done.
-        let mut superseded = VersionVector::default();
-        let fold = self.store.fold_record(self.vector.marker());
-        let is_dropped = |origin| fold.as_ref().is_some_and(|it| it.drops(origin));
-        for seen in self
-            .store
-            .collect_all(|dot| Context { vector: &self.horizon, fold: fold.as_ref() }.contains(dot))
-        {
-            let seen = seen.without(is_dropped).unwrap_or(seen);
-            superseded.merge(&hold_superseded(
-                &seen,
-                config.origin,
-                self.lamport,
-                &mut self.vector,
-            ));
-        }
-        if !superseded.is_empty() {
-            append.held(&superseded);
-        }
+        self.finish_collection(config.origin, &mut append);
         self.store.clear_displaced();
         self.record_own_writes(&config);
+        self.repair_hard_state(&mut append);
         let Self { store, vector, lamport, horizon, is_damaged, mut hard_state, .. } = self;
-        if self.has_holes && hard_state.votes() {
-            // The voter does not know how it has voted, so it could contradict itself.
-            hard_state.forget_voter();
-            // Nor does it know whether it has seen all slots before the last one that it has.
-            hard_state.forget_slots();
-            self.group = (self.group.0 + 1, Vec::new());
-            append.group(self.group.0, true, &[]);
-            append.hard_state(&hard_state);
-        }
-        if !hard_state.has_initial_config() {
-            // Data restored from another cluster may have stamps of later epochs.
-            hard_state.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
-        }
         let recovered = Recovered { vector, horizon, lamport, is_damaged, reservation };
         let mut state = Replicated::recovered(config, store, recovered);
         // Release 0.3.0 dropped the `left_out` flag when a resync began, so derive it again.
@@ -414,7 +386,8 @@ impl Recovery {
         let is_partial = had_data == Some(false) && state.store().has_data();
         let need = (had_data.is_some() || hard_state.left_out)
             .then(|| ResyncState::resumed(had_data.is_some(), is_partial));
-        let strong = Strong::new(&mut state, hard_state, self.group, self.orphans);
+        let log = (self.last_log_record, self.log_records);
+        let strong = Strong::new(&mut state, hard_state, log, self.orphans);
         let (mut shard, mut output) = (Shard::recovered(state, need, strong), Output::default());
         output.append = append;
         shard.roster.record_ended(&shard.state, self.incarnations);
@@ -426,6 +399,43 @@ impl Recovery {
             shard.feed(Time::START, StrongInput::RosterRenewed, &mut output);
         }
         (shard, output.append)
+    }
+
+    /// The horizon is recorded before collection starts, so it may cover tombstones that are still stored. This collects
+    /// them, and adds the versions that they superseded to the vector, as collection would have done.
+    fn finish_collection(&mut self, own: Origin, append: &mut Append) {
+        let mut superseded = VersionVector::default();
+        let fold = self.store.fold_record(self.vector.marker());
+        let is_dropped = |origin| fold.as_ref().is_some_and(|it| it.drops(origin));
+        for seen in self
+            .store
+            .collect_all(|dot| Context { vector: &self.horizon, fold: fold.as_ref() }.contains(dot))
+        {
+            let seen = seen.without(is_dropped).unwrap_or(seen);
+            superseded.merge(&hold_superseded(&seen, own, self.lamport, &mut self.vector));
+        }
+        if !superseded.is_empty() {
+            append.held(&superseded);
+        }
+    }
+
+    /// Gives up the vote if log records are missing, and sets the epoch if the voters were never bootstrapped.
+    fn repair_hard_state(&mut self, append: &mut Append) {
+        let hard_state = &mut self.hard_state;
+        if self.has_holes && hard_state.votes() {
+            // The voter does not know how it has voted, so it could contradict itself.
+            hard_state.forget_voter();
+            // Nor does it know whether it has seen all slots before the last one that it has.
+            hard_state.forget_slots();
+            self.last_log_record += 1;
+            self.log_records = Vec::new();
+            append.group(self.last_log_record, true, &[]);
+            append.hard_state(hard_state);
+        }
+        if !hard_state.has_initial_config() {
+            // Data restored from another cluster may have stamps of later epochs.
+            hard_state.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
+        }
     }
 }
 
