@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Gossip;
+use super::delta::Exchanges;
+use super::{Gossip, Peers};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
@@ -62,21 +63,8 @@ impl Gossip {
     ) -> Option<NodeId> {
         let monitor = self.sync.as_mut().filter(|it| it.review_at <= now)?;
         monitor.review_at = now + REVIEW_INTERVAL;
-        // While a first chunk with a large value is still arriving, the delta's size is unknown. The size of that
-        // transfer is used instead.
-        let sync = self.exchanges.progress().map(|it| {
-            (
-                it.from,
-                it.expected.bytes as f32,
-                it.expected.bytes.saturating_sub(it.brought.bytes) as f32,
-            )
-        });
-        let first = || {
-            state.transfers().awaited_delta().map(|(from, total_bytes, remaining_bytes)| {
-                (from, total_bytes as f32, remaining_bytes as f32)
-            })
-        };
-        let Some((source, total_bytes, remaining_bytes)) = sync.or_else(first) else {
+        let Some((source, total_bytes, remaining_bytes)) = sync_progress(&self.exchanges, state)
+        else {
             self.sync.take_if(|it| it.expires_at <= now);
             return None;
         };
@@ -85,24 +73,12 @@ impl Gossip {
             (state.transfers().incoming_rate(source), *monitor.holders.get(&source)?);
         // A replica that has data joins the copy of one specific peer, and cannot change its source.
         let is_bound = self.source.is_some() && !state.integrity().is_resyncing();
-        if monitor.has_moved
-            || is_bound
-            || remaining_bytes
-                < (REMAINING_SECONDS_MIN * source_rate).max(2.0 * PaddingBudget::SMALL.bytes as f32)
-        {
+        let remaining_bytes_min =
+            (REMAINING_SECONDS_MIN * source_rate).max(2.0 * PaddingBudget::SMALL.bytes as f32);
+        if monitor.has_moved || is_bound || remaining_bytes < remaining_bytes_min {
             return None;
         }
-        let holders = monitor
-            .holders
-            .iter()
-            .filter(|(peer, dots)| **peer != source && **dots >= held - held / 10);
-        let mut nearest = Vec::from_iter(holders.filter_map(|(peer, _)| {
-            self.peers
-                .live(*peer)
-                .filter(|it| it.accepts_writes && !it.awaits_full_copy)
-                .map(|it| (it.round_trip, *peer))
-        }));
-        nearest.sort_unstable();
+        let nearest = monitor.other_holders(&self.peers, source, held);
         let mut measure = |peer| state.transfers_mut().measure(now, peer, PaddingBudget::SMALL);
         let is_worth_moving = |rate: f32, current_rate: f32| {
             rate * remaining_bytes > 2.0 * current_rate * total_bytes
@@ -115,6 +91,18 @@ impl Gossip {
         measure(source)
             .filter(|it| *it < SPARE_RATE_MAX * source_rate && is_worth_moving(rate, *it))?;
         monitor.has_moved = true;
+        self.abort_sync(state, now, source, output);
+        Some(faster)
+    }
+
+    /// Declines and drops the deltas that are arriving from `source`.
+    fn abort_sync(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        source: NodeId,
+        output: &mut Output,
+    ) {
         for (_, delta) in
             Vec::from_iter(self.exchanges.incoming.extract_if(.., |it| it.0 == source))
         {
@@ -124,6 +112,35 @@ impl Gossip {
         self.exchanges.take_postponed();
         self.exchanges.is_paused = false;
         state.transfers_mut().drop_deltas(now, source);
-        Some(faster)
     }
+}
+
+impl SyncMonitor {
+    /// The usable peers with at least 90% of the `held` dots of `source`, and their round trips, nearest first.
+    fn other_holders(&self, peers: &Peers, source: NodeId, held: u64) -> Vec<(Duration, NodeId)> {
+        let holders = self
+            .holders
+            .iter()
+            .filter(|(peer, dots)| **peer != source && **dots >= held - held / 10);
+        let mut nearest = Vec::from_iter(holders.filter_map(|(peer, _)| {
+            peers
+                .live(*peer)
+                .filter(|it| it.accepts_writes && !it.awaits_full_copy)
+                .map(|it| (it.round_trip, *peer))
+        }));
+        nearest.sort_unstable();
+        nearest
+    }
+}
+
+/// The running sync's source, total bytes and remaining bytes.
+fn sync_progress(exchanges: &Exchanges, state: &Replicated) -> Option<(NodeId, f32, f32)> {
+    if let Some(progress) = exchanges.progress() {
+        let remaining_bytes = progress.expected.bytes.saturating_sub(progress.brought.bytes);
+        return Some((progress.from, progress.expected.bytes as f32, remaining_bytes as f32));
+    }
+    // While a first chunk with a large value is still arriving, the delta's size is unknown. The size of that transfer
+    // is used instead.
+    let (source, total_bytes, remaining_bytes) = state.transfers().awaited_delta()?;
+    Some((source, total_bytes as f32, remaining_bytes as f32))
 }
