@@ -17,8 +17,8 @@ impl Transfers {
     /// padding requests to send.
     pub(crate) fn read_links(&self, now: Time, readings: &[(NodeId, Reading)]) -> Vec<Packet> {
         let is_measuring = self.awaits_padding(now);
-        let State { links, queue_delay, load, is_loaded, link_test_until, .. } =
-            &mut *self.0.lock();
+        let state = &mut *self.0.lock();
+        let State { links, queue_delay, load, is_loaded, link_test_until, .. } = state;
         if now < *link_test_until {
             queue_delay.observe(now, QUEUE_TIME);
         }
@@ -51,18 +51,7 @@ impl Transfers {
                 ),
             );
         }
-        for (peer, link) in links.iter_mut().filter(|(_, it)| it.supports_stripes()) {
-            if link.estimate.take_echo()
-                || queue_delay.is_between_transfers(now) && link.estimate.has_unconfirmed_rise()
-            {
-                actions.send_control(*peer, &Frame::Ping(now.as_nanos()));
-            }
-            if link.supports_measurement()
-                && let Some(loss) = link.estimate.take_loss()
-            {
-                actions.send_control(*peer, &Frame::Loss(loss));
-            }
-        }
+        state.send_pings_and_losses(now, &mut actions);
         actions.send
     }
 
@@ -108,5 +97,24 @@ impl Transfers {
     /// Returns the recently measured rate from `peer`, in bytes per second.
     pub(crate) fn rate_from(&self, now: Time, peer: NodeId) -> Option<f32> {
         self.0.lock().links.get(&peer)?.estimate.receiving.at(now)
+    }
+}
+
+impl State {
+    /// Sends the pings and loss reports that are due.
+    fn send_pings_and_losses(&mut self, now: Time, actions: &mut Actions) {
+        let Self { links, queue_delay, .. } = self;
+        for (peer, link) in links.iter_mut().filter(|(_, it)| it.supports_stripes()) {
+            if link.estimate.take_echo()
+                || queue_delay.is_between_transfers(now) && link.estimate.has_unconfirmed_rise()
+            {
+                actions.send_control(*peer, &Frame::Ping(now.as_nanos()));
+            }
+            if link.supports_measurement()
+                && let Some(loss) = link.estimate.take_loss()
+            {
+                actions.send_control(*peer, &Frame::Loss(loss));
+            }
+        }
     }
 }

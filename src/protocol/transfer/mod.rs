@@ -14,7 +14,7 @@
 //!
 //! - `outline`, `frame`: splitting messages, and the wire format.
 //! - `cache`: the parts that this node has.
-//! - `sending`, `queue_delay`, `window`: offers, pieces and flow control on one link.
+//! - `sending`, `queue`, `window`: offers, pieces and flow control on one link.
 //! - `receiving`: parked messages, and the parts that they wait for.
 //! - `stripes`, `trial`: receivers forward the pieces of a part to each other, where that is faster.
 //! - `measuring`, `padding`: estimates of each link's round trip, loss and rate.
@@ -309,35 +309,12 @@ impl Transfers {
             state.paused_ticks -= 1;
             state.send_pieces(now, state.links.keys().copied().collect(), &mut actions);
         }
-        let State { cache, links, receiving, activity, .. } = state;
+        let State { cache, links, receiving, .. } = state;
         receiving.tick(now, &mut actions);
         links.values_mut().for_each(|link| link.tick(now, receiving));
         cache.sweep(now);
-        for (peer, link) in links.iter() {
-            activity.record_pending(now, &link.active_requests(now, Kind::Request));
-            let replies = link.active_requests(now, Kind::Reply);
-            if link.supports_reports() && !replies.is_empty() {
-                actions.send_control(*peer, &Frame::Pending(replies));
-            }
-        }
-        let fetching =
-            receiving.active_messages(now).filter(|it| matches!(it.1, Kind::Log | Kind::Delta));
-        activity.last_fetch.extend(fetching.map(|(shard, _)| (shard, now)));
-        let last_progress = &mut activity.last_progress;
-        let outgoing = || links.values().flat_map(|link| link.active_offers(now));
-        // A transfer is not reported on its first tick, so a short one causes no broadcast.
-        let was_already_active =
-            |shard: &ShardId| last_progress.get(shard).is_some_and(|at| now.since(*at) <= 3 * TICK);
-        let awaited =
-            outgoing().filter(|(shard, kind)| *kind != Kind::Push && was_already_active(shard));
-        let awaited = BTreeSet::from_iter(awaited.map(|(shard, _)| shard));
-        if !awaited.is_empty() {
-            let frame = Frame::Moving(awaited);
-            links.keys().for_each(|peer| actions.send_control(*peer, &frame));
-        }
-        last_progress.extend(
-            outgoing().chain(receiving.active_messages(now)).map(|(shard, _)| (shard, now)),
-        );
+        state.report_pending_requests(now, &mut actions);
+        state.report_shard_progress(now, &mut actions);
         actions.send
     }
 
@@ -376,6 +353,41 @@ impl State {
                 }
             }
         }
+    }
+
+    /// Records which requests are still being sent, and reports to each peer which of its replies are.
+    fn report_pending_requests(&mut self, now: Time, actions: &mut Actions) {
+        let Self { links, activity, .. } = self;
+        for (peer, link) in links.iter() {
+            activity.record_pending(now, &link.active_requests(now, Kind::Request));
+            let replies = link.active_requests(now, Kind::Reply);
+            if link.supports_reports() && !replies.is_empty() {
+                actions.send_control(*peer, &Frame::Pending(replies));
+            }
+        }
+    }
+
+    /// Records which shards have active transfers, and broadcasts those that peers may be waiting for.
+    fn report_shard_progress(&mut self, now: Time, actions: &mut Actions) {
+        let Self { links, receiving, activity, .. } = self;
+        let fetching =
+            receiving.active_messages(now).filter(|it| matches!(it.1, Kind::Log | Kind::Delta));
+        activity.last_fetch.extend(fetching.map(|(shard, _)| (shard, now)));
+        let last_progress = &mut activity.last_progress;
+        let outgoing = || links.values().flat_map(|link| link.active_offers(now));
+        // A transfer is not reported on its first tick, so a short one causes no broadcast.
+        let was_already_active =
+            |shard: &ShardId| last_progress.get(shard).is_some_and(|at| now.since(*at) <= 3 * TICK);
+        let awaited =
+            outgoing().filter(|(shard, kind)| *kind != Kind::Push && was_already_active(shard));
+        let awaited = BTreeSet::from_iter(awaited.map(|(shard, _)| shard));
+        if !awaited.is_empty() {
+            let frame = Frame::Moving(awaited);
+            links.keys().for_each(|peer| actions.send_control(*peer, &frame));
+        }
+        last_progress.extend(
+            outgoing().chain(receiving.active_messages(now)).map(|(shard, _)| (shard, now)),
+        );
     }
 }
 

@@ -223,24 +223,16 @@ impl Receiving {
         routes: &StripeRoutes,
         actions: &mut Actions,
     ) {
-        let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
-        let mut others =
-            fetch.into_iter().flat_map(|it| &it.waiters).filter_map(|key| self.parked.get(key));
-        // Drop a retransmission of a message that is already parked.
-        if parked.offer.kind == Kind::Log
-            && others.any(|it| it.offer.segments == parked.offer.segments)
-        {
+        if self.is_retransmission(&parked) {
             return parked.confirm(actions);
         }
         if self.parked.len() >= 4 * OFFERS_MAX || self.parked_bytes >= PARKED_BYTES_MAX {
             return;
         }
         let is_silent = |it: &Fetch| {
-            now.since(
-                self.last_piece_at
-                    .get(&it.source)
-                    .map_or(it.last_activity, |at| it.last_activity.max(*at)),
-            ) >= parked.stall_timeout / 2
+            let last_piece_at = self.last_piece_at.get(&it.source);
+            let active_at = last_piece_at.map_or(it.last_activity, |at| it.last_activity.max(*at));
+            now.since(active_at) >= parked.stall_timeout / 2
         };
         let replaces_source =
             parked.missing.iter().filter_map(|name| self.fetches.get(name)).any(is_silent);
@@ -259,15 +251,29 @@ impl Receiving {
         self.parked_bytes += parked.bytes;
         self.parked.insert(self.last_key, parked);
         self.request_parts(source, &wanted, actions);
+        self.request_forwarded_stripes(wanted, actions);
+        if replaces_source {
+            self.tick(now, actions);
+        }
+    }
+
+    /// Whether this repeats a message of the log that is already parked.
+    fn is_retransmission(&self, parked: &ParkedMessage) -> bool {
+        let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
+        let mut others =
+            fetch.into_iter().flat_map(|it| &it.waiters).filter_map(|key| self.parked.get(key));
+        parked.offer.kind == Kind::Log
+            && others.any(|it| it.offer.segments == parked.offer.segments)
+    }
+
+    /// Asks the forwarders for their stripes of these parts.
+    fn request_forwarded_stripes(&self, wanted: Vec<PartName>, actions: &mut Actions) {
         for name in wanted {
             for stripe in self.assembly(name).into_iter().flat_map(Assembly::incomplete_stripes) {
                 if let Some(forwarder) = stripe.forwarder {
                     actions.send_control(forwarder, &Frame::Forward(name, stripe.missing.clone()));
                 }
             }
-        }
-        if replaces_source {
-            self.tick(now, actions);
         }
     }
 
@@ -347,12 +353,14 @@ impl Receiving {
             }
         }
         let (source, is_striped) = (fetch.source, fetch.assembly.is_striped());
-        match fetch.assembly.finish(now).map(|bytes| Part::received(name, bytes)) {
-            Some(Some(part)) => self.complete(now, &part, cache, actions),
+        let Some(assembled) = fetch.assembly.finish(now) else {
+            return self.reassign_lagging_stripe(now, name, actions);
+        };
+        match Part::received(name, assembled) {
+            Some(part) => self.complete(now, &part, cache, actions),
             // The part is damaged. If a forwarder may be at fault, fetch all of it from the source.
-            Some(None) if is_striped => self.request_parts(source, &[name], actions),
-            Some(None) => self.on_gone(now, source, &[name], actions),
-            None => self.reassign_lagging_stripe(now, name, actions),
+            None if is_striped => self.request_parts(source, &[name], actions),
+            None => self.on_gone(now, source, &[name], actions),
         }
     }
 

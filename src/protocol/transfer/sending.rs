@@ -108,6 +108,18 @@ struct OpenOffer {
     receipt: Receipt,
 }
 
+/// A message as it is offered to one peer.
+#[derive(Default)]
+struct OfferContent {
+    segments: Vec<Segment>,
+    /// The parts that the offer names but does not carry.
+    named: Vec<Arc<Part>>,
+    /// Those named parts that the peer is not known to hold.
+    new_parts: Vec<PartName>,
+    /// The bytes of the parts that the offer carries.
+    carried: usize,
+}
+
 impl OpenOffer {
     fn new_bytes(&self) -> usize {
         self.new_parts.iter().map(|it| it.bytes).sum()
@@ -208,36 +220,76 @@ impl Sending {
         cache: &mut Cache,
     ) -> Option<(Frame, Receipt)> {
         let Outline { shard, kind, .. } = *outline;
-        let bytes_max = if matches!(kind, Kind::Request | Kind::Reply) {
-            CLIENT_BYTES_MAX
-        } else if self.is_backlogged(OFFERED_SHARE.of(cache.memory_limit)) {
-            return None;
-        } else {
-            OFFERED_BYTES_MAX
-        };
-        if self.offered_bytes >= bytes_max || self.offers.len() >= OFFERS_MAX {
+        if !self.has_room_for(kind, cache) {
             return None;
         }
-        let (carried_bytes_max, lifetime, is_stage) = (
-            self.carried_bytes_max(),
-            lifetime(outline.bytes, self.stall_timeout()),
-            kind == Kind::Stage,
-        );
-        let (mut segments, mut named, mut new_parts, mut carried) =
-            (Vec::new(), Vec::new(), Vec::new(), 0);
+        let carried_bytes_max = self.carried_bytes_max();
         let receiver_index = forwarders.iter().position(|it| *it == to && self.supports_stripes());
+        let is_striped = receiver_index.is_some() && kind != Kind::Log;
         // Other receivers depend on this receiver's stripe, so do not include a whole copy of a striped part.
-        let carried_bytes_max = if receiver_index.is_some() && kind != Kind::Log {
+        let carried_bytes_max = if is_striped {
             carried_bytes_max.min(STRIPED_BYTES_MIN - 1)
         } else {
             carried_bytes_max
         };
+        let OfferContent { segments, named, new_parts, carried } =
+            self.build_content(now, to, outline, carried_bytes_max, cache);
+        let receipt = Receipt::default();
+        let is_in_trial = is_striped && new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
+        let needs_confirmation =
+            kind == Kind::Stage || !new_parts.is_empty() || outline.bytes - carried > LARGE_BYTES;
+        let id = needs_confirmation.then(|| {
+            self.last_id += 1;
+            let (subject, receipt) = (outline.subject.clone(), receipt.clone());
+            let open =
+                OpenOffer { shard, kind, subject, parts: named, new_parts, sent: now, receipt };
+            self.offered_bytes += open.new_bytes();
+            self.offers.insert(self.last_id, open);
+            self.last_id
+        });
+        self.striped.extend(id.filter(|_| is_in_trial));
+        let mark = self.window.send(now, carried, self.window.bytes() / 2);
+        let offer = Offer { id, mark, shard, kind, segments };
+        let frame = match receiver_index {
+            Some(receiver_index) => {
+                Frame::Striped(offer, Striping { forwarders, receiver_index, is_source_only })
+            }
+            None => Frame::Offer(offer),
+        };
+        Some((frame, receipt))
+    }
+
+    /// Whether the open offers leave room for another one of this kind.
+    fn has_room_for(&self, kind: Kind, cache: &Cache) -> bool {
+        let bytes_max = if matches!(kind, Kind::Request | Kind::Reply) {
+            CLIENT_BYTES_MAX
+        } else if self.is_backlogged(OFFERED_SHARE.of(cache.memory_limit)) {
+            return false;
+        } else {
+            OFFERED_BYTES_MAX
+        };
+        self.offered_bytes < bytes_max && self.offers.len() < OFFERS_MAX
+    }
+
+    /// Caches a message's parts, and decides for each whether the offer carries it or only names it.
+    fn build_content(
+        &mut self,
+        now: Time,
+        to: NodeId,
+        outline: &Outline,
+        carried_bytes_max: usize,
+        cache: &mut Cache,
+    ) -> OfferContent {
+        let kind = outline.kind;
+        let lifetime = lifetime(outline.bytes, self.stall_timeout());
+        let OfferContent { mut segments, mut named, mut new_parts, mut carried } =
+            OfferContent::default();
         for (before, part) in &outline.parts {
             let (cached, name) = (cache.insert(now, part, lifetime), part.name);
             let is_new = cached.add_holder(to);
             segments.extend((!before.is_empty()).then(|| Segment::Inline(before.clone())));
             // A delta's parts are never included, because another peer may already be sending them.
-            let may_carry = is_stage || !cached.is_staged && kind != Kind::Delta;
+            let may_carry = kind == Kind::Stage || !cached.is_staged && kind != Kind::Delta;
             if is_new && may_carry && carried + name.bytes <= carried_bytes_max {
                 carried += name.bytes;
                 segments.push(Segment::Carried(name, part.bytes.clone()));
@@ -253,31 +305,7 @@ impl Sending {
             }
         }
         segments.push(Segment::Inline(outline.tail.clone()));
-        let receipt = Receipt::default();
-        let is_in_trial = receiver_index.is_some()
-            && kind != Kind::Log
-            && new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
-        let id = (is_stage || !new_parts.is_empty() || outline.bytes - carried > LARGE_BYTES).then(
-            || {
-                self.last_id += 1;
-                let (subject, receipt) = (outline.subject.clone(), receipt.clone());
-                let open =
-                    OpenOffer { shard, kind, subject, parts: named, new_parts, sent: now, receipt };
-                self.offered_bytes += open.new_bytes();
-                self.offers.insert(self.last_id, open);
-                self.last_id
-            },
-        );
-        self.striped.extend(id.filter(|_| is_in_trial));
-        let mark = self.window.send(now, carried, self.window.bytes() / 2);
-        let offer = Offer { id, mark, shard, kind, segments };
-        let frame = match receiver_index {
-            Some(receiver_index) => {
-                Frame::Striped(offer, Striping { forwarders, receiver_index, is_source_only })
-            }
-            None => Frame::Offer(offer),
-        };
-        Some((frame, receipt))
+        OfferContent { segments, named, new_parts, carried }
     }
 
     /// Whether the offers that no request waits for total at least `bytes_max`, not counting the largest.

@@ -70,14 +70,29 @@ pub(super) struct TrialStats {
     fetched: u64,
     /// The value of `fetched` at the start of each of the last two probe rounds.
     fetched_at_round_start: [u64; 2],
-    /// While the receiver is fetching: ((time of its first report, `fetched` at that time), time of its latest report).
-    fetching: Option<((Time, u64), Time)>,
+    /// Set while the receiver is fetching.
+    fetching: Option<FetchPeriod>,
     /// The receiver's rate in the last probe, in bytes per second.
     rate: Option<f32>,
     rate_lifetime: Lifetime,
     sample: StripeSample,
     /// While this is valid, the receiver gets whole copies.
     fallback: Lifetime,
+}
+
+/// The time from a receiver's first report of a fetch to its latest one.
+#[derive(Clone, Copy, Debug)]
+struct FetchPeriod {
+    began: Time,
+    /// The receiver's `fetched` at the first report.
+    fetched_before: u64,
+    last_report: Time,
+}
+
+impl FetchPeriod {
+    fn new(now: Time, fetched_before: u64) -> Self {
+        Self { began: now, fetched_before, last_report: now }
+    }
 }
 
 /// The bytes that receivers got during a period of striping.
@@ -219,14 +234,15 @@ impl StripeTrial {
         if !takes_part {
             return trial_stats.fetching = None;
         }
-        let (first, last) = trial_stats.fetching.unwrap_or(((now, trial_stats.fetched), now));
-        trial_stats.fetching = Some((first, now));
+        let period = trial_stats.fetching.get_or_insert(FetchPeriod::new(now, trial_stats.fetched));
+        let began = period.began;
+        let last = std::mem::replace(&mut period.last_report, now);
         if self.is_probing() {
             return self.advance_probe(now, links);
         }
         // Skip the first two round trips, because forwarded pieces take one more hop.
         if let Some(rate) = trial_stats.rate.filter(|_| trial_stats.rate_lifetime.is_valid(now))
-            && now.since(first.0.max(self.settled_at)) > 2 * link.estimate.latest_round_trip()
+            && now.since(began.max(self.settled_at)) > 2 * link.estimate.latest_round_trip()
         {
             if trial_stats.sample.whole_copy_bytes() > SAMPLE_BYTES_MAX
                 && trial_stats.sample.halved().is_long_enough(1)
@@ -247,7 +263,11 @@ impl StripeTrial {
     /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and restarts the
     /// rounds, because the other receivers now get its share of the port.
     pub(super) fn on_receiver_done(&mut self, now: Time, trial_stats: &mut TrialStats) {
-        let Some(((began, fetched_before), last)) = trial_stats.fetching.take() else { return };
+        let Some(FetchPeriod { began, fetched_before, last_report: last }) =
+            trial_stats.fetching.take()
+        else {
+            return;
+        };
         if let Some(rounds) = &mut self.probe {
             rounds.clear();
             trial_stats.set_rate(now, trial_stats.fetched - fetched_before, last.since(began));
@@ -269,15 +289,16 @@ impl StripeTrial {
         let round_duration =
             (if last_round_bytes < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO })
                 .max(2 * round_trip);
+        // The last round's rate, as a multiple of the rate of the round before it.
+        let rate_growth = |earlier: Time, began: Time| {
+            let bytes_growth =
+                last_round_bytes as f32 / (two_rounds_bytes - last_round_bytes) as f32;
+            bytes_growth * began.since(earlier).div_duration_f32(now.since(began))
+        };
         match rounds[..] {
             [.., began]
                 if now.since(began) < round_duration || last_round_bytes < ROUND_BYTES_MIN => {}
-            [_, earlier, began]
-                if STEADY.contains(
-                    &(last_round_bytes as f32 / (two_rounds_bytes - last_round_bytes) as f32
-                        * began.since(earlier).div_duration_f32(now.since(began))),
-                ) =>
-            {
+            [_, earlier, began] if STEADY.contains(&rate_growth(earlier, began)) => {
                 self.probe = None;
                 self.settled_at = now + SETTLING_ROUND_TRIPS * round_trip;
                 for Sending { trial_stats, .. } in participants(links, now) {
@@ -286,7 +307,7 @@ impl StripeTrial {
                         two_rounds_bytes / round_trips.len() as u64,
                         now.since(earlier),
                     );
-                    trial_stats.fetching = Some(((now, trial_stats.fetched), now));
+                    trial_stats.fetching = Some(FetchPeriod::new(now, trial_stats.fetched));
                 }
             }
             _ => {

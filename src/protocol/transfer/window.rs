@@ -221,6 +221,24 @@ impl Window {
         self.marked_bytes -= mark.bytes;
         let round_trip = estimate.round_trip().unwrap_or_default();
         let (elapsed, target_delay) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
+        self.resize(&mark, elapsed, target_delay);
+        let shortest_ack_time = *queue_delay
+            .shortest_ack_time
+            .insert(queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed)));
+        self.update_bandwidth_delay(&mark, elapsed, estimate, shortest_ack_time);
+        if mark.is_sample {
+            self.seconds_per_byte = (3.0 * self.seconds_per_byte
+                + elapsed.as_secs_f32() / mark.in_flight_at_send as f32)
+                / 4.0;
+        }
+        if elapsed > target_delay {
+            queue_delay.observe(now, elapsed - round_trip);
+        }
+        mark.bytes
+    }
+
+    /// Adapts the window to a mark that was acknowledged after `elapsed`.
+    fn resize(&mut self, mark: &Mark, elapsed: Duration, target_delay: Duration) {
         // Scale the bytes that were in flight to the target delay, at most doubling them.
         let target_bytes = (mark.in_flight_at_send as f32
             * target_delay.div_duration_f32(elapsed).min(2.0)) as usize
@@ -231,9 +249,16 @@ impl Window {
             (3 * self.bytes + target_bytes) / 4
         };
         self.bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
-        let shortest_ack_time = *queue_delay
-            .shortest_ack_time
-            .insert(queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed)));
+    }
+
+    /// Updates the stripes' bandwidth-delay product, if the mark belongs to a stripe.
+    fn update_bandwidth_delay(
+        &mut self,
+        mark: &Mark,
+        elapsed: Duration,
+        estimate: &Estimate,
+        shortest_ack_time: Duration,
+    ) {
         if let Some(bandwidth_delay_bytes) =
             self.bandwidth_delay_bytes.as_mut().filter(|_| mark.is_stripe)
         {
@@ -249,15 +274,6 @@ impl Window {
                 (2 * needed).max(*bandwidth_delay_bytes)
             };
         }
-        if mark.is_sample {
-            self.seconds_per_byte = (3.0 * self.seconds_per_byte
-                + elapsed.as_secs_f32() / mark.in_flight_at_send as f32)
-                / 4.0;
-        }
-        if elapsed > target_delay {
-            queue_delay.observe(now, elapsed - round_trip);
-        }
-        mark.bytes
     }
 
     /// Gives up on the marks that are older than `age`. If there are any, the window shrinks to its minimum.
