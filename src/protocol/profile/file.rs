@@ -123,24 +123,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
     let mut keys: toml::Table = toml::from_str(text).map_err(syntax)?;
     keys.remove("description");
     let validator = ProfileValidator { profile: name, ranges: std::cell::Cell::new(0) };
-    if file.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
-        return Err(validator.refuse("nodes", format!("must be from 1 to {NODES_MAX}")));
-    }
-    let counts = [
-        ("link", file.link.len()),
-        ("partition", file.partition.len()),
-        ("edges", file.edges.len()),
-        ("down", file.down.len()),
-        ("ports", file.ports.len()),
-        ("downlinks", file.downlinks.len()),
-    ];
-    for (key, count) in counts {
-        if count > TABLES_MAX {
-            return Err(
-                validator.refuse(key, format!("{count} tables, at most {TABLES_MAX} allowed"))
-            );
-        }
-    }
+    check_sizes(&file, &validator)?;
     let addresses = validator.addresses(&file.addresses)?;
     let groups = validator.groups(&file.groups)?;
     let default = validator.default_link(&file.default)?;
@@ -191,6 +174,29 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         partitions,
         edges,
     })
+}
+
+/// Checks the number of nodes, and the number of tables of each kind.
+fn check_sizes(file: &FileText, validator: &ProfileValidator<'_>) -> Result<(), ProfileError> {
+    if file.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
+        return Err(validator.refuse("nodes", format!("must be from 1 to {NODES_MAX}")));
+    }
+    let counts = [
+        ("link", file.link.len()),
+        ("partition", file.partition.len()),
+        ("edges", file.edges.len()),
+        ("down", file.down.len()),
+        ("ports", file.ports.len()),
+        ("downlinks", file.downlinks.len()),
+    ];
+    for (key, count) in counts {
+        if count > TABLES_MAX {
+            return Err(
+                validator.refuse(key, format!("{count} tables, at most {TABLES_MAX} allowed"))
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Validates values that depend on other keys. It holds the profile's name for error messages.
