@@ -384,8 +384,7 @@ impl Expiry {
             let claim = self.retract(state, gossip, claims, output);
             return (claim != self.own || self.claim_is_stale(state)).then_some(claim);
         }
-        let own = &self.own;
-        let mut claim = own.clone();
+        let mut claim = self.own.clone();
         claim.clock_floor = claim.clock_floor.max(bucket_floor(self.grace_cutoff(state)));
         claim.urgent = state.uses_memory(URGENT_PERCENT);
         claim.held.join(&stable);
@@ -394,10 +393,16 @@ impl Expiry {
         }
         let purgeable = claims.into_iter().flatten().map(|(.., claim)| claim.purgeable.clone());
         claim.agreed.merge(&Purgeable::intersection(purgeable).unwrap_or_default());
+        let useful = self.advances_purge(state, &claim);
+        (useful || self.claim_is_stale(state)).then_some(claim)
+    }
+
+    /// Whether `claim` takes the earliest expired key to another stage (held, purgeable, agreed) than the published claim.
+    fn advances_purge(&self, state: &Replicated, claim: &ExpiryClaim) -> bool {
         let is_current = self.stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
         });
-        let useful = self.first_expired(state).is_some_and(|(deadline, key)| {
+        self.first_expired(state).is_some_and(|(deadline, key)| {
             let within = |dots: &VersionVector| state.store().is_within(&key, dots);
             let stages_reached = |claim: &ExpiryClaim, is_current: bool| {
                 let covers_key =
@@ -406,9 +411,8 @@ impl Expiry {
                 let agreed = covers_key(claim.agreed.until, &claim.agreed.dots);
                 (covers_key(claim.clock_floor, &claim.held), purgeable, agreed)
             };
-            stages_reached(&claim, true) != stages_reached(own, is_current)
-        });
-        (useful || self.claim_is_stale(state)).then_some(claim)
+            stages_reached(claim, true) != stages_reached(&self.own, is_current)
+        })
     }
 
     /// Adopts the claim that `donor` had when it began the copy that this node has just joined. Returns the claim to

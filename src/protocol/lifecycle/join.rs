@@ -298,26 +298,7 @@ impl Join<'_> {
         });
         let deletes =
             self.deletes() && !is_contested && (self.unshared_fold.is_none() || !key.is_reserved());
-        let mut emptied = BTreeSet::new();
-        for (stamp, dot, cell) in &sides.only_theirs {
-            let own = self.state.store().cell(*dot);
-            // An end marker that the peer has not seen may have cleared the cell's value here.
-            if deletes
-                && own.as_ref().is_some_and(|(own_stamp, it)| {
-                    own_stamp == stamp && it.content == Content::Tombstone
-                })
-            {
-                emptied.insert(*dot);
-            } else if deletes && sides.has_deleted_part(*stamp, *dot, cell) {
-                plan.orphans.push((*stamp, *dot, cell.clone()));
-            } else if !deletes
-                || own.is_some()
-                || !self.state.context().contains(*dot)
-                || sides.may_be_folded(cell)
-            {
-                plan.to_merge.push((*stamp, *dot, cell.clone()));
-            }
-        }
+        let emptied = self.plan_their_cells(&sides, deletes, plan);
         let our_dots: BTreeSet<_> = sides.only_ours.iter().map(|(_, dot, _)| *dot).collect();
         let mut deleted = Vec::new();
         for (version, disposition) in dispositions {
@@ -340,6 +321,32 @@ impl Join<'_> {
         deleted
     }
 
+    /// Plans the cells of a key that only the peer has. `deletes` says whether this replica's deletes apply to them.
+    /// Returns the dots of those that stay tombstones here.
+    fn plan_their_cells(&self, sides: &Sides<'_>, deletes: bool, plan: &mut Plan) -> BTreeSet<Dot> {
+        let mut emptied = BTreeSet::new();
+        for (stamp, dot, cell) in &sides.only_theirs {
+            let own = self.state.store().cell(*dot);
+            // An end marker that the peer has not seen may have cleared the cell's value here.
+            if deletes
+                && own.as_ref().is_some_and(|(own_stamp, it)| {
+                    own_stamp == stamp && it.content == Content::Tombstone
+                })
+            {
+                emptied.insert(*dot);
+            } else if deletes && sides.has_deleted_part(*stamp, *dot, cell) {
+                plan.orphans.push((*stamp, *dot, cell.clone()));
+            } else if !deletes
+                || own.is_some()
+                || !self.state.context().contains(*dot)
+                || sides.may_be_folded(cell)
+            {
+                plan.to_merge.push((*stamp, *dot, cell.clone()));
+            }
+        }
+        emptied
+    }
+
     /// Computes the new vector and horizon. `origins` are the origins of the peer's cells.
     fn plan_context(
         &self,
@@ -348,23 +355,8 @@ impl Join<'_> {
         plan: &mut Plan,
     ) -> Result<(), JoinBlocker> {
         let Self { state, trust, theirs, unshared_fold, .. } = self;
-        let (empty, store) = (VersionVector::default(), state.store());
-        let (mut ours, mut new_horizon) = (state.vector().clone(), state.horizon().clone());
-        if trust.is_damaged {
-            ours = plan.kept.clone();
-            ours.merge(&self.copy.shared);
-            let own = state.last_dot();
-            (1..=own.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own }));
-            store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
-        } else if let Some(fold) = unshared_fold {
-            // The fold record has only hashes of its origins, so origins without a cell on either side cannot be
-            // recovered.
-            let own = store.folded_dots(&empty);
-            origins
-                .into_iter()
-                .chain(own.iter().map(|(origin, _)| origin))
-                .for_each(|it| ours.merge(&fold.held(it)));
-        }
+        let mut ours = self.own_dots(origins, plan);
+        let mut new_horizon = state.horizon().clone();
         // The new tombstones cover only this peer's cells. In eventual mode, keeping the horizon makes the other
         // members join as well.
         let members_cannot_join = |it: &Ledger| {
@@ -374,7 +366,7 @@ impl Join<'_> {
             || trust.never_had_peer
             || trust.left_out.is_some_and(members_cannot_join)
         {
-            new_horizon = empty.clone();
+            new_horizon = VersionVector::default();
         }
         if let Some(marker) = state.vector().marker() {
             ours.forget(marker.origin);
@@ -404,6 +396,29 @@ impl Join<'_> {
         Ok(())
     }
 
+    /// The dots that this replica contributes to the new vector. `origins` are the origins of the peer's cells.
+    fn own_dots(&self, origins: BTreeSet<Origin>, plan: &Plan) -> VersionVector {
+        let Self { state, trust, unshared_fold, .. } = self;
+        let store = state.store();
+        let mut ours = state.vector().clone();
+        if trust.is_damaged {
+            ours = plan.kept.clone();
+            ours.merge(&self.copy.shared);
+            let own = state.last_dot();
+            (1..=own.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own }));
+            store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
+        } else if let Some(fold) = unshared_fold {
+            // The fold record has only hashes of its origins, so origins without a cell on either side cannot be
+            // recovered.
+            let own = store.folded_dots(&VersionVector::default());
+            origins
+                .into_iter()
+                .chain(own.iter().map(|(origin, _)| origin))
+                .for_each(|it| ours.merge(&fold.held(it)));
+        }
+        ours
+    }
+
     /// Whether the peer has certainly seen no version of this local count. Returns false if in doubt.
     fn is_new_count(&self, (stamp, dot, cell): &Stamped) -> bool {
         let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.has_no_peer) else {
@@ -417,14 +432,19 @@ impl Join<'_> {
         // The count's first version came after the peer's last dot if its Lamport counter is higher. Each dot advances
         // that counter by at least one.
         let store = self.state.store();
-        let bound =
+        let lamport_bound_at_seen =
             |(seq, lamport): (u64, Lamport)| Some(lamport.0.saturating_sub(seq.checked_sub(seen)?));
         let next = store
             .next_seq(owner, seen)
             .and_then(|seq| Some((seq, store.stamp(Dot { seq, ..*dot })?.lamport)));
-        let known = [next, self.copy.latest.get(&owner).copied(), Some((dot.seq, stamp.lamport))];
+        let known_versions =
+            [next, self.copy.latest.get(&owner).copied(), Some((dot.seq, stamp.lamport))];
         let first = role::floor(role::Role::Count, *stamp, &cell.content).lamport.0;
         role::is_first_count(&cell.content)
-            || known.into_iter().flatten().filter_map(bound).any(|it| it < first)
+            || known_versions
+                .into_iter()
+                .flatten()
+                .filter_map(lamport_bound_at_seen)
+                .any(|it| it < first)
     }
 }
