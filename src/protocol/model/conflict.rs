@@ -175,7 +175,10 @@ impl ConflictRecords {
         });
         let (stamp, deadline) = (record.loser.stamp, record.loser.deadline());
         let hash = XxHash3_64::oneshot(&record.key);
-        let ttls = self.lost_ttls.iter().filter(|(of, at, _)| *of == hash && *at >= stamp);
+        let ttls = self
+            .lost_ttls
+            .iter()
+            .filter(|(key_hash, ttl_stamp, _)| *key_hash == hash && *ttl_stamp >= stamp);
         record.loser.expires =
             earlier(record.loser.expires, ttls.map(|(.., expires_at)| *expires_at).min());
         // If one write set both a value and a TTL, only the value gets a record.
@@ -198,6 +201,11 @@ impl ConflictRecords {
         (record.number, self.next_number) = (self.next_number, self.next_number + 1);
         self.bytes += record.bytes();
         records.push_back(record);
+        self.enforce_bounds(memory_limit);
+    }
+
+    /// Enforces the bounds on the number of keys and on the total bytes.
+    fn enforce_bounds(&mut self, memory_limit: Option<usize>) {
         if self.by_key.len() > KEYS_MAX {
             self.drop_oldest_keys();
         }

@@ -199,31 +199,8 @@ impl Estimate {
     /// that timeouts must adapt to it.
     pub(crate) fn read(&mut self, now: Time, reading: Reading, is_loaded: bool) {
         let elapsed = now.since(std::mem::replace(&mut self.read_at, now));
-        let decay = 1.0 / (1.0 + std::f32::consts::LN_2 * elapsed.div_duration_f32(LOSS_HALF_LIFE));
-        let (sent, lost) = (reading.sent_packets as f32, reading.lost_packets as f32);
-        let suspects = reading.suspect_packets as f32;
-        // An outage is not loss, and QUIC counts its packets only when it ends.
-        let packets = sent.max(lost + suspects).max(LOSS_PACKETS);
-        let weight = if self.silent_readings >= 2 { 0.0 } else { LOSS_PACKETS / packets };
-        let confirmed =
-            reading.lost_share.map_or(0.0, |it| it * std::mem::take(&mut self.suspects));
-        self.suspects += suspects * weight;
-        self.silent_readings = match reading {
-            Reading { sample: None, received_bytes: 0, .. } => {
-                self.silent_readings.saturating_add((sent > 0.0).into())
-            }
-            _ => 0,
-        };
         self.new_until.get_or_insert(now + NEW_LINK_TIME);
-        (self.reported_loss, self.peers_loss) =
-            (self.reported_loss * decay, self.peers_loss.map(|it| it * decay));
-        self.has_new_loss = reading.lost_packets > 0 || confirmed > 0.0;
-        // Stop the decay on a quiet link, so that enough packets remain to estimate its loss.
-        let decay = if self.packets.0 > 2.0 * LOSS_PACKETS { decay } else { 1.0 };
-        self.packets = (
-            self.packets.0 * decay + sent * weight,
-            self.packets.1 * decay + lost * weight + confirmed,
-        );
+        self.update_loss(reading, elapsed);
         self.incoming = reading.received_bytes as f32 / elapsed.as_secs_f32().max(1e-3);
         if let (Some(watched), at) = &mut self.watched
             && self.round_trip == Some(*watched)
@@ -242,6 +219,33 @@ impl Estimate {
                 }
             }
         }
+    }
+
+    /// Ages the loss estimates by `elapsed`, and adds the packets of a reading.
+    fn update_loss(&mut self, reading: Reading, elapsed: Duration) {
+        let decay = 1.0 / (1.0 + std::f32::consts::LN_2 * elapsed.div_duration_f32(LOSS_HALF_LIFE));
+        let (sent, lost) = (reading.sent_packets as f32, reading.lost_packets as f32);
+        let suspects = reading.suspect_packets as f32;
+        // An outage is not loss, and QUIC counts its packets only when it ends.
+        let packets = sent.max(lost + suspects).max(LOSS_PACKETS);
+        let weight = if self.silent_readings >= 2 { 0.0 } else { LOSS_PACKETS / packets };
+        let confirmed =
+            reading.lost_share.map_or(0.0, |it| it * std::mem::take(&mut self.suspects));
+        self.suspects += suspects * weight;
+        self.silent_readings = match reading {
+            Reading { sample: None, received_bytes: 0, .. } => {
+                self.silent_readings.saturating_add((sent > 0.0).into())
+            }
+            _ => 0,
+        };
+        (self.reported_loss, self.peers_loss) =
+            (self.reported_loss * decay, self.peers_loss.map(|it| it * decay));
+        self.has_new_loss = reading.lost_packets > 0 || confirmed > 0.0;
+        // Stop the decay on a quiet link, so that enough packets remain to estimate its loss.
+        let (sent_before, lost_before) = self.packets;
+        let decay = if sent_before > 2.0 * LOSS_PACKETS { decay } else { 1.0 };
+        self.packets =
+            (sent_before * decay + sent * weight, lost_before * decay + lost * weight + confirmed);
     }
 
     /// Records the round trip of an echo.
@@ -310,14 +314,20 @@ impl Estimate {
             least == most && self.bounds.iter().filter(|it| it.0 == it.1).count() >= ECHOES.into();
         let round_trip = if is_confirmed { upper } else { before.clamp(lower, upper) };
         self.round_trip = Some(round_trip);
+        self.schedule_echoes(round_trip, bounds);
+    }
+
+    /// Schedules echoes if the new round trip, or the bounds of the latest sample, suggest that the link has changed.
+    fn schedule_echoes(&mut self, round_trip: Duration, (least, most): (Duration, Duration)) {
         let differs = |one: Duration, other: Duration| {
             one.abs_diff(other) > SAMPLE_ERROR_MAX.max(one.min(other) / 2)
         };
         if differs(round_trip, self.settled) || is_clearly_longer(round_trip, self.settled) {
-            match round_trip > self.settled {
-                true => self.echoes_optional = ECHOES,
+            if round_trip > self.settled {
+                self.echoes_optional = ECHOES;
+            } else {
                 // An upper bound is enough until a caller of `refine` needs the exact value.
-                false => self.was_refined = false,
+                self.was_refined = false;
             }
             self.settled = round_trip;
         } else if is_clearly_longer(least, round_trip) && differs(least, round_trip) {
