@@ -387,7 +387,7 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
 }
 
 fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
-    let (before, counted, is_absent, sum_fits) = cx.read_as(key, Kind::Text, |view| {
+    let (before, own_count, is_absent, sum_fits) = cx.read_as(key, Kind::Text, |view| {
         let sum = view.sum();
         let before = match (sum, cx.mode()) {
             // Concurrent increments may have pushed the exact sum beyond the clamped visible value. Continue from the
@@ -399,17 +399,19 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         let before = before.ok_or(Refused::NotInteger);
         let is_absent = view.kind().is_none();
         let sum_fits = sum.map(|sum| i64::try_from(sum).is_ok());
-        (before, view.count(cx.origin()).filter(|_| !is_absent), is_absent, sum_fits)
+        let own_count = view.count(cx.origin()).filter(|_| !is_absent);
+        (before, own_count, is_absent, sum_fits)
     })?;
     let sum = before? + i128::from(by);
     let after = clamp_counter(sum);
-    if sum != after.into() && sum.signum() == i128::from(by).signum() {
+    let moves_away_from_zero = sum.signum() == i128::from(by).signum();
+    if sum != after.into() && moves_away_from_zero {
         return Err(Refused::Overflow);
     }
     // Continue this origin's visible count. A count that began before the last `SET` is superseded and invisible, so a
     // new one starts.
     let count =
-        counted.map_or(Some((by, None)), |(sum, from)| Some((sum.checked_add(by)?, Some(from))));
+        own_count.map_or(Some((by, None)), |(sum, from)| Some((sum.checked_add(by)?, Some(from))));
     // Strong mode writes a string if a count would overflow. Wire level 23 also does so for a key without counts, and
     // earlier levels always do.
     let keeps_counts =

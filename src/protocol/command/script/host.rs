@@ -257,27 +257,9 @@ impl<'h, 'd> Host<'h, 'd> {
                 self.budget.charge(10 * cx.keys_in_all_databases() as u64)?;
             }
         } else if LINEAR.binary_search(&name).is_ok() {
-            let size = |key: &[u8]| {
-                cx.read(key, |view| match view.kind() {
-                    Some(Kind::Text) => view.text().map_or(0, |text| text.len() / BYTES_PER_UNIT),
-                    kind => kind.map_or(0, |kind| view.count_of(kind)),
-                })
-            };
-            let sizes: Vec<_> = call.keys().into_iter().flatten().map(size).collect();
-            let elements = sizes.iter().sum::<usize>() as u64;
-            self.budget.charge(elements)?;
-            if COMBINING.iter().any(|prefix| name.starts_with(prefix)) {
-                // `SINTER` and `SDIFF` copy one set and look up its members in the others.
-                let inputs = sizes.get(usize::from(name.ends_with("store"))..).unwrap_or_default();
-                let copied = match name {
-                    _ if name.starts_with("sinter") => inputs.iter().min(),
-                    _ if name.starts_with("sdiff") => inputs.first(),
-                    _ => None,
-                };
-                let read = copied.map_or(elements, |size| (size * inputs.len()) as u64);
-                self.budget.meter(|_| COMBINED_ELEMENT_WORK * read)?;
-            }
+            self.charge_linear(call)?;
         }
+        let cx = &mut *self.cx;
         // Each replica keeps its keys in its own order, so a scan returns them all, sorted.
         Ok(match step {
             Step::Operation(Operation::Keys(Keys::All { pattern })) => {
@@ -291,6 +273,32 @@ impl<'h, 'd> Host<'h, 'd> {
             }
             step => step.perform(cx),
         })
+    }
+
+    /// Charges the budget for a command whose work grows with the size of its keys.
+    fn charge_linear(&mut self, call: &Call<'_, '_>) -> mlua::Result<()> {
+        let (cx, name) = (&mut *self.cx, call.command.name);
+        let size = |key: &[u8]| {
+            cx.read(key, |view| match view.kind() {
+                Some(Kind::Text) => view.text().map_or(0, |text| text.len() / BYTES_PER_UNIT),
+                kind => kind.map_or(0, |kind| view.count_of(kind)),
+            })
+        };
+        let sizes: Vec<_> = call.keys().into_iter().flatten().map(size).collect();
+        let elements = sizes.iter().sum::<usize>() as u64;
+        self.budget.charge(elements)?;
+        if COMBINING.iter().any(|prefix| name.starts_with(prefix)) {
+            // `SINTER` and `SDIFF` copy one set and look up its members in the others.
+            let inputs = sizes.get(usize::from(name.ends_with("store"))..).unwrap_or_default();
+            let copied = match name {
+                _ if name.starts_with("sinter") => inputs.iter().min(),
+                _ if name.starts_with("sdiff") => inputs.first(),
+                _ => None,
+            };
+            let read = copied.map_or(elements, |size| (size * inputs.len()) as u64);
+            self.budget.meter(|_| COMBINED_ELEMENT_WORK * read)?;
+        }
+        Ok(())
     }
 
     /// Executes the few commands without keys that scripts may call.
