@@ -7,7 +7,7 @@ const TERMS: &[&str] = &["cell", "roster", "origin", "fold", "folded", "folding"
 
 /// Traces and protocol events, the descriptions of metrics, and the syntax of a stamp.
 const EXEMPT: &[&str] =
-    &["src/protocol/", "src/sim/", "src/api/http/metrics.rs", "src/api/resp/mark.rs"];
+    &["src/protocol/", "src/sim/", "src/api/http/metrics.rs", "src/api/resp/write_id.rs"];
 
 fn speaks_plainly(file: &str, text: &str) -> Vec<String> {
     let (code, pieces) = split(text);
