@@ -218,12 +218,12 @@ pub fn main() -> ExitCode {
         // Log only user actions and problems. Otherwise every peer would report every link.
         Command::Dev(_) => {
             "warn,quinn=error,rustls=error,quorumor::server::host::detect=error,\
-             quorumor::server::admin::verdict=error,\
+             quorumor::server::admin::diagnosis=error,\
              quorumor::cli=info,quorumor::server::cluster=info,quorumor::server::measure=info"
         }
         Command::Node(_) => "warn,quorumor=info,quinn=error,rustls=error",
         Command::Facetwit(ref args) if !args.is_class() => {
-            "warn,quinn=error,rustls=error,quorumor::server::admin::verdict=error,\
+            "warn,quinn=error,rustls=error,quorumor::server::admin::diagnosis=error,\
              quorumor::server::admin::conflicts=error"
         }
         // These commands may start and stop dozens of nodes, and print their own reports.
