@@ -10,7 +10,7 @@
 //! Invariants: segmentation offload (GSO), receive offload (GRO) and congestion marks (ECN) work as quinn-udp provides
 //! them. A socket error never closes the endpoint, since UDP may lose any packet anyway.
 //!
-//! A node has only one socket.
+//! A node has only one QUIC socket.
 
 use std::fmt;
 use std::future::{Future, poll_fn};

@@ -10,7 +10,7 @@
 //! when it is asked only (`commit=`), and the system writes back what is half a minute old, which is
 //! longer than a life lasts here.
 //!
-//! What stays out: power that is lost in the middle of a call of the system; `storage/law_tests.rs` takes
+//! What stays out: power that is lost in the middle of a call of the system; `storage/corruption_tests.rs` takes
 //! it away between any two sectors. A disk that loses what it was handed and not told to flush: this one
 //! keeps all. And a name that was not synced by itself: ext4 makes all names durable together with the
 //! next file whose length has changed, and the end of a segment is cut to length and synced before

@@ -138,7 +138,7 @@ fn restore(
     if plan.is_dry_run { Ok(()) } else { expected_keys.verify(&mut target, summary) }
 }
 
-/// Returns the non-internal keys that have a value and begin with `prefix`, by database. `cells` must be sorted by key.
+/// Returns the non-internal keys that have a value and begin with `prefix`, by database. The input is sorted by key.
 fn names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> {
     let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
     for cell in cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0.cell) {

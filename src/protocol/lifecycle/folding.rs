@@ -19,7 +19,7 @@
 //! 4. It applies the fold and sends every peer a handshake. A member applies the fold when a handshake shows the
 //!    marker.
 //!
-//! A member that has missed a fold, or holds writes that conflict with the record, must `join`. A crash of the leader
+//! A member that has missed a fold, or holds writes that the record does not account for, must `join`. A crash of the leader
 //! before step 4 leaves only a cell that the next fold removes.
 //!
 //! Source: the pruning of removed nodes in Apache Pekko's Distributed Data.

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(super) struct LastUse(AtomicU32);
 
 impl LastUse {
-    /// Returns the milliseconds since the last use plus one lease, as in [`Candidate::idle`].
+    /// Returns the sum of one lease and the milliseconds since the last use, as in [`Candidate::idle`].
     #[inline]
     pub(super) fn idle(&self, now: u32) -> u32 {
         match self.0.load(Relaxed) {

@@ -1,6 +1,6 @@
 //! Simulates large values on links of finite rate, and checks liveness (the checker `progress`).
 //!
-//! A script drives a [`Cluster`] of either layout. Its `clients` write each key once, so every reply is easy to
+//! A script drives a [`Cluster`] of either layout. Its `clients` write most keys only once, so every reply is easy to
 //! validate, and the `meter` counts the bytes on the `links`. `random` generates the scripts of `quorumor simulate`.
 //!
 //! # What is checked

@@ -118,7 +118,7 @@ fn batch_reads_its_own_writes() {
     }
 }
 
-/// Repeated insertions at the same spots keep the list in order, although some elements must be renumbered.
+/// Repeated insertions at the same spots keep the list in order, although some elements must be renumbered, although a few elements must be renumbered.
 #[test]
 fn repeated_insertions_keep_list_order() {
     let mut node = SingleWriter::new(Mode::Strong);
