@@ -32,7 +32,7 @@ use crate::protocol::wire::level::Levels;
 /// The version of the hello and link format. The messages sent over a link are versioned separately, by wire level.
 const VERSION: u8 = 1;
 /// The wire level of 0.1.0, which links only with peers of exactly that level.
-const LEVEL_0_1_0: u8 = 20;
+const LEVEL_20: u8 = 20;
 /// What to do when a peer runs 0.1.0.
 const RESTART_ALL: &str =
     "Quorumor 0.1.0 cannot link with later releases: stop all nodes, upgrade, start them again";
@@ -197,7 +197,7 @@ impl CloseReason {
 
     /// Returns the reason for refusing a link that supports only level `reached` while `needed` is in use.
     pub(super) fn level_too_low(needed: u8, reached: u8) -> Self {
-        let advice = if reached == LEVEL_0_1_0 { RESTART_ALL } else { UPGRADE_OLDER };
+        let advice = if reached == LEVEL_20 { RESTART_ALL } else { UPGRADE_OLDER };
         let facts = format!("wire level {needed} is in use, but one end speaks at most {reached}");
         Self::new(CloseCode::Version, format!("{facts}; {advice}"))
     }

@@ -43,7 +43,7 @@ use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::estimate::Reading;
-use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5, LEVEL_0_10};
+use crate::protocol::model::level::{LEVEL_23, LEVEL_24, LEVEL_29};
 use crate::protocol::transfer::PIECE_STREAM;
 
 /// The maximum number of a link's exchanges that are being written or are waiting for a stream. It is a few times what
@@ -240,7 +240,7 @@ impl Link {
                 local: connection.local_ip(),
             },
             sideband: Keys::of(&connection, net.node_id(), peer)
-                .filter(|_| peer_hello.level >= LEVEL_0_5),
+                .filter(|_| peer_hello.level >= LEVEL_24),
             probes: Probes::new(net.node_id()),
             fallback: Fallback::default(),
             socket: net.inner.socket.clone(),
@@ -327,7 +327,7 @@ impl Link {
         let sample = self.monitor.take_sample();
         let reading =
             Reading { sample, sent_packets, sent_bytes, received_bytes, ..Reading::default() };
-        if self.level < LEVEL_0_10 {
+        if self.level < LEVEL_29 {
             return Reading { lost_packets, ..reading };
         }
         let mut suspects = self.suspects.lock();
@@ -664,7 +664,7 @@ impl Link {
             if bytes.len() < DATAGRAM_BYTES_MIN {
                 continue;
             }
-            if let Some(count) = Count::decode(&bytes).filter(|_| self.level >= LEVEL_0_10) {
+            if let Some(count) = Count::decode(&bytes).filter(|_| self.level >= LEVEL_29) {
                 self.receive_count(count);
                 continue;
             }
@@ -762,7 +762,7 @@ impl Link {
             let Some(frame) = frame else { return Ok(true) };
             let lane = match exchange {
                 None => Lane::Push,
-                Some(RELAY_EXCHANGE) if self.level >= LEVEL_0_4 => {
+                Some(RELAY_EXCHANGE) if self.level >= LEVEL_23 => {
                     net.receive_relayed(self.peer, &frame.bytes);
                     continue;
                 }

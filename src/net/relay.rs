@@ -30,7 +30,7 @@ use super::{Net, driver};
 use crate::lock::Mutex;
 use crate::msgpack;
 use crate::protocol::id::NodeId;
-use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_6};
+use crate::protocol::model::level::{LEVEL_23, LEVEL_25};
 
 /// The interval between two peer list queries.
 const QUERY_INTERVAL: Duration = Duration::from_millis(500);
@@ -329,12 +329,12 @@ impl Net {
     }
 
     fn relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
-        self.links().into_iter().filter(|link| link.level >= LEVEL_0_4 && !link.outage.is_stalled())
+        self.links().into_iter().filter(|link| link.level >= LEVEL_23 && !link.outage.is_stalled())
     }
 
     fn relay_link(&self, peer: NodeId) -> Option<Arc<Link>> {
         let is_on = self.inner.relays.is_on.load(Ordering::Relaxed);
-        self.link(peer).filter(|link| is_on && link.level >= LEVEL_0_4)
+        self.link(peer).filter(|link| is_on && link.level >= LEVEL_23)
     }
 
     fn sum_of_ids(&self) -> u128 {
@@ -344,7 +344,7 @@ impl Net {
 
 /// Whether a link is relayed, and its peer answers probes through a relay.
 fn can_change_relay(link: &Link) -> bool {
-    link.hops() > 1 && link.level >= LEVEL_0_6
+    link.hops() > 1 && link.level >= LEVEL_25
 }
 
 /// Returns a lower bound on the cost of a path with `hops` hops through `relay`.

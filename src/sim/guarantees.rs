@@ -15,7 +15,7 @@ use super::happening::Timer;
 use super::plan::Act;
 use super::requests::{ClientReply, Command};
 use super::world::{CLOCK_STOP_MIN, World};
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::operation::{Answer, Mode};
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Epoch};
@@ -74,7 +74,7 @@ type CheckFailure = (&'static str, String);
 
 impl GuaranteeChecker {
     pub(super) fn start(world: &mut World) {
-        if world.setup.level >= LEVEL_0_9 {
+        if world.setup.level >= LEVEL_28 {
             world.set_timer(Time::START + world.plan().warm_up, Timer::Guarantee);
         }
     }
@@ -87,12 +87,14 @@ impl GuaranteeChecker {
         let next = now + world.random_delay(PAUSE_MAX);
         world.set_timer(next, Timer::Guarantee);
         let is_ready = |it: &Shard| {
-            it.has_log() && Some(it.state().epoch()) == epoch(world) && it.wire_level() >= LEVEL_0_9
+            it.is_strong_mode()
+                && Some(it.state().epoch()) == epoch(world)
+                && it.wire_level() >= LEVEL_28
         };
         let Some(epoch) = epoch(world).filter(|_| replicas(world).all(is_ready)) else { return };
         let resumed = self.resumes_at.take_if(|at| *at < now).and(world.setup.virtual_machine);
         let Some(node) = resumed.or_else(|| world.any_node(None)) else { return };
-        let has_level = world.shard(node).is_some_and(|it| it.wire_level() >= LEVEL_0_9);
+        let has_level = world.shard(node).is_some_and(|it| it.wire_level() >= LEVEL_28);
         if !has_level
             || !world.is_responsive(node)
             || world.settled_mode(node) != Some(Mode::Strong)

@@ -11,7 +11,7 @@ use super::setup::Setup;
 use super::world::World;
 use crate::protocol::cell::Key;
 use crate::protocol::id::Origin;
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::role;
 use crate::protocol::operation;
 use crate::protocol::shard::Shard;
@@ -52,7 +52,7 @@ impl Orphans {
     pub(super) fn of<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut orphans = Self::default();
         for (shard, orphan) in shards.flat_map(|it| it.orphans().map(move |orphan| (it, orphan))) {
-            let is_justified = shard.state().level().get() <= LEVEL_0_4
+            let is_justified = shard.state().level().get() <= LEVEL_23
                 || orphan.stamp.epoch.is_strong()
                 || setup.backlog_size.is_some() && role::is_count(&orphan.cell);
             if !is_justified {

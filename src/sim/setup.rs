@@ -8,7 +8,7 @@ use super::plan::{Act, Plan, Wires, wall_at};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::StoredTable;
-use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_28, LEVEL_29, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
@@ -23,7 +23,7 @@ const OLDEST_LEVEL_EVERY: u64 = 16;
 const PREVIOUS_LEVEL_EVERY: u64 = 4;
 
 /// The level at which a cluster runs while it is upgraded to this build.
-pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_9;
+pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_28;
 
 /// One trial in this many has the default backlog. The others have none, so that retired members must resync.
 const BACKLOG_EVERY: u64 = 3;
@@ -160,7 +160,7 @@ impl Setup {
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
         let error = if rng.u8(..3) == 0 { error } else { -error };
         let has_machine =
-            self.is_always_strong && self.level >= LEVEL_0_10 && matches!(plan.seed % 8, 0 | 3 | 4);
+            self.is_always_strong && self.level >= LEVEL_29 && matches!(plan.seed % 8, 0 | 3 | 4);
         let paused = |(_, act): &(_, Act)| if let Act::Pause(it) = act { Some(*it) } else { None };
         self.virtual_machine = plan.acts.iter().find_map(paused).filter(|_| has_machine);
         let node = self.virtual_machine.unwrap_or(node);

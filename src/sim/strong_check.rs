@@ -29,7 +29,7 @@ use super::trial::{Trial, TrialChecker, Verdict};
 use super::world::World;
 use crate::protocol::event::Event;
 use crate::protocol::expiry::GRACE;
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::store::Fingerprint;
@@ -256,7 +256,7 @@ impl Trial<'_, StrongChecker> {
             let writer = it.operation.client;
             checker.excluded.contains(&writer)
                 && it.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
-                && (writer != read.operation.client || shard.state().level().get() <= LEVEL_0_4)
+                && (writer != read.operation.client || shard.state().level().get() <= LEVEL_23)
         };
         let must_be_visible = |it: &Record| {
             acknowledged_at(it) < Some(sent_at) && !may_be_late(it) && !orphans.has(it)

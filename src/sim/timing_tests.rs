@@ -11,7 +11,7 @@ use super::setup::Setup;
 use super::world::{World, number_of};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::Durability;
-use crate::protocol::model::level::{LEVEL_0_9, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_28, LEVEL_MAX};
 use crate::protocol::operation::{Answer, Mode};
 use crate::protocol::profile::Profile;
 use crate::protocol::time::Time;
@@ -351,7 +351,7 @@ fn a_forwarded_lock_survives_its_voter() {
 #[ignore = "needs the optimised build of tests/run"]
 fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
     for (voters, profile) in [(3, "lan"), (5, "lan"), (3, "wifi")] {
-        let [before, after] = [LEVEL_0_9, LEVEL_MAX].map(|level| {
+        let [before, after] = [LEVEL_28, LEVEL_MAX].map(|level| {
             let mut cluster = TimingCluster::with(false, voters, profile, |it| it.level = level);
             cluster.set_ttls();
             [cluster.voters[0], cluster.voters[1], cluster.non_voter].map(|node| {

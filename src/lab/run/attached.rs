@@ -20,7 +20,7 @@ use crate::lab::plan::point::{ATTACHED, Point};
 use crate::lab::results::finished::{Measurements, Run};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Profile;
 use crate::protocol::transfer::VALUE_BYTES_MIN;
@@ -245,11 +245,11 @@ impl Attached<'_> {
             && !self.switches_mode(cluster)
         {
             return Err(AttachError::NoGossip);
-        } else if session.level < LEVEL_0_9 && !self.axes.read_at.is_empty() {
+        } else if session.level < LEVEL_28 && !self.axes.read_at.is_empty() {
             return Err(AttachError::Refused(
                 "timing reads needs wire level 28: finish the upgrade".to_owned(),
             ));
-        } else if session.level < LEVEL_0_9 && self.config.value_bytes >= VALUE_BYTES_MIN {
+        } else if session.level < LEVEL_28 && self.config.value_bytes >= VALUE_BYTES_MIN {
             self.announce(EQUAL_VALUES.to_owned(), measurements);
         }
         Ok(())

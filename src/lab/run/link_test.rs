@@ -18,7 +18,7 @@ use crate::lab::results::network::{Member, Network, Pair, Path, median};
 use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::operation::Mode;
 use crate::server::rpc::probe::{Command, Echoes, Outcome};
 use crate::server::rpc::{Request, Response};
@@ -183,7 +183,7 @@ impl<R: Relay> LinkTest<'_, R> {
         let mut participants = Vec::new();
         for (id, name) in &self.names {
             match levels.iter().find(|it| it.0 == *id) {
-                Some((_, LEVEL_0_9..)) => participants.push(*id),
+                Some((_, LEVEL_28..)) => participants.push(*id),
                 Some(_) if *id == coordinator => {
                     return Err(AttachError::Refused(format!(
                         "{name} runs at an older wire level: restart it without --wire-level, or ask another member"

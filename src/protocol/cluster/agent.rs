@@ -15,7 +15,7 @@ use super::route::OwnReplica;
 use super::table::{NodeEntry, Placement, Proposal, Role, StoredTable, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5};
+use crate::protocol::model::level::{LEVEL_23, LEVEL_24};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::mode::LEAVE_OUT_AFTER;
@@ -106,7 +106,7 @@ pub(crate) struct NodeAgent {
 impl Draft {
     /// The incarnation for the tickets of routes, and the wire level; `None` below level 24.
     pub(crate) fn tickets(&self) -> Option<(u64, u8)> {
-        (self.level >= LEVEL_0_5).then_some((self.incarnation, self.level))
+        (self.level >= LEVEL_24).then_some((self.incarnation, self.level))
     }
 
     /// The placement of `shard`, which the table must have.
@@ -300,7 +300,7 @@ impl NodeAgent {
     /// Registers this node in the table, and corrects the roles of replicas that it is assigned but does not hold.
     fn register(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
         planner::record_flag(table, self.me, self.consistency_flag, &self.resting);
-        let joins_formed_cluster = !table.shards.is_empty() && self.level >= LEVEL_0_4;
+        let joins_formed_cluster = !table.shards.is_empty() && self.level >= LEVEL_23;
         let new_until = joins_formed_cluster
             .then(|| WallTime(self.wall.0.saturating_add(NEWCOMER_TIME.as_millis() as u64)));
         let entry =

@@ -17,7 +17,7 @@ use super::layout::Layout;
 use super::table::{Placement, Role, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::majority::Tally;
 
 /// How many replicas a node catches up at once, so that its clients are still served.
@@ -26,7 +26,7 @@ const JOINS_PER_NODE_MAX: usize = 2;
 /// Removes nodes that have left or were retired. A shard's last serving replicas stay if they are on disk, as they
 /// may return. A shard that is left without any replica starts empty, from wire `level` 22.
 pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
-    let can_empty = level >= LEVEL_0_3;
+    let can_empty = level >= LEVEL_22;
     let is_volatile =
         |node: &NodeId| can_empty && table.nodes.get(node).is_some_and(|it| it.is_volatile);
     for placement in &mut table.shards {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::ShardId;
-use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
+use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::wire::compat::Relayed;
@@ -33,10 +33,8 @@ pub(crate) enum Reply {
 impl Reply {
     pub(crate) fn new(outcome: Outcome, level: u8) -> Self {
         match outcome.answer {
-            Err(Failure::Waited(refusal, wait)) if level >= LEVEL_0_5 => {
-                Self::Waited(refusal, wait)
-            }
-            Err(Failure::TicketExpired) if level >= LEVEL_0_6 => Self::TicketExpired,
+            Err(Failure::Waited(refusal, wait)) if level >= LEVEL_24 => Self::Waited(refusal, wait),
+            Err(Failure::TicketExpired) if level >= LEVEL_25 => Self::TicketExpired,
             Err(Failure::TicketUnused | Failure::TicketExpired) => Self::TicketUnused,
             Err(Failure::Void(term)) => Self::Void(term),
             _ => match outcome.into() {

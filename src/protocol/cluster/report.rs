@@ -10,7 +10,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Fingerprint;
@@ -74,7 +74,7 @@ impl NodeReport {
     ) -> Self {
         let loading = replicas.iter().filter(|(_, it)| it.is_loading).map(|(id, _)| *id).collect();
         let condition = Condition { links: control.peers().collect(), unwritable, loading };
-        let condition = (control.wire_level() >= LEVEL_0_3).then_some(condition);
+        let condition = (control.wire_level() >= LEVEL_22).then_some(condition);
         Self { version, replicas, condition }
     }
 }

@@ -24,7 +24,7 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::hedge_delay::HedgeDelay;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
+use crate::protocol::model::level::{LEVEL_28, LEVEL_29};
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::{doubt, slack};
@@ -380,7 +380,7 @@ impl<T> Route<T> {
 
     /// Gives strong writes to other nodes a ticket from now on, so that they survive the loss of their replica.
     pub(crate) fn use_tickets(&mut self, incarnation: u64, level: u8) {
-        self.term = self.term.or((level >= LEVEL_0_9).then(Term::default));
+        self.term = self.term.or((level >= LEVEL_28).then(Term::default));
         (self.incarnation, self.level) = (Some(incarnation), level);
     }
 
@@ -713,13 +713,12 @@ impl<T> Route<T> {
             epoch,
             calls: Arc::clone(&pending.calls),
             term: pending.term,
-            age: pending
-                .term
-                .filter(|_| self.level >= LEVEL_0_10 && now > pending.received_at)
-                .map(|_| {
+            age: pending.term.filter(|_| self.level >= LEVEL_29 && now > pending.received_at).map(
+                |_| {
                     now.since(pending.received_at)
                         + self.transfers.round_trip(to).unwrap_or_default()
-                }),
+                },
+            ),
         }
     }
 

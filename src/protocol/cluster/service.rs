@@ -12,7 +12,7 @@ use crate::protocol::command::operation::{Moment, Refused};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::event::Submission;
@@ -291,7 +291,7 @@ fn unwritable(step: &Step<'_>, caller: NodeId, batch: &Batch) -> Option<Decline>
         return Some(Decline::Loading);
     }
     // Release 0.2.0 cannot decode this reason.
-    (step.shard.wire_level() >= LEVEL_0_3).then(|| Decline::Unwritable(why.to_owned()))
+    (step.shard.wire_level() >= LEVEL_22).then(|| Decline::Unwritable(why.to_owned()))
 }
 
 /// Whether this replica would forward to a voter that has not completed a handshake with it, and so would get no

@@ -11,7 +11,7 @@ use super::report::Reports;
 use super::table::Table;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
 
@@ -44,7 +44,7 @@ pub(crate) fn unreachable(
 
 /// Returns the shards that have too few live replicas to switch.
 pub(crate) fn stuck(overview: &Overview, reports: &Reports, to: Mode) -> Vec<ShardId> {
-    let replaces_voters = overview.level >= LEVEL_0_3;
+    let replaces_voters = overview.level >= LEVEL_22;
     overview.shards_where(|shard, placement| {
         let is_done = placement.is_settled && overview.table().mode == to;
         // A shard that is still in eventual mode needs no voters to stay in it.

@@ -25,7 +25,7 @@ use crate::msgpack;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4, LEVEL_0_7, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_22, LEVEL_23, LEVEL_26, LEVEL_MAX};
 use crate::protocol::store::{Extent, Limit, Reader, Store};
 
 /// The first byte of an encoded task: MessagePack's `false`, which no encoded operation or restore batch starts with.
@@ -366,14 +366,14 @@ impl<'a> Task<'a> {
     pub(crate) fn encode_at(&self, level: u8, is_full: bool) -> Vec<u8> {
         if let Step::Operation(operation) = &self.step
             && self.context == Context::default()
-            && (level < LEVEL_0_4 || !operation.increments())
+            && (level < LEVEL_23 || !operation.increments())
         {
             return operation.encode();
         }
         let mut bytes = Vec::with_capacity(256);
         bytes.push(TAG);
-        let is_copy = self.context.is_copy && level >= LEVEL_0_7;
-        let level = Some(level).filter(|level| *level >= LEVEL_0_3);
+        let is_copy = self.context.is_copy && level >= LEVEL_26;
+        let level = Some(level).filter(|level| *level >= LEVEL_22);
         let context = Context { is_full, level, is_copy, ..self.context };
         msgpack::append(&mut bytes, &(context, &self.step));
         bytes
@@ -506,9 +506,9 @@ mod tests {
         let step = Step::Batch { watched: Vec::new(), steps: Vec::new() };
         let plain = Task::new(Context::default(), step.clone());
         let copy = Task::new(Context { is_copy: true, ..Context::default() }, step);
-        for level in 21..LEVEL_0_7 {
+        for level in 21..LEVEL_26 {
             assert_eq!(copy.encode_at(level, false), plain.encode_at(level, false));
         }
-        assert!(Task::decode(&copy.encode_at(LEVEL_0_7, false)).unwrap().context.is_copy);
+        assert!(Task::decode(&copy.encode_at(LEVEL_26, false)).unwrap().context.is_copy);
     }
 }

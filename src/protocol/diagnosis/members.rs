@@ -54,7 +54,7 @@ impl Members {
     /// Records which peers are out of sync with `replica`.
     pub(super) fn add_lag(&mut self, replica: &Shard, now: Time) {
         let source = replica.progress().map(|it| it.from);
-        let needs_rounds = !replica.config().eager && !replica.has_log();
+        let needs_rounds = !replica.config().eager && !replica.is_strong_mode();
         for peer in replica.peers() {
             let lags = replica
                 .lag(peer)

@@ -17,7 +17,7 @@ pub(super) fn diagnose(shard: &Shard, members: &Members) -> Option<Finding> {
         ServiceState::Wait(wait) => Some(wait),
         _ => None,
     };
-    let needs_voters = shard.has_log() || wait == Some(Wait::Switch);
+    let needs_voters = shard.is_strong_mode() || wait == Some(Wait::Switch);
     let quorum = needs_voters.then(|| quorum(shard, members)).flatten();
     quorum.or_else(|| match wait {
         None => check_flag_switch(shard, members, Service::Degraded),

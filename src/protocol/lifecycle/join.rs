@@ -19,7 +19,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Stamped, Write};
 use crate::protocol::model::fold::{Context, FOLD_KEY, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::version::VersionVector;
@@ -381,7 +381,7 @@ impl Join<'_> {
         plan.shrinks = trust.is_damaged
             || unshared_fold.is_some()
             || !Context { vector: &new_horizon, ..*theirs }.covers(state.horizon());
-        if let Some(fold) = theirs.fold.filter(|_| state.level().get() < LEVEL_0_4) {
+        if let Some(fold) = theirs.fold.filter(|_| state.level().get() < LEVEL_23) {
             let late: Vec<_> =
                 ours.iter().map(|(origin, _)| origin).filter(|it| fold.drops(*it)).collect();
             if late.iter().any(|origin| plan.kept.origin(*origin).is_some()) {

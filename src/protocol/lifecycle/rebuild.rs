@@ -14,7 +14,7 @@ use super::roster::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::delta::PATIENCE;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::transfer::Kind;
@@ -266,7 +266,7 @@ impl Resync {
             Err(JoinBlocker::Incomplete) => _ = self.postpone(gossip, now, state.config().interval),
             Err(JoinBlocker::Level) if self.postpone(gossip, now, UPGRADE_PAUSE) => {
                 state.notify(Notice::Warning(format!(
-                    "this node has writes that the cluster can take only at wire level {LEVEL_0_4}. It serves its own \
+                    "this node has writes that the cluster can take only at wire level {LEVEL_23}. It serves its own \
                      data, and rejoins once every member runs 0.4.0 or later without --wire-level"
                 )));
             }

@@ -21,7 +21,7 @@ use crate::protocol::model::cell::{CellWrite, Content, Field, Write};
 use crate::protocol::model::config::Config;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
@@ -472,7 +472,7 @@ impl Roster {
         let mut dialects = self.actives().filter_map(dialect);
         let one = dialects.next()?;
         let (other, remedy) = match level {
-            LEVEL_0_3.. => (
+            LEVEL_22.. => (
                 dialects.find(|it| it.1.fingerprint != one.1.fingerprint)?,
                 "Run release archives on both, or retire one",
             ),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Shard;
 use crate::protocol::gossip::queries::{DotRequester, QUERY_LIFETIME};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::level::LEVEL_24;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::event::StrongInput;
@@ -50,7 +50,7 @@ impl Copies {
 
     /// Queries the peers that are new or due. Call it every [`RETRY_DELAY_MIN`].
     pub(crate) fn query_peers(&mut self, shard: &mut Shard, now: Time, output: &mut Output) {
-        self.do_peers_confirm = shard.wire_level() >= LEVEL_0_5;
+        self.do_peers_confirm = shard.wire_level() >= LEVEL_24;
         self.queried.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());
         let unconfirmed =
             shard.peers().filter(|it| !self.holders.contains(it) && shard.halted().is_none());

@@ -436,7 +436,7 @@ impl Shard {
             return;
         };
         let Plan { removed, to_merge, orphans, kept, vector, horizon, shrinks } = plan;
-        if self.has_log() {
+        if self.is_strong_mode() {
             self.feed(now, StrongInput::StopFollowing, output);
         }
         self.gossip.close_all(&mut self.state, output);

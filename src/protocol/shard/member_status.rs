@@ -4,7 +4,7 @@ use super::Shard;
 use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::integrity::Duty;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::replica_state::Gap;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::why::Writer;
@@ -179,7 +179,7 @@ impl Shard {
                 || self.gossip.source().is_some()
                 || self.gossip.missing_dots(&self.state) > 0,
             is_voting_pending: self.owes_vote(),
-            is_strong: self.has_log(),
+            is_strong: self.is_strong_mode(),
             is_switch_due: self.strong.switch().is_switch_due(self.view(), self.strong.voters()),
             awaits_strong: self.awaits_strong(),
         }
@@ -222,7 +222,7 @@ impl Shard {
         let is_leaving_or_joining = || self.roster.is_leaving() || self.gossip.source().is_some();
         let is_history_changing =
             || self.is_switching() || self.is_recovering() || self.hard_state().is_superseded();
-        self.wire_level() >= LEVEL_0_3
+        self.wire_level() >= LEVEL_22
             && is_lowest_and_linked()
             && !has_unsettled_peer()
             && holds_base()
@@ -251,7 +251,7 @@ impl Shard {
         if nodes.is_empty()
             && !keeps_absent
             && startup.is_new()
-            && self.has_log()
+            && self.is_strong_mode()
             && voters::reaches_voter_majority(self.view())
         {
             // Whatever its name, a newcomer takes the place of a voter that is down. In strong mode that

@@ -6,7 +6,7 @@ use crate::protocol::lifecycle::startup::{Launch, Startup, Unready};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::integrity::Duty;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::event::StrongInput;
@@ -154,7 +154,7 @@ impl Shard {
     pub(crate) fn announce_shutdown(&mut self, now: Time, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.restore_held_pushes(output);
-        if self.wire_level() >= LEVEL_0_3
+        if self.wire_level() >= LEVEL_22
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
             && self.roster.begin_rest(&self.state, &self.gossip)

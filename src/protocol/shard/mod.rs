@@ -450,7 +450,7 @@ impl Shard {
             }
             Message::Push { mut writes, relay } => {
                 Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
-                let has_log = self.has_log();
+                let has_log = self.is_strong_mode();
                 self.writer().receive_push(now, peer, writes, relay, has_log, output);
             }
             Message::Open { round, hash, fingerprint, digest, wish: mut interest } => {

@@ -121,8 +121,8 @@ impl Shard {
     }
 
     /// Whether client writes go through the log in this epoch.
-    pub(crate) fn has_log(&self) -> bool {
-        self.hard_state().has_log()
+    pub(crate) fn is_strong_mode(&self) -> bool {
+        self.hard_state().is_strong_mode()
     }
 
     /// Why this shard has stopped and what to do, if it has.
@@ -236,7 +236,9 @@ impl Shard {
             .map(|(node, _)| node)
             .filter(|node| *node != self.state.config().node);
         LogView {
-            other_voters: self.has_log().then(|| others.filter(|node| self.votes(*node)).collect()),
+            other_voters: self
+                .is_strong_mode()
+                .then(|| others.filter(|node| self.votes(*node)).collect()),
             wall: self.strong.log().wall(self.hard_state()),
             rewinds: self
                 .strong

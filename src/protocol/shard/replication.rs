@@ -58,7 +58,7 @@ impl Shard {
         let mut refused = Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
         let load = load_of(&writes);
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
-        let has_log = self.has_log();
+        let has_log = self.is_strong_mode();
         let has_collected = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
         let is_short = chunk.is_only() && !has_log;
         let Some(merged) = self.writer().receive(peer, Carrier::Round, writes, is_short, output)
@@ -174,7 +174,7 @@ impl Shard {
             return;
         }
         let is_new = self.gossip.report_damage(&mut self.state, now, peer, hash, output);
-        if self.has_log() {
+        if self.is_strong_mode() {
             return self.on_mismatch_with_voter(now, peer, output);
         }
         #[cfg(test)]

@@ -34,7 +34,7 @@ use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::integrity::Integrity;
-use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::{Intervals, VersionVector};
@@ -283,7 +283,7 @@ impl Replicated {
 
     /// Whether large values travel as transfers between all members.
     pub(crate) fn uses_transfers(&self) -> bool {
-        self.transfers.is_attached() && self.level.get() >= LEVEL_0_6
+        self.transfers.is_attached() && self.level.get() >= LEVEL_25
     }
 
     pub(crate) fn epoch(&self) -> Epoch {

@@ -21,7 +21,7 @@ use std::time::Duration;
 use super::context::{Context, FollowUp};
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
@@ -189,12 +189,12 @@ impl LateWrites {
             }
         }
         let bytes_max = match cx.now.since(self.sent_at) {
-            _ if cx.state.level().get() >= LEVEL_0_6 => BATCH_BYTES,
+            _ if cx.state.level().get() >= LEVEL_25 => BATCH_BYTES,
             took if took < QUICK_MERGE => self.bytes_max * 2,
             _ => self.bytes_max / 2,
         };
         self.bytes_max = bytes_max.clamp(FIRST_BATCH_BYTES, BATCH_BYTES);
-        if cx.hard_state.has_log()
+        if cx.hard_state.is_strong_mode()
             && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger, self.bytes_max)
         {
             (self.sent, self.sent_at) = (Some(dots), cx.now);
@@ -217,7 +217,7 @@ impl LateWrites {
             || cx.gossip.source().is_some();
         !is_joining
             && cx.hard_state.ledger.is_ready(cx.state.vector())
-            && (!cx.hard_state.has_log() || has_target())
+            && (!cx.hard_state.is_strong_mode() || has_target())
     }
 
     fn release(&mut self, cx: &mut Context<'_>) {
@@ -226,7 +226,7 @@ impl LateWrites {
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
         self.released = origins.filter_map(last).collect();
         cx.hard_state.withhold(false);
-        if cx.hard_state.has_log() {
+        if cx.hard_state.is_strong_mode() {
             cx.state.store_mut().set_late(None)
         } else {
             cx.state.store_mut().release_late()
@@ -245,7 +245,7 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
         return false;
     };
     let dots = beyond_base(cx.state, ledger).without(theirs);
-    cx.hard_state.has_log()
+    cx.hard_state.is_strong_mode()
         && !cx.hard_state.following
         && cx.view().votes(peer)
         && cx.state.vector().without(theirs).origin(opened.origin).is_none()
@@ -256,7 +256,7 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
 /// Whether the voter `peer` lacks deletes that this member has collected. It would wait for a full copy, which a member
 /// with late writes does not give. A resync of this member turns those deletes into late writes instead.
 fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
-    cx.hard_state.has_log()
+    cx.hard_state.is_strong_mode()
         && !cx.hard_state.left_out
         && cx.view().votes(peer)
         && has_base(cx, theirs)

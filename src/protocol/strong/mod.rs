@@ -116,7 +116,7 @@ impl Strong {
             Control { switch: mode::Switch::new(state.config()), ..Control::default() };
         control.late.track(state, &hard_state);
         let mut requests = Requests::default();
-        if hard_state.has_log() && hard_state.voter.is_some() {
+        if hard_state.is_strong_mode() && hard_state.voter.is_some() {
             requests.terms.record_restart();
         }
         Self { hard_state, log: log::Log::of(records), requests, orphans, control }

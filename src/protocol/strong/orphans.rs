@@ -13,7 +13,7 @@ use crate::protocol::command::operation::{Argument, Refused};
 
 use crate::protocol::model::cell::{Key, Seen, Stamped};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::stamp::Dot;
 
 use crate::protocol::state::Replicated;
@@ -45,7 +45,7 @@ pub(crate) struct Orphans {
 /// Converts one key's orphans into the argument of the step that applies them, for wire level `level`.
 pub(crate) fn orphaned_key<'a>(key: &'a Key, orphans: &[Orphan], level: u8) -> OrphanedKey<'a> {
     let cells = orphans.iter().map(|it| (it.stamp, it.cell.field.clone(), it.cell.content.clone()));
-    let history = (level >= LEVEL_0_4).then(|| {
+    let history = (level >= LEVEL_23).then(|| {
         let mut seen = Seen::default();
         orphans.iter().flat_map(|it| it.cell.seen.iter()).for_each(|dot| seen.insert(dot));
         History { dots: orphans.iter().map(|it| it.dot).collect(), seen }

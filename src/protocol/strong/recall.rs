@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::requests::{RequestContext, Requests};
 use crate::msgpack;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Outcome;
@@ -97,7 +97,7 @@ impl Recall {
     pub(super) fn request(requests: &Requests, cx: &mut RequestContext<'_>) {
         let is_due = !cx.hard_state.following && !requests.has_no_proposals();
         let Some(by) = cx.log.incarnation().filter(|_| is_due) else { return };
-        if cx.state.level().get() >= LEVEL_0_7 {
+        if cx.state.level().get() >= LEVEL_26 {
             let (request, hard_state) =
                 (Self::Ask { by, numbers: requests.open_entries() }, cx.hard_state);
             hard_state.ledger.voter_set.values().for_each(|node| request.send(cx, *node));

@@ -322,7 +322,7 @@ impl Requests {
             ServiceState::Halted => self.answer(requester, Outcome::failed(Refusal::NoQuorum)),
             // Only this member's own clients wait for its late writes.
             ServiceState::Wait(Wait::LateWrites)
-                if cx.hard_state.has_log()
+                if cx.hard_state.is_strong_mode()
                     && matches!(requester, Requester::Peer(..) | Requester::Late) =>
             {
                 self.forward_or_return(requester, call)

@@ -39,13 +39,16 @@ pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
         return ServiceState::Halted;
     } else if hard_state.is_superseded() {
         Wait::Superseded
-    } else if switch.is_mode_unknown() && !hard_state.has_log() && !switch.awaits_strong(view) {
+    } else if switch.is_mode_unknown()
+        && !hard_state.is_strong_mode()
+        && !switch.awaits_strong(view)
+    {
         Wait::UnknownMode
     } else if hard_state.fenced > ledger.epoch || ledger.phase != Phase::Settled {
         Wait::Switch
     } else if hard_state.has_late_writes {
         Wait::LateWrites
-    } else if hard_state.has_log() {
+    } else if hard_state.is_strong_mode() {
         return in_strong_mode(view);
     } else {
         return in_eventual_mode(view, switch);

@@ -27,7 +27,7 @@ use super::window::{QueueDelay, Window};
 use super::{LinkProperties, STALL_TIMEOUT};
 use crate::protocol::model::estimate::Estimate;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_0_7, LEVEL_0_8, LEVEL_0_9};
+use crate::protocol::model::level::{LEVEL_26, LEVEL_27, LEVEL_28};
 use crate::protocol::model::share::Share;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -147,7 +147,7 @@ impl Sending {
     }
 
     pub(super) fn supports_stripes(&self) -> bool {
-        self.level >= LEVEL_0_8
+        self.level >= LEVEL_27
     }
 
     pub(super) fn allows_stripes(&self) -> bool {
@@ -156,7 +156,7 @@ impl Sending {
 
     /// Whether the peer reports arrivals and loss, and sends padding.
     pub(super) fn supports_measurement(&self) -> bool {
-        self.level >= LEVEL_0_9
+        self.level >= LEVEL_28
     }
 
     /// Whether striping may be faster for this peer, and the trial could detect if it is not.
@@ -185,7 +185,7 @@ impl Sending {
 
     /// Whether the peer knows the frames `Pending`, `Busy` and `Withdrawn`.
     pub(super) fn supports_reports(&self) -> bool {
-        self.level >= LEVEL_0_7
+        self.level >= LEVEL_26
     }
 
     pub(super) fn set_queue_delay(&mut self, delay: Duration) {

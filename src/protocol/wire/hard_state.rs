@@ -71,7 +71,7 @@ impl HardState {
     }
 
     /// Whether the current epoch is strong, so that clients' writes go through the log.
-    pub(crate) fn has_log(&self) -> bool {
+    pub(crate) fn is_strong_mode(&self) -> bool {
         self.ledger.mode() == Mode::Strong
     }
 

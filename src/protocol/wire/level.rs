@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::model::level::{LEVEL_0_5, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_24, LEVEL_FIRST, LEVEL_MAX};
 
 /// An inclusive range of levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,10 +65,10 @@ impl ClusterLevel {
         self.in_use.max(self.supported.min)
     }
 
-    /// Returns the level to record for a strong epoch or a fold that begins now. Returns `None` below `LEVEL_0_5`,
+    /// Returns the level to record for a strong epoch or a fold that begins now. Returns `None` below `LEVEL_24`,
     /// because earlier releases cannot decode that field.
     pub(crate) fn recorded(&self) -> Option<u8> {
-        Some(self.get()).filter(|level| *level >= LEVEL_0_5)
+        Some(self.get()).filter(|level| *level >= LEVEL_24)
     }
 
     /// Returns the levels for this node's roster entry.

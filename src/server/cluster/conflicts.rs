@@ -15,7 +15,7 @@ use crate::protocol::cell::Key;
 use crate::protocol::change::Told;
 use crate::protocol::model::conflict::{Omitted, Record, Side};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::stamp::Dot;
 use crate::server::rpc::member::{Command, CommandOutput, PeerError, RecordsQuery, Version};
 
@@ -158,7 +158,7 @@ impl Cluster {
         command: Command,
     ) -> Result<CommandOutput, PeerError> {
         match self.observer().and_then(|node| node.net().level(peer.id)) {
-            Some(level) if level < LEVEL_0_7 => Err(PeerError::Invalid(
+            Some(level) if level < LEVEL_26 => Err(PeerError::Invalid(
                 "it runs an older release, which keeps no records: upgrade it".to_owned(),
             )),
             _ => self.call(peer.id, command).await,

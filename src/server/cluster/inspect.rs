@@ -10,7 +10,7 @@ use serde_bytes::ByteBuf;
 
 use super::{Cluster, Peer};
 use crate::protocol::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::server::rpc::member::{Command, CommandOutput, Inspection, PeerError, Snapshot};
 use crate::server::rpc::timeline::Timeline;
 use crate::task;
@@ -62,7 +62,7 @@ impl Cluster {
         let links = self.observer().map(|node| node.net().peers()).unwrap_or_default();
         let fetch = async |peer: NodeId| {
             let local = self.local_node(peer).ok();
-            if local.is_none() && self.observer()?.net().level(peer)? < LEVEL_0_3 {
+            if local.is_none() && self.observer()?.net().level(peer)? < LEVEL_22 {
                 return None;
             }
             let round_trip =

@@ -11,7 +11,7 @@ use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::codec;
 use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
-use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::shard::cutting::cut;
 use crate::protocol::stamp::Epoch;
 use crate::protocol::transfer::{LinkProperties, MessageSplitter, Packet};
@@ -48,7 +48,7 @@ impl Host {
         let Some(net) = self.net.get() else { return };
         for Packet { to, lane, bytes } in packets {
             let length = bytes.len();
-            if net.level(to) >= Some(LEVEL_0_6)
+            if net.level(to) >= Some(LEVEL_25)
                 && net.send(to, link_of(lane), bytes) == Queued::Queued
             {
                 self.sent.count("transfer", length);
@@ -69,7 +69,7 @@ impl Host {
         to: NodeId,
         cutter: MessageSplitter<'_>,
     ) -> Option<Bytes> {
-        self.net.get()?.level(to).filter(|level| *level >= LEVEL_0_6)?;
+        self.net.get()?.level(to).filter(|level| *level >= LEVEL_25)?;
         Some(self.transfers.offer(self.now(), to, &self.transfers.outline(cutter))?.0)
     }
 
@@ -106,7 +106,7 @@ impl Host {
             }
             let (frame, outline) = encoded.get_or_insert_with(|| {
                 let frame = frame(&envelope);
-                let cutter = (level >= LEVEL_0_6).then(|| cut(&envelope, &frame)).flatten();
+                let cutter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
                 let outline = cutter.map(|it| self.transfers.outline(it).striped(forwarders));
                 (frame, outline.zip(lane))
             });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::protocol::model::conflict::Record;
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::operation::{
     Answer, Argument, Hash, Lists, Operation, Part, Sets, Sorted, Text, look,
 };
@@ -34,7 +34,7 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
     let losers = provenance.losers.iter().take(CONFLICTS_MAX);
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
     let fingerprint =
-        (shard.wire_level() >= LEVEL_0_7).then(|| shard.reader().version(key, moment.wall).0);
+        (shard.wire_level() >= LEVEL_26).then(|| shard.reader().version(key, moment.wall).0);
     drop(guard);
     let (preview, truncated) = answer.map(|it| preview(provenance.kind, it)).unwrap_or_default();
     Inspection { kind: provenance.kind.to_owned(), preview, truncated, winner, losers, fingerprint }

@@ -22,7 +22,7 @@ use super::rpc::member::{
 };
 use crate::net::LinkFault;
 use crate::protocol::id::ShardId;
-use crate::protocol::model::level::{LEVEL_0_6, LEVEL_0_9};
+use crate::protocol::model::level::{LEVEL_25, LEVEL_28};
 use crate::protocol::operation::Operation;
 
 /// Carries out a command. A command about one shard goes to this node's replica of `shard`, or to its home replica if
@@ -40,7 +40,7 @@ pub(crate) async fn serve(
         faults::set_link(home, peer, fault).map_err(|error| PeerError::Invalid(error.to_string()))
     };
     Ok(match command {
-        Command::Snapshot if home.lock().shard().wire_level() >= LEVEL_0_9 => {
+        Command::Snapshot if home.lock().shard().wire_level() >= LEVEL_28 => {
             CommandOutput::MeasuredSnapshot(
                 Box::new(snapshot::of(admin)),
                 admin.host.transfers.qualities(),
@@ -67,7 +67,7 @@ pub(crate) async fn serve(
         Command::Hold(dot, within) => {
             let holds =
                 replica.await_dot(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
-            if holds && replica.lock().shard().wire_level() >= LEVEL_0_6 {
+            if holds && replica.lock().shard().wire_level() >= LEVEL_25 {
                 CommandOutput::Arrived(replica.arrived_ago(dot))
             } else {
                 CommandOutput::Holds(holds)

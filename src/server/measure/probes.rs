@@ -19,7 +19,7 @@ use crate::msgpack;
 use crate::protocol::cluster::switching::last_epoch;
 use crate::protocol::config::{Durability, Strategy, Tuning};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_9};
+use crate::protocol::model::level::{LEVEL_22, LEVEL_28};
 use crate::protocol::operation::{Answer, Argument, Expiry, Keys, Mode, Operation, Text};
 use crate::server::admin::members::MemberState;
 use crate::server::admin::mode::{self, SwitchOptions};
@@ -126,7 +126,7 @@ impl Probes {
             }
             Command::Prepare(plan) => {
                 let _running = session()?.renew()?;
-                if plan.variation.is_some() && home.lock().shard().wire_level() < LEVEL_0_3 {
+                if plan.variation.is_some() && home.lock().shard().wire_level() < LEVEL_22 {
                     return Err(Refusal::Failed(UPGRADING_VARIATION.to_owned()));
                 }
                 let (spreading, variation) = (plan.spreading, plan.variation.clone());
@@ -171,7 +171,7 @@ impl Probes {
         terms: SessionTerms,
     ) -> Result<(), Refusal> {
         let level = self.admin.replicas.home.lock().shard().wire_level();
-        if !terms.absent.is_empty() && level < LEVEL_0_3 {
+        if !terms.absent.is_empty() && level < LEVEL_22 {
             return Err(Refusal::Failed(UPGRADING.to_owned()));
         }
         self.reservation.take(id, Duration::ZERO)?;
@@ -276,7 +276,7 @@ impl Session {
         if last_active.elapsed() < LEASE {
             return false;
         }
-        let peers = links::levels(&admin.host).into_iter().filter(|it| it.1 >= LEVEL_0_9);
+        let peers = links::levels(&admin.host).into_iter().filter(|it| it.1 >= LEVEL_28);
         let checks =
             Vec::from_iter(peers.map(|it| (it.0, Request::Probe(self.id, Command::Check))));
         let responses = admin.host.call_all(checks).await.each;

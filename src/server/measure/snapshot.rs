@@ -1,6 +1,6 @@
 //! Captures one member's current state for the dashboard, without keys or values.
 
-use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
+use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::protocol::stability::Reason;
 use crate::server::admin::{Admin, holding};
 use crate::server::host::wall;
@@ -15,11 +15,11 @@ pub(super) fn of(admin: &Admin) -> Snapshot {
     let sent = host.net().peers().into_iter().map(|it| (it.id, it.sent.bytes)).collect();
     let (faults, level) = (host.net().faults(), home.lock().shard().wire_level());
     let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
-    convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_0_6);
+    convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_25);
     let data = if host.layout.is_some() { of_partition(replicas) } else { of_replica(home) };
     let (uptime, writes_refused) = (host.uptime(), home.refuses_growth());
     // Older dashboards attribute every wait to strong mode.
-    let held = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_0_5);
+    let held = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_24);
     let waits = data.waits.or(held.map(|it| it.reason.to_string()));
     Snapshot { uptime, writes_refused, waits, sent, faults, convergence, ..data }
 }

@@ -15,7 +15,7 @@ use async_std::future::timeout;
 
 use crate::lock::Mutex;
 use crate::protocol::command::script::Script;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::server::host::wall;
 use crate::server::replica::Replica;
@@ -175,7 +175,7 @@ impl Scripts {
 
     /// Whether a peer may have a script that this node lacks.
     pub(crate) fn are_shared(&self) -> bool {
-        self.is_starting() || !self.home.host.net().peers_speaking(LEVEL_0_3).is_empty()
+        self.is_starting() || !self.home.host.net().peers_speaking(LEVEL_22).is_empty()
     }
 
     /// Sends a load or a flush to all linked peers, and waits for them for at most [`PEER_TIME`].
@@ -226,7 +226,7 @@ impl Scripts {
 
     /// Sends a request to each peer. The channel yields once for each response that has been merged.
     fn exchange(self: &Arc<Self>, request: &Message) -> channel::Receiver<()> {
-        let peers = self.home.host.net().peers_speaking(LEVEL_0_3);
+        let peers = self.home.host.net().peers_speaking(LEVEL_22);
         let (done, responses) = channel::bounded(peers.len().max(1));
         for peer in peers {
             let (scripts, done) = (Arc::clone(self), done.clone());

@@ -27,7 +27,7 @@ use crate::lock::Mutex;
 use crate::protocol::cluster::message::{Batch, CallKind, Message as Routed, Outgoing};
 use crate::protocol::cluster::reply::Reply;
 use crate::protocol::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
@@ -361,7 +361,7 @@ impl Replica {
             let (waited, ago) = (self.host.now().since(arrived), self.arrived_ago(dot));
             if peer == self.host.id {
                 self.confirm(id, peer, waited, ago);
-            } else if shard.wire_level() >= LEVEL_0_6 {
+            } else if shard.wire_level() >= LEVEL_25 {
                 self.host.send_sampling(peer, self.id, Sampling::Arrived { id, waited, ago });
             } else {
                 self.host.send_sampling(peer, self.id, Sampling::Held { id, waited });

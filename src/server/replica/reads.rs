@@ -16,7 +16,7 @@ use crate::net::{Lane, Sent, URGENT_EXCHANGE};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::lifecycle::budget::LEASE_MILLISECONDS;
 use crate::protocol::model::cell::Key;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::time::Time;
 use crate::server::host::Host;
 
@@ -95,7 +95,7 @@ impl Reads {
         let mut subscriptions = self.subscriptions.lock();
         let (budget, now) = (host.memory.budget(), host.now());
         if budget.policy.is_lru() {
-            let peers = host.net().peers_speaking(LEVEL_0_3);
+            let peers = host.net().peers_speaking(LEVEL_22);
             if subscriptions.renew(now, &peers, &shards, budget.exceeds(50)) {
                 let message = Message::Subscribe(shards.clone());
                 peers.iter().for_each(|peer| send(host, *peer, &message));

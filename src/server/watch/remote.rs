@@ -8,7 +8,7 @@ use async_std::channel::{self, Receiver, Sender};
 use async_std::future::timeout;
 
 use crate::protocol::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
+use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::server::host::Host;
 use crate::server::rpc::watch::{Batch, Event, Inbox, PEER_TIME, Piece, Query, Request, Status};
 use crate::server::rpc::{self, changes};
@@ -63,8 +63,8 @@ impl Remote {
         let shard = self.shards[0];
         let batch = match self.host.net().level(self.peer) {
             None => None,
-            Some(LEVEL_0_6..) => self.read().await,
-            Some(LEVEL_0_5) if self.query.suits_0_5() => self.read_0_5().await,
+            Some(LEVEL_25..) => self.read().await,
+            Some(LEVEL_24) if self.query.suits_0_5() => self.read_0_5().await,
             Some(_) => Some(Batch::ended(format!(
                 "shard {shard} is on a node of an older release; upgrade it"
             ))),
@@ -87,7 +87,7 @@ impl Remote {
     }
 
     async fn call(&self, request: Request) -> Option<Piece> {
-        self.host.net().level(self.peer).filter(|level| *level >= LEVEL_0_6)?;
+        self.host.net().level(self.peer).filter(|level| *level >= LEVEL_25)?;
         match self.host.call(self.peer, rpc::Request::Feed(self.id, request)).await? {
             rpc::Response::Feed(piece) => piece,
             _ => None,

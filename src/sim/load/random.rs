@@ -15,7 +15,7 @@ use super::clients::Key;
 use super::cluster::{Cluster, Conditions, SMALL_BYTES};
 use super::links::Links;
 use crate::protocol::cluster::layout::Layout;
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::operation::Mode;
 use crate::sim::check::Fault;
 use crate::sim::rig::DETECTION;
@@ -108,7 +108,7 @@ impl Scenario {
             nodes,
             mode: if rng.u8(..4) == 0 { Mode::Eventual } else { Mode::Strong },
             bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
-            has_stream: level >= LEVEL_0_7,
+            has_stream: level >= LEVEL_26,
             loses_forwarder: seed % 2 == 1,
             varies_delays: seed % 5 == 4,
             rng,

@@ -9,7 +9,7 @@ use super::script::{OperatorOrder, Script};
 use super::trial;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::Durability;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Link;
 use crate::sim::defect::Defect;
@@ -143,7 +143,7 @@ impl Scenario {
         script.setup.defect = Some(defect);
         if defect == Defect::DiscardsOrphans {
             // Only old wire levels set aside every write that missed a switch.
-            script.setup.level = LEVEL_0_3;
+            script.setup.level = LEVEL_22;
         }
         trial::run(&script, None)
     }

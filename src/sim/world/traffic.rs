@@ -8,7 +8,7 @@ use super::{Sent, World, number_of};
 use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::codec;
 use crate::protocol::message::{Envelope, Message};
-use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::shard::cutting::cut;
 use crate::protocol::transfer::{Actions, MessageSplitter, Outline, Packet, TICK};
 use crate::sim::happening::{Happening, SimEvent};
@@ -68,7 +68,7 @@ impl World {
     }
 
     fn outline(&self, node: usize, cutter: Option<MessageSplitter<'_>>) -> Option<Outline> {
-        Some(self.host(node)?.transfers.outline(cutter.filter(|_| self.setup.level >= LEVEL_0_6)?))
+        Some(self.host(node)?.transfers.outline(cutter.filter(|_| self.setup.level >= LEVEL_25)?))
     }
 
     fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<MessageBody> {

@@ -11,7 +11,7 @@ use crate::protocol::command::parse::{Call, CommandError};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::operation::{Keys, Mode, Operation, Text, When};
 use crate::protocol::order::{self, Access, Path, Place};
 use crate::server::admin::diagnosis;
@@ -76,7 +76,7 @@ impl Session {
     /// Returns the connection's settings that accompany each task.
     #[inline]
     pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
-        let is_copy = self.is_importing && batch.requests.wire_level() >= LEVEL_0_7;
+        let is_copy = self.is_importing && batch.requests.wire_level() >= LEVEL_26;
         Context {
             database: self.handle.database(),
             // An import or restore evaluates its conditions locally, so they protect only the keys that this node knows
@@ -84,7 +84,7 @@ impl Session {
             decides_locally: self.is_importing
                 || batch.requests.conditional_writes() == ConditionalWrites::Local,
             is_resp3: self.protocol() == Protocol::Resp3,
-            level: is_copy.then_some(LEVEL_0_7),
+            level: is_copy.then_some(LEVEL_26),
             is_copy,
             ..Context::default()
         }

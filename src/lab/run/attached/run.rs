@@ -22,7 +22,7 @@ use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::Samples;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::ShardId;
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::LEVEL_28;
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
     Command, Outcome, Plan, ProbeWrite, Records, Step, VALUE_HEAD_BYTES, Variation, Writes,
@@ -124,7 +124,7 @@ impl<R: Relay> Runner<'_, R> {
         let observed =
             Observed { final_states, costs, peers, clock_error, reads, routes, copies, by_shard };
         let mut run = Run::new(&point, run, &recorder, observed);
-        run.detail.equal_values = self.session.level < LEVEL_0_9;
+        run.detail.equal_values = self.session.level < LEVEL_28;
         if place.is_some() {
             self.record_read_waits(&operations, read_phase.costs, &mut run).await?;
         }

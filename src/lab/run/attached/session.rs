@@ -9,7 +9,7 @@ use super::clock::Offset;
 use super::{AttachError, Relay};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::LEVEL_26;
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
     Command, Description, LEASE, Outcome, Refusal, key_name, key_prefix,
@@ -108,7 +108,7 @@ impl<'a, R: Relay> Session<'a, R> {
 
     /// Whether the nodes are recent enough to hide the probe keys and to report when dots arrive.
     pub(super) fn reports_dots(&self) -> bool {
-        self.level >= LEVEL_0_7
+        self.level >= LEVEL_26
     }
 
     /// The states of those peers that answer.

@@ -86,7 +86,7 @@ impl Lan {
                 members: ids().map(|it| (it, format!("m{}", it.0))).collect(),
                 structure: None,
             }),
-            Command::Levels => Outcome::Levels(ids().map(|it| (it, LEVEL_0_9)).collect()),
+            Command::Levels => Outcome::Levels(ids().map(|it| (it, LEVEL_28)).collect()),
             _ => Outcome::Done,
         };
         (outcome, Duration::ZERO)

@@ -94,7 +94,7 @@ proptest! {
     ) {
         let layout = Layout::new(shards, replicas).unwrap();
         let mut table = formed(layout, replicas + spare);
-        if is_retired { remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_0_3) } else { table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true }
+        if is_retired { remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_22) } else { table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true }
         settle(&mut table, layout);
         prop_assert!(table.shards.iter().all(|it| it.role(NodeId(0)).is_none()));
         table.nodes.remove(&NodeId(0));
@@ -128,7 +128,7 @@ fn the_last_replica_of_a_shard_stays_in_the_table() {
     let layout = Layout::new(4, 1).unwrap();
     let mut table = formed(layout, 2);
     let before = table.shards.clone();
-    remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_0_3);
+    remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_22);
     settle(&mut table, layout);
     assert_eq!(table.shards, before);
 }
@@ -172,7 +172,7 @@ fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
         let layout = Layout::new(1, 3).unwrap();
         keep_copies(&mut table, layout);
         assert_eq!(table.shards[0], shard);
-        remove_departed(&mut table, &[lost].into(), LEVEL_0_3);
+        remove_departed(&mut table, &[lost].into(), LEVEL_22);
         keep_copies(&mut table, layout);
         assert_eq!(table.shards[0].role(kept), Some(Role::Joining { replaces: None }));
     }
@@ -254,8 +254,8 @@ fn only_a_shard_whose_last_copy_was_in_memory_starts_empty() {
         remove_departed(&mut table, &[lost].into(), level);
         (table.shards[0].is_open, table.shards[0].serving().collect::<Vec<_>>())
     };
-    assert_eq!(after(true, LEVEL_0_3, None), (false, vec![]));
-    assert_eq!(after(true, LEVEL_0_3, Some(Role::Leaving)), (true, vec![other]));
-    assert_eq!(after(false, LEVEL_0_3, None), (true, vec![lost]));
-    assert_eq!(after(true, LEVEL_0_3 - 1, None), (true, vec![lost]));
+    assert_eq!(after(true, LEVEL_22, None), (false, vec![]));
+    assert_eq!(after(true, LEVEL_22, Some(Role::Leaving)), (true, vec![other]));
+    assert_eq!(after(false, LEVEL_22, None), (true, vec![lost]));
+    assert_eq!(after(true, LEVEL_22 - 1, None), (true, vec![lost]));
 }

@@ -113,7 +113,7 @@ fn a_shard_without_a_live_replica_is_an_error() {
 fn strong_harness() -> (RouteHarness, Batch) {
     let mut harness = RouteHarness::new();
     harness.0.epoch = Epoch(1);
-    harness.0.use_tickets(5, LEVEL_0_9);
+    harness.0.use_tickets(5, LEVEL_28);
     harness.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
     let (_, batch) = harness.sent();
     (harness, batch)
@@ -153,7 +153,7 @@ fn ticket_has_the_epoch_at_forwarding_time() {
     for first in [&[NodeId(0), A][..], &[]] {
         let mut harness = RouteHarness::new();
         harness.0.epoch = Epoch(1);
-        harness.0.use_tickets(5, LEVEL_0_9);
+        harness.0.use_tickets(5, LEVEL_28);
         harness.place(first, first);
         harness.submit(&[(1, CallKind::Write)]);
         harness.0.epoch = Epoch(3);
@@ -298,7 +298,7 @@ fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
 fn a_delete_does_not_overtake_a_write_in_doubt() {
     let mut harness = RouteHarness::new();
     harness.0.epoch = Epoch(1);
-    harness.0.use_tickets(5, LEVEL_0_9);
+    harness.0.use_tickets(5, LEVEL_28);
     harness.submit_writes(&[true, false]);
     harness.sent();
     harness.place(&[A, B], &[B]);

@@ -17,7 +17,7 @@ use crate::protocol::command::context::{Context, Effects};
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, RESERVED_PREFIX, Seen};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
+use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::protocol::model::role;
 use crate::protocol::model::role::NAME_BYTES_MAX;
 use crate::protocol::model::stamp::Dot;
@@ -134,7 +134,7 @@ impl<'a> Execution<'a> {
     /// Whether the cells must merge with writes that this task has not seen. Only log entries below level 24 assume
     /// that there are none.
     pub(in crate::protocol::command) fn merges(&self) -> bool {
-        self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_0_5)
+        self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_24)
     }
 
     /// Returns the origin under which the task writes.
@@ -468,7 +468,7 @@ impl<'a> Execution<'a> {
         // A flush hides a key until the whole key is replaced. Below wire level 25, voters replace it while any
         // database is being flushed.
         let is_flushing = |store: &Store| {
-            if self.context.level >= Some(LEVEL_0_6) {
+            if self.context.level >= Some(LEVEL_25) {
                 store.is_flushing_database(self.context.database)
             } else {
                 store.is_flushing()

@@ -12,7 +12,7 @@ use super::execution::Execution;
 use super::keys::Ends;
 use super::{Answer, Argument, Mode, Refused, TEXT_BYTES_MAX, Why};
 use crate::protocol::model::cell::{Content, Field};
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::number::{FloatSumError, clamp_counter, integer};
 use crate::protocol::model::{number, role};
 use crate::protocol::store::Kind;
@@ -415,7 +415,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     // Strong mode writes a string if a count would overflow. Wire level 23 also does so for a key without counts, and
     // earlier levels always do.
     let keeps_counts =
-        sum_fits.unwrap_or(cx.merges()) && count.is_some() && cx.context.level >= Some(LEVEL_0_4);
+        sum_fits.unwrap_or(cx.merges()) && count.is_some() && cx.context.level >= Some(LEVEL_23);
     if cx.mode() == Mode::Strong && !keeps_counts {
         write(cx, key, after.to_string().as_bytes(), Expiry::Keep);
     } else {

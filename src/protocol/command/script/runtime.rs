@@ -26,7 +26,7 @@ use super::meter::{self, Pass};
 use super::{Invocation, SOURCE_BYTES_MAX, bit, convert, json, lazy, msgpack, portable, strings};
 use crate::protocol::command::operation::{Answer, Argument, Execution, Mode};
 use crate::protocol::command::parse::CommandError;
-use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4};
+use crate::protocol::model::level::{LEVEL_22, LEVEL_23};
 
 /// A transaction starts no further script after this much work.
 const TRANSACTION_WORK_MAX: u64 = WORK_MAX;
@@ -77,7 +77,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     }
     let (savepoint, context) = (cx.savepoint(), cx.context);
     // In eventual mode no other replica runs the script.
-    let [is_metered, watches_tables] = [LEVEL_0_3, LEVEL_0_4]
+    let [is_metered, watches_tables] = [LEVEL_22, LEVEL_23]
         .map(|level| context.level >= Some(level) || cx.mode() == Mode::Eventual);
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
     let mut script_result = REUSED.with_borrow_mut(|reused| {

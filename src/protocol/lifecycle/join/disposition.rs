@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use super::Join;
 
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Stamped};
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -184,7 +184,7 @@ impl<'a> Sides<'a> {
         if self.key.is_reserved() {
             // Members below wire level 23 accept no cells of a dropped origin.
             let is_refused =
-                self.join.has_dropped(*dot) && self.join.state.level().get() < LEVEL_0_4;
+                self.join.has_dropped(*dot) && self.join.state.level().get() < LEVEL_23;
             return if is_refused { CellDisposition::Remove } else { CellDisposition::Keep };
         }
         if is_live_count(cell) && self.has_unknown_part(version) {

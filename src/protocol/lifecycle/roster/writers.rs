@@ -6,7 +6,7 @@
 
 use super::Roster;
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::record::{Append, Begin};
 
@@ -55,7 +55,7 @@ impl Roster {
 
     /// Chooses the past origins that this node's next entry declares.
     pub(crate) fn update_past_origins(&mut self, state: &Replicated) {
-        if state.level().get() < LEVEL_0_7 {
+        if state.level().get() < LEVEL_26 {
             return;
         }
         let (config, former) = (state.config(), self.former_origins(state));

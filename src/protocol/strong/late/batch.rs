@@ -12,7 +12,7 @@ use super::beyond_base;
 use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::model::cell::{CellWrite, Stamped, Write};
-use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
@@ -117,7 +117,7 @@ impl LateBatch {
         let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
         for (stamp, dot, cell) in cells {
             stored.insert(dot);
-            if cell.key.is_reserved() && state.level().get() >= LEVEL_0_6 {
+            if cell.key.is_reserved() && state.level().get() >= LEVEL_25 {
                 self.reserved.push(Write::new(stamp, dot.seq, [cell]));
             }
         }

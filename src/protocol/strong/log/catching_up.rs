@@ -91,7 +91,8 @@ impl Log {
     ) -> VersionVector {
         let (ledger, mut refused) = (&hard_state.ledger, VersionVector::default());
         let log = Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state));
-        let refuses_late = hard_state.has_log() && (log.is_some() || !ledger.merges_late_writes());
+        let refuses_late =
+            hard_state.is_strong_mode() && (log.is_some() || !ledger.merges_late_writes());
         let is_late = |write: &Write| {
             !ledger.admits(write.stamp, write.last_dot())
                 && write.cells.iter().any(|cell| !cell.key.is_reserved())
@@ -300,7 +301,7 @@ impl Log {
         });
         // Gossip may have brought late writes of a later slot.
         let extra = state.vector().without(theirs);
-        let has_extra = hard_state.has_log()
+        let has_extra = hard_state.is_strong_mode()
             && state.store().cells_among(&extra).any(|(_, cell)| !cell.key.is_reserved());
         !ahead && !has_extra && self.can_resume_at(ledger.slot)
     }

@@ -72,7 +72,8 @@ impl Log {
     /// Makes the next poll sync the log's writes that arrived by gossip, just as it syncs a voter's decisions.
     pub(crate) fn on_gossiped_writes(&mut self, hard_state: &HardState, output: &Output) {
         let is_unsynced = !output.append.records.is_empty() && !output.append.urgent;
-        self.syncs.needs_sync |= is_unsynced && hard_state.has_log() && !hard_state.following;
+        self.syncs.needs_sync |=
+            is_unsynced && hard_state.is_strong_mode() && !hard_state.following;
     }
 
     /// Requests a sync for records that were appended without one.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Log, time};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::group::{Bundle, Group, Head, Packet, Purpose};
@@ -29,7 +29,7 @@ impl Log {
     ) {
         let probes = self.take_probes(state, to, &strong_message);
         let bundles = probes.iter().any(Option::is_some)
-            || state.level().get() >= LEVEL_0_7 && self.group().is_some_and(Group::is_pipelined);
+            || state.level().get() >= LEVEL_26 && self.group().is_some_and(Group::is_pipelined);
         let delayed = probes.into_iter().flatten().chain(self.batching.take_decisions(to));
         for strong_message in delayed.chain([strong_message]) {
             if bundles && bundle(state, to, &strong_message, output).is_some() {

@@ -171,7 +171,7 @@ impl Log {
         // The ledger has a removal before the library does.
         let present =
             self.fewest_voters(hard_state).map(|it| it.min(hard_state.ledger.voter_set.len()));
-        let present = present.filter(|_| hard_state.has_log() && self.voters_min > 0);
+        let present = present.filter(|_| hard_state.is_strong_mode() && self.voters_min > 0);
         self.voters_to_serve =
             present.map_or(voters_min, |it| it.max(self.voters_to_serve).min(voters_min));
         self.voters_min = voters_min;

@@ -148,7 +148,7 @@ impl Log {
     ) -> bool {
         let skipped =
             hard_state.ledger.voter_of(peer).and_then(|it| self.progress.followers.get(&it));
-        hard_state.has_log()
+        hard_state.is_strong_mode()
             && skipped.is_some_and(|since| since.is_none_or(|it| now.since(it) < SKIP_MAX))
             && matches!(state.vector().minus(theirs)[..], [(origin, _)] if Some(origin) == Self::origin(hard_state))
     }

@@ -52,7 +52,7 @@ impl Log {
             || cells(theirs).saturating_sub(cells(ours)) >= BEHIND_MIN;
         if is_far
             && Self::takes_writes_from_log_only(hard_state)
-            && hard_state.has_log()
+            && hard_state.is_strong_mode()
             && theirs.epoch == ours.epoch
         {
             let deadline = now + SOURCE_TIMEOUT + peers.slack.times(6, now);

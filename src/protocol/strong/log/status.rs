@@ -81,7 +81,7 @@ impl Log {
 
     /// The log's time, at a following voter in strong mode.
     pub(crate) fn wall(&self, hard_state: &HardState) -> Option<WallTime> {
-        (hard_state.has_log() && self.follows(hard_state)).then_some(hard_state.ledger.wall)
+        (hard_state.is_strong_mode() && self.follows(hard_state)).then_some(hard_state.ledger.wall)
     }
 
     /// Whether `count` voters with different cells prove that this member is the damaged one. A majority always

@@ -78,7 +78,7 @@ impl Log {
         // A joining voter cannot propose.
         let first_up =
             ledger.voter_set.iter().find(|(voter, node)| voting.contains(voter) && is_up(node));
-        let is_due = (hard_state.has_log() || is_changing)
+        let is_due = (hard_state.is_strong_mode() || is_changing)
             && self.primary_node(hard_state).is_some_and(|primary| {
                 if is_up(&primary) {
                     is_silent

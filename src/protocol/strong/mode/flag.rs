@@ -166,7 +166,7 @@ impl Switch {
                 missing: tally.missing(),
                 others,
             })
-        } else if !view.hard_state.has_log() && !members.is_empty() {
+        } else if !view.hard_state.is_strong_mode() && !members.is_empty() {
             Some(SwitchBlocker::Members(members))
         } else {
             let lacks_quorum =
@@ -282,7 +282,7 @@ pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
     } else {
         !may_leave_out(view, &absent)
     };
-    (is_minority && !view.hard_state.has_log()).then_some(
+    (is_minority && !view.hard_state.is_strong_mode()).then_some(
         "Without a majority of the members, strong mode here makes a separate cluster: if the \
          others switch too, or already have, the two never merge",
     )
@@ -316,7 +316,7 @@ pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
 pub(super) fn flag_awaits_strong(view: View<'_>) -> bool {
     flag(view) == Some(Mode::Strong)
         && flag_change(view) != FlagChange::Settled
-        && !view.hard_state.has_log()
+        && !view.hard_state.is_strong_mode()
 }
 
 /// Whether [`Switch::update_request`] has work to do.
@@ -354,7 +354,7 @@ fn own_request(view: View<'_>) -> Option<ModeRequest> {
 }
 
 fn other_mode(view: View<'_>) -> Mode {
-    if view.hard_state.has_log() { Mode::Eventual } else { Mode::Strong }
+    if view.hard_state.is_strong_mode() { Mode::Eventual } else { Mode::Strong }
 }
 
 fn is_current(view: View<'_>, request: &ModeRequest) -> bool {

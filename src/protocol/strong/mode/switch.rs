@@ -383,7 +383,7 @@ impl Switch {
         let blockers = self.drive.take().and_then(|drive| drive.blockers).unwrap_or_default();
         self.fencing = Fencing::default();
         self.finish_requests(cx, &blockers);
-        if cx.hard_state.has_log() {
+        if cx.hard_state.is_strong_mode() {
             let voters = cx.hard_state.ledger.voter_set.values();
             let names: Vec<_> = voters.map(|node| cx.roster.label(*node)).collect();
             let tolerance = fault_tolerance(names.len());

@@ -14,7 +14,7 @@ use crate::protocol::gossip::Peers;
 use crate::protocol::model::config::Durability;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_10;
+use crate::protocol::model::level::LEVEL_29;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::event::Disk;
@@ -152,7 +152,7 @@ impl Requests {
         }
         let is_avoided = |to| self.avoided.needs_backoff(to, cx.state.now());
         if !self.forwarded.is_empty()
-            || cx.hard_state.has_log()
+            || cx.hard_state.is_strong_mode()
                 && self
                     .ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log)
                     .first()
@@ -177,7 +177,7 @@ impl Requests {
         if !self.requeue_returned(cx) || self.to_forward.is_empty() {
             return Vec::new();
         }
-        let sends_late = cx.hard_state.has_late_writes && cx.hard_state.has_log();
+        let sends_late = cx.hard_state.has_late_writes && cx.hard_state.is_strong_mode();
         let forwards = service == ServiceState::Forward && !cx.awaits_handshakes(service);
         if self.forwarded.is_empty() && !forwards && !sends_late {
             // The service state has changed since these requests were queued.
@@ -288,7 +288,7 @@ impl Requests {
         // A logged write is already durable at a majority. A local write still needs this node's sync.
         let awaits_sync =
             cx.output.append.awaited && cx.state.config().durability == Durability::Always;
-        if self.disk == Disk::LowSpace && cx.state.level().get() >= LEVEL_0_10 {
+        if self.disk == Disk::LowSpace && cx.state.level().get() >= LEVEL_29 {
             for (_, outcome) in self.outcomes.values_mut().flatten() {
                 if let Relayed::Returned(call) = outcome {
                     call.lacks_space = Task::needs_space(&call.operation);

@@ -15,7 +15,7 @@ use super::queue::size;
 use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext, Requester, writes};
 use crate::protocol::model::hedge_delay::{HEDGE_DELAY_MIN, HedgeDelay};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_10};
+use crate::protocol::model::level::{LEVEL_24, LEVEL_29};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::transfer::LARGE_BYTES;
@@ -178,7 +178,7 @@ impl InFlight {
             is_large,
             &mut self.requests.values().filter_map(|it| it.call.ticket),
         );
-        let has_tickets = state.level().get() >= LEVEL_0_5 && state.epoch().is_strong();
+        let has_tickets = state.level().get() >= LEVEL_24 && state.epoch().is_strong();
         let numbered = (message..).zip(requests).map(|(number, (requester, mut call))| {
             let writes = writes(&call);
             // A read between two writes must not run again after the second.
@@ -238,7 +238,7 @@ impl InFlight {
         let due = self.requests.values().filter(|it| it.may_go_to(cx, voter));
         let due = BTreeSet::from_iter(due.map(|it| it.message));
         let mut messages = BTreeMap::<_, Vec<_>>::new();
-        let has_ages = cx.state.level().get() >= LEVEL_0_10;
+        let has_ages = cx.state.level().get() >= LEVEL_29;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
         for (number, request) in self
             .requests

@@ -10,7 +10,7 @@ use super::queue::BATCH_BYTES;
 use super::staging::Staging;
 use super::{Lease, RequestContext, Requester, Requests, Waiting};
 use crate::protocol::command::script::SharedCode;
-use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
+use crate::protocol::model::level::{LEVEL_28, LEVEL_29};
 use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::InjectedBug;
@@ -74,7 +74,7 @@ impl Requests {
     /// Whether the voters' clocks are known well enough for the queued writes. Asks for readings as needed.
     fn has_clock_readings(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let needs_readings = !self.writes.is_empty()
-            && cx.state.level().get() >= LEVEL_0_9
+            && cx.state.level().get() >= LEVEL_28
             && cx.log.group().is_some()
             // A program may drive a shard without giving it a clock.
             && cx.state.wall().0 > 0
@@ -261,7 +261,7 @@ impl Requests {
         });
         let lease = header
             .as_ref()
-            .filter(|it| it.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_0_10)
+            .filter(|it| it.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_29)
             .map(|it| Lease { start: it.ttl_start, proposed: cx.state.now(), is_repeat: false });
         #[cfg(test)]
         let lease = lease.filter(|_| !cx.state.has_injected_bug(InjectedBug::TrustsOwnClocks));

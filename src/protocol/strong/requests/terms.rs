@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::RequestContext;
 use crate::msgpack;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
+use crate::protocol::model::level::{LEVEL_28, LEVEL_29};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::linked_voters;
@@ -64,7 +64,7 @@ impl Terms {
     /// Returns this node's id and current term, for the requests that it sends now. Returns `None` below wire level 28.
     pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
         self.follow(cx.state, &cx.hard_state.ledger);
-        let is_used = cx.state.level().get() >= LEVEL_0_9 || !self.awaited.is_empty();
+        let is_used = cx.state.level().get() >= LEVEL_28 || !self.awaited.is_empty();
         is_used.then(|| Author::new(cx.state.config().node, self.own))
     }
 
@@ -105,7 +105,7 @@ impl Terms {
 
     /// Asks the other voters for the cutoffs that reads have waited for too long.
     pub(crate) fn request_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
-        if !self.holds_reads(cx.hard_state) || cx.state.level().get() < LEVEL_0_10 {
+        if !self.holds_reads(cx.hard_state) || cx.state.level().get() < LEVEL_29 {
             return;
         }
         let since = self.awaited_since.get_or_insert(cx.now);
@@ -172,7 +172,7 @@ impl Terms {
         drop_settled(&mut self.requested, cx.hard_state);
         (self.holds_reads(cx.hard_state)
             || !self.requested.is_empty()
-            || !self.down.is_empty() && cx.state.level().get() >= LEVEL_0_9)
+            || !self.down.is_empty() && cx.state.level().get() >= LEVEL_28)
             && cx.log.follows(cx.hard_state)
             && cx.log.learns_own_outcomes(cx.hard_state)
             && cx.log.has_quorum(cx.state, cx.peers, cx.hard_state)
@@ -198,5 +198,7 @@ fn authors<'a>(terms: impl Iterator<Item = (&'a u64, &'a Term)>) -> Vec<Author> 
 /// Removes the terms that the ledger's cutoffs have reached. Outside strong mode it removes all, because the log
 /// applies no write.
 fn drop_settled(terms: &mut BTreeMap<u64, Term>, hard_state: &HardState) {
-    terms.retain(|node, term| hard_state.has_log() && *term > hard_state.ledger.cutoff(*node));
+    terms.retain(|node, term| {
+        hard_state.is_strong_mode() && *term > hard_state.ledger.cutoff(*node)
+    });
 }

@@ -273,7 +273,7 @@ fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
     assert_eq!((actives(&fleet, 0), actives(&fleet, 3)), (3, 7));
     (3..7).for_each(|it| fleet.restart(it, Some(Strong), false));
     fleet.cluster.advance(20 * SECOND);
-    assert!(!fleet.shard(3).has_log());
+    assert!(!fleet.shard(3).is_strong_mode());
     assert!(fleet.shard(3).flag_waits_for().unwrap().contains("shows how to leave them out"));
 }
 

@@ -10,7 +10,7 @@ use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_0_4, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_23, LEVEL_MAX};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::time::WallTime;
@@ -522,7 +522,7 @@ impl Cluster {
     /// Four members, of which three vote, that speak no level above that of 0.4.0.
     pub(super) fn at_level_23() -> Self {
         let mut cluster = Self::of(4, 0, |config| config.voters = 3);
-        cluster.level = LEVEL_0_4;
+        cluster.level = LEVEL_23;
         (0..4).for_each(|at| cluster.start(at));
         cluster.converge_after(Duration::from_secs(1));
         cluster

@@ -3,7 +3,7 @@
 use super::operator_tests::Fleet;
 use super::*;
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
-use crate::protocol::model::level::{LEVEL_0_3, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_22, LEVEL_MAX};
 use crate::protocol::wire::record::Append;
 
 /// All voters resync in turn, before any of them follows the log again. No voter is left to send a state transfer, yet
@@ -136,7 +136,7 @@ fn a_damaged_directory_deletes_nothing() {
 #[test]
 fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
     let mut fleet = Fleet::without_backlog(0);
-    fleet.cluster.level = LEVEL_0_3;
+    fleet.cluster.level = LEVEL_22;
     (0..3).for_each(|_| fleet.add(None));
     fleet.restart_and_write(2);
     fleet.settle();

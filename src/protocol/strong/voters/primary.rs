@@ -18,7 +18,7 @@ use super::voter_set::propose_voters;
 use crate::msgpack;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::wire::ledger::Voter;
@@ -134,15 +134,16 @@ impl PrimaryChoice {
         (self.review_at, self.is_pending) = (cx.now + REVIEW_INTERVAL, false);
         let better_since = self.better_since.take().unwrap_or(cx.now);
         let (own, ledger) = (cx.state.config().node, &cx.hard_state.ledger);
-        let is_active = cx.hard_state.has_log()
+        let is_active = cx.hard_state.is_strong_mode()
             && cx.log.follows(cx.hard_state)
             && cx.log.learns_own_outcomes(cx.hard_state);
-        self.costs.retain(|node, _| cx.hard_state.has_log() && ledger.voter_of(*node).is_some());
+        self.costs
+            .retain(|node, _| cx.hard_state.is_strong_mode() && ledger.voter_of(*node).is_some());
         self.confirmed.retain(|node, _| is_active && self.costs.contains_key(node));
         let Some(cost) = own_cost(cx.view()).filter(|_| is_active) else {
             return (self.pause, self.campaign_at) = Default::default();
         };
-        self.is_pending = cx.state.level().get() >= LEVEL_0_9 && !self.report_cost(cx, cost);
+        self.is_pending = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
         let is_first = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
         if !is_first || primary == own && self.campaign_at + self.pause <= cx.now {

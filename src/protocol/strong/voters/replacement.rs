@@ -17,7 +17,7 @@ use super::bootstrap::fresh_voter;
 use super::handshake::settled_voters;
 use super::voter_set::has_vacancy;
 use crate::protocol::model::integrity::Duty;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::ledger::{InitialConfig, Phase};
@@ -82,10 +82,10 @@ impl Voters {
 
 /// Whether the cluster depends on its present voters: in strong mode, during a switch, or before level 22.
 pub(crate) fn needs_quorum(view: View<'_>) -> bool {
-    view.hard_state.has_log()
+    view.hard_state.is_strong_mode()
         || view.hard_state.ledger.phase != Phase::Settled
         || view.is_fenced()
-        || view.state.level().get() < LEVEL_0_3
+        || view.state.level().get() < LEVEL_22
 }
 
 /// Whether the voters have no quorum, and this member could begin a new group.
@@ -107,6 +107,6 @@ pub(crate) fn is_replaceable(view: View<'_>) -> bool {
 pub(crate) fn is_growing(view: View<'_>) -> bool {
     let ledger = &view.hard_state.ledger;
     !ledger.replaced.is_empty()
-        && !view.hard_state.has_log()
+        && !view.hard_state.is_strong_mode()
         && (has_vacancy(view) || !settled_voters(view).iter().eq(ledger.voter_set.keys()))
 }

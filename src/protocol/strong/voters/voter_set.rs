@@ -52,7 +52,7 @@ impl Voters {
 
         // Eventual mode serves without a quorum, and no voter can join then.
         if !view.hard_state.has_group()
-            || !view.hard_state.has_log() && !reaches_voter_majority(view)
+            || !view.hard_state.is_strong_mode() && !reaches_voter_majority(view)
         {
             return false;
         }
@@ -448,7 +448,7 @@ pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
     let voter_set = view.hard_state.ledger.voter_set.len() - departed_voters(view).count();
     let slot = view.hard_state.ledger.slot;
     let orders = view.log.group().into_iter().flat_map(|group| group.configurations(slot));
-    view.hard_state.has_log()
+    view.hard_state.is_strong_mode()
         && orders.map(<[_]>::len).fold(voter_set, usize::min) < voters_possible(view)
 }
 

@@ -13,7 +13,7 @@ use crate::protocol::command::adopt::Conflict;
 use crate::protocol::command::context::Context;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::operation::Answer;
 use crate::protocol::strong::Orphan;
 use crate::protocol::strong::orphans::{BATCH_BYTES, is_too_large, orphaned_key};
@@ -58,7 +58,7 @@ pub(crate) struct Summary {
 /// The cluster's wire level is too low, so some member may not be able to decode the command that applies orphans.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "applying orphans needs wire level {LEVEL_0_3}, and the cluster uses {0}; nothing was changed. \
+    "applying orphans needs wire level {LEVEL_22}, and the cluster uses {0}; nothing was changed. \
      Run 0.3.0 or later without --wire-level on every member, or retire those that are gone"
 )]
 pub(crate) struct LevelTooLow(u8);
@@ -70,7 +70,7 @@ impl Apply {
     /// Starts a run. With `overwrites`, orphans also replace newer writes.
     pub(crate) fn new(admin: &Arc<Admin>, overwrites: bool) -> Result<Self, LevelTooLow> {
         let level = admin.replicas.home.lock().shard().wire_level();
-        if level < LEVEL_0_3 {
+        if level < LEVEL_22 {
             return Err(LevelTooLow(level));
         }
         let (admin, replicas) = (Arc::clone(admin), admin.replicas.data());

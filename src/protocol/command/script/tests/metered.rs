@@ -2,7 +2,7 @@
 //! pass changes no result, and error texts are stable.
 
 use super::*;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::LEVEL_22;
 
 /// A script prefix that forces an exact pass, by creating a string whose estimated cost is too high.
 const FORCE_EXACT: &str = "local _ = ('\\0'):rep(2e5) ";
@@ -213,7 +213,7 @@ fn a_chain_of_metatables_is_charged() {
     ] {
         Replica::new(Mode::Strong).assert_fails(&lookups(90, link), "steps");
         assert_eq!(Replica::new(Mode::Strong).eval(&lookups(5, link)), Answer::Integer(1));
-        assert_eq!(Replica::at_level(LEVEL_0_3).eval(&lookups(90, link)), Answer::Integer(1));
+        assert_eq!(Replica::at_level(LEVEL_22).eval(&lookups(90, link)), Answer::Integer(1));
     }
     let objects = "local base = {x = 1} for _ = 1, 5e4 do local _ = setmetatable({}, {__index = base}).x end return 1";
     assert_eq!(Replica::new(Mode::Strong).eval(objects), Answer::Integer(1));
@@ -235,7 +235,7 @@ fn sampling_tables_changes_no_result() {
     ] {
         assert_eq!(
             Replica::new(Mode::Strong).eval(script),
-            Replica::at_level(LEVEL_0_3).eval(script),
+            Replica::at_level(LEVEL_22).eval(script),
             "{script}"
         );
     }

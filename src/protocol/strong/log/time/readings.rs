@@ -18,7 +18,7 @@ use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
 use crate::msgpack;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
@@ -260,9 +260,9 @@ impl Log {
     ) {
         let Some(since) = self.time.readings.recheck_since else { return };
         let is_read = |node| self.time.readings.of(node).is_some_and(|it| it.requested_at >= since);
-        if !hard_state.has_log()
+        if !hard_state.is_strong_mode()
             || !hard_state.votes()
-            || state.level().get() < LEVEL_0_9
+            || state.level().get() < LEVEL_28
             || state.now().since(since) > READING_TIME
             || linked_voters(peers, hard_state).all(is_read)
         {
