@@ -31,7 +31,7 @@ impl AvoidedVoters {
         self.refusing.get(&voter).is_some_and(|until| now < *until) || self.lacks_space(voter, now)
     }
 
-    pub(super) fn lacks_space(&self, voter: NodeId, now: Time) -> bool {
+    fn lacks_space(&self, voter: NodeId, now: Time) -> bool {
         self.out_of_space.get(&voter).is_some_and(|until| now < *until)
     }
 

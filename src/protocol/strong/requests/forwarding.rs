@@ -29,7 +29,7 @@ use crate::protocol::wire::strong_message::StrongMessage;
 /// How long a voter is avoided after a refusal or silence.
 const AVOID_TIME: Duration = Duration::from_secs(1);
 
-/// The reason that a client gets for a write that every voter has returned for lack of space.
+/// The reason that a client gets for a write that was returned for lack of space, and that no other voter takes.
 const NO_SPACE: &str = "no reachable voter has space for more data; as an exception, deletes work: delete keys, or free the \
     space that `quorumor status` names at the voters";
 
@@ -253,7 +253,8 @@ impl Requests {
             // The record must last until the write has tried the other voters, however long it takes to send.
             let tour = cx.now.since(request.sent) * voters.len() as u32;
             self.avoided.record_lack_of_space(peer, until + tour);
-            if voters.iter().all(|it| self.avoided.lacks_space(*it, cx.now)) {
+            // If even the best voter has refused, no other is left to try.
+            if voters.first().is_none_or(|best| self.avoided.contains(*best, cx.now)) {
                 self.returned_since = None;
                 self.answer(
                     request.requester,

@@ -457,3 +457,25 @@ fn reads_fail_at_every_member_while_the_log_is_stuck() {
         (0..4).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("1")));
     }
 }
+
+/// One voter's disk is full, and the others are low on space. A non-voter tries each once, in whichever order.
+#[test]
+fn growth_is_refused_at_once_if_no_voter_takes_it() {
+    use crate::protocol::strong::event::Disk;
+    for full_voter in 0..3 {
+        let mut cluster = Cluster::new(4, strong);
+        cluster.write(3, "a", "1");
+        cluster.converge();
+        let voters = Vec::from_iter((0..4).filter(|node| cluster.status()[*node].following));
+        let non_voter = (0..4).find(|node| !voters.contains(node)).unwrap();
+        for (index, voter) in voters.into_iter().enumerate() {
+            let disk = if index == full_voter { Disk::Unwritable } else { Disk::LowSpace };
+            cluster
+                .step(voter, |shard, now, output| shard.feed(now, StrongInput::Disk(disk), output));
+        }
+        let began = cluster.now;
+        assert_eq!(cluster.try_write(non_voter, "b", "2"), Reply::Unwritable);
+        assert_eq!(cluster.value(non_voter, "a").as_deref(), Some("1"));
+        assert!(cluster.now.since(began) < Duration::from_millis(500));
+    }
+}
