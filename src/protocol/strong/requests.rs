@@ -109,11 +109,13 @@ impl Requester {
         }
     }
 
-    /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`. A write that was held
-    /// while the bytes that it waited for moved, last at `held_progress_at`, has only the ordinary timeout.
+    /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`. `None` leaves it the
+    /// ordinary timeout. That applies if it spent over half of that timeout held behind a transfer that was making
+    /// progress, last at `held_progress_at`: too little time would remain for its own attempt.
     fn doubt_deadline(self, sent: Time, held_progress_at: Option<Time>) -> Option<Time> {
         let Self::Client(_, arrived_at) = self else { return None };
-        let waited_for_bytes = held_progress_at.is_some_and(|at| arrived_at < at && at <= sent);
+        let halfway = arrived_at + REQUEST_TIMEOUT / 2;
+        let waited_for_bytes = held_progress_at.is_some_and(|at| halfway < at && at <= sent);
         doubt::deadline(arrived_at, sent).filter(|_| !waited_for_bytes)
     }
 }

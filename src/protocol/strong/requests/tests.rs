@@ -123,3 +123,12 @@ fn two_voters_never_share_a_run_of_reads() {
     assert_eq!(Vec::from_iter(repeated), [first + 2]);
     assert!(forwarded.receive(now, voters[0], first, &reply).is_some());
 }
+
+#[test]
+fn only_a_long_wait_for_moving_bytes_lifts_the_deadline_of_a_write_in_doubt() {
+    let after = |ms| Time::START + Duration::from_millis(ms);
+    let client = Requester::Client(Token(0), Time::START);
+    assert_eq!(client.doubt_deadline(after(600), Some(after(600))), Some(after(4_500)));
+    assert_eq!(client.doubt_deadline(after(4_400), None), Some(after(4_500)));
+    assert_eq!(client.doubt_deadline(after(4_400), Some(after(4_400))), None);
+}
