@@ -5,11 +5,16 @@ use super::story::Story;
 use super::trial::{self, Verdict};
 use super::{load, partitioned, scenario};
 
+/// A scenario of any kind. A scenario generates a simulated run from a seed.
 #[derive(Clone, Copy)]
 pub(crate) enum AnyScenario {
+    /// An unpartitioned cluster, in which every node holds all data.
     Replicated(scenario::Scenario),
+    /// A cluster with `--shards`.
     Partitioned(partitioned::Scenario),
+    /// Members leave and return, and the cluster is compared with a model of the merge rules.
     Absence(absence::Scenario),
+    /// Large values on narrow links.
     Load(load::Scenario),
 }
 
@@ -29,6 +34,8 @@ impl AnyScenario {
         })
     }
 
+    /// Runs the scenario, and writes its trace to `trace`. `nodes` overrides the cluster size that the seed would
+    /// choose. Returns the result, and for an absence scenario also how much of the run was compared with the model.
     pub(crate) fn run(
         self,
         seed: u64,
@@ -46,6 +53,7 @@ impl AnyScenario {
         }
     }
 
+    /// Returns all scenarios except the `Replicated` ones, each with its name and description.
     fn others() -> impl Iterator<Item = (&'static str, &'static str, Self)> {
         let partitioned =
             partitioned::SCENARIOS.iter().map(|it| (it.name, it.about, Self::Partitioned(*it)));

@@ -1,9 +1,12 @@
 //! Opens and closes the connections between simulated nodes.
 //!
 //! Two nodes that can reach each other dial, and are connected after a short delay. A connection is *stuck* while its
-//! link is cut or one end is paused. If that lasts for the plan's detection time, the connection closes, as by QUIC's
-//! idle timeout. The two ends notice at slightly different times. A restarted node's new connection replaces the old
-//! one, whose loss its peers may not have noticed.
+//! link is cut or one end is paused. If that lasts for `Plan::detection`, the connection closes, as by QUIC's idle
+//! timeout. The two ends notice at slightly different times. A restarted node's new connection replaces the old one,
+//! whose loss its peers may not have noticed.
+//!
+//! A pair's connections are numbered from 1. The network knows the real connection, and each node records in
+//! `Node::connections` the number that it believes to be up, or 0 for none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +19,8 @@ use super::world::{Node, World};
 const REDIAL_MAX: Duration = Duration::from_millis(500);
 
 impl World {
-    /// Connects all nodes at once, without the rounds in which each pair would find that it has nothing to exchange.
+    /// Connects all nodes at once. This skips the first gossip rounds, in which each pair would only find that it has
+    /// nothing to exchange.
     pub(super) fn assume_links(&mut self, round_trip: Duration) {
         let ids = Arc::new((0..self.nodes.len()).map(|node| self.id(node)).collect::<Vec<_>>());
         self.network.connect_all();
@@ -31,6 +35,7 @@ impl World {
         (0..self.nodes.len()).for_each(|peer| self.link_changed(node, peer));
     }
 
+    /// Re-evaluates the links between all pairs of nodes.
     pub(super) fn links_changed(&mut self) {
         for one in 0..self.nodes.len() {
             (one + 1..self.nodes.len()).for_each(|other| self.link_changed(one, other));
@@ -83,11 +88,12 @@ impl World {
         }
     }
 
+    /// Closes a connection that has timed out, and schedules the notification of both ends.
     pub(super) fn lose_connection(&mut self, one: usize, other: usize) {
         self.network.disconnect(one, other);
         self.schedule_peer_down_with_jitter(one, other, Duration::ZERO);
         self.schedule_peer_down_with_jitter(other, one, Duration::ZERO);
-        // If the link has just come back, they dial at once.
+        // If the link has just come back, this schedules a new dial.
         self.link_changed(one, other);
     }
 
@@ -103,6 +109,7 @@ impl World {
         self.schedule_peer_down(node, peer, wait);
     }
 
+    /// Makes `node` learn after `wait` that its current connection to `peer` has ended.
     pub(super) fn schedule_peer_down(&mut self, node: usize, peer: usize, wait: Duration) {
         let connection = self.network.connection(node, peer);
         let due = Due::PeerDown { node: to_u32(node), peer: to_u32(peer), connection };
@@ -115,6 +122,7 @@ impl World {
         self.schedule.push(self.now + wait, Due::Connect(to_u32(one), to_u32(other)));
     }
 
+    /// Completes a dial, unless the nodes are connected already or cannot connect now, and notifies both ends.
     pub(super) fn connect(&mut self, one: usize, other: usize) {
         let ready = |node: &Node| node.is_up() && !node.paused;
         let pair = [&self.nodes[one], &self.nodes[other]];

@@ -12,7 +12,8 @@ pub enum Defect {
     RepeatsBatches,
     /// A pipeline is executed backwards.
     ReversesPipelines,
-    /// A replica does not wait for the writes that a node made at its previous replica.
+    /// A replica executes a node's requests without waiting for the writes that this node has routed to another replica
+    /// before.
     IgnoresEarlierWrites,
     /// In strong mode a read is answered without asking the voters.
     ReadsLocally,
@@ -24,7 +25,7 @@ pub enum Defect {
     DiscardsOrphans,
     /// A replica is not deleted after its hand-over.
     KeepsReplicas,
-    /// An operator's changes of the table are dropped.
+    /// An operator's changes to the placement table are dropped.
     DropsEdits,
     /// A replica does not report that it has yet to become a voter.
     HidesVoters,

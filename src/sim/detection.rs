@@ -25,12 +25,12 @@ use crate::protocol::time::Time;
 
 /// The delay before a lost link is dialled again.
 const REDIAL_AFTER: Duration = Duration::from_millis(300);
-/// The run number with which every node first starts.
+/// The run number with which every node first starts. Detectors tell a node's restarts apart by this number.
 pub const FIRST_RUN: u64 = 1_000_000;
 /// The bytes that UDP, QUIC and its checksum add to a datagram, without the IP header.
 const OVERHEAD_BYTES: u64 = 31;
 
-/// An event that a detector emitted.
+/// A membership event that a detector emitted, with its time and its node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Told {
     /// The virtual time of the event.
@@ -41,15 +41,31 @@ pub struct Told {
     pub event: MembershipEvent,
 }
 
+/// An entry of the event queue. `link` is a link's number, as in `Detection::links`.
 #[derive(Clone, Debug)]
 enum Due {
-    Wake { node: usize, wake_number: u32 },
-    Datagram { from: usize, to: usize, link: u32, bytes: Vec<u8> },
+    Wake {
+        node: usize,
+        wake_number: u32,
+    },
+    Datagram {
+        from: usize,
+        to: usize,
+        link: u32,
+        bytes: Vec<u8>,
+    },
+    /// Two nodes try to open a link.
     Link(usize, usize),
-    Unlinked { node: usize, peer: usize, link: u32 },
+    /// `node` learns that its link to `peer` has closed.
+    Unlinked {
+        node: usize,
+        peer: usize,
+        link: u32,
+    },
     Resume(usize),
 }
 
+/// A simulated node.
 struct Member {
     detector: Membership,
     alive: bool,
@@ -59,27 +75,31 @@ struct Member {
     stopped: Option<Vec<Due>>,
 }
 
-/// The failure detectors of a cluster.
+/// A simulated cluster that consists only of failure detectors and their links.
 pub struct Detection {
     now: Time,
     rng: fastrand::Rng,
     members: Vec<Member>,
     ids: Vec<NodeId>,
     indexes: BTreeMap<NodeId, usize>,
+    /// The emulation state of each (sender, receiver) direction, created at its first use.
     directions: BTreeMap<(usize, usize), LinkState>,
+    /// The default latency, loss and other properties of a link.
     shape: Arc<Link>,
     /// The links that are up, by pair of nodes with the lower index first. The value distinguishes a link from the
     /// pair's earlier ones.
     links: BTreeMap<(usize, usize), u32>,
     links_made: u32,
+    /// The (sender, receiver) directions that are cut.
     cuts: BTreeSet<(usize, usize)>,
     due: Schedule<Due>,
     events: Vec<Told>,
+    /// The bytes of all datagrams sent so far.
     bytes: u64,
 }
 
 impl Detection {
-    /// Creates a full mesh of `nodes` detectors, whose links all have the profile `shape`.
+    /// Creates a full mesh of `nodes` detectors, whose links all have the properties `link_profile`.
     pub fn new(nodes: usize, shape: Arc<Link>, seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId(rng.u128(..))).collect();
@@ -121,7 +141,7 @@ impl Detection {
         self.now
     }
 
-    /// Returns all events so far.
+    /// Returns all events that the detectors have emitted so far.
     pub fn told(&self) -> &[Told] {
         &self.events
     }
@@ -168,7 +188,7 @@ impl Detection {
         member.detector = Membership::new(id, run, seed, self.now);
         member.alive = true;
         for peer in (0..self.members.len()).filter(|peer| *peer != node) {
-            // The new link shows the peer that the old one is gone.
+            // The peer learns of the old link's end from the restarted node's dial, so it need not wait for a timeout.
             if let Some(link) = self.links.remove(&pair(node, peer)) {
                 self.schedule(Duration::ZERO, Due::Unlinked { node: peer, peer: node, link });
             }
@@ -222,6 +242,7 @@ impl Detection {
         self.due.push(self.now + after, due);
     }
 
+    /// Executes an entry. An input for a killed node is dropped, and one for a paused node is queued.
     fn dispatch(&mut self, due: Due) {
         let recipient = match &due {
             Due::Wake { node, .. } | Due::Unlinked { node, .. } => Some(*node),
@@ -251,7 +272,7 @@ impl Detection {
                 }
             }
             Due::Unlinked { node, peer, link } => {
-                // A newer link has already reported the end of the old one.
+                // If the pair has a newer link, the end of the old one has been reported already, so skip this entry.
                 if self.links.get(&pair(node, peer)).is_none_or(|newer| *newer == link)
                     && let Some(peer) = self.ids.get(peer).copied()
                 {
@@ -289,16 +310,19 @@ impl Detection {
     fn resume(&mut self, node: usize) {
         let Some(member) = self.members.get_mut(node) else { return };
         let mut waiting = member.stopped.take().unwrap_or_default();
+        // The overdue timer goes first, so the detector checks its deadlines before it sees the queued datagrams.
         waiting.sort_by_key(|due| !matches!(due, Due::Wake { .. }));
         for due in waiting {
             self.schedule(Duration::ZERO, due);
         }
     }
 
+    /// Passes an input to a node's detector, and carries out its timer, datagrams and events.
     fn handle(&mut self, node: usize, input: MembershipInput<'_>) {
         let Some(member) = self.members.get_mut(node).filter(|member| member.alive) else { return };
         let mut output = MembershipOutput::default();
         if matches!(input, MembershipInput::Wake) {
+            // A detector expects its links' round trips before each wake-up.
             let linked = self.ids.iter().enumerate();
             let linked = linked.filter(|(peer, _)| self.links.contains_key(&pair(node, *peer)));
             member.detector.set_round_trips(linked.map(|(peer, id)| {
@@ -364,6 +388,7 @@ impl std::fmt::Debug for Detection {
     }
 }
 
+/// Returns the key of two nodes' link in `Detection::links`.
 fn pair(a: usize, b: usize) -> (usize, usize) {
     (a.min(b), a.max(b))
 }
@@ -375,7 +400,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A cluster on a LAN, at a point of its probe cycles that follows from the seed.
+    /// Returns a cluster that has run on a LAN for 4 to 5 s. The exact time depends on the seed, so that tests start at
+    /// different points of the probe cycle.
     fn cluster(nodes: usize, seed: u64) -> Detection {
         let link = Profile::builtin("lan").unwrap().default_link();
         let mut detection = Detection::new(nodes, link, seed);
@@ -384,6 +410,7 @@ mod tests {
     }
 
     impl Detection {
+        /// Cuts or restores all links of a node.
         fn isolate(&mut self, node: usize, is_cut: bool) {
             for other in 0..self.members.len() {
                 self.cut(node, other, is_cut);
@@ -435,12 +462,13 @@ mod tests {
         }
     }
 
-    /// The failed node's neighbour needs 1.7 s, and its suspicion makes the others probe for 1 s.
+    /// The failed node's neighbour needs 1.7 s to declare it down. The other nodes probe it for 1 s from when that
+    /// neighbour begins to suspect it.
     #[test]
     fn a_single_failure_is_detected_without_extra_delay() {
         for (nodes, seed) in (0..20).flat_map(|seed| [(2, seed), (3, seed), (5, seed)]) {
             let mut detection = cluster(nodes, seed);
-            // The only other peer may be on a slow link.
+            // After node 1 has died, node 0's only other peer is node 2. Also cover a slow link to that peer.
             if nodes == 3 && seed % 2 == 0 {
                 (0..2).for_each(|node| detection.set_latency(node, 2, 100 * MS));
                 detection.run(3_000 * MS);

@@ -1,8 +1,8 @@
 //! A simulated node's journal, shared by all its replicas.
 //!
-//! It is a list of frames, of which a prefix is durable; a position is a number of frames. A crash keeps that prefix
-//! and any number of the frames after it, like a real journal that truncates torn frames. Frames are never corrupted
-//! here; `storage` tests that.
+//! The journal is a list of frames, of which a prefix is durable. A *position* is a number of frames from the start. A
+//! crash keeps the durable prefix and any number of the frames after it, like a real journal that truncates torn
+//! frames. Frames are never corrupted here; `storage` tests that.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,11 +22,13 @@ const SLOW_SYNC: Range<Duration> = Duration::from_millis(50)..Duration::from_mil
 pub(super) struct Disk {
     /// Each frame's shard and records. `None` deletes the shard's replica.
     frames: Vec<(ShardId, Option<Vec<u8>>)>,
+    /// The position up to which frames survive any crash.
     durable: usize,
-    /// The position that the latest sync covers.
+    /// The position that the latest sync covers. It is beyond `durable` while that sync runs.
     syncing: usize,
     /// How many frames were durable when the disk was last copied.
     copied: Option<usize>,
+    /// Whether each sync takes `SLOW_SYNC` longer.
     pub(super) is_slow: bool,
 }
 
@@ -45,6 +47,7 @@ impl Disk {
         self.frames.extend(append.pieces().map(|piece| (shard, Some(piece.to_vec()))));
     }
 
+    /// Journals the deletion of a shard's replica.
     pub(super) fn delete(&mut self, shard: ShardId) {
         self.frames.push((shard, None));
     }
@@ -53,7 +56,8 @@ impl Disk {
         self.syncing > self.durable
     }
 
-    /// Starts a sync of everything so far, unless that is durable. Returns how long it takes, and its position.
+    /// Starts a sync of all frames, unless they are durable already. Returns the sync's random duration and the
+    /// position that it covers. The caller calls `synced` after that duration.
     pub(super) fn sync(
         &mut self,
         duration_max: Duration,
@@ -70,6 +74,7 @@ impl Disk {
         Some((time, self.end()))
     }
 
+    /// Completes a sync: the frames up to `position` are durable.
     pub(super) fn synced(&mut self, position: usize) {
         self.durable = self.durable.max(position);
     }
@@ -79,6 +84,7 @@ impl Disk {
         self.truncate(rng.usize(self.durable..=self.end()));
     }
 
+    /// Takes a copy of the durable frames, for `restore_copy`. Frames are only appended, so their number suffices.
     pub(super) fn copy(&mut self) {
         self.copied = Some(self.durable);
     }
@@ -88,7 +94,7 @@ impl Disk {
         self.truncate(self.copied.unwrap_or(self.end()));
     }
 
-    /// Replays the frames before `end` of the shards that are `wanted`.
+    /// Replays the frames before position `end`, and returns the recovered state of each shard that is `wanted`.
     pub(super) fn recover(
         &self,
         end: usize,

@@ -1,4 +1,5 @@
-//! A measurement in virtual time: issues writes at given times, and reports when each is acknowledged and visible.
+//! A measurement in virtual time: issues a *load* of writes at given times, and reports when each write is acknowledged
+//! and when it becomes visible at each node.
 //!
 //! The nodes run the server's protocol code, and the links follow the same profiles as real emulated links. Messages
 //! have their real size, although they are only measured and not encoded, and are delivered as by QUIC
@@ -28,7 +29,7 @@ use crate::protocol::time::Time;
 /// then take about two gigabytes.
 pub const NODES_MAX: usize = 10_000;
 
-/// The minimum warm-up time.
+/// The minimum warm-up time in eventual mode.
 const WARM_UP_MIN: Duration = Duration::from_millis(500);
 
 /// How often convergence is checked after the last write was issued.
@@ -56,7 +57,7 @@ pub struct Experiment {
 pub struct Write {
     /// When it is issued, from the start of the load.
     pub at: Duration,
-    /// The node that takes it.
+    /// The node that the client sends it to.
     pub node: usize,
     /// The key.
     pub key: Vec<u8>,
@@ -95,13 +96,13 @@ pub enum Observation<'a> {
 pub struct Outcome {
     /// Whether all nodes converged before the deadline.
     pub converged: bool,
-    /// From the start of the load until the end.
+    /// The time from the start of the load until convergence or the deadline.
     pub lasted: Duration,
     /// Messages sent since the start of the load.
     pub tally: Tally,
     /// Writes that lost to a concurrent one, each counted once however many nodes reported it.
     pub conflicts: usize,
-    /// The nodes as they are at the end: see [`World::shard`].
+    /// The simulated cluster in its final state. [`World::shard`] returns a node's data.
     pub world: World,
 }
 
@@ -125,6 +126,7 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
             answered += world.output().reply.len();
             for (token, reply) in &world.output().reply {
                 if let Reply::Written { stamp, .. } = *reply {
+                    // The plan has one act for each write, so the act's index is the write's.
                     observe(Observation::Written { write: act_of(*token), stamp, at });
                 }
             }
@@ -162,6 +164,7 @@ impl Experiment {
         if self.settings.strong.is_some() { 10 * WARM_UP_MIN } else { WARM_UP_MIN }
     }
 
+    /// Converts the experiment to a plan without faults, in which each write is one act (a timed action).
     pub(super) fn plan(&self) -> Plan {
         let to_act = |write: &Write| {
             let requests = vec![ClientRequest::Set(write.key.clone(), write.value.clone())];
@@ -206,6 +209,7 @@ mod tests {
         (outcome, times)
     }
 
+    /// Returns an experiment with `rate` writes per second, each to its own key, spread over the nodes.
     fn experiment(profile: &str, nodes: usize, writes: usize, rate: f64) -> Experiment {
         let write = |number: usize| Write {
             at: Duration::from_secs_f64(number as f64 / rate),
@@ -223,7 +227,7 @@ mod tests {
         }
     }
 
-    /// A write reaches each peer directly from its writer, after exactly one link latency.
+    /// A write reaches each peer directly from its writer, after exactly one link latency: 100 ms in this profile.
     #[test]
     fn a_pushed_write_takes_one_hop() {
         let (outcome, times) = measure(&experiment("glomers", 5, 20, 10.0));
@@ -258,8 +262,8 @@ mod tests {
         }
     }
 
-    /// Packets that a partition dropped arrive when it heals, sooner than the next round. The profile's times count
-    /// from the start of the load.
+    /// Packets that a partition dropped arrive when it heals, sooner than the next round. The profile `split` is
+    /// partitioned from 1 s to 4 s after the start of the load.
     #[test]
     fn a_partition_delays_and_heals() {
         let mut experiment = experiment("split", 4, 50, 10.0);

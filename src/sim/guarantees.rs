@@ -1,10 +1,12 @@
-//! Checks two guarantees of strong mode, with clients that take a lock and write *marks*: keys that are written only
-//! once, so that their appearance can be observed.
+//! Checks two guarantees of strong mode, with a client that sends random requests to random nodes. It takes a lock with
+//! a TTL, reads, and writes *marks*: keys that are written only once, so that the checker can see when a write takes
+//! effect.
 //!
-//! - `past`: a write of unknown outcome does not first appear after it was *settled*. A later successful request at its
-//!   node settles it, and so does a majority that has served without that node for [`CUTOFF_TIME`].
-//! - `lease`: in true time, a lock lasts its whole TTL from when it was requested. From wire level 29, that includes
-//!   locks from a virtual machine whose clocks have been stopped.
+//! - `past`: a write whose client got no definite reply must not take effect arbitrarily late. The write is *settled*
+//!   by a later successful request at its node, or once a majority has served without that node for [`CUTOFF_TIME`]. If
+//!   its mark has not appeared by then, it must never appear.
+//! - `lease`: a lock lasts its whole TTL from when it was requested, measured in true time even if a node's clock is
+//!   wrong. From wire level 29, that includes locks from a virtual machine whose clocks were stopped by a pause.
 //!
 //! Both hold within one strong epoch, from wire level 28.
 
@@ -22,41 +24,47 @@ use crate::protocol::stamp::{Dot, Epoch};
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::Token;
 
-/// The lock's key. The marks share its hash tag.
+/// The lock's key. The marks share its hash tag, so they are in the same shard.
 const LOCK: &str = "{promise}lock";
 const TTL: Duration = Duration::from_millis(600);
 
 /// A tolerance, because each clock reading that goes into an expiry time is rounded down to milliseconds.
 const ROUNDING: Duration = Duration::from_millis(3);
 
-/// The time within which the manual promises that a majority cuts off an absent node's writes.
+/// The documented time within which a majority cuts off an absent node, after which the log ignores that node's
+/// outstanding writes.
 const CUTOFF_TIME: Duration = Duration::from_secs(3);
 
 /// The longest pause between two requests.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 
-/// The first token of these clients, between those of the pipelines and of the stream client.
+/// The first of this client's tokens, which pair replies with requests. It lies between the tokens of `pipelines` and
+/// of `streams`.
 const TOKEN_BASE: u64 = 7 << 58;
 
+/// The client and the state of both checks.
 #[derive(Debug, Default)]
 pub(super) struct GuaranteeChecker {
     /// Indexed by token, counted from `TOKEN_BASE`.
     requests: Vec<Request>,
-    /// The marks that have not appeared and may still do so, by their request.
+    /// The marks that have not appeared and may still do so, by the index of their request.
     marks: BTreeMap<usize, Mark>,
     /// For each isolated node: since when it has had no link, and since when the others have served without it.
     away: BTreeMap<usize, (Time, Option<Time>)>,
     /// When each granted lock was requested and granted.
     grants: Vec<(Epoch, Time, Time)>,
-    /// Whether a node with a wrong clock has ever been one of fewer than three voters, where it cannot be outvoted.
+    /// Whether a node with a wrong clock has ever been one of fewer than three voters. The others cannot outvote its
+    /// clock then, so `lease` is not checked.
     lacks_clock_majority: bool,
-    /// When the virtual machine resumes from a short pause, after which it is asked for the lock.
+    /// When the virtual machine resumes from a pause that this client has scheduled. The client then requests the lock
+    /// there.
     resumes_at: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Request {
     node: usize,
+    /// How often that node had started when the request was sent.
     incarnation: u32,
     epoch: Epoch,
     sent_at: Time,
@@ -65,7 +73,9 @@ struct Request {
 
 #[derive(Debug, Default)]
 struct Mark {
+    /// When the client got `UNKNOWN`, because its node had given up the write.
     given_up: Option<Time>,
+    /// From when the mark must no longer appear.
     settled: Option<Time>,
 }
 
@@ -73,12 +83,14 @@ struct Mark {
 type CheckFailure = (&'static str, String);
 
 impl GuaranteeChecker {
+    /// Schedules the first request, if the nodes speak a wire level that has these guarantees.
     pub(super) fn start(world: &mut World) {
         if world.setup.level >= LEVEL_28 {
             world.set_timer(Time::START + world.plan().warm_up, Timer::Guarantee);
         }
     }
 
+    /// Schedules the next call, and sends one random request if the lock's shard is in strong mode at all replicas.
     pub(super) fn send_next(&mut self, world: &mut World) {
         let now = world.now();
         if now >= world.faults_end() {
@@ -126,7 +138,7 @@ impl GuaranteeChecker {
         });
     }
 
-    /// Checks a step, and removes these clients' replies from `replies`.
+    /// Checks the world after a step, and removes this client's replies from `replies`.
     pub(super) fn check_step(
         &mut self,
         world: &World,
@@ -155,14 +167,15 @@ impl GuaranteeChecker {
                 ClientReply::Unknown => {
                     _ = self.marks.entry(number).and_modify(|it| it.given_up = Some(world.now()))
                 }
+                // The request was refused, so its mark needs no tracking.
                 _ => _ = self.marks.remove(&number),
             }
         }
         Ok(())
     }
 
-    /// Pauses a virtual machine just after it has read the other voters' clocks. A longer pause would close its links,
-    /// which discards those readings.
+    /// Schedules a pause of a virtual machine just after a lock request has made it read the other voters' clocks. The
+    /// pause is short, because a longer one would close its links, which discards those readings.
     fn pause_briefly(&mut self, world: &mut World, node: usize) {
         let begin = world.now() + CLOCK_STOP_MIN / 2;
         let end = begin + CLOCK_STOP_MIN + world.random_delay(CLOCK_STOP_MIN);
@@ -228,6 +241,8 @@ impl GuaranteeChecker {
         }
     }
 
+    /// Checks `lease` for a lock that was just granted by the write `dot`: no other client may hold the lock, and its
+    /// stored deadline must be at least a TTL after the request, in true time.
     fn check_grant(
         &mut self,
         world: &World,
@@ -257,6 +272,7 @@ fn mark_key(number: usize) -> String {
     format!("{{promise}}{number}")
 }
 
+/// Returns the running replicas of the shard that holds the lock and the marks.
 fn replicas(world: &World) -> impl Iterator<Item = &Shard> {
     let shard = world.shard_of(LOCK);
     world.replicas().filter(move |(_, id, _)| *id == shard).map(|(.., it)| it)

@@ -1,5 +1,8 @@
 //! The events that a simulated world executes, one per step: requests, messages, link changes, timers and injected
 //! faults.
+//!
+//! This file also builds the *tokens* that pair a reply with its request. An *act* is a timed action in the run's plan,
+//! such as a client's pipeline or a fault. Nodes are identified by their index.
 
 use std::sync::Arc;
 
@@ -10,7 +13,8 @@ use crate::protocol::wire::outcome::Token;
 /// The number of low bits of a token that hold the request's index within its act.
 const REQUEST_BITS: u32 = 16;
 
-/// A simulation event, which the world executes as one step.
+/// A simulation event, which the world executes as one step. Requests and faults come from the plan, and the other
+/// events from the nodes' own activity.
 #[derive(Debug)]
 pub enum Happening {
     /// A client sends a pipeline of requests to a node.
@@ -52,7 +56,7 @@ pub enum Happening {
     Synced {
         /// The node.
         node: usize,
-        /// The number of frames that are now durable.
+        /// The number of journal frames, counted from the start, that are now durable.
         frames: usize,
     },
     /// An action of the plan: an injected fault, a repair or an operator's command.
@@ -63,8 +67,9 @@ pub enum Happening {
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "nearly all incidents are of the large variant")]
 pub(super) enum SimEvent {
+    /// An event that the public API can express.
     Plain(Happening),
-    /// A message of `protocol::cluster` arrives.
+    /// An encoded message of a partitioned cluster's routing layer (`protocol::cluster`) arrives.
     Routed {
         from: usize,
         to: usize,
@@ -73,24 +78,25 @@ pub(super) enum SimEvent {
     Timer(Timer),
 }
 
-/// A timer of a simulated client or operator.
+/// A timer of a simulated client or operator. When it fires, its owner takes its next action.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Timer {
-    /// The stream's client.
+    /// The client of `streams`, which appends to a Redis stream.
     Stream,
-    /// A client that pipelines, by its number.
+    /// A client of `pipelines`, by its number.
     Pipeline(u32),
-    /// A client of `guarantees`.
+    /// The client of `guarantees`, which takes locks.
     Guarantee,
     /// A client of a partitioned cluster, by its number.
     Client(u32),
-    /// The operator polls the cluster.
+    /// The operator of a partitioned cluster polls its status.
     Operator,
-    /// The operator's order with this number becomes due.
+    /// A scripted command of that operator becomes due. The number is its index in the script.
     Order(u32),
 }
 
 impl SimEvent {
+    /// Returns the node that handles the event, or `None` for a timer or an act.
     pub(super) fn node(&self) -> Option<usize> {
         match self {
             Self::Plain(happening) => happening.node(),

@@ -1,8 +1,12 @@
-//! A running simulated node: its replicas, and the replies and messages that wait for a sync of their journal.
+//! A *host*: one running simulated node. It stands in for the server: it passes inputs to its replicas, and makes
+//! replies and messages wait for a sync of the journal where the server would.
 //!
-//! Without a shard layout the node has only its *home* replica, which takes all requests. With a layout the home
-//! replica is the control shard, and `partition` adds the data replicas and the routes. Every output is processed in
-//! the server's order: append, send, emit events, reply, set the timer.
+//! Without a shard layout (`--shards`) the node has only its *home* replica, which takes all requests. With a layout
+//! the home replica is the control shard, and `partition` adds the data replicas and the routes. Every output is
+//! processed in the server's order: append, send, emit events, reply, set the timer.
+//!
+//! A journal *position* is a number of frames on the node's `Disk`. An action that waits for position 0 runs at the end
+//! of the current step.
 
 mod connection;
 mod partition;
@@ -44,21 +48,24 @@ pub(super) use partition::Report;
 
 /// The in-memory state of a node, which is lost when it stops.
 pub(super) struct Host {
+    /// The node's index in the world.
     number: usize,
     seed: u64,
     incarnation: u64,
     rng: fastrand::Rng,
     /// Sorted by shard id, so the home replica is the last.
     replicas: Vec<Replica>,
+    /// Present only with a shard layout.
     partition: Option<Box<Partition>>,
-    /// How to decode the reply to each pending command.
+    /// How to decode the reply to each pending command, by the token that pairs the command with its reply.
     pending_commands: BTreeMap<Token, ReplyFormat>,
     /// The connections whose next command waits for earlier ones.
     connections: Vec<Connection>,
-    /// Actions that are deferred until the journal is durable up to a position.
+    /// Actions that wait until the journal is durable up to a position, as (position, shard, action).
     waiting: Vec<(usize, ShardId, Deferred)>,
     /// Whether the node is leaving the cluster, and so refuses clients' writes.
     pub(super) is_leaving: bool,
+    /// Sends and receives large values.
     pub(super) transfers: Transfers,
     /// Changed round-trip times, which the replicas receive at the next wake-up.
     changed_round_trips: Vec<(ShardId, NodeId, Duration)>,
@@ -79,9 +86,11 @@ pub(super) struct HostContext<'a> {
 pub(super) struct Effects {
     /// The messages, replies and events of all replicas.
     pub(super) output: Output,
-    /// The node and shard of each event.
+    /// The node and shard of each event in `output.events`, in the same order.
     pub(super) sources: Vec<(usize, ShardId)>,
+    /// The messages of a partitioned cluster's routing layer.
     pub(super) routed: Vec<(ShardId, Outgoing)>,
+    /// The frames of large-value transfers.
     pub(super) packets: Vec<Packet>,
     /// The duration and journal position of each new sync.
     pub(super) syncs: Vec<(Duration, usize)>,
@@ -89,8 +98,9 @@ pub(super) struct Effects {
     pub(super) released: Vec<Token>,
     /// The decoded form of those replies that answer commands.
     pub(super) client_replies: Vec<(Token, ClientReply)>,
+    /// The placement tables that were adopted, and the replicas that were deleted.
     pub(super) reports: Vec<Report>,
-    /// The records of conflicts.
+    /// The records of writes that lost a conflict.
     pub(super) conflict_records: Vec<LossReport>,
 }
 
@@ -100,19 +110,24 @@ struct Replica {
     /// Present in a data shard of a partitioned cluster.
     agent: Option<ReplicaAgent>,
     wake_at: Option<Time>,
-    /// The journal's position after its last record.
+    /// The journal position after this replica's last record.
     position: usize,
 }
 
+/// An action that waits for a sync of the journal.
 enum Deferred {
+    /// Tells the shard that the records with this sync token are durable.
     Durable(u64),
+    /// Sends a message of the routing layer.
     Send(Outgoing),
+    /// Releases a reply to its client. The decoded form is present if the request was a Redis command.
     Reply(Token, Option<ClientReply>),
-    /// A reply of the control shard.
+    /// Passes on the control shard's outcome for a proposed change of the placement table.
     Control(Token, Outcome),
 }
 
 impl Effects {
+    /// Clears what the checkers read. The other fields are empty already, because the world takes their contents.
     pub(super) fn clear(&mut self) {
         self.output.clear();
         self.sources.clear();
@@ -161,13 +176,15 @@ impl Host {
         !self.pending_commands.is_empty() || self.waiting.iter().any(is_reply)
     }
 
-    /// When [`HostContext::wake`] is due.
+    /// When [`HostContext::wake`] is due: at a replica's timer, or for the next reconciliation with the placement
+    /// table.
     pub(super) fn wake_at(&self) -> Option<Time> {
         let pass_at = self.partition.as_ref().and_then(|partition| partition.pass_at);
         self.replicas.iter().filter_map(|replica| replica.wake_at).chain(pass_at).min()
     }
 
-    /// Reads the links' round-trip estimates. Returns whether any has changed.
+    /// Reads the links' round-trip estimates, and keeps those that differ from a replica's for the next wake-up.
+    /// Returns whether there are any.
     pub(super) fn poll_round_trips(&mut self) -> bool {
         let changed = self.replicas.iter().flat_map(|replica| {
             let changed = replica.shard.changed_round_trips(|peer| self.transfers.round_trip(peer));
@@ -177,11 +194,12 @@ impl Host {
         !self.changed_round_trips.is_empty()
     }
 
-    /// Makes a replica's timer due.
+    /// Makes a replica's timer due at once.
     pub(super) fn wake_soon(&mut self, now: Time, shard: ShardId) {
         self.replica(shard).into_iter().for_each(|it| it.wake_at = Some(now));
     }
 
+    /// Returns a shard's index in `replicas`, or as the error the index at which to insert it.
     fn index(&self, shard: ShardId) -> Result<usize, usize> {
         self.replicas.binary_search_by_key(&shard, Replica::id)
     }
@@ -212,7 +230,8 @@ impl Replica {
 }
 
 impl HostContext<'_> {
-    /// Starts the replicas that the journal has, and those that every node has.
+    /// Starts the replicas that the journal has. Then creates any missing ones that the node must have: those of a
+    /// fixed placement table, or else the home replica.
     pub(super) fn start(&mut self) {
         let (setup, id) = (self.setup, id_of(self.host.number));
         self.host.partition = setup.layout.map(|layout| Box::new(self.new_partition(layout)));
@@ -244,6 +263,8 @@ impl HostContext<'_> {
         self.disk.synced(self.disk.end());
     }
 
+    /// Runs whatever is due: reports changed round trips, fires the replicas' timers, and reconciles the node with the
+    /// placement table.
     pub(super) fn wake(&mut self) {
         for (shard, peer, round_trip) in std::mem::take(&mut self.host.changed_round_trips) {
             if self.host.shard(shard).is_some_and(|it| it.peers().any(|it| it == peer)) {
@@ -254,6 +275,7 @@ impl HostContext<'_> {
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         for at in 0..self.host.replicas.len() {
             let replica = &self.host.replicas[at];
+            // `speaks_at` is when batched pushes are due. Processing the output sends them.
             if is_due(replica.shard.speaks_at()) {
                 self.process_output(replica.id());
             } else if is_due(replica.wake_at) || self.host.partition.is_none() {
@@ -281,8 +303,10 @@ impl HostContext<'_> {
         }
     }
 
+    /// Starts with open links to all of `ids`, without handshakes. This keeps the start of a large cluster cheap.
     pub(super) fn assume_links(&mut self, ids: Arc<Vec<NodeId>>, round_trip: Duration) {
-        // Only stripes need a link before its first message.
+        // Transfers need to know a link before its first message only to stripe a value, which a larger cluster does
+        // not do.
         if ids.len() <= STRIPES_MAX + 1 {
             for peer in ids.iter().filter(|it| **it != id_of(self.host.number)) {
                 self.host
@@ -303,6 +327,7 @@ impl HostContext<'_> {
         self.process_output(shard);
     }
 
+    /// Makes a replica ask its peers whether they hold the writes that `copies` waits for.
     pub(super) fn request_copies(&mut self, shard: ShardId, copies: &mut Copies) {
         let Some(replica) = self.host.replica(shard) else { return };
         copies.query_peers(&mut replica.shard, self.now, &mut replica.output);
@@ -334,7 +359,8 @@ impl HostContext<'_> {
         self.finish_pipeline();
     }
 
-    /// Runs the deferred actions whose records are now durable, including any that those trigger within the node.
+    /// Runs the deferred actions whose records are now durable, including any that those actions add. Then starts the
+    /// periodic sync, unless a sync is running.
     pub(super) fn run_deferred(&mut self) {
         let durable = self.disk.durable();
         while let Some(at) = self.host.waiting.iter().position(|it| it.0 <= durable) {
@@ -362,6 +388,7 @@ impl HostContext<'_> {
         if self.setup.layout.is_some() { CONTROL } else { ShardId(0) }
     }
 
+    /// Returns the configuration of this node's replica of `shard`.
     fn config(&self, shard: ShardId) -> Config {
         let (settings, Host { number, seed, incarnation, .. }) = (&self.plan.settings, &*self.host);
         let id = id_of(*number);
@@ -385,7 +412,7 @@ impl HostContext<'_> {
             ..Config::new(id, Origin::of(id, *incarnation), *seed)
         };
         if self.setup.has_startup {
-            // A starting node replaces an absent member of its own name.
+            // Each node needs its own name, because a starting node replaces an absent member that has the same name.
             config.name = format!("n{}", number + 1);
         }
         if let Some(layout) = self.setup.layout {
@@ -397,7 +424,8 @@ impl HostContext<'_> {
         config
     }
 
-    /// The home replica's `--consistency`. In a partitioned cluster the node's agent has the flag.
+    /// Returns the `--consistency` flag for the home replica. It is `None` in a partitioned cluster, where the node's
+    /// agent applies the flag.
     fn flag(&self) -> Option<Mode> {
         self.setup.consistency_flag.filter(|_| self.setup.layout.is_none())
     }
@@ -405,6 +433,7 @@ impl HostContext<'_> {
     /// Returns the start-up parameters of the home replica.
     fn launch(&mut self) -> Launch {
         let number = self.host.number;
+        // 10.0.0.1, 10.0.0.2, and so on.
         let address = (Ipv4Addr::from_bits(0x0a00_0001 + number as u32), 7400).into();
         Launch {
             site: Site { address, directory: self.plan.has_disks().then_some(number as u64) },
@@ -434,6 +463,7 @@ impl HostContext<'_> {
             }
         };
         shard.use_transfers(&self.host.transfers);
+        // Enables the records of conflicts.
         shard.record_losses();
         let mut agent = None;
         if let Some(partition) = self.host.partition.as_ref().filter(|_| id != CONTROL) {
@@ -474,7 +504,8 @@ impl HostContext<'_> {
         self.host.waiting.push((position, shard, Deferred::Reply(token, client_reply)));
     }
 
-    /// Appends a replica's records, and then sends its messages or makes them wait for a sync.
+    /// Carries out a replica's output: appends its records, starts a sync if something needs one, moves its messages
+    /// and events to `effects`, and defers its replies and routed messages.
     fn process_output(&mut self, shard: ShardId) {
         let (now, setup) = (self.now, self.setup);
         let Ok(at) = self.host.index(shard) else { return };
@@ -483,6 +514,7 @@ impl HostContext<'_> {
             replica.shard.finish(now, &mut replica.output);
             Vec::new()
         });
+        // Notices are lines for the server's log, so discard them.
         replica.shard.take_notices();
         self.effects.conflict_records.extend(replica.shard.take_losses());
         self.effects.packets.extend(replica.shard.take_packets());
@@ -502,6 +534,7 @@ impl HostContext<'_> {
         }
         let (position, replies) = (replica.position, std::mem::take(reply));
         let outcomes = std::mem::take(replica.shard.answered());
+        // The shard passes a sync token in `tell` if it wants to learn when these records are durable.
         let sync_token = append.tell.filter(|_| self.plan.has_disks());
         self.host
             .waiting
@@ -519,7 +552,8 @@ impl HostContext<'_> {
         }
     }
 
-    /// Passes on the replies of a sole, control or data replica. `wait_position` is the disk position that they await.
+    /// Passes on the replies of a sole, control or data replica, once the journal is durable up to `wait_position`.
+    /// `outcomes` answer tasks, and `replies` answer all other requests.
     fn dispatch_replies(
         &mut self,
         wait_position: usize,

@@ -5,27 +5,30 @@
 //! writes. A seed decides everything, so a failure can be replayed.
 //!
 //! # From a seed to a result
-//! 1. A `scenario` generates a `plan`: nodes, links, requests and faults. `setup` adds the shard layout, the wire level
-//!    and any injected `defect`. `partitioned` has the scenarios with a layout.
-//! 2. A `world` executes the plan, one event (a `happening`) at a time, in the order of its `schedule`. `network`
-//!    delays or drops each message by the model that also shapes real links. `connect` decides when nodes notice that a
-//!    link has come up or gone down.
+//! 1. A `scenario` generates a `plan`: nodes, links, and timed *acts*, which are requests, faults and operator
+//!    commands. `setup` adds the shard layout (`--shards`), the wire level and any injected bug (`defect`).
+//!    `partitioned` has the scenarios with a layout.
+//! 2. A `world` is the simulated cluster. It executes the plan one event (a `happening`) at a time, in the order of its
+//!    `schedule`. `network` delays or drops each message by the model that also shapes real links. `connect` decides
+//!    when nodes notice that a link has come up or gone down.
 //! 3. A running node is a `host`: a list of replicas that share one `disk`. Without a layout the list has one entry.
 //!    `requests` parses clients' commands into tasks, some of them as scripts and transactions.
-//! 4. A `trial` drives the world and passes each step to a checker: `check` for eventual mode, `strong_check` for a cluster
-//!    with a log, or `partitioned`. The last two check the clients' `records`, using `linearizable`, `periods`, `single_writer`,
-//!    `streams`, `pipelines` and `guarantees`. The result includes the command that replays the run; `story` prints its
-//!    trace.
+//! 4. A `trial` is a run under a checker. It drives the world and passes each step to `check` for eventual mode, to
+//!    `strong_check` for a cluster with a log, or to `partitioned`. The last two check the `records` of the clients'
+//!    requests and replies, using `linearizable`, `periods`, `single_writer`, `streams`, `pipelines` and `guarantees`.
+//!    The result includes the command that replays the run, and `story` prints its trace.
 //!
-//! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 10,000 nodes. `absence`
-//! compares clusters whose members leave and return with a model of the merge rules, and `load` checks progress with
-//! large values on narrow links; both use `steering`. `detection` simulates failure detectors on their own, because the
-//! hosts of a world have none.
+//! # Other kinds of run
+//! - An `experiment` runs a world without checkers, to measure how fast writes spread among up to 10,000 nodes. `rig`
+//!   lets `quorumor compare` drive such a world request by request.
+//! - `absence` compares clusters whose members leave and return with a model of the merge rules, and `load` checks
+//!   progress with large values on narrow links. Both control their world through `steering`.
+//! - `detection` simulates failure detectors on their own, because the hosts of a world have none.
 //!
 //! # What must stay true
 //! The same plan gives the same run on every machine: nothing depends on a real clock, on randomness other than the
-//! seed's, or on the order of a hash map. Each checker can fail: `mutation_tests`, `strong_mutation_tests` and [`partitioned::Defect`]
-//! inject bugs to show that.
+//! seed's, or on the order of a hash map. Each checker can fail: `mutation_tests`, `strong_mutation_tests` and
+//! [`partitioned::Defect`] inject bugs to show that.
 //!
 //! # What is left out
 //! Damaged disks, snapshots, memory limits, clock drift, blocking commands, and processing time.

@@ -1,9 +1,28 @@
 //! Mutation tests for the checkers of eventual mode: each test injects one bug and expects a checker to detect it.
 //!
-//! A bug is injected by tampering with a node's messages, by crashing a node without notifying the checkers, or by a
+//! A bug is injected by tampering with a node's messages, by crashing a node without notifying the checkers, or by an
 //! `InjectedBug` switch. The protocol under test is otherwise the production code. Each test finds the first seed of a
 //! scenario at which the expected checker fails with the expected text, and then shows that the same run passes without
 //! the bug. To reach a later checker, a test mutes the checkers that would fail first.
+//!
+//! `MutationTest::new` takes the name of a scenario, and `assert_detected` the name of a checker:
+//!
+//! | Checker | Fails if |
+//! |---|---|
+//! | `shown` | a read at a node does not return the greatest write that has reached it |
+//! | `order` | a key goes back to an older version |
+//! | `invented` | a message or a store has a value that no client wrote |
+//! | `batch` | only a part of a multi-key write is visible |
+//! | `dots` | a dot or stamp is used twice |
+//! | `vector` | a version vector shrinks, or has a dot whose write is missing |
+//! | `conflict` | a conflict is reported wrongly, or not at all |
+//! | `acknowledged` | an acknowledged write is lost although a node should still hold it |
+//! | `answer` | a peer confirms a write that it lacks |
+//! | `resurrection` | a deleted value reappears |
+//! | `same`, `collected`, `expired` | at the end, nodes differ, or have tombstones or expired keys left |
+//! | `quiet` | converged nodes send more than the openings of rounds |
+//! | `bounds` | a node runs too many exchanges at once |
+//! | `alarm` | a correct node is reported as damaged or malicious |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,6 +52,8 @@ struct MutationTest {
     scenario: &'static str,
     /// Modifies the plan. Most tests leave it unchanged.
     plan: fn(&mut Plan),
+    /// Creates the hook that modifies or drops each message. The hook gets the sender's shard, the receiver and the
+    /// message.
     tamper: fn() -> Tamper,
     /// The checkers whose failures are ignored.
     muted: &'static [&'static str],
@@ -75,6 +96,7 @@ impl MutationTest {
         Self { muted, ..self }
     }
 
+    /// Runs one seed, with or without the bug. Returns the first violation that a checker finds.
     fn run(&self, seed: u64, broken: bool) -> Option<Fault> {
         let scenario = Scenario::named(self.scenario).expect("the scenario exists");
         let mut plan = scenario.plan(seed, None);
@@ -107,8 +129,8 @@ impl MutationTest {
         trial::run_with_checker(checks, world, None).fault
     }
 
-    /// Tries seeds until `checker` fails with a message that contains `expected_text`, and asserts that this seed passes
-    /// without the bug.
+    /// Tries seeds until `checker` fails with a message that contains `expected_text`, and asserts that this seed
+    /// passes without the bug.
     fn assert_detected(&self, checker: &str, expected_text: &str) {
         let mut others = BTreeMap::<String, u64>::new();
         for seed in (self.first_seed..=SEEDS_MAX).chain(1..self.first_seed) {
@@ -156,6 +178,7 @@ fn merge_early() -> Tamper {
         if let Message::Delta { chunk, .. } = &mut envelope.message
             && chunk.number == 0
         {
+            // Only a last chunk has the sender's captured state.
             chunk.captured.get_or_insert_with(|| Captured {
                 vector: shard.vector().clone(),
                 lamport: shard.lamport(),
@@ -260,6 +283,7 @@ fn a_partial_write_is_noticed() {
     MutationTest::new("batches", split).assert_detected("batch", "shows for");
 }
 
+/// A cell's `seen` lists the versions that its writer knew. Without it, an ordinary overwrite looks concurrent.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_false_conflict_is_noticed() {
@@ -271,6 +295,7 @@ fn a_false_conflict_is_noticed() {
     MutationTest::new("calm", strip).assert_detected("conflict", "which knew of it");
 }
 
+/// If every write claims to have seen all others, no conflict is reported.
 #[test]
 fn an_unreported_conflict_is_noticed() {
     let mark_all_seen = || {
@@ -297,6 +322,7 @@ fn a_wrong_fingerprint_is_noticed() {
     MutationTest::new("calm", damage).assert_detected("alarm", "but other cells");
 }
 
+/// A node quarantines a peer whose stamps are implausibly far ahead.
 #[test]
 fn a_peer_that_is_put_into_quarantine_is_noticed() {
     let inflate_stamps = || change_writes(|_, write| write.stamp.lamport.0 += 1 << 60);
@@ -304,6 +330,7 @@ fn a_peer_that_is_put_into_quarantine_is_noticed() {
     mutation.assert_detected("alarm", "quarantines");
 }
 
+/// Every peer answers that it holds the write that it was asked about.
 #[test]
 fn a_false_confirmation_is_noticed() {
     let agree = || -> Tamper {
@@ -318,6 +345,7 @@ fn a_false_confirmation_is_noticed() {
         .assert_detected("answer", "which it does not");
 }
 
+/// Every round opens with the hash of an empty vector, so peers go on to exchange digests although they agree.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn traffic_after_convergence_is_noticed() {
@@ -366,6 +394,7 @@ fn a_dot_that_is_used_twice_is_noticed() {
         .assert_detected("dots", "was given");
 }
 
+/// A node restarts empty, so its keys go back to older versions while it catches up.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_stamp_that_goes_back_is_noticed() {
@@ -414,7 +443,7 @@ fn too_many_exchanges_are_noticed() {
     mutation.assert_detected("bounds", "at once");
 }
 
-/// Gossip with a node that lacks collected tombstones resurrects deleted keys.
+/// Gossip with a peer that has missed deletes whose tombstones are already collected resurrects the deleted keys.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn gossip_with_a_peer_behind_the_horizon_is_noticed() {
@@ -425,7 +454,7 @@ fn gossip_with_a_peer_behind_the_horizon_is_noticed() {
     mutation.muting(&["vector"]).assert_detected("order", "has come back after its deletion");
 }
 
-/// If the members' reports are dropped, tombstones are never collected.
+/// Members report which writes they hold. Without those reports, tombstones are never collected.
 #[test]
 fn an_uncollected_tombstone_is_noticed() {
     let withhold = || -> Tamper {
@@ -464,8 +493,9 @@ fn a_tombstone_collected_too_early_is_noticed() {
     }
 }
 
-/// Scripts a write that travels over a slow link to a relay while its writer crashes. Meanwhile a delete with a greater
-/// stamp spreads and is collected, also by the writer's next incarnation, which the relay does not learn of.
+/// Replaces the plan by a script. A write travels over a slow link to a *relay*, a peer that forwards pushes to the
+/// other nodes, and its writer crashes. Meanwhile a delete with a greater stamp spreads and is collected. The writer's
+/// next incarnation collects it too, and the relay does not learn of that incarnation.
 fn late_at_a_relay(plan: &mut Plan) {
     const WRITER: usize = 0;
     const RELAY: usize = 1;
@@ -486,6 +516,7 @@ fn late_at_a_relay(plan: &mut Plan) {
     plan.settings.retire_after = Duration::from_secs(3_600);
     let at = Duration::from_millis;
     let ask = |node, requests| Act::Ask { node, requests };
+    // These cuts are one-way. Times are in milliseconds.
     let cut = |from, to| Act::Cut { from, to, one_way: true };
     plan.acts = vec![
         (at(10_000), ask(3, vec![set("before")])),
@@ -530,7 +561,7 @@ fn trusting_an_earlier_incarnations_report_is_noticed() {
 fn collecting_without_all_reported_writes_is_noticed() {
     let mutation =
         MutationTest { first_seed: 975, ..collection_bug("deletes", InjectedBug::IgnoresReports) };
-    // A version that the collected deletion had replaced shows again.
+    // The version that the collected delete had replaced becomes visible again, so its stamp goes back.
     mutation.assert_detected("order", " after ");
 }
 

@@ -6,8 +6,7 @@
 //! idle timeout does, and the nodes reconnect once both directions work. Until either node notices a cut, messages are
 //! lost or retransmitted; see [`Delivery`].
 //!
-//! What must stay true: a message reaches only the incarnation of its receiver that it was sent to, as with a real
-//! transport.
+//! Invariant: as with a real transport, a message reaches only the incarnation of its receiver that it was sent to.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -32,7 +31,8 @@ const RESEND_MAX: Duration = Duration::from_millis(100);
 /// The minimum that QUIC adds to a probe timeout for round-trip variance.
 const VARIANCE_MIN: Duration = Duration::from_millis(1);
 
-/// How many doublings of the probe timeout are counted; by then every connection has ended.
+/// The most doublings of the probe timeout, which keeps the backoff from overflowing. `RESEND_MAX` applies much
+/// earlier.
 const BACKOFF_DOUBLINGS_MAX: u32 = 10;
 
 /// The result of sending a message.
@@ -65,6 +65,7 @@ struct Stream {
     waiting: VecDeque<(MessageInFlight, Option<Time>)>,
     /// The sequence number of the first waiting message.
     first: u64,
+    /// The arrival time of the last released message. No later message may arrive before it.
     last_arrival: Time,
 }
 
@@ -72,21 +73,26 @@ struct Stream {
 #[derive(Debug)]
 pub(super) struct Network {
     nodes: usize,
+    /// The links' latency, loss and other properties.
     wires: Wires,
     delivery: Delivery,
-    /// The instant from which the profile's times count.
+    /// The instant from which the link profile's times count.
     begin: Time,
-    /// The node that swaps numbers with node 0 in the profile.
+    /// The node that plays node 0 of the link profile. Node 0 takes this node's number there.
     first: usize,
+    /// The rate limits that several links share: the wireless medium and each node's downlink.
     junction: SharedBottlenecks,
-    /// Each node's uplink, indexed by its number in the profile.
+    /// The rate limit of each node's uplink, indexed by its number in the profile.
     ports: Vec<Option<LinkState>>,
+    /// The emulation state of each link, by `link_index`. It is created at the link's first use.
     links: Sparse<Option<LinkState>>,
-    /// The extra delay of each node's links, in each direction.
+    /// The extra delay that each node adds to its links, in each direction.
     delays: Vec<Duration>,
     /// Each node's transport statistics per peer, since they were last taken. Empty if links are not measured.
     readings: Vec<BTreeMap<usize, Reading>>,
+    /// Whether the plan has cut a link, by `link_index`.
     cut: Sparse<bool>,
+    /// Indexed by the `link_index` from the lower to the higher node.
     pairs: Sparse<Pair>,
     streams: BTreeMap<StreamKey, Stream>,
     /// The number of streams at which idle ones are removed.
@@ -149,7 +155,8 @@ impl Network {
         self.readings.get_mut(node).map(std::mem::take).unwrap_or_default()
     }
 
-    /// Gives every pair its connection number 1. Such links are equal and steady, so they are not measured.
+    /// Connects all pairs, with connection number 1. This is used only for links that are equal and steady, so it also
+    /// turns off their measurement.
     pub(super) fn connect_all(&mut self) {
         self.readings.clear();
         self.pairs.fill(Pair { connection: 1, connected: true, stuck_since: None });
@@ -181,6 +188,7 @@ impl Network {
         self.delays[node] = delay;
     }
 
+    /// Repairs all links that the plan has cut.
     pub(super) fn heal(&mut self) {
         self.cut.fill(false);
     }
@@ -233,7 +241,8 @@ impl Network {
             || self.link(now, other, one).link().is_cut(at)
     }
 
-    /// Records whether two nodes are unable to communicate. Returns `now` if they have just become so.
+    /// Records whether two nodes are *stuck*: their link is cut or one of them is paused. Returns `now` if they have
+    /// just become stuck.
     pub(super) fn set_stuck(
         &mut self,
         now: Time,
@@ -247,7 +256,7 @@ impl Network {
         pair.stuck_since.filter(|_| before.is_none())
     }
 
-    /// Whether two nodes are connected, but have been unable to communicate ever since `since`.
+    /// Whether two nodes are connected, but have been stuck ever since `since`.
     pub(super) fn is_stuck_since(&self, one: usize, other: usize, since: Time) -> bool {
         let pair = &self.pairs[self.index(one.min(other), one.max(other))];
         pair.connected && pair.stuck_since == Some(since)
@@ -265,7 +274,7 @@ impl Network {
             + self.delays[to]
     }
 
-    /// Returns how many times a packet crosses the shared medium.
+    /// Returns how many times a packet crosses the shared wireless medium.
     pub(super) fn crossings(&self, from: usize, to: usize) -> usize {
         self.junction.crossings(self.profile_number(from), Some(self.profile_number(to)))
     }
@@ -322,7 +331,8 @@ impl Network {
         fate
     }
 
-    /// Counts a packet as QUIC would on a quiet link, where every acknowledgement is delayed.
+    /// Adds a packet to both ends' transport statistics, as QUIC would on a quiet link, where every acknowledgement is
+    /// delayed. The round-trip sample is the shortest one since the statistics were taken.
     fn count(&mut self, from: usize, to: usize, bytes: u64, fate: Fate) {
         let back = ACK_DELAY_MAX + self.latency(to, from);
         let reading = self.readings[from].entry(to).or_default();
@@ -333,6 +343,7 @@ impl Network {
         self.readings[to].entry(from).or_default().received_bytes += bytes;
     }
 
+    /// Sends a message as a single packet, which may be lost, duplicated or reordered.
     fn send_once(
         &mut self,
         now: Time,
@@ -352,6 +363,8 @@ impl Network {
         }
     }
 
+    /// Sends a message on a QUIC-like stream: lost packets are sent again, and later messages of the stream wait for
+    /// them.
     fn send_stream(
         &mut self,
         now: Time,
@@ -371,7 +384,7 @@ impl Network {
         }
         let round = match lane {
             Lane::Push => None,
-            // Votes get a stream of their own. An exchange has this id only with a chance of one in 2⁶⁴.
+            // Votes get a stream of their own. A gossip round has this id only with a chance of one in 2⁶⁴.
             Lane::Vote => Some(RoundId(u64::MAX)),
             Lane::Exchange { round, .. } => Some(round),
         };
@@ -413,7 +426,8 @@ impl Network {
         (arrival, lost)
     }
 
-    /// Sends lost packets again.
+    /// Sends a message's lost packets again. If some are lost again, backs off; otherwise releases the message to its
+    /// stream.
     pub(super) fn resend(&mut self, now: Time, mut retry: Box<Resend>, schedule: &mut Schedule) {
         let (from, to) = (retry.stream.from as usize, retry.stream.to as usize);
         let alive =
@@ -449,7 +463,7 @@ impl Network {
         self.round_trip(from, to) + variance.max(VARIANCE_MIN) + ACK_DELAY_MAX
     }
 
-    /// Removes streams with nothing in flight.
+    /// Removes streams with nothing in flight, each time the number of streams has doubled.
     fn sweep(&mut self, now: Time) {
         if self.streams.len() >= self.sweep_at {
             self.streams

@@ -1,8 +1,11 @@
 //! Checks linearizability within each period of strong mode, in a run that switches modes.
 //!
-//! A request belongs to a period if only the log could have served it, from when it was sent until its reply. Any other
-//! write is treated as having an unknown outcome: it takes effect at most once, at any later time. That covers the data
-//! from before the period, and late writes.
+//! Eventual mode is not linearizable, so the history of such a run cannot be checked as a whole. A *period* is the time
+//! between two eventual epochs of a shard. It is identified by the eventual epoch before it.
+//!
+//! A request belongs to a period if only the log could have served it, from when it was sent until its reply. In that
+//! period's history, any other write is treated as having an unknown outcome: it takes effect at most once, at any
+//! later time. That covers the data from before the period, and late writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,17 +17,17 @@ use crate::protocol::id::ShardId;
 use crate::protocol::stamp::Epoch;
 use crate::protocol::strong::StrongEvent;
 
-/// The limit on search steps for one key in one period. A key that needs more counts as undecided.
+/// The limit on search steps for one key in one period. A key that needs more is undecided, and passes.
 const SEARCH_BUDGET: Budget = Budget { steps: 10_000 };
 
-/// Assigns records to periods. A period is named by the eventual epoch before it.
+/// Assigns each record (a client's request with its reply) to its period, if it has one.
 #[derive(Debug, Default)]
 pub(super) struct Periods {
     /// The latest eventual epoch that any replica of each shard has entered.
     eventual: BTreeMap<ShardId, Epoch>,
     /// How many records have been seen.
     count: usize,
-    /// The records that were sent within a period, and have no outcome yet.
+    /// The index and period of each record that was sent within a period, and has no reply yet.
     pending: Vec<(usize, Epoch)>,
 }
 
@@ -52,11 +55,12 @@ impl Periods {
         }
     }
 
-    /// The present period, if every replica that could take the request is in it.
+    /// Returns the present period of the record's shard, if every replica that could take the request is in it.
     fn current(&self, world: &World, record: &Record) -> Option<Epoch> {
         let layout = world.setup.layout;
         let shard = layout.map_or(ShardId(0), |it| it.shard_of(record.key().as_bytes()));
         let period = self.eventual.get(&shard).copied().unwrap_or_default();
+        // In an unpartitioned cluster, only the client's own node takes the request. A record's `client` is that node.
         let hosts =
             world.hosts().filter(|(node, _)| layout.is_some() || *node == record.operation.client);
         let oldest =
@@ -118,6 +122,7 @@ mod tests {
         let read = |second, value: Option<&str>| {
             record(second, Action::Read, Some(Answer::Value(value.map(str::to_owned))))
         };
+        // The late write shows at 3 s. It cannot show again after the delete.
         let records = [
             record(1, Action::Write("late".into()), None),
             read(2, None),

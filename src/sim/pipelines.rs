@@ -1,9 +1,12 @@
 //! Clients that pipeline commands on a few keys in strong mode, and the checkers `order` and `lost-update`.
 //!
-//! The clients start in bursts, so that they race each other. Their reads take both paths: a quorum query, or the log
-//! because of a script, `PTTL` or a TTL that is about to expire.
-//! - `order`: two keys only increase, so no reply of a pipeline may show a lower value than an earlier one.
-//! - `lost-update`: one key is incremented only by `WATCH`, `GET` and a transaction, so no two such transactions may
+//! Strong mode answers a read by a quorum query, or through the log if it is a script, a `PTTL`, or of a key that is
+//! about to expire. Reads on these two paths must not overtake each other. The clients mix both kinds, and start in
+//! bursts, so that they race each other.
+//!
+//! - `order`: `COUNT` and `BALANCE` only increase, so no reply of a pipeline may show a lower value than an earlier
+//!   one.
+//! - `lost-update`: `BALANCE` is incremented only by `WATCH`, `GET` and a transaction, so no two such transactions may
 //!   store the same value.
 
 use std::collections::BTreeSet;
@@ -18,19 +21,22 @@ use crate::protocol::operation::{Answer, Version};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
-/// The keys share a shard, because only a shard keeps a connection's order.
+/// The keys share a hash tag and therefore a shard, because a connection's order holds only within one shard.
 const BALANCE: &str = "{pipeline}balance";
 const COUNT: &str = "{pipeline}count";
+/// A key with a TTL. When it is about to expire, the reads that include it go through the log.
 const SESSION: &str = "{pipeline}session";
 
-/// The numbers of bursts per run, clients per burst, and pipelines per client.
+/// The number of bursts per run.
 const BURSTS: usize = 3;
 const CLIENTS: usize = 3;
 const ROUNDS: usize = 4;
 
-/// The first token of these clients: above those of plans and checkers, and below the stream client's.
+/// The first of these clients' tokens, which pair replies with requests. It is above the tokens of plans and of final
+/// checks, and below those of `streams`.
 const TOKEN_BASE: u64 = 3 << 59;
 
+/// The clients, and all requests that they have sent.
 #[derive(Debug, Default)]
 pub(super) struct Pipelines {
     clients: Vec<Client>,
@@ -40,7 +46,9 @@ pub(super) struct Pipelines {
 
 #[derive(Debug, Default)]
 struct Client {
+    /// The node that it is connected to, from its first pipeline on.
     node: Option<usize>,
+    /// How many random pipelines it has sent, not counting transactions.
     rounds: usize,
     /// The first request of its last pipeline, and how many replies it waits for.
     first: usize,
@@ -50,9 +58,10 @@ struct Client {
 #[derive(Debug)]
 struct Request {
     client: usize,
-    /// The first request of its pipeline.
+    /// The index of the first request of its pipeline, which identifies that pipeline.
     first: usize,
     kind: Kind,
+    /// `None` while the request is pending, and if it has failed.
     answer: Option<Answer>,
 }
 
@@ -61,10 +70,13 @@ enum Kind {
     Get(&'static str),
     /// `MGET` of the key and the session.
     GetWithSession(&'static str),
+    /// Increments `COUNT`.
     Increment,
+    /// `PTTL` of the session.
     Ttl,
     /// Sets the session's TTL in milliseconds.
     Renew(u32),
+    /// Watches the balance and the session.
     Watch,
     /// A watched transaction that sets the balance.
     Store(i64),
@@ -87,6 +99,8 @@ impl Pipelines {
         }
     }
 
+    /// Sends a client's next pipeline: the transaction that follows a `WATCH`, or else a random one. A client stops for
+    /// good if its node does not respond.
     pub(super) fn send_next(&mut self, world: &mut World, client: usize) {
         let node = self.clients[client].node.or_else(|| world.any_node(None));
         let Some(node) = node.filter(|it| world.is_responsive(*it)) else { return };
@@ -112,7 +126,8 @@ impl Pipelines {
         world.with_host(node, |host| host.submit(pipeline));
     }
 
-    /// Records a reply. Returns false if it is another client's.
+    /// Records a reply, and schedules the client's next pipeline if it has all its replies. Returns false if the token
+    /// is not one of these clients'.
     pub(super) fn take_reply(
         &mut self,
         world: &mut World,
@@ -135,6 +150,7 @@ impl Pipelines {
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let mut stored = BTreeSet::new();
         for request in &self.requests {
+            // A transaction that has committed answers with an array.
             if let (Kind::Store(value), Some(Answer::Array(_))) = (request.kind, &request.answer)
                 && !stored.insert(value)
             {
@@ -155,7 +171,7 @@ impl Pipelines {
         Ok(())
     }
 
-    /// The transaction that follows the client's last pipeline, if that has watched and read the balance.
+    /// Returns the transaction that increments the balance, if the client's last pipeline has watched and read it.
     fn transaction(&self, client: usize) -> Option<(Kind, Command)> {
         let Client { node: Some(_), first, .. } = self.clients[client] else { return None };
         let [Request { kind: Kind::Watch, answer: Some(Answer::Array(versions)), .. }, read, ..] =
@@ -209,6 +225,7 @@ impl Kind {
 /// A random pipeline. A client's first one renews the session.
 fn random_pipeline(rng: &mut fastrand::Rng, is_first: bool) -> Vec<Kind> {
     if is_first {
+        // The session expires soon, within about a second, or not during the run.
         let ttl = [100, 900, 900, 3_600_000][rng.usize(..4)];
         return vec![Kind::Renew(ttl), Kind::Increment, Kind::Get(COUNT)];
     } else if rng.bool() {
@@ -217,6 +234,7 @@ fn random_pipeline(rng: &mut fastrand::Rng, is_first: bool) -> Vec<Kind> {
     let length = rng.usize(2..7);
     let kind = |_| {
         let key = [BALANCE, COUNT][rng.usize(..2)];
+        // Half of the commands are plain reads, and a quarter also read the session.
         match rng.u8(..8) {
             0 => Kind::Ttl,
             1 => Kind::Increment,

@@ -1,8 +1,8 @@
 //! The description of a simulated run, as plain data: the cluster, its links, and its *acts*, which are the client
 //! requests, faults and operator commands with their times.
 //!
-//! A plan is generated from a seed before the run begins (`scenario`) or written by hand (`experiment`, tests). It
-//! determines the whole run, so it also reproduces it.
+//! A plan is generated from a seed before the run begins (`scenario`) or built directly (`experiment`, tests). It
+//! determines the whole run, so it also reproduces it. Nodes are identified by their index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,11 +39,11 @@ pub struct Plan {
     pub detection: Duration,
     /// Whether messages are encoded and decoded. Otherwise only their size is measured, which is faster.
     pub encode: bool,
-    /// How long the cluster runs before the plan's times begin. Nothing is cut until then.
+    /// How long the cluster runs before time zero of `acts` and `faults_end`. Nothing is cut until then.
     pub warm_up: Duration,
     /// The acts with their times, in time order.
     pub acts: Vec<(Duration, Act)>,
-    /// The acts that are triggered by a step of a mode switch rather than by time.
+    /// The fault triggers: acts that are started by a step of a mode switch rather than by time.
     pub turns: Vec<Turn>,
     /// When the faults end and all links become healthy. [`Duration::MAX`] is never.
     pub faults_end: Duration,
@@ -52,15 +52,15 @@ pub struct Plan {
 /// The parameters that all nodes of a cluster share.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// The direction of rounds.
+    /// The direction of gossip rounds: push, pull or both.
     pub strategy: Strategy,
     /// Whether writes are pushed at once.
     pub eager: bool,
-    /// How long between two rounds of a node.
+    /// The time between two gossip rounds of a node.
     pub interval: Duration,
     /// The maximum number of peers that a writer pushes to directly.
     pub fanout: usize,
-    /// How long a relay batches pushes; `None` lets the node choose.
+    /// How long a node batches the pushes that it forwards to other peers; `None` lets the node choose.
     pub relay_window: Option<Duration>,
     /// The maximum size of a delta chunk.
     pub delta_bytes_max: usize,
@@ -81,11 +81,12 @@ pub struct StrongSettings {
     pub starts: bool,
     /// How many voters there should be.
     pub voters: usize,
-    /// Whether the mode is never switched, so that the clients' whole history must be linearizable.
+    /// Whether the cluster stays in strong mode for the whole run. The checkers then require the clients' whole history
+    /// to be linearizable.
     pub is_judged: bool,
 }
 
-/// The properties of the links between nodes.
+/// The properties of the links between nodes: latency, loss, bandwidth and scheduled cuts.
 #[derive(Clone, Debug)]
 pub enum Wires {
     /// All links are alike.
@@ -144,9 +145,9 @@ pub enum Act {
     Restart(usize),
     /// Makes every later sync of a node's disk slow.
     SlowDisk(usize),
-    /// Takes a copy of a node's durable state, for `BringBack`.
+    /// Takes a copy of a node's durable state, which `BringBack` can restore.
     Copy(usize),
-    /// Replaces a stopped node's disk by its latest copy, if there is one.
+    /// Restores a stopped node's disk from its latest copy, if there is one.
     BringBack(usize),
     /// Replaces a stopped node's disk by an empty one.
     Wipe(usize),
@@ -161,7 +162,7 @@ pub enum Act {
     Leave(usize),
     /// Completes a `Leave`: the node shuts down, or cancels its departure if its vote is still needed.
     Go(usize),
-    /// Makes a node resync.
+    /// Makes a node resync: it fetches a peer's full copy and joins it with its own data.
     Rebuild(usize),
     /// Delivers a delayed write to a node. It is the only write of an origin that has long been gone.
     Tell {
@@ -186,7 +187,7 @@ pub enum ClientRequest {
     SetAll(Vec<(Vec<u8>, Vec<u8>)>),
     /// Delete keys as one write.
     Delete(Vec<Vec<u8>>),
-    /// Ask a peer whether it holds all that the node has written so far.
+    /// Ask this peer whether it holds everything that the client's node has written so far.
     Ask(usize),
     /// Read a string.
     Get(Vec<u8>),
@@ -194,9 +195,9 @@ pub enum ClientRequest {
     SetAbsent(Vec<u8>, Vec<u8>),
     /// Add one to a number.
     Increment(Vec<u8>),
-    /// Set a hash field (`HSET`), given the key and the field. Only for keys that satisfy [`is_ending`].
+    /// Set a hash field (`HSET`), given the key and the field. Only for keys that may have a TTL; see [`is_ending`].
     Note(Vec<u8>, Vec<u8>),
-    /// Set a key's TTL, or remove it with `None`. Only for keys that satisfy [`is_ending`].
+    /// Set a key's TTL, or remove it with `None`. Only for keys that may have a TTL; see [`is_ending`].
     Expire(Vec<u8>, Option<Duration>),
     /// Switch the consistency mode of the cluster.
     Switch {
@@ -250,8 +251,8 @@ impl Plan {
         requests.flatten()
     }
 
-    /// Whether a member may be left out of a switch or retired, so that the writes it then acknowledges are not
-    /// guaranteed.
+    /// Whether a member may be left out of a switch or retired. The writes that such a member acknowledges meanwhile
+    /// are not guaranteed to survive.
     pub fn leaves_out(&self) -> bool {
         let is_left_out = |request: &ClientRequest| match request {
             ClientRequest::Switch { without, .. } => !without.is_empty(),
@@ -269,8 +270,8 @@ impl Plan {
     }
 }
 
-/// The prefix of keys that may have a TTL. Their values depend on clocks, so the oracle does not model them. The
-/// checkers only require that the nodes agree on them, and purge them in the end.
+/// The prefix of keys that may have a TTL. Their values depend on clocks, so the checkers' reference model leaves them
+/// out. The checkers only require that the nodes agree on these keys, and purge them in the end.
 const EXPIRING_PREFIX: &[u8] = b"ending";
 
 /// Whether a key of this name may have a TTL.
@@ -354,16 +355,18 @@ impl ClientRequest {
 pub struct Turn {
     /// The step that triggers it.
     pub step: Step,
-    /// Which message of that step triggers it, counted from 1.
+    /// Which message of that step triggers it: 1 for the first, 2 for the second, and so on.
     pub count: usize,
-    /// The node that `acts` call node 0. The other numbers are relative to it.
+    /// The participant of the switch that node 0 in `acts` stands for. Node 1 is the node with the next index, and so
+    /// on.
     pub whom: Whom,
     /// The acts, with their delays after that message. None of them runs unless all fit before the faults end.
     pub acts: Vec<(Duration, Act)>,
 }
 
 impl Plan {
-    /// Twice isolates or pauses a node for longer than a request's timeout. Another node may be paused meanwhile.
+    /// Adds two absences, each longer than a request's timeout, in which a random node is paused or cut off. Another
+    /// node may be paused meanwhile. The faults end 3 s after the second absence.
     pub(super) fn add_long_absences(&mut self, rng: &mut fastrand::Rng) {
         let (mut at, millis) = (Duration::ZERO, Duration::from_millis);
         for _ in 0..2 {
@@ -389,12 +392,12 @@ impl Plan {
     }
 }
 
-/// Converts virtual time to wall-clock time.
+/// Converts virtual time to wall-clock time, in milliseconds since the start of the run.
 pub(super) fn wall_at(now: Time) -> WallTime {
     WallTime(now.as_nanos() / 1_000_000)
 }
 
-/// The id of a node.
+/// Returns the id of the node with this index.
 pub(super) fn id_of(node: usize) -> NodeId {
     NodeId((node as u128 + 1) << ID_SHIFT)
 }
@@ -402,7 +405,7 @@ pub(super) fn id_of(node: usize) -> NodeId {
 /// The position of a node's number in its id. It is in the high bits, because ids are printed by their first digits.
 pub(super) const ID_SHIFT: u32 = 96;
 
-/// A step of a switch, named by the message that arrives with it.
+/// A step of a switch to strong mode, named by the message that arrives with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     /// A member is asked to stop writing.
@@ -415,7 +418,7 @@ pub enum Step {
     Drained,
 }
 
-/// Selects the node that a trigger's acts call node 0.
+/// Selects the participant of a switch that node 0 in a trigger's acts stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Whom {
     /// The voter that drives the switch.
@@ -427,7 +430,7 @@ pub enum Whom {
 }
 
 impl Step {
-    /// The step that comes with a message, and whether the driver is its sender.
+    /// Returns the step that a message belongs to, and whether the switch's driver is its sender.
     pub(super) fn of(message: &StrongMessage) -> Option<(Self, bool)> {
         match message {
             StrongMessage::Fence { .. } => Some((Self::Fence, true)),

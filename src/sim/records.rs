@@ -1,4 +1,7 @@
 //! Records the simulated clients' requests on string keys and their replies, for the checkers.
+//!
+//! `Records` is the history of a run, with one `Record` for each key of each request. `Orphans` tells which
+//! acknowledged writes may be missing from the data, because a replica has set them aside.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,31 +27,38 @@ use crate::protocol::wire::outcome::Token;
 pub(super) struct Record {
     /// The index of the first record of its pipeline.
     pub(super) pipeline: usize,
+    /// The request, its times and its outcome, in the form that the linearizability checker takes.
     pub(super) operation: Operation,
+    /// The stamp and last dot of the write, if the reply reported one.
     pub(super) written: Option<(Stamp, Dot)>,
     /// The error that the client got.
     pub(super) error: Option<String>,
     /// Whether the write was lost in a way that its durability allows.
     pub(super) is_lost_in_crash: bool,
-    /// The strong period that served it; see `periods`.
+    /// The period of strong mode that served the request, identified by the eventual epoch before it. It is `None` if
+    /// eventual mode may have served it, and in a cluster that never switches.
     pub(super) period: Option<Epoch>,
 }
 
+/// The history of a run's requests.
 #[derive(Debug, Default)]
 pub(super) struct Records {
+    /// In the order in which the requests were sent.
     pub(super) all: Vec<Record>,
+    /// The indexes in `all` of each request that has no reply yet, by its token.
     pending: BTreeMap<Token, Range<usize>>,
     periods: Periods,
 }
 
-/// The highest orphaned sequence number for each key and origin. It covers the origin's earlier writes to the key, and
-/// the writes that an orphan overwrote before they had reached another node.
+/// The writes whose absence is explained by an orphan, as the highest sequence number for each key and origin. That
+/// number also covers the origin's earlier writes to the key. Besides the orphans themselves, this includes the writes
+/// that an orphan overwrote before they had reached another node.
 #[derive(Debug, Default)]
 pub(super) struct Orphans(BTreeMap<(Key, Origin), u64>);
 
 impl Orphans {
-    /// Collects the orphans that legitimately explain a missing write: those of a cluster below wire level 24, those of
-    /// a lost log, and counts of a member whose backlog was dropped.
+    /// Collects the orphans that legitimately explain a missing write. Any other orphan should have been merged, so it
+    /// is no excuse.
     pub(super) fn of<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut orphans = Self::default();
         for (shard, orphan) in shards.flat_map(|it| it.orphans().map(move |orphan| (it, orphan))) {
@@ -58,6 +68,8 @@ impl Orphans {
             if !is_justified {
                 continue;
             }
+            // `seen` lists the versions that the orphan overwrote. Those that this replica has never merged, neither
+            // under a current origin nor under a folded one, are lost with the orphan.
             let is_lost =
                 |dot: &Dot| !shard.vector().contains(*dot) && !shard.state().fold_holds(*dot);
             for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {
@@ -68,6 +80,7 @@ impl Orphans {
         orphans
     }
 
+    /// Whether an orphan explains the absence of this write.
     pub(super) fn has(&self, write: &Record) -> bool {
         write.written.is_some_and(|(_, dot)| {
             let last = self.0.get(&(Key::from(write.key().as_bytes()), dot.origin));
@@ -77,7 +90,7 @@ impl Orphans {
 }
 
 impl Records {
-    /// Records a request; a read of several keys has one record for each.
+    /// Records a request, with an unknown outcome until its reply. A read of several keys has one record for each key.
     pub(super) fn on_request(
         &mut self,
         now: Time,
@@ -98,7 +111,7 @@ impl Records {
     /// Records a reply. Returns the index of the request's first record, or `None` if the request is not pending.
     ///
     /// # Errors
-    /// When the reply does not fit the request.
+    /// When the reply is of the wrong type for the request.
     pub(super) fn on_reply(
         &mut self,
         now: Time,
@@ -114,7 +127,7 @@ impl Records {
         Ok(Some(records.start))
     }
 
-    /// Assigns records to strong periods. Must be called after each step.
+    /// Assigns records to periods of strong mode, in a cluster that switches. Must be called after each step.
     pub(super) fn assign_periods(&mut self, world: &World) {
         if !world.setup.is_always_strong {
             self.periods.observe(world, &mut self.all);
@@ -159,6 +172,7 @@ impl Record {
         self.operation.answer().is_some()
     }
 
+    /// Whether the request may or may not have taken effect: it has no reply, or the reply was `UNKNOWN`.
     pub(super) fn is_unknown(&self) -> bool {
         self.operation.outcome == Outcome::Unknown
     }
@@ -180,7 +194,8 @@ impl Record {
         }
     }
 
-    /// Records the outcome. Returns `None` if the reply does not fit the request.
+    /// Records the outcome. In a reply for several keys, this record's answer is at `key_index`. Returns `None` if the
+    /// reply is of the wrong type for the request.
     fn on_reply(&mut self, at: Time, part: usize, reply: &ClientReply) -> Option<()> {
         use operation::Answer::{Array, Bulk, Integer, Nil, Ok};
         let (answer, written) = match reply {

@@ -1,7 +1,9 @@
 //! Converts simulated clients' commands to tasks, and decodes their replies.
 //!
-//! A command goes through the Redis listener's parser. In a checked run it may first be wrapped in an equivalent script
-//! or transaction, so every checker also covers those forms without special handling.
+//! A `Command` is what a client means to do. It becomes `Prepared`, the arguments that are really sent, and those go
+//! through the Redis listener's parser. In a checked run a command may be *wrapped* in an equivalent script or
+//! transaction, so every checker also covers those forms without special handling. `ReplyFormat` undoes the wrapping in
+//! the reply.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -23,9 +25,10 @@ use crate::protocol::time::WallTime;
 /// One command in this many is sent as a script, and one as a transaction.
 const FORM_EVERY: u8 = 8;
 
-/// Scripts that get a whole command as their arguments. The last two read and then write, so they match their
-/// command only if they are atomic.
+/// A script that runs the command in its arguments.
 static CALL: LazyLock<Script> = LazyLock::new(|| compile("return redis.call(unpack(ARGV))"));
+/// `INCRBY` as a script. Like `SET_ABSENT`, it gets the whole command as its arguments. Both read and then write, so
+/// they match their command only if scripts are atomic.
 static INCREMENT: LazyLock<Script> = LazyLock::new(|| {
     compile(
         "local sum = tonumber(redis.call('GET', KEYS[1]) or '0') + ARGV[3]
@@ -33,6 +36,7 @@ static INCREMENT: LazyLock<Script> = LazyLock::new(|| {
          return sum",
     )
 });
+/// `SET NX` as a script.
 static SET_ABSENT: LazyLock<Script> = LazyLock::new(|| {
     compile(
         "if redis.call('EXISTS', KEYS[1]) == 1 then return false end
@@ -57,8 +61,10 @@ pub(super) struct Command {
 /// A command in the form in which it is sent.
 pub(super) struct Prepared {
     pub(super) reply_format: ReplyFormat,
+    /// The arguments of each command. There are several only in a transaction.
     calls: Vec<OwnedArguments>,
     watched: Watched,
+    /// The script that the command calls by its hash.
     script: Option<&'static Script>,
     context: Context,
 }
@@ -66,8 +72,10 @@ pub(super) struct Prepared {
 /// How to decode the reply to a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplyFormat {
+    /// Whether the command was wrapped in a transaction, so that its answer is the last element of the reply.
     is_transaction: bool,
-    /// Whether [`World::output`](super::world::World::output) shows it as [`Reply::Written`].
+    /// Whether the command is a plain `SET`, `MSET` or `DEL`. [`World::output`](super::world::World::output) shows the
+    /// reply to those as [`Reply::Written`].
     is_plain_write: bool,
 }
 
@@ -80,6 +88,7 @@ pub(super) enum ClientReply {
     Refused(String),
     /// Nothing was changed, because eventual mode does not allow the command.
     NeedsStrong,
+    /// The command may or may not have taken effect.
     Unknown,
     /// A reply that no command of the simulator should get.
     Unexpected(String),
@@ -111,7 +120,7 @@ impl Command {
         Self { watched, ..self }
     }
 
-    /// The command for a request about keys; empty for any other.
+    /// Returns the command for a plan's request. It is empty for a request that is not about keys.
     pub(super) fn of(request: &ClientRequest) -> Self {
         let command =
             |name: &str, arguments: &[&[u8]]| Self::new([name.as_bytes()].iter().chain(arguments));
@@ -153,17 +162,19 @@ impl Command {
         }
     }
 
-    /// Prepares the command in a random form: plain, script or transaction. Returns `None` if it lacks arguments.
+    /// Prepares the command in a random form: plain, script or transaction. Returns `None` if it is invalid or names no
+    /// key.
     pub(super) fn prepare(&self, setup: &Setup, rng: &mut fastrand::Rng) -> Option<Prepared> {
         let mut plain = self.plain();
         plain.context.decides_locally = setup.decides_locally;
         let is_transaction = !self.rest.is_empty() || !self.watched.is_empty();
+        // These commands are never wrapped.
         if self.name().starts_with(b"FLUSH") || self.name() == b"WATCH" || is_transaction {
             return Some(plain);
         }
         let keys: Vec<_> = Call::new(plain.calls[0].arguments()).ok()?.keys()?.collect();
         let arguments: Vec<&[u8]> = self.arguments.iter().map(Vec::as_slice).collect();
-        // Several keys may be in several shards.
+        // In a partitioned cluster several keys may be in several shards, which a script or transaction cannot span.
         let may_wrap = setup.varies_forms && (setup.layout.is_none() || keys.len() == 1);
         let wrong_key = [b"{", *keys.first()?, b"}"].concat();
         let misdirected = |defect| match arguments[..] {
@@ -179,6 +190,7 @@ impl Command {
                 Prepared { calls: vec![call], script: Some(script), ..plain }
             }
             Some(1) => {
+                // The leading `EXISTS` makes it a transaction of at least two commands.
                 let mut calls = vec![OwnedArguments::from_iter([&b"EXISTS"[..], keys[0]])];
                 if self.name() == b"MSET" {
                     calls.extend(Self::split_mset(&arguments));
@@ -197,7 +209,8 @@ impl Command {
         })
     }
 
-    /// Returns the `EVAL` variant and the script that have the same effect as the command.
+    /// Returns the `EVAL` variant and the script that have the same effect as the command. The scripts that read and
+    /// then write are used only where strong mode makes them atomic.
     fn script_for(arguments: &[&[u8]], setup: &Setup) -> (&'static [u8], &'static Script) {
         match arguments[..] {
             [b"INCRBY", ..] if setup.is_always_strong => (b"EVAL", &INCREMENT),
@@ -209,7 +222,7 @@ impl Command {
 
     /// Returns one `SET` for each pair of an `MSET`.
     fn split_mset(arguments: &[&[u8]]) -> Vec<OwnedArguments> {
-        // `MSET` writes its cells in the order of the keys.
+        // `MSET` writes its cells in the order of the keys, so sort the `SET`s to give the cells the same dots.
         let mut pairs: Vec<_> = arguments[1..].chunks(2).collect();
         pairs.sort_by_key(|pair| pair[0]);
         let set = |pair: &[&[u8]]| OwnedArguments::from_iter([&b"SET"[..], pair[0], pair[1]]);
@@ -224,6 +237,7 @@ impl Command {
 impl Prepared {
     /// Parses the command into a task. Returns `None` if an argument is invalid.
     pub(super) fn task(&self, wall: WallTime) -> Option<Task<'_>> {
+        // `WATCH` is a connection command, which the parser leaves to the listener. Its task reads the keys' versions.
         if let [call] = &self.calls[..]
             && call.arguments().iter().next() == Some(b"WATCH")
         {
@@ -250,7 +264,8 @@ impl Prepared {
 }
 
 impl ReplyFormat {
-    /// Converts a reply to the one that the unwrapped command would have got, in the public API's form, and decodes it.
+    /// Decodes a reply. Returns the reply that the unwrapped command would have got, in the public API's form, and what
+    /// the client understands of it.
     pub(super) fn decode(self, reply: Reply) -> (Reply, Option<ClientReply>) {
         let Reply::Operated { answer, written } = reply else {
             let decoded = match &reply {
@@ -263,14 +278,17 @@ impl ReplyFormat {
         };
         let answer = match answer {
             Answer::Array(mut all) if self.is_transaction => all.pop().unwrap_or(Answer::NilArray),
+            // A script returns `OK` as a status.
             Answer::Status(text) if text == "OK" => Answer::Ok,
             answer => answer,
         };
         let decoded = match &answer {
             Answer::Refused(Refused::NeedsOrder(_)) => ClientReply::NeedsStrong,
+            // `Misread` is any other error, as the text that Redis clients get.
             Answer::Misread(text) => ClientReply::of_error(&String::from_utf8_lossy(text)),
             answer => ClientReply::Answer(answer.clone(), written),
         };
+        // Only these answers have a form as a plain write's reply.
         let is_write_reply = match &answer {
             Answer::Refused(_) | Answer::Integer(0) => true,
             Answer::Ok | Answer::Integer(_) => written.is_some(),
@@ -284,6 +302,7 @@ impl ReplyFormat {
 }
 
 impl ClientReply {
+    /// Classifies an error by its text.
     fn of_error(text: &str) -> Self {
         match text.split_once("; nothing was changed") {
             Some((why, _)) => Self::Refused(why.to_owned()),

@@ -1,4 +1,7 @@
 //! The simulator's backend for `quorumor compare`, which drives it request by request, as it drives real nodes.
+//!
+//! A `Rig` wraps a simulated cluster without checkers or planned faults. The caller submits commands, advances virtual
+//! time with `step`, and collects replies and events with `drain_outputs`. Nodes are identified by their index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +38,7 @@ pub(super) const DETECTION: Duration = Duration::from_millis(1_700);
 pub(crate) struct RigOptions {
     pub(crate) clock: Clock,
     pub(crate) layout: Option<Layout>,
+    /// The pattern in which writes are pushed between nodes.
     pub(crate) overlay: Overlay,
     /// How many nodes start at once.
     pub(crate) initial_members: usize,
@@ -42,19 +46,22 @@ pub(crate) struct RigOptions {
     pub(crate) restarts: bool,
     /// `--conditional-writes local`.
     pub(crate) decides_locally: bool,
-    /// See [`Setup::orders_some_reads`].
+    /// Whether every fourth read is sent as if it followed writes of the same client, which sends it through the log in
+    /// strong mode.
     pub(crate) orders_some_reads: bool,
 }
 
 /// An output of a step.
 pub(crate) enum RigOutput<'a> {
+    /// A node, and an event that it has emitted.
     Event(usize, &'a Event),
-    /// The reply to a command, with its write; `None` if it was refused.
+    /// The reply to a command: its answer, and the stamp and last dot of what it wrote. `None` if the command failed.
     Reply(Token, Option<(Answer, Option<(Stamp, Dot)>)>),
     /// A peer says whether it holds a write.
     Answer(Token, &'a Reply),
 }
 
+/// A simulated cluster under a caller's control.
 pub(crate) struct Rig {
     world: World,
     /// How long the nodes need to connect and finish their handshakes.
@@ -114,11 +121,12 @@ impl Rig {
         self.world.now()
     }
 
-    /// The table that a node follows, if it runs.
+    /// Returns the placement table that a node follows, if the node is up.
     pub(crate) fn table(&self, node: usize) -> Option<Arc<StoredTable>> {
         Some(self.world.host(node).filter(|_| self.is_up(node))?.stored())
     }
 
+    /// Whether a node runs and is not paused.
     pub(crate) fn is_up(&self, node: usize) -> bool {
         self.world.is_responsive(node)
     }
@@ -131,12 +139,13 @@ impl Rig {
         self.world.network.round_trip(one, other)
     }
 
-    /// The messages sent, by kind.
+    /// The messages sent, by kind. `route` counts those of a partitioned cluster's routing layer.
     pub(crate) fn sent(&self) -> impl Iterator<Item = (&'static str, Count)> {
         self.world.tally().kinds().chain([("route", self.world.routed)])
     }
 
-    /// Starts the link profile's timeline. Node `first` plays the profile's node 0.
+    /// Starts the link profile's timeline, from which its partitions count. Node `first` takes the place of node 0 in
+    /// the profile.
     pub(crate) fn begin(&mut self, first: usize) {
         self.world.begin_with(first);
     }
@@ -170,7 +179,7 @@ impl Rig {
         )
     }
 
-    /// Makes a replica send the due queries of a wait for copies.
+    /// Makes a replica ask its peers whether they hold the writes that `copies` waits for, if such queries are due.
     pub(crate) fn request_copies(&mut self, node: usize, shard: ShardId, copies: &mut Copies) {
         self.world.with_host(node, |host| host.request_copies(shard, copies));
     }

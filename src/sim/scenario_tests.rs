@@ -1,10 +1,11 @@
-//! Every scenario once at each wire level, under all checkers. `tests/sweeps` runs more seeds.
+//! Runs every scenario once at each wire level that it supports, under all checkers. `tests/sweeps` runs more seeds.
 
 use crate::sim::story::Story;
 use crate::sim::trial::{self, Verdict};
 use crate::sim::{load, partitioned, scenario};
 
-/// Seeds for the wire level of the first release, of this build, and of the previous release.
+/// A run's seed chooses its wire level. These seeds choose the oldest supported level, that of this build, and that of
+/// the previous release.
 const OLDEST: u64 = 0;
 const CURRENT: u64 = 1;
 const PREVIOUS: u64 = 2;

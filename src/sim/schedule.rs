@@ -2,6 +2,8 @@
 //!
 //! Entries that are due at the same instant run in the order in which they were scheduled. A sequence number breaks the
 //! tie, so the order never depends on the queue's implementation.
+//!
+//! Entries are internal. `World` turns those that concern a node into the events that its caller sees.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,31 +21,31 @@ use crate::protocol::time::Time;
 pub(super) enum Due {
     /// The warm-up ends, and the plan's timeline starts.
     Begin,
-    /// An act of the plan, by its number.
+    /// The act (a timed action of the plan) with this index runs.
     Act(u32),
     /// A message arrives.
     Deliver(MessageInFlight),
     /// Lost packets of a message are sent again.
     Resend(Box<Resend>),
-    /// A node's timer fires.
+    /// The timer of this node fires.
     Wake(u32),
     /// An event that was postponed, for example while its node was paused.
     Postponed(Box<SimEvent>),
-    /// A node learns that a peer can be reached.
+    /// The first node learns that it is connected to the second.
     PeerUp(u32, u32),
     /// A node learns that a connection to a peer has ended.
     PeerDown { node: u32, peer: u32, connection: u32 },
-    /// A cut that the link profile schedules between two nodes begins or ends about now.
+    /// A cut that the link profile schedules between these two nodes begins or ends.
     LinkChanges(u32, u32),
-    /// The connection between two nodes times out, if it has been unusable ever since `since`.
+    /// The connection between two nodes times out, if the link has been cut or one end paused ever since `since`.
     Detect { pair: (u32, u32), since: Time },
-    /// A node's disk has synced `frames` frames. Ignored if the node has restarted since.
+    /// A node's journal is durable up to `frames` frames. Ignored if the node has restarted since.
     Sync { node: u32, incarnation: u32, frames: usize },
     /// Two nodes connect if they can.
     Connect(u32, u32),
-    /// A node's transfers get their tick.
+    /// The periodic timer of this node's large-value transfers fires.
     Transfers(u32),
-    /// The extra delay of a node's links changes.
+    /// Sets the extra delay of this node's links.
     Delay(u32, Duration),
     /// A timer of a simulated client or operator.
     Timer(Timer),
@@ -54,9 +56,9 @@ pub(super) enum Due {
 pub(super) struct MessageInFlight {
     pub(super) from: u32,
     pub(super) to: u32,
-    /// The number of the connection that it was sent on.
+    /// The number of the connection that it was sent on. A pair's connections are numbered from 1.
     pub(super) connection: u32,
-    /// The incarnation of the receiver that it was sent to.
+    /// How often the receiver had started when the message was sent. A later start does not get the message.
     pub(super) incarnation: u32,
     pub(super) body: MessageBody,
 }
@@ -64,6 +66,7 @@ pub(super) struct MessageInFlight {
 /// The content of a message in flight.
 #[derive(Clone, Debug)]
 pub(super) enum MessageBody {
+    /// A message between two replicas of a shard.
     Replication(Arc<Payload>),
     /// An encoded message of `protocol::cluster`.
     Routed(Arc<Vec<u8>>),
@@ -88,6 +91,7 @@ pub(super) struct Payload {
     pub(super) envelope: Envelope,
     /// The encoded message, if receivers are to decode it.
     pub(super) frame: Option<Bytes>,
+    /// The size of the encoded message.
     pub(super) bytes: usize,
 }
 
@@ -96,7 +100,7 @@ impl Payload {
         Self { envelope, bytes: frame.len(), frame: encode.then_some(frame) }
     }
 
-    /// The message as its receiver reads it.
+    /// Returns the message as a receiver gets it: decoded from the frame if there is one, or else cloned.
     pub(super) fn read(&self) -> Envelope {
         match &self.frame {
             Some(frame) => codec::decode(frame).expect("what was encoded can be decoded"),
@@ -113,14 +117,17 @@ impl Payload {
 /// Packets of one message that were lost and are to be sent again.
 #[derive(Debug)]
 pub(super) struct Resend {
+    /// The QUIC stream that carries the message.
     pub(super) stream: StreamKey,
     /// The number of the message within the stream.
     pub(super) number: u64,
+    /// How many packets are missing.
     pub(super) packets: usize,
     /// The size of each packet.
     pub(super) bytes: usize,
     /// The latest arrival time of the message's packets that were not lost.
     pub(super) arrival: Time,
+    /// How often those packets have been sent.
     pub(super) tries: u32,
 }
 
@@ -130,7 +137,7 @@ pub(super) struct StreamKey {
     pub(super) from: u32,
     pub(super) to: u32,
     pub(super) connection: u32,
-    /// `None` is the stream of pushes.
+    /// The gossip round that the stream belongs to. `None` is the stream of pushes.
     pub(super) round: Option<RoundId>,
 }
 

@@ -1,4 +1,8 @@
-//! The settings of a simulated run that the public [`Plan`] has no fields for. A *trial* is a run under the checkers.
+//! The settings of a simulated run that the public [`Plan`] cannot gain fields for: the shard layout, the wire level,
+//! wrong clocks, link delays and injected bugs.
+//!
+//! A measurement uses `Setup::plain`. A *trial*, which is a run under the checkers, uses `Setup::trial`, which varies
+//! these settings with the seed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,35 +20,39 @@ use crate::protocol::shard::InjectedBug;
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::transfer::LinkProperties;
 
-/// One trial in this many holds its nodes at the oldest wire level.
+/// One trial in this many limits its nodes to the oldest wire level.
 const OLDEST_LEVEL_EVERY: u64 = 16;
 
-/// One in this many holds them at the previous release's.
+/// One trial in this many limits its nodes to the previous release's wire level.
 const PREVIOUS_LEVEL_EVERY: u64 = 4;
 
-/// The level at which a cluster runs while it is upgraded to this build.
+/// The previous release's wire level, at which a cluster runs while it is upgraded to this build.
 pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_28;
 
-/// One trial in this many has the default backlog. The others have none, so that retired members must resync.
+/// One trial in this many has the default backlog size. The others have a size of 0, so that retired members must
+/// resync.
 const BACKLOG_EVERY: u64 = 3;
 
-/// The largest error of a wrong clock, well within the 60 s that leases tolerate.
+/// The largest error of a wrong clock. It is well within the 60 s that strong mode tolerates before keys can expire
+/// early.
 const CLOCK_ERROR_MILLISECONDS_MAX: i64 = 20_000;
 
-/// Once a virtual machine's clocks lag by this much, pauses no longer stop them, so that they also stay within 60 s.
+/// Once a virtual machine's clocks lag by this much, pauses no longer stop them, so that their error also stays within
+/// 60 s.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
-    /// `None` is one shard on every node.
+    /// The numbers of shards and of replicas per shard. `None` is one shard on every node.
     pub(super) layout: Option<Layout>,
     /// A placement that never changes. Nodes then have no control shard.
     pub(super) fixed_table: Option<Arc<StoredTable>>,
-    /// How many nodes start at once; the others wait for a restart.
+    /// How many nodes start at the beginning. The others start only at an `Act::Restart`.
     pub(super) initial_members: usize,
-    /// The round trip of all links, if nodes without a roster begin with their links open.
+    /// If set, the nodes begin with all links open, without handshakes, and with this round trip. Only for nodes
+    /// without a roster.
     pub(super) linked: Option<Duration>,
-    /// The number of seed nodes, which all others get with `--peer`.
+    /// How many of the first nodes are seed nodes, whose addresses all others get with `--peer`.
     pub(super) seeds: usize,
     /// The `--consistency` with which nodes start.
     pub(super) consistency_flag: Option<Mode>,
@@ -58,25 +66,30 @@ pub(super) struct Setup {
     pub(super) backlog_size: Option<usize>,
     /// `--conditional-writes local`.
     pub(super) decides_locally: bool,
-    /// Whether every fourth read is sent as if it followed writes of the same client.
+    /// Whether every fourth read is sent as if it followed writes of the same client, which sends it through the log in
+    /// strong mode.
     pub(super) orders_some_reads: bool,
     /// Whether some commands are sent as scripts and transactions.
     pub(super) varies_forms: bool,
     /// Whether every request runs in strong mode.
     pub(super) is_always_strong: bool,
+    /// The kind of clock from which writes get their stamps.
     pub(super) clock: Clock,
     /// A node with a wrong wall clock, and its offset in milliseconds. A positive offset is ahead.
     pub(super) wrong_clock: Option<(usize, i64)>,
-    /// A virtual machine: while it is paused, its wall clock and its monotonic clock stand still, and both stay behind.
+    /// The node that is a virtual machine. While it is paused, its wall clock and its monotonic clock stand still, and
+    /// both stay behind afterwards.
     pub(super) virtual_machine: Option<usize>,
     /// Changes of a node's extra link delay, as (time, node, delay). They last until the faults end.
     pub(super) delays: Vec<(Duration, usize, Duration)>,
-    /// The gossip overlay of `quorumor compare`. If it is set, the writes of data shards are also traced.
+    /// The gossip overlay of `quorumor compare`. If it is set, data shards also emit an event for each write that
+    /// becomes visible.
     pub(super) overlay: Option<Overlay>,
     /// The longest that a sync takes.
     pub(super) sync_time_max: Duration,
+    /// A bug that is injected into the simulated hosts, as opposed to the protocol.
     pub(super) defect: Option<Defect>,
-    /// The bug that is injected into all shards.
+    /// A bug that is injected into the protocol code of all shards.
     #[cfg(test)]
     pub(super) injected_bug: InjectedBug,
     /// An injected bug: a restarted node keeps writing under its old origin.
@@ -88,6 +101,8 @@ pub(super) struct Setup {
 }
 
 impl Setup {
+    /// Returns what a node's transfers know about a link. A profile that emulates nothing stands for links within one
+    /// machine.
     pub(super) fn link(&self, wires: &Wires, round_trip: Duration) -> LinkProperties {
         let is_loopback = matches!(wires, Wires::Profile(it) if it.is_transparent());
         LinkProperties { round_trip, level: self.level, is_direct: !is_loopback }
@@ -142,7 +157,7 @@ impl Setup {
         setup
     }
 
-    /// For two seeds in five, makes the links uneven from the start, and changes them a few times.
+    /// For two seeds in five, adds an extra delay to the links of random nodes, two to five times.
     pub(super) fn draw_delays(&mut self, plan: &Plan) {
         let mut rng = fastrand::Rng::with_seed(!plan.seed);
         let changes = if plan.seed % 5 < 3 { 0 } else { rng.usize(2..=5) };
@@ -153,8 +168,9 @@ impl Setup {
         }
     }
 
-    /// For odd seeds in strong mode, sets one node's clock wrong; more often slow than fast. For 3 seeds in 8, the first
-    /// node that is paused is a virtual machine. No other clock is wrong then.
+    /// In a cluster that is always strong, chooses at most one node whose clock is unreliable. For 3 seeds in 8, from
+    /// wire level 29, the first node that the plan pauses is a virtual machine. For odd seeds, that node or else a
+    /// random one has a wrong wall clock, which is slow twice as often as fast.
     pub(super) fn draw_wrong_clock(&mut self, plan: &Plan) {
         let mut rng = fastrand::Rng::with_seed(plan.seed);
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));

@@ -1,6 +1,8 @@
 //! Defines the valid reads, in any mode, of a key written through a single node.
 //!
-//! That node serializes the writes, so the last one is known unless several were in flight together.
+//! That node serializes the writes, so the last one is known unless several were in flight together. For example, after
+//! `SET k 1` was acknowledged and then `SET k 2`, a reader that must see both may only get 2. If the two overlapped, it
+//! may get either.
 
 use super::linearizable::Answer;
 use super::records::Record;
@@ -12,8 +14,9 @@ pub(super) fn acknowledged_at(write: &Record) -> Option<Time> {
     operation.answered().filter(|_| operation.answer() != Some(&Answer::Changed(false)))
 }
 
-/// Whether a reader that must see the writes selected by `must_see` may read `shown`. The value must have been written,
-/// and not overwritten by one of those writes. Of two overlapping writes, either may be the last.
+/// Whether a read may return `value_read` (`None` for nil), if it must reflect the `writes` for which `must_see` is
+/// true. The value must have been written, and not overwritten by one of those writes. Of two overlapping writes,
+/// either may be the last.
 pub(super) fn is_valid_value(
     writes: &[&Record],
     shown: Option<&str>,
@@ -43,6 +46,7 @@ mod tests {
         let at = |millis| Time::START + Duration::from_millis(millis);
         let done =
             |millis| Outcome::Answered { at: at(millis), answer: Answer::Done, witness: None };
+        // The empty value stands for a delete here, and for nil in `may_read`.
         let write = |value: &str, sent_at, outcome| {
             let action =
                 if value.is_empty() { Action::Delete } else { Action::Write(value.into()) };
@@ -65,6 +69,7 @@ mod tests {
         assert!(shows(&writes[3..], ""));
         writes.push(write("", 40, done(41)));
         assert!(shows(&writes, "") && shows(&writes, "4") && !shows(&writes, "3"));
+        // A reader that must see only some writes may get older values.
         let writes = Vec::from_iter(&writes);
         let early = |it: &Record| acknowledged_at(it).is_some_and(|done| done < at(10));
         assert!(

@@ -5,6 +5,7 @@ use std::ops::{Index, IndexMut};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
+/// An array without a length, in which every entry that was never changed has one shared value.
 #[derive(Debug, Default)]
 pub(super) struct Sparse<T> {
     changed: HashMap<usize, T, FixedState>,

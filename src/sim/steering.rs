@@ -1,5 +1,5 @@
-//! Lets scripts control and inspect a running world of either layout: network partitions, mode switches and
-//! convergence.
+//! Lets scripted scenarios control and inspect a running world, with or without a shard layout (`--shards`). They can
+//! partition the network, request mode switches, and check for convergence.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::protocol::shard::Shard;
 use crate::protocol::strong::{Posture, SwitchOrder};
 
 impl World {
-    /// Partitions the network: two nodes reach each other only if their entries in `places` are equal.
+    /// Partitions the network. `sides` has one entry for each node, and two nodes reach each other only if their
+    /// entries are equal.
     pub(super) fn set_places<T: PartialEq>(&mut self, places: &[T]) {
         for (one, here) in places.iter().enumerate() {
             for (other, there) in places[..one].iter().enumerate() {
@@ -25,7 +26,8 @@ impl World {
         self.links_changed();
     }
 
-    /// Asks a node for a switch. With a layout this is one compare-and-set, which the caller repeats.
+    /// Asks a node for a mode switch. With a layout, this retires the members that are left out and tries one
+    /// compare-and-set of the placement table. That may fail, so the caller repeats the request.
     pub(super) fn request_switch(&mut self, node: usize, order: &SwitchOrder) {
         self.with_host(node, |host| match host.setup.layout {
             None => host.request_without_reply(Request::Switch(order)),
@@ -51,13 +53,14 @@ impl World {
         self.setup.layout.map_or(ShardId(0), |it| it.shard_of(key.as_bytes()))
     }
 
-    /// The data replicas of all running nodes.
+    /// The data replicas of all running nodes, as (node, shard id, replica).
     pub(super) fn replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
         let hosts = self.hosts();
         hosts.flat_map(|(node, host)| host.data_shards().map(move |(id, shard)| (node, id, shard)))
     }
 
-    /// Like `replicas`, without those that are kept only for their orphans.
+    /// Like `replicas`, without those that the placement table no longer lists. A node keeps such a replica until its
+    /// orphans are dismissed.
     pub(super) fn placed_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
         self.replicas().filter(|(node, id, _)| {
             let stored = self.host(*node).map(|it| it.stored()).unwrap_or_default();
@@ -73,10 +76,13 @@ impl World {
         let running = self.hosts().count();
         for (node, ..) in self.replicas().filter(|_| self.setup.layout.is_some()) {
             let table = &self.host(node)?.stored().table;
+            // A table is at rest if all shards are open, in the table's mode, and not moving.
             if !table.is_at_rest() || table.nodes.len() != running {
                 return Some(format!("node {node} has the table {table:?}"));
             }
         }
+        // Compare each replica's summary (version vector and fingerprint) with that of its shard's first replica.
+        // `Posture::Held` means that the replica holds or refuses requests.
         let mut summaries = BTreeMap::new();
         for (node, id, shard) in self.placed_replicas() {
             let is_waiting = shard.is_resync_pending() || shard.posture() == Posture::Held;
@@ -88,7 +94,8 @@ impl World {
         (summaries.len() < shards).then(|| "a shard has no replica".to_owned())
     }
 
-    /// Returns the sum of the log slots that all replicas have applied.
+    /// Returns the sum of the log slots that all replicas have applied. It only measures progress: an unpartitioned
+    /// node's replica counts twice.
     pub(super) fn slots(&self) -> u64 {
         let homes = self.shards().map(|(_, it)| it);
         homes

@@ -1,8 +1,11 @@
-//! The readable trace of a simulated run, which `quorumor simulate --trace` prints.
+//! A `Story` is the readable trace of a simulated run, which `quorumor simulate --trace` prints.
 //!
 //! Each event has one line that starts with its virtual time, and its effects are indented below. Nodes are called
-//! `n1`, `n2`, …; a node's second incarnation writes as `n2/2`. Of a round that finds no difference only the opening is
-//! shown, because such rounds are nearly all events.
+//! `n1`, `n2`, …, and the origin of a node's second incarnation is `n2/2`. Of a gossip round that finds no difference
+//! only the opening message is shown, because such rounds are nearly all events.
+//!
+//! A `Happening` is an event of the simulation, and an `Act` is a fault or command from the run's plan. The `describe`
+//! functions give the plain meaning of each variant.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -30,6 +33,7 @@ const VALUE_BYTES_SHOWN: usize = 16;
 #[derive(Debug, Default)]
 pub struct Story {
     text: String,
+    /// The name under which each origin is printed.
     names: BTreeMap<Origin, String>,
     /// How many incarnations each node has had.
     incarnations: BTreeMap<usize, usize>,
@@ -41,11 +45,13 @@ impl Story {
         &self.text
     }
 
+    /// Writes a line that starts with the virtual time.
     pub(super) fn line(&mut self, now: Time, sentence: &str) {
         // Writing to a string cannot fail.
         let _ = writeln!(self.text, "{:>15}  {sentence}", now.to_string());
     }
 
+    /// Writes an indented line without a time.
     fn detail_line(&mut self, sentence: &str) {
         let _ = writeln!(self.text, "{:>15}    {sentence}", "");
     }
@@ -81,6 +87,7 @@ impl Story {
         self.name_new_origins(world);
     }
 
+    /// Writes the last line: the violation that a checker found (`fault`), or that the run has passed.
     pub(super) fn end(&mut self, world: &World, fault: Option<&Fault>) {
         let sentence = match fault {
             Some(fault) => format!("BROKEN {fault}"),
@@ -89,6 +96,7 @@ impl Story {
         self.line(world.now(), &sentence);
     }
 
+    /// Gives a name to each running node's origin that has none yet.
     fn name_new_origins(&mut self, world: &World) {
         for (node, shard) in world.shards() {
             let origin = shard.config().origin;
@@ -111,8 +119,8 @@ impl Story {
         stamp.written_at(name)
     }
 
-    /// Returns the heading for an event, before it is performed. In a partitioned cluster only the plan's acts get one,
-    /// and its checker adds the rest.
+    /// Returns the heading for an event, before the event is performed. In a partitioned cluster only the plan's acts
+    /// get a heading, because that cluster's checker writes its own lines.
     pub(super) fn heading(&self, world: &World, event: &SimEvent) -> Option<String> {
         match event {
             SimEvent::Plain(Happening::Act(act)) => Some(describe_act(world, act)),
@@ -223,6 +231,7 @@ impl Story {
             }
             Message::Delta { chunk, digest, .. } => {
                 let digest = if digest.is_some() { ", with a digest" } else { "" };
+                // Only a delta's last chunk has the sender's captured state.
                 let last = if chunk.captured.is_some() { ", the last" } else { "" };
                 let writes = self.describe_writes(&chunk.writes);
                 format!("part {} of a delta{last}: {writes}{digest}", chunk.number + 1)
@@ -274,6 +283,7 @@ impl Story {
         }
     }
 
+    /// Returns the line for a protocol event, or `None` for an event that the trace leaves out.
     fn describe_event(&self, world: &World, event: &Event) -> Option<String> {
         let name = |id| format!("n{}", world.node(id) + 1);
         Some(match event {
@@ -309,6 +319,7 @@ impl Story {
             }
             Event::Collected { count } => format!("collects {count} tombstones"),
             Event::Unlisted { node } => format!("has no room in its roster for {}", name(*node)),
+            // The node has written its expiry watermark.
             Event::Claimed { dot } => format!("writes {dot}: by when deadlines have passed"),
             Event::Expired { count } => format!("forgets {count} keys that have expired"),
             Event::Renewed { .. } => "continues as a new origin".to_owned(),
@@ -323,6 +334,7 @@ impl Story {
     }
 }
 
+/// Returns a message's receiver, and what the network does to the message.
 fn describe_sending(sent: &Sent) -> String {
     let to = format!("n{}", sent.to + 1);
     match sent.sending {
@@ -334,6 +346,7 @@ fn describe_sending(sent: &Sent) -> String {
     }
 }
 
+/// Describes whether the sender of a round's message wants to `take` the peer's writes, `give` its own, or both.
 fn describe_direction(take: bool, give: bool) -> &'static str {
     match (take, give) {
         (true, true) => "take and give",

@@ -1,4 +1,4 @@
-//! A client that appends to one stream and reads it, at any node, and the checker `stream`.
+//! A client that appends to one Redis stream and reads it, at random nodes, and the checker `stream`.
 //!
 //! Only strong mode accepts an append, so no fault may lose an acknowledged one. At the end every replica must have:
 //! - each acknowledged entry once, under the ID in its reply, and no refused entry;
@@ -26,16 +26,19 @@ pub(super) const KEY: &str = "stream";
 /// About how many requests a run makes.
 const REQUESTS: u32 = 20;
 
-/// Where this client's tokens begin; all others are lower.
+/// The first of this client's tokens, which pair replies with requests. All other clients' tokens are lower.
 const TOKEN_BASE: u64 = 1 << 61;
 
-/// An entry's ID, and its value: the number of the request that added it.
+/// A stream entry: its ID as (milliseconds, sequence), and its value, which is the number of the request that added it.
 type Entry = ((u64, u64), usize);
 
+/// The client, and all requests that it has sent.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     until: Time,
+    /// The longest pause between two requests.
     pause_max: Duration,
+    /// Indexed by the request's number, which is its token counted from `TOKEN_BASE`.
     requests: Vec<Request>,
 }
 
@@ -43,16 +46,18 @@ pub(super) struct Streams {
 struct Request {
     is_read: bool,
     sent_at: Time,
+    /// The reply, and when it arrived.
     reply: Option<(Time, ClientReply)>,
 }
 
 impl Streams {
-    /// Makes requests from the start of the load until the faults end.
+    /// Schedules the first request. Requests continue from the end of the warm-up until the faults end.
     pub(super) fn start(&mut self, world: &mut World) {
         (self.until, self.pause_max) = (world.faults_end(), world.plan().faults_end / REQUESTS * 2);
         world.set_timer(Time::START + world.plan().warm_up, Timer::Stream);
     }
 
+    /// Schedules the next call, and sends one request. If the cluster is always strong, every third request is a read.
     pub(super) fn send_next(&mut self, world: &mut World) {
         let (now, number) = (world.now(), self.requests.len());
         let next = now + world.random_delay(self.pause_max).max(Duration::from_millis(1));
@@ -61,6 +66,7 @@ impl Streams {
         }
         let Some(node) = world.any_node(None) else { return };
         let is_read = world.setup.is_always_strong && number % 3 == 2;
+        // An injected bug, to test this checker.
         let limit: &[_] =
             if world.setup.has(Defect::TrimsStreams) { &["MAXLEN", "2"] } else { &[] };
         let command = if is_read {
@@ -73,7 +79,7 @@ impl Streams {
         world.with_host(node, |host| host.submit(vec![(token, command)]));
     }
 
-    /// Records a reply. Returns false if it is another client's.
+    /// Records a reply. Returns false if the token is not one of this client's.
     pub(super) fn take_reply(&mut self, now: Time, token: Token, reply: &ClientReply) -> bool {
         let own = token.0.checked_sub(TOKEN_BASE).and_then(|it| self.requests.get_mut(it as usize));
         own.map(|request| request.reply = Some((now, reply.clone()))).is_some()
@@ -90,7 +96,9 @@ impl Streams {
     }
 }
 
+/// Checks the final `entries` of the stream against every request and its reply.
 fn check(requests: &[Request], entries: &[Entry], is_always_strong: bool) -> Result<(), String> {
+    // The position in the stream of each request's entry, by the request's number.
     let mut positions = BTreeMap::new();
     for (position, (id, number)) in entries.iter().enumerate() {
         let is_sent = requests.get(*number).is_some_and(|request| !request.is_read);
@@ -109,6 +117,7 @@ fn check(requests: &[Request], entries: &[Entry], is_always_strong: bool) -> Res
     for (number, request) in requests.iter().enumerate() {
         let (position, length_min) = (positions.get(&number).copied(), length_at(request.sent_at));
         let is_valid = match request.reply.as_ref().map(|(_, reply)| reply) {
+            // The entry precedes one that was acknowledged before it was sent.
             _ if position.is_some_and(|position| position < length_min) => false,
             None | Some(ClientReply::Unknown) => true,
             Some(ClientReply::Refused(_)) => position.is_none(),

@@ -1,16 +1,19 @@
 //! The checker for an unpartitioned cluster that uses strong mode.
 //!
-//! Strong mode has other guarantees than eventual mode, so these checks replace those in `check`:
-//! - `linearizable`: the clients' history is linearizable. If the cluster switches modes, this holds for each of its
-//!   strong `periods`.
-//! - `single_writer`: in a cluster that switches, an acknowledged write is present at the end, unless a client of the same node
-//!   overwrote it or it is a justified orphan.
+//! Strong mode has other guarantees than eventual mode, so these checks replace those in `check`. A violation (a
+//! `Fault`) is reported under one of these names:
+//! - `linearizable`: the clients' history is linearizable. If the cluster switches modes, this holds for each period of
+//!   strong mode (see `periods`).
+//! - `kept`: in a cluster that switches, an acknowledged write is present at the end, unless a later write overwrote it
+//!   or it became an orphan for a valid reason. Also, only one `SET NX` of a key succeeds.
 //! - `sees`: in a cluster that switches, a strong read reflects all writes acknowledged before it was sent. An eventual
 //!   read reflects all writes in its node's version vector.
 //! - `forgets`: expired keys are eventually purged.
 //! - `replay`: voters that have applied the same prefix of the log have the same data.
+//! - `goes-on`: once the injected faults have ended, all nodes converge, and each serves a read and a write.
 //! - `stream`: see `streams`. `order` and `lost-update`: see `pipelines`. `past` and `lease`: see `guarantees`.
-//! - `goes-on`: once the faults have ended, all nodes converge, and each serves a read and a write.
+//!
+//! `kept` and `sees` ask `single_writer` which values a read may return, given the writes that the reader must see.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,7 +49,7 @@ const REPLY_INTERVAL: Duration = Duration::from_millis(5);
 /// switches and requests that time out.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The first token of the final requests. The plan's tokens are far below it.
+/// The first token (request id) of the requests that the checker sends at the end. The plan's tokens are far below it.
 const FINAL_TOKEN_BASE: u64 = 1 << 60;
 
 /// The key that every node writes in the end.
@@ -58,22 +61,25 @@ pub(super) struct StrongChecker {
     records: Records,
     /// For each (epoch, slot) of the log, the first voter that reached it and that voter's fingerprint there.
     fingerprints: BTreeMap<(u32, u64), (usize, Fingerprint)>,
-    /// The members that a switch may leave out: those that were named or retired.
+    /// The members that a switch may leave out: those that a request for a switch has named, and those that were
+    /// retired.
     excluded: BTreeSet<usize>,
     /// The epochs that have begun.
     epochs: BTreeSet<u32>,
-    /// Set only to show that `single_writer` finds a defect that `sees` would report first.
+    /// Turns off `sees`. A test sets this to show that `kept` finds a bug that `sees` would report first.
     pub(super) skips_read_check: bool,
 }
 
 impl StrongChecker {
     pub(super) fn new(world: &World) -> Self {
-        // A cluster that starts strong has not switched.
+        // A cluster that starts strong has not switched, so leave out epoch 0, from which `count` would derive a
+        // switch.
         let starts = world.plan().settings.strong.is_some_and(|strong| strong.starts);
         let epochs = if starts { BTreeSet::new() } else { BTreeSet::from([0]) };
         Self { epochs, ..Self::default() }
     }
 
+    /// Returns the records that set or delete `key`, whatever their outcome.
     fn writes_to(&self, key: &str) -> Vec<&Record> {
         self.records
             .all
@@ -98,11 +104,13 @@ impl TrialChecker for StrongChecker {
         }
         trial.send_final_requests()?;
         trial.check_history()?;
-        // A sole voter that has just restarted looks converged before its peers have what it applies again.
+        // A sole voter that has just restarted looks converged before it has applied its log again and its peers have
+        // the result. So wait for the stream before failing.
         trial.wait_for(TIMEOUT, POLL_INTERVAL, |it| it.check_stream().is_ok())?;
         trial.check_stream()
     }
 
+    /// Records the clients' requests.
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
         let Happening::Requests { node, requests } = happening else { return Ok(()) };
         let pipeline = self.records.all.len();
@@ -171,8 +179,8 @@ impl Trial<'_, StrongChecker> {
         })
     }
 
-    /// Waits until all expired keys are purged. After the last expiry, each member must first publish a few expiry
-    /// watermarks.
+    /// Checks `forgets`: waits until all expired keys are purged. After the last expiry, each member must first publish
+    /// a few expiry watermarks.
     fn await_collection(&mut self) -> Result<(), Fault> {
         if self
             .wait_for(SCENARIO_TTL_MAX + 3 * GRACE, POLL_INTERVAL, |it| it.world.has_collected())?
@@ -210,6 +218,8 @@ impl Trial<'_, StrongChecker> {
         let settled = settled.map_err(|what| self.fault(None, "linearizable", what))?;
         let Some(record) = settled.map(|at| &self.checks.records.all[at]) else { return Ok(()) };
         let node = Some(record.operation.client);
+        // A cluster that is always strong has its whole history checked at the end. It only must not act as if it were
+        // in eventual mode.
         if self.world.setup.is_always_strong {
             return match reply {
                 ClientReply::NeedsStrong => {
@@ -219,7 +229,7 @@ impl Trial<'_, StrongChecker> {
             };
         }
         let writes = self.checks.writes_to(record.key());
-        // Locks are set with `SET NX`, so only one write may succeed.
+        // The keys `lock…` are set only with `SET NX` and never deleted, so only one write may succeed.
         let done = writes.iter().filter(|it| acknowledged_at(it).is_some());
         if record.key().starts_with("lock") && done.count() > 1 {
             let what = format!("was set twice by set-if-absent: {}", format_records(&writes));
@@ -234,12 +244,13 @@ impl Trial<'_, StrongChecker> {
         }
     }
 
-    /// Whether `read` may return `shown` in a cluster that switches modes. A strong read must reflect all writes
+    /// Whether `read` may return `value_read` in a cluster that switches modes. A strong read must reflect all writes
     /// acknowledged before it was sent, in either mode. An eventual read must reflect all writes in its node's vector.
     /// An eventual write of a member that a switch left out may still be missing at other nodes.
     fn is_valid_read(&self, read: &Record, shown: Option<&str>, writes: &[&Record]) -> bool {
         let (checker, sent_at) = (&self.checks, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
+        // `is_filling` means resyncing. Such a node's data is incomplete, so its reads are not checked.
         if writes.is_empty() || shard.is_filling() {
             return true;
         }
@@ -252,6 +263,8 @@ impl Trial<'_, StrongChecker> {
         let is_earlier_strong_write =
             |stamp: Stamp| stamp.epoch.0 % 2 == 1 && stamp.epoch.0 < status.epoch;
         let orphans = self.orphans();
+        // Whether a write may be a late write that the reader cannot see yet. The writer itself sees its late writes,
+        // except up to wire level 23.
         let may_be_late = |it: &Record| {
             let writer = it.operation.client;
             checker.excluded.contains(&writer)
@@ -274,12 +287,13 @@ impl Trial<'_, StrongChecker> {
         }
     }
 
+    /// Returns the orphans that explain a missing write. They count only if some member may have been left out.
     fn orphans(&self) -> Orphans {
         let shards = self.world.shards().filter(|_| !self.checks.excluded.is_empty());
         Orphans::of(&self.world.setup, shards.map(|(_, shard)| shard))
     }
 
-    /// Sends a final write to every node, and then reads every key at every node.
+    /// Sends a final write to every node (`goes-on`), and then reads every key at every node (`kept`).
     fn send_final_requests(&mut self) -> Result<(), Fault> {
         let (nodes, is_always_strong) =
             (self.world.plan().nodes, self.world.setup.is_always_strong);
@@ -290,7 +304,7 @@ impl Trial<'_, StrongChecker> {
         }
         let mut keys: BTreeSet<_> =
             self.checks.records.all.iter().map(|it| it.key().to_owned()).collect();
-        // In eventual mode those writes have no order.
+        // In eventual mode the final writes have no order, so their key is not checked.
         keys.retain(|key| is_always_strong || key != FINAL_KEY);
         let orphans = self.orphans();
         for (node, key) in (0..nodes).flat_map(|node| keys.iter().map(move |key| (node, key))) {
@@ -307,8 +321,9 @@ impl Trial<'_, StrongChecker> {
         Ok(())
     }
 
-    /// Repeats a request until it succeeds, and returns the index of its record. Retries are needed because a node may
-    /// not be connected to all others yet, a new voter may be behind, and a request can time out over slow links.
+    /// Repeats a request until it succeeds, and returns the index of its record. `request` gets a number that is unique
+    /// to the attempt. Retries are needed because a node may not be connected to all others yet, a new voter may be
+    /// behind, and a request can time out over slow links.
     fn retry_until_acknowledged(
         &mut self,
         node: usize,
@@ -331,13 +346,15 @@ impl Trial<'_, StrongChecker> {
         }
     }
 
+    /// Checks `linearizable`.
     fn check_history(&self) -> Result<(), Fault> {
         if !self.world.setup.is_always_strong {
             return periods::check(&self.checks.records.all)
                 .map_err(|what| self.fault(None, "linearizable", what));
         }
         let verdict = self.checks.records.history().check(Budget { steps: 100_000 });
-        // Keys that start with `p` are only set and read, so their histories must be decidable at any length.
+        // The scenarios' keys that start with `p` are only set and read. Such a history needs no search, so an
+        // undecided one is a failure of the checker.
         let is_undecided = match &verdict {
             linearizable::Verdict::Undecided(keys) => keys.iter().any(|key| key.starts_with('p')),
             _ => false,

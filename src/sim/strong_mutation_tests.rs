@@ -16,7 +16,8 @@ use crate::protocol::shard::InjectedBug;
 /// The maximum number of seeds that a test tries.
 const SEEDS: u64 = 60;
 
-/// Asserts that one of `checkers` catches the bug at some seed, and that this seed passes without the bug.
+/// Asserts that one of `checkers` catches the bug at some seed, and that this seed passes without the bug. `nodes`
+/// overrides the scenario's cluster size. A run's `fault` is the first violation that a checker has found.
 fn assert_caught(
     scenario: &str,
     bug: impl Fn(&mut Setup),
@@ -30,6 +31,7 @@ fn assert_caught(
         bug(&mut setup);
         let world = World::with_setup(plan.clone(), setup, false);
         let mut strong_checker = StrongChecker::new(&world);
+        // `kept` checks the final values. The check of every read (`sees`) would report a lost write first.
         strong_checker.skips_read_check = checkers == ["kept"];
         let fault = trial::run_with_checker(strong_checker, world, None).fault;
         others.push(fault.as_ref().map(|it| it.checker));
@@ -51,7 +53,8 @@ fn a_read_without_a_majority_is_caught() {
     assert_caught("log", inject(InjectedBug::ReadsAlone), Some(3), &["linearizable"]);
 }
 
-/// `WATCH` goes through the log because of a TTL, while the `GET` after it queries a majority.
+/// A pipeline's `WATCH` goes through the log because of a TTL, while the `GET` after it queries a majority and
+/// overtakes it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_read_that_overtakes_another_is_caught() {
@@ -60,6 +63,7 @@ fn a_read_that_overtakes_another_is_caught() {
     }
 }
 
+/// A write that its node has given up must not take effect later. The checker `past` watches for that.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_from_an_ended_term_is_caught() {
@@ -68,6 +72,7 @@ fn a_write_from_an_ended_term_is_caught() {
     }
 }
 
+/// A TTL that starts from a lagging clock ends too soon. The checker `lease` measures locks in true time.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_lock_that_expires_early_is_caught() {
@@ -123,7 +128,7 @@ fn defects_of_scripts_transactions_and_streams_are_caught() {
     }
 }
 
-/// Nodes negotiate the level of this build, unless the seed holds them at an older one.
+/// Nodes negotiate the wire level of this build, unless the seed limits them to an older one.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_trial_reaches_its_wire_level() {

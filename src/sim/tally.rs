@@ -3,7 +3,7 @@
 //! A message counts once per receiver, whether or not it arrives. Its size is that of its encoding, without transport
 //! overhead.
 
-/// The names that `Message::kind` returns, and `transfer` for the frames of transfers.
+/// The names that `Message::kind` returns, and `transfer` for the frames that carry large values.
 const KINDS: [&str; 13] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",
     "report", "strong", "transfer",
@@ -25,7 +25,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts a message that was sent to one receiver.
+    /// Counts a message that was sent to one receiver. A kind that is not in `KINDS` is ignored.
     pub(super) fn add(&mut self, kind: &str, bytes: usize) {
         if let Some(at) = KINDS.iter().position(|known| *known == kind) {
             self.counts[at].messages += 1;

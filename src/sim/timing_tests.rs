@@ -1,4 +1,9 @@
-//! Scripted tests of strong mode in both layouts: wrong and stopped clocks, hung disks, and reply times.
+//! Scripted tests of strong mode, unpartitioned and partitioned: wrong and stopped clocks, hung disks, and reply times.
+//!
+//! Keys expire by the time that a majority of the voters' clocks has reached, so voters read each other's clocks when a
+//! command sets a TTL. A wrong clock is *outvoted* if the majority's clocks overrule it. A *lock* is a key set with
+//! `SET NX PX`, and it must never expire before its TTL in true time. A write whose outcome is in doubt gets the reply
+//! `UNKNOWN`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,15 +38,19 @@ struct TimingCluster {
     non_voter: usize,
     /// The node whose syncs never complete.
     hung: Option<usize>,
+    /// When each request was sent, indexed by its token.
     sent_at: Vec<Time>,
+    /// Each reply with its latency.
     replies: BTreeMap<Token, (ClientReply, Duration)>,
 }
 
 impl TimingCluster {
+    /// Starts a cluster with three voters on a LAN.
     fn new(is_partitioned: bool) -> Self {
         Self::with(is_partitioned, 3, "lan", |_| ())
     }
 
+    /// Starts a cluster on the named link profile, and runs it until it serves. `change` may modify its setup first.
     fn with(
         is_partitioned: bool,
         voters: usize,
@@ -64,6 +73,8 @@ impl TimingCluster {
             has_startup: true,
             orders_some_reads: false,
             sync_time_max: MS / 2,
+            // A clock error of 0 leaves all clocks right. It makes the true time start late, so that a test can change
+            // the error without a jump of the other clocks.
             wrong_clock: Some((0, 0)),
             ..Setup::plain(&plan)
         };
@@ -88,6 +99,8 @@ impl TimingCluster {
         while self.step(end) {}
     }
 
+    /// Performs the next event that is due by `end`, but drops the syncs of `hung_node`. Returns false if there is
+    /// none.
     fn step(&mut self, end: Time) -> bool {
         match self.world.next_event(end) {
             None => return false,
@@ -109,6 +122,7 @@ impl TimingCluster {
         self.world.perform(Happening::Act(act));
     }
 
+    /// Sends a command to a node, and returns the token of its reply.
     fn send(&mut self, node: usize, line: &str) -> Token {
         let token = Token(self.sent_at.len() as u64);
         self.sent_at.push(self.world.now());
@@ -126,11 +140,13 @@ impl TimingCluster {
         self.replies[&token].clone()
     }
 
+    /// Sends a command, and waits for its reply.
     fn request(&mut self, node: usize, line: &str) -> ClientReply {
         let token = self.send(node, line);
         self.reply(token).0
     }
 
+    /// Like `request`, but panics unless the command succeeds.
     #[track_caller]
     fn answer(&mut self, node: usize, line: &str) -> Answer {
         match self.request(node, line) {
@@ -139,7 +155,7 @@ impl TimingCluster {
         }
     }
 
-    /// Pauses a node with all its clocks.
+    /// Pauses a node for `time` as a virtual machine: its clocks stop, and stay behind afterwards.
     fn pause_machine(&mut self, node: usize, time: Duration) {
         self.advance(10 * MS);
         self.world.setup.virtual_machine = Some(node);
@@ -149,7 +165,7 @@ impl TimingCluster {
         self.advance(Duration::ZERO);
     }
 
-    /// How long after `since` the key is gone, to within 50 ms, as a node sees it.
+    /// Polls a key at a node until it has expired. Returns the time since `since`, to within 50 ms.
     fn lifetime(&mut self, node: usize, key: &str, since: Time) -> Duration {
         while !matches!(
             self.request(node, &format!("GET {key}")),
@@ -160,7 +176,7 @@ impl TimingCluster {
         self.world.now().since(since)
     }
 
-    /// Takes a lock of 2 s. If it is granted, returns how long it lasts.
+    /// Takes a lock of `LOCK_TTL` at `node`. If it is granted, returns how long it lasts as seen at `observer`.
     fn lock(&mut self, node: usize, observer: usize) -> Option<Duration> {
         let (sent_at, key) = (self.world.now(), format!("lock{}", self.sent_at.len()));
         let outcome = self.request(node, &format!("SET {key} held NX PX 2000"));
@@ -191,6 +207,7 @@ fn cases(roles: usize) -> impl Iterator<Item = (bool, usize)> {
     [false, true].into_iter().flat_map(move |layout| (0..roles).map(move |role| (layout, role)))
 }
 
+/// The read must also be final: no write that timed out may take effect after it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_voter_with_a_hung_disk_serves_reads_after_an_unknown() {
@@ -200,7 +217,7 @@ fn a_voter_with_a_hung_disk_serves_reads_after_an_unknown() {
         cluster.answer(node, "SET key old");
         cluster.advance(SECOND);
         cluster.hung = Some(node);
-        // The other voters can still decide the first writes.
+        // The other voters can still decide the first writes. At the primary, a later one must time out.
         let mut written = (0..200).map(|it| cluster.request(node, &format!("SET key {it}")));
         assert!(written.any(|it| matches!(it, ClientReply::Unknown)) || role > 0);
         let read = cluster.send(node, "GET key");
@@ -215,7 +232,8 @@ fn a_voter_with_a_hung_disk_serves_reads_after_an_unknown() {
     }
 }
 
-/// The clock is ahead from the start, or jumps while the cluster is idle. No command has read the clocks before.
+/// One voter's clock is an hour fast, from the start or after a jump while the cluster is idle. No command has made the
+/// voters read their clocks before another voter goes down.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
@@ -229,7 +247,8 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
             cluster.world.setup.wrong_clock = Some((fast, HOUR_MILLISECONDS));
             cluster.advance(5 * SECOND);
             let others = Vec::from_iter(cluster.voters.iter().copied().filter(|it| *it != fast));
-            // A rolling restart: the second time, the right clock is that of a voter that has restarted.
+            // A rolling restart of the two voters whose clocks are correct. The second time, the remaining one has
+            // itself just restarted.
             for (down, right) in [(others[0], others[1]), (others[1], others[0])] {
                 cluster.act(Act::Crash(down));
                 cluster.advance(3 * SECOND);
@@ -246,8 +265,9 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
     }
 }
 
-/// The fast clock is corrected, and the other one then falls behind by the same amount. Only their changing offset
-/// reveals that.
+/// Two voters are left, and one has an outvoted fast clock. That clock is corrected, and the other voter's then falls
+/// behind by the same amount. The offset between the two is then as before, and only its change in between reveals that
+/// the other clock is now the wrong one.
 #[test]
 fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     let mut cluster = TimingCluster::new(false);
@@ -268,7 +288,8 @@ fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     assert!(lasts_full_ttl(cluster.lifetime(fast, "lock", sent_at)));
 }
 
-/// The first lock may be refused or end in `UNKNOWN`, but must never expire early. Later ones are granted.
+/// After the pause, the first lock may be refused or end in `UNKNOWN`, but must never expire early if it is granted.
+/// Later locks are granted.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_paused_machine_grants_no_short_lock() {
@@ -283,7 +304,7 @@ fn a_paused_machine_grants_no_short_lock() {
             cluster.pause_machine(paused, pause * MS);
             let sent_at = cluster.world.now();
             let first = cluster.request(paused, "SET lock held NX PX 2000");
-            // The log's time catches up with the right clocks.
+            // With all voters back, the log's time catches up with the correct clocks, which would expire a short lock.
             down.iter().for_each(|node| cluster.act(Act::Restart(*node)));
             let lifetime = cluster.lifetime(other, "lock", sent_at);
             let case = format!("{is_partitioned} {role} {voters} {pause}: {first} {lifetime:?}");
@@ -317,13 +338,15 @@ fn only_a_write_that_sets_a_ttl_fails_after_a_pause() {
     let node = cluster.voters[0];
     cluster.set_ttls();
     cluster.pause_machine(node, 1_200 * MS);
+    // The `SET … NX` finds its key present, so it sets no TTL.
     let lines = ["SET a 1 EX 9", "SET b 1", "SET session 2 NX EX 9", "TTL session", "EXPIRE b 9"];
     let tokens = lines.map(|line| cluster.send(node, line));
     let is_unknown = tokens.map(|token| matches!(cluster.reply(token).0, ClientReply::Unknown));
     assert_eq!(is_unknown, [true, false, false, false, true]);
 }
 
-/// A voter crashes at each stage of a forwarded lock request. Another voter completes it, or returns its stored reply.
+/// A voter crashes at each stage of a forwarded lock request, in steps of 250 µs. Another voter completes the request,
+/// or returns its stored reply.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_survives_its_voter() {
@@ -346,7 +369,8 @@ fn a_forwarded_lock_survives_its_voter() {
     }
 }
 
-/// The baseline is level 28, the behaviour of 0.9.0, which reads no clocks along with a proposal.
+/// Compares this build with wire level 28 (release 0.9.0), where a voter does not read the other voters' clocks along
+/// with a proposal.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
@@ -374,7 +398,8 @@ fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
     }
 }
 
-/// Clock readings are then slow, and queue behind values. That must not be mistaken for a pause.
+/// On narrow links, clock readings are slow and queue behind large values. A voter must not mistake that delay for a
+/// pause of its machine.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn locks_are_granted_beside_large_values_and_a_slow_voter() {
@@ -396,6 +421,7 @@ fn locks_are_granted_beside_large_values_and_a_slow_voter() {
             cluster.advance(300 * MS);
             tokens.extend(nodes.map(|node| cluster.send(node, "SET session 1 EX 9")));
             cluster.advance(700 * MS);
+            // Wait for all replies before the voter crashes in the next round.
             if round == 5 {
                 tokens.iter().for_each(|token| _ = cluster.reply(*token));
             }
@@ -410,7 +436,7 @@ fn locks_are_granted_beside_large_values_and_a_slow_voter() {
 }
 
 /// The whole network is down for 7 s. Before and during that, clients at every node send more writes than a voter
-/// proposes at once.
+/// proposes at once. Each must be answered in time, and applied at most once.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
@@ -423,6 +449,7 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
                 tokens.extend((0..4).map(|node| cluster.send(node, "INCRBY count 1")));
                 cluster.advance(if round < 4 { MS / 4 } else { 10 * MS });
                 if round == 3 {
+                    // Every node is on a side of its own.
                     cluster.world.set_places(&[0, 1, 2, 3]);
                 }
             }
@@ -445,6 +472,7 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
             let done = count(|it| matches!(it, ClientReply::Answer(..)));
             let unknown = count(|it| matches!(it, ClientReply::Unknown));
             cluster.advance(5 * SECOND);
+            // A request at each node settles its writes of unknown outcome. So the last of these totals must be final.
             let totals = [0, 1, 2, 3, 0].map(|node| cluster.answer(node, "INCRBY count 0"));
             cluster.advance(5 * SECOND);
             let Answer::Integer(total) = cluster.answer(0, "INCRBY count 0") else {
@@ -456,7 +484,7 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
     }
 }
 
-/// Each write has its own timeout, even if it shares a log entry with writes that have waited longer.
+/// Each write has its own timeout of 4.5 s, even if it shares a log entry with writes that have waited longer.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_is_not_given_up_with_an_older_one() {
@@ -464,6 +492,7 @@ fn a_write_is_not_given_up_with_an_older_one() {
         let mut cluster = TimingCluster::new(is_partitioned);
         let node = cluster.voters[0];
         cluster.world.plan.detection = 20 * SECOND;
+        // Every node is on a side of its own.
         cluster.world.set_places(&[0, 1, 2, 3]);
         let tokens = Vec::from_iter((0..60).map(|_| {
             cluster.advance(20 * MS);
@@ -475,6 +504,7 @@ fn a_write_is_not_given_up_with_an_older_one() {
     }
 }
 
+/// The round trip of 4.8 s exceeds the usual timeout of a write, and the write must succeed nevertheless.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_over_slow_links_gets_more_time() {

@@ -1,9 +1,12 @@
 //! A *trial*: one run of a plan under all checkers, and its result.
 //!
-//! [`run`] drives a world step by step, writes its trace, and passes each step to a checker. There are three checkers,
-//! because three kinds of cluster have different guarantees: `check` for eventual mode, `strong_check` for a cluster with a
-//! log, and `partitioned`. The checker also drives the phase after the faults: the wait for convergence, and the final
-//! reads.
+//! [`run`] drives a world (a simulated cluster) step by step, writes its trace (a `Story`), and passes each step to a
+//! checker. There are three checkers, because three kinds of cluster have different guarantees: `check` for eventual
+//! mode, `strong_check` for a cluster with a log, and `partitioned`. The checker also drives the phase after the
+//! injected faults: the wait for convergence, and the final reads.
+//!
+//! The type `Fault` is an invariant violation that a checker has found, not an injected fault. The first one ends the
+//! run.
 
 use std::time::Duration;
 
@@ -32,7 +35,7 @@ use crate::protocol::wire::outcome::Token;
 /// How often a world in eventual mode is polled for convergence.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The length of the final idle period, in round intervals.
+/// The length of the final idle period, in intervals between gossip rounds.
 const QUIET_ROUNDS: u32 = 3;
 
 /// The result of a run.
@@ -102,11 +105,15 @@ pub struct VerdictJson {
 /// A run in progress.
 pub(super) struct Trial<'a, J> {
     pub(super) world: World,
+    /// The checker for this kind of cluster.
     pub(super) checks: J,
+    /// This field and the next two are extra clients, each with checks of its own. They are idle unless the checker
+    /// starts them.
     pub(super) streams: Streams,
     pub(super) pipelines: Pipelines,
     guarantees: GuaranteeChecker,
     story: Option<&'a mut Story>,
+    /// The result so far.
     verdict: Verdict,
 }
 
@@ -132,9 +139,9 @@ pub(super) trait TrialChecker: Sized {
 
 /// Runs a plan under all checkers, and writes its trace to `story`.
 ///
-/// Some of the plan's requests are sent as scripts and transactions, and a cluster with a log also gets a stream and
-/// pipelines. If the seed is a multiple of 16, the nodes are held at the oldest wire level, and with seeds 2, 6, 10, …
-/// at the previous release's.
+/// Some of the plan's requests are sent as scripts and transactions, and a cluster with a log also gets clients that
+/// use a Redis stream and pipelines. If the seed is a multiple of 16, the nodes are limited to the oldest wire level,
+/// and with seeds 2, 6, 10, … to the previous release's.
 pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
     let setup = Setup::trial(&plan);
     let world = World::with_setup(plan, setup, story.is_some());
@@ -159,6 +166,7 @@ pub(super) fn run_with_checker<J: TrialChecker>(
     });
     let Trial { world, checks, story, mut verdict, .. } = trial;
     story.into_iter().for_each(|story| story.end(&world, fault.as_ref()));
+    // A run that has converged reports only the messages until then, which `record_convergence` has saved.
     if verdict.converged_after.is_none() {
         verdict.tally = *world.tally();
     }
@@ -167,6 +175,7 @@ pub(super) fn run_with_checker<J: TrialChecker>(
 }
 
 impl<J: TrialChecker> Trial<'_, J> {
+    /// Performs and checks all events up to `end`.
     pub(super) fn run_until(&mut self, end: Time) -> Result<(), Fault> {
         while let Some(event) = self.world.next_event(end) {
             self.step(event)?;
@@ -174,7 +183,8 @@ impl<J: TrialChecker> Trial<'_, J> {
         Ok(())
     }
 
-    /// Runs until `holds`, which is polled every `interval`. Returns false if that takes longer than `timeout`.
+    /// Runs until `condition` is true, and polls it every `interval`. Returns false if that takes longer than
+    /// `timeout`.
     pub(super) fn wait_for(
         &mut self,
         timeout: Duration,
@@ -191,6 +201,8 @@ impl<J: TrialChecker> Trial<'_, J> {
         Ok(true)
     }
 
+    /// Performs one event, traces it and checks it. A violation that is found before the event is returned only after
+    /// it, so that the trace shows the event.
     pub(super) fn step(&mut self, event: SimEvent) -> Result<(), Fault> {
         self.verdict.steps += 1;
         let (before, timer) = match &event {
@@ -246,24 +258,25 @@ impl<J: TrialChecker> Trial<'_, J> {
         self.story.is_some()
     }
 
+    /// Returns a violation that `checker` has found now, with the description `what`.
     pub(super) fn fault(&self, node: Option<usize>, checker: &'static str, what: String) -> Fault {
         Fault { at: self.world.now(), node, checker, what }
     }
 }
 
-/// A trial in eventual mode has four phases: load and faults; convergence within a time limit; a wait in which leftover
-/// exchanges time out; and an idle period, in which nodes only open rounds that find no difference. Contents are
-/// compared at convergence and at the end.
+/// A trial in eventual mode has four phases: load and faults; convergence within a time limit; a wait in which
+/// tombstones are collected and leftover exchanges time out; and an idle period, in which nodes only open rounds that
+/// find no difference. `Checks::finish` compares the nodes' contents, at convergence and at the end.
 impl TrialChecker for Checks {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         let plan = trial.world.plan();
         // With one peer per round, this lets every member exchange with every other a few times.
         let rounds = u32::try_from(4 * plan.nodes + 20).unwrap_or(u32::MAX);
         let (interval, all_pairs_time) = (plan.settings.interval, plan.settings.interval * rounds);
-        // Allow for reconnections, for stalled exchanges to time out, and for nodes that all resync to stop waiting for
-        // a donor.
+        // Allow for reconnections, for stalled exchanges to time out (`PATIENCE`), and for nodes that all resync to
+        // stop waiting for a full copy (`LONELY_MAX`).
         let timeout = plan.detection * 3 + PATIENCE * 3 + LONELY_MAX + all_pairs_time;
-        // Purging needs a few expiry watermarks from each member, well after the last expiry.
+        // An expired key is purged only after `GRACE`, and after a few expiry watermarks from each member.
         let expiring =
             if plan.has_deadlines() { SCENARIO_TTL_MAX + 2 * GRACE } else { Duration::ZERO };
         trial.run_until(trial.world.faults_end())?;
@@ -276,11 +289,13 @@ impl TrialChecker for Checks {
         }
         trial.record_convergence();
         trial.checks.finish(&trial.world)?;
+        // A timeout is not an error here, because the last `finish` reports what is left.
         trial.wait_for(all_pairs_time + expiring, POLL_INTERVAL, |it| it.world.has_collected())?;
         // Let any stalled exchange time out.
         trial.run_until(trial.world.now() + PATIENCE + PATIENCE / 2)?;
         trial.world.reset_tally();
         trial.run_until(trial.world.now() + interval * QUIET_ROUNDS)?;
+        // Check that the idle nodes have only opened rounds.
         trial.checks.quiet(&trial.world)?;
         trial.checks.finish(&trial.world)
     }
@@ -354,15 +369,16 @@ mod tests {
     use super::*;
     use crate::sim::scenario::Scenario;
 
-    /// A value reaches only one other node, which is away when the writer deletes the value right afterwards. The
-    /// others collect the tombstone without ever having seen the value.
+    /// At this seed, a value reaches only one other node, which is away when the writer deletes the value right
+    /// afterwards. The others collect the tombstone without ever having seen the value.
     #[test]
     fn a_deleted_value_held_only_by_an_absent_node_stays_deleted() {
         let verdict = run(Scenario::named("returns").unwrap().plan(800_879, None), None);
         assert_eq!(verdict.fault, None);
     }
 
-    /// A node is retired while it rewrites its roster entry with the same counter. It must still be readmitted.
+    /// A node is retired while it rewrites its roster entry, and both entries get the same Lamport counter. The node
+    /// must still be readmitted.
     #[test]
     fn two_entries_with_one_counter_do_not_shut_a_node_out() {
         let verdict = run(Scenario::named("returns").unwrap().plan(269_663, None), None);

@@ -1,8 +1,9 @@
 //! Fault triggers (`Turn`s): acts that run when a switch to strong mode reaches a given step.
 //!
-//! A plan's acts have fixed times and nodes, but the time and the participants of a step are not known in advance. A
-//! trigger's acts therefore use delays, and node numbers relative to one participant. They are added to the plan when
-//! the trigger fires.
+//! An *act* is a fault or a command in a run's plan. Acts have fixed times and nodes, but the time and the participants
+//! of a switch's step are not known in advance. A trigger's acts therefore use delays, and node numbers relative to one
+//! participant. For example, a trigger can crash the switch's driver 1 ms after the second member is fenced. The acts
+//! are added to the plan when the trigger fires.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ pub use super::plan::Turn;
 pub use super::plan::{Step, Whom};
 
 impl World {
-    /// Fires the triggers that wait for this message of strong mode.
+    /// Counts an arriving message of strong mode for the triggers that wait for its step. Fires and removes those that
+    /// have reached their count.
     pub(super) fn fire_triggers(&mut self, from: usize, to: usize, message: &StrongMessage) {
         if self.plan.turns.is_empty() {
             return;
@@ -47,6 +49,8 @@ impl World {
         self.plan.turns = triggers;
     }
 
+    /// Adds a trigger's acts to the plan, with `node_zero` in the place of node 0. Adds none unless all of them run
+    /// before the faults end, so that no fault is left without its repair.
     fn schedule_triggered(&mut self, first: usize, acts: Vec<(Duration, Act)>) {
         let last = acts.iter().map(|(after, _)| *after).max().unwrap_or_default();
         if self.now + last < self.faults_end() {

@@ -1,8 +1,11 @@
 //! The *world*: a simulated cluster in one thread and in virtual time.
 //!
-//! The caller drives a world one step at a time: [`World::next`] advances time to the next event and returns it, and
-//! [`World::perform`] executes it. Between the two, checkers can inspect all state. The world owns the clock, the
-//! network and the machines. A machine has a disk, and a `host` while it runs.
+//! A world executes a `Plan`, which lists timed *acts*: client requests, faults and operator commands. The caller
+//! drives it one step at a time: [`World::next`] advances time to the next event and returns it, and [`World::perform`]
+//! executes it. Between the two, checkers can inspect all state.
+//!
+//! The world owns the clock, the network and the machines. A machine has a disk, and while it runs also a `host`, which
+//! holds its replicas. Machines are identified by their index.
 //!
 //! The same plan gives the same run, step by step, and a shard sees the world only through its inputs.
 //!
@@ -58,13 +61,14 @@ impl fmt::Debug for World {
     }
 }
 
-/// A machine.
+/// A machine: the state of a node that outlives its process.
 #[derive(Default)]
 pub(super) struct Node {
+    /// The running process; `None` while the node is stopped.
     host: Option<Host>,
     /// How often it has started.
     incarnation: u32,
-    /// The number of the last incarnation under which it has written.
+    /// The highest protocol incarnation number that it has used. Without a disk, the next start continues from here.
     last_incarnation: u64,
     pub(super) disk: Disk,
     pub(super) paused: bool,
@@ -81,10 +85,11 @@ pub(super) struct Node {
     queued_events: VecDeque<SimEvent>,
     /// The transfer frames that arrived while it was paused.
     queued_frames: Vec<MessageInFlight>,
-    /// Whether a tick of its transfers is scheduled.
+    /// Whether a tick of its large-value transfers is scheduled.
     is_ticking: bool,
+    /// When the host wants its next wake-up.
     wants_wake: Option<Time>,
-    /// The earliest wake that is scheduled.
+    /// The earliest wake-up that is in the schedule. Entries cannot be cancelled, so it may be obsolete.
     wake_scheduled: Option<Time>,
     /// For each peer, the number of the connection that this node believes to be up; 0 for none.
     pub(super) connections: Sparse<u32>,
@@ -100,10 +105,12 @@ pub struct World {
     pub(super) nodes: Vec<Node>,
     /// The outputs of the last step.
     pub(super) effects: Effects,
+    /// Whether the last step's messages are kept in `sent`.
     keeps_sent: bool,
     sent: Vec<Sent>,
-    /// The replication messages that were sent, and the routed ones.
+    /// Counts the replication messages and transfer frames that were sent.
     tally: Tally,
+    /// Counts the messages of a partitioned cluster's routing layer.
     pub(super) routed: Count,
     /// The sender, receiver and size of each frame sent over a link. Recorded only if a caller sets and drains it.
     pub(super) sent_frames: Option<Vec<(usize, usize, usize)>>,
@@ -111,7 +118,8 @@ pub struct World {
     pub(super) tamper: Option<Tamper>,
 }
 
-/// A test hook that modifies a message as it is sent, or drops it by returning `false`.
+/// A test hook that modifies a message as it is sent, or drops it by returning `false`. It gets the sender's shard and
+/// the first receiver.
 #[cfg(test)]
 pub(super) type Tamper = Box<dyn FnMut(&Shard, usize, &mut Envelope) -> bool>;
 
@@ -137,7 +145,8 @@ impl Node {
         self.host.is_some()
     }
 
-    /// Returns whether it was paused.
+    /// Ends a pause. If the clocks were stopped for long enough, they stay behind by that time. Returns whether the
+    /// node was paused.
     fn unpause(&mut self, now: Time) -> bool {
         let missed = self.clocks_stopped.take().map(|at| now.since(at));
         self.clock_lag += missed.filter(|it| *it >= CLOCK_STOP_MIN).unwrap_or_default();
@@ -154,8 +163,8 @@ impl World {
         Self::with_setup(plan, setup, keeps_sent)
     }
 
-    /// Creates a world with further settings. With a shard layout, the plan's timeline starts only at
-    /// [`World::begin_load`].
+    /// Creates a world with further settings. With a shard layout, the cluster has to form first, so the caller starts
+    /// the plan's timeline with [`World::begin_load`].
     pub(super) fn with_setup(plan: Plan, setup: Setup, keeps_sent: bool) -> Self {
         let nodes =
             (0..plan.nodes).map(|node| Node { is_known: node < setup.seeds, ..Node::default() });
@@ -224,7 +233,7 @@ impl World {
         &self.effects.output
     }
 
-    /// The requests whose answers went out to clients in the last step.
+    /// Returns the tokens of the requests whose replies went out to clients in the last step.
     pub fn released(&self) -> &[Token] {
         &self.effects.released
     }
@@ -244,7 +253,7 @@ impl World {
         (self.tally, self.routed) = Default::default();
     }
 
-    /// Whether all nodes are up and report the same summary, and none is resyncing.
+    /// Whether all nodes are up and have the same version vector and fingerprint, and none is resyncing.
     pub fn is_converged(&self) -> bool {
         let mut summaries = self.shards().map(|(_, shard)| shard.summary());
         let first = summaries.next();
@@ -315,7 +324,7 @@ impl World {
         last_dot(self.shard(node)?)
     }
 
-    /// How many frames a node has written; after a crash, how many are left.
+    /// How many frames a node's journal has; after a crash, how many are left.
     pub fn frames(&self, node: usize) -> usize {
         self.nodes[node].disk.end()
     }
@@ -345,11 +354,12 @@ impl World {
         self.nodes[node].is_up() && !self.is_paused(node)
     }
 
-    /// Whether a client waits for a running node.
+    /// Whether any running node owes a client a reply.
     pub(super) fn owes_reply(&self) -> bool {
         self.hosts().any(|(_, host)| host.owes_reply())
     }
 
+    /// Whether a node is up, and has not restarted since its start number `incarnation`.
     pub(super) fn still_runs(&self, node: usize, incarnation: u32) -> bool {
         self.nodes[node].is_up() && self.incarnation(node) == incarnation
     }
@@ -373,7 +383,8 @@ impl World {
         Some(recovery.into_shard(Config::new(id, Origin::of(id, 1), 0), 0).0)
     }
 
-    /// Schedules the plan's acts, whose times count from `warm_up` after the start.
+    /// Schedules the plan's acts, the changes of link delays, and the end of the faults. Their times count from
+    /// `warm_up` after the start.
     pub(super) fn begin_load(&mut self, warm_up: Duration) {
         self.plan.warm_up = warm_up;
         let begin = Time::START + warm_up;
@@ -387,6 +398,7 @@ impl World {
         self.schedule.push(self.faults_end(), Due::Act(u32::MAX));
     }
 
+    /// Returns the virtual time at which all faults end.
     pub(super) fn faults_end(&self) -> Time {
         Time::START + self.plan.warm_up + self.plan.faults_end
     }
@@ -431,7 +443,7 @@ impl World {
         self.sent.clear();
     }
 
-    /// Gives a running node an input, and carries out its syncs, messages and timer.
+    /// Runs `input` on a node's host, if the node is up, and then carries out the host's syncs, messages and timer.
     pub(super) fn with_host(&mut self, node: usize, input: impl FnOnce(&mut HostContext<'_>)) {
         let (now, lag) = (self.clock(node), self.nodes[node].clock_lag);
         let Self { plan, setup, nodes, effects, .. } = self;
@@ -451,6 +463,7 @@ impl World {
         self.set_wake(node, wake);
     }
 
+    /// Records when a node wants to wake, and schedules that unless an entry at or before that time exists.
     fn set_wake(&mut self, node: usize, wake: Option<Time>) {
         let state = &mut self.nodes[node];
         state.wants_wake = wake;
@@ -495,7 +508,8 @@ impl World {
             Due::Sync { node, frames, .. } => {
                 self.unless_paused(Happening::Synced { node: node as usize, frames })
             }
-            // The node has crashed since, and would never learn that this link is down.
+            // The node has stopped since it connected. It would never learn that this link is down, so drop the
+            // `PeerUp`.
             Due::PeerUp(node, peer)
                 if self.nodes[node as usize].connections[peer as usize] == 0 =>
             {
@@ -505,7 +519,7 @@ impl World {
                 let (node, peer) = (node as usize, peer as usize);
                 self.unless_paused(Happening::PeerUp { node, peer })
             }
-            // No timeout fires while the node's clocks are stopped.
+            // No timeout fires while the node's clocks are stopped, so try again later.
             Due::PeerDown { node, .. } if self.nodes[node as usize].clocks_stopped.is_some() => {
                 self.schedule.push(self.now + self.plan.detection, due);
                 None
@@ -557,6 +571,7 @@ impl World {
         }
     }
 
+    /// Returns the event for the plan's act with this index.
     fn planned_event(&mut self, number: u32) -> Option<SimEvent> {
         let (_, act) = &self.plan.acts[number as usize];
         match act {
@@ -566,6 +581,7 @@ impl World {
                 let requests = tokens.zip(requests.iter().cloned()).collect();
                 self.unless_paused(Happening::Requests { node: *node, requests })
             }
+            // A paused node cannot take an operator's command, so the command is dropped.
             Act::Retire { node, .. } | Act::Rebuild(node) | Act::Leave(node) | Act::Go(node)
                 if self.nodes[*node].paused =>
             {
@@ -575,6 +591,8 @@ impl World {
         }
     }
 
+    /// Handles a scheduled wake-up. Returns an event if the node's timer is due. Otherwise the entry was obsolete, and
+    /// the time that the node wants is scheduled instead.
     fn wake_event(&mut self, node: usize) -> Option<SimEvent> {
         let now = self.now;
         let state = &mut self.nodes[node];
@@ -605,10 +623,10 @@ impl World {
         state.is_up().then_some(event)
     }
 
-    // The plan's acts.
-
+    /// Executes a fault, a repair or an operator's command.
     fn act(&mut self, act: Act) {
         match act {
+            // Clients' requests arrive as `Happening::Requests` instead.
             Act::Ask { .. } => {}
             Act::Cut { from, to, one_way } => {
                 for &one in &from {
@@ -639,6 +657,7 @@ impl World {
             Act::Restart(node) => self.restart(node),
             Act::SlowDisk(node) => self.nodes[node].disk.is_slow = true,
             Act::Copy(node) => self.nodes[node].disk.copy(),
+            // `BringBack` restores the copy. A running node's disk cannot be replaced.
             Act::BringBack(node) | Act::Wipe(node) if self.nodes[node].is_up() => {}
             Act::BringBack(node) => self.nodes[node].disk.restore_copy(),
             Act::Wipe(node) => self.nodes[node].disk = Disk::default(),
@@ -687,6 +706,7 @@ impl World {
         self.with_host(node, |host| host.start());
     }
 
+    /// Resumes a paused node, and delivers what arrived during the pause.
     fn resume(&mut self, node: usize) {
         if !self.nodes[node].unpause(self.now) {
             return;
@@ -713,6 +733,7 @@ impl World {
         self.stop(node);
     }
 
+    /// Discards a node's in-memory state and closes its connections. Its peers notice only after the detection time.
     fn stop(&mut self, node: usize) {
         let state = &mut self.nodes[node];
         let Some(host) = state.host.take() else { return };
@@ -731,13 +752,14 @@ impl World {
         }
     }
 
-    /// Shuts a node down gracefully: it syncs, and sends the replies and messages that waited for that.
+    /// Shuts a node down gracefully: it syncs, and sends the replies and messages that waited for that sync.
     fn shut_down(&mut self, node: usize) {
         self.with_host(node, |host| host.shut_down());
         self.stop(node);
     }
 
-    /// Makes a peer push a delayed write to `node`. It is the only write of an origin that has long been gone.
+    /// Makes a peer push a delayed write with the Lamport counter `counter` to `node`. It is the only write of an
+    /// origin that has long been gone.
     fn push_delayed_write(&mut self, node: usize, counter: u64, value: &[u8]) {
         let Some((_, peer)) = self.shards().find(|(peer, _)| *peer != node) else { return };
         let origin = Origin::of(NodeId(1), 1);
@@ -764,7 +786,7 @@ pub(super) fn keeps_backlog(shard: &Shard) -> bool {
     shard.members().any(|(node, _)| shard.roster().has_backlog(node))
 }
 
-/// The node of an id.
+/// Returns the index of the node with this id.
 pub(super) fn number_of(id: NodeId) -> usize {
     usize::try_from((id.0 >> ID_SHIFT) - 1).expect("ids have small numbers here")
 }

@@ -1,5 +1,5 @@
-//! A simulated client connection. As in the Redis listener, `protocol::order` says which path each command takes, and
-//! which must wait for the replies to earlier ones.
+//! Submits a simulated client's pipeline to its node. As in the Redis listener, `protocol::order` says which path each
+//! command takes, and which commands must wait for the replies to earlier ones.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -16,7 +16,9 @@ use crate::sim::requests::{Command, Prepared};
 
 /// A pipeline that is partly submitted.
 pub(super) struct Connection {
+    /// The tokens of the submitted commands that have no reply yet.
     awaited: BTreeSet<Token>,
+    /// The commands that are submitted once all those replies have arrived.
     rest: VecDeque<(Token, Command)>,
 }
 
@@ -26,6 +28,7 @@ impl HostContext<'_> {
         if self.setup.has(Defect::ReversesPipelines) {
             pipeline.reverse();
         }
+        // A single command on an unpartitioned node has no order to keep.
         if let ([(token, command)], None) = (&pipeline[..], &self.host.partition) {
             self.execute_alone(*token, command);
             return self.finish_pipeline();
@@ -33,7 +36,8 @@ impl HostContext<'_> {
         self.submit_run(pipeline.into());
     }
 
-    /// Resumes a connection if this was the last reply that it waited for.
+    /// Records that the reply with this token has reached its client. If its connection waits for no other reply,
+    /// submits that connection's next commands.
     pub(super) fn resume(&mut self, token: Token) {
         let is_free = |it: &mut Connection| it.awaited.remove(&token) && it.awaited.is_empty();
         if let Some(at) = self.host.connections.iter_mut().position(is_free) {
@@ -42,12 +46,13 @@ impl HostContext<'_> {
         }
     }
 
-    /// Submits a single command, outside any pipeline, to the home replica.
+    /// Submits a single command, outside any pipeline, to the home replica. An invalid command gets `Reply::Nothing`.
     pub(super) fn execute_alone(&mut self, token: Token, command: &Command) {
         let prepared = self.prepare(token, command);
         match prepared.as_ref().and_then(|it| it.task(self.setup.wall(self.host.number, self.now)))
         {
             Some(task) => {
+                // Treat every fourth read as if it followed its client's writes, so that reads also go through the log.
                 let in_order = self.setup.orders_some_reads && token.0.is_multiple_of(4);
                 self.execute(token, &task, in_order);
             }
@@ -58,8 +63,10 @@ impl HostContext<'_> {
         }
     }
 
+    /// Processes the home replica's output after a client's commands.
     pub(super) fn finish_pipeline(&mut self) {
-        // Like the real listener, the host calls the shard again, so pushes may be held back for batching.
+        // `comes_back` promises that the host calls the shard again, as the real listener does. The shard may then hold
+        // its pushes back to batch them.
         self.host.replicas.iter_mut().for_each(|home| home.output.comes_back = true);
         self.process_output(self.home());
     }
@@ -107,7 +114,8 @@ impl HostContext<'_> {
         Some(prepared)
     }
 
-    /// Submits a task to the home replica. Returns whether its outcome comes later.
+    /// Submits a task to the home replica. With `in_order`, a read must follow the writes before it. Returns whether
+    /// the outcome comes later.
     fn execute(&mut self, token: Token, task: &Task<'_>, in_order: bool) -> bool {
         let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else {
             return false;
@@ -116,9 +124,11 @@ impl HostContext<'_> {
             output.reply.push((token, Reply::Unwritable));
             return false;
         }
+        // `dice` seeds the command's random choices.
         let moment = Moment { wall: self.setup.wall(self.host.number, self.now), dice: token.0 };
         let submission = Submission { in_order, ..Submission::new(token, task, moment) };
         let Some(outcome) = shard.submit(self.now, submission, output) else { return true };
+        // Queue the immediate outcome like a later one, so that `process_output` delivers both kinds.
         shard.answered().push((token, outcome));
         false
     }

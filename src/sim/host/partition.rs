@@ -1,6 +1,8 @@
 //! The parts of a simulated node that only a partitioned cluster has: data replicas and routes.
-//! `protocol::cluster::host` drives them, as in the server. A *pass* is one reconciliation of the node with the
-//! placement table.
+//!
+//! `protocol::cluster::host` drives them, as in the server, through the trait that is implemented at the end of this
+//! file. A *pass* is one reconciliation of the node with the placement table: the node creates and deletes replicas,
+//! and may propose a change of the table to the control shard. The `Defect` branches inject bugs, to test the checkers.
 
 use crate::protocol::cluster::split::{self, Split};
 use crate::protocol::command::task::Task;
@@ -29,22 +31,28 @@ use crate::protocol::strong::event::Submission;
 use crate::protocol::time::Time;
 use crate::sim::defect::Defect;
 
+/// A node's placement and routing state.
 pub(super) struct Partition {
     layout: Layout,
+    /// The settings from which data replicas are started.
     pub(super) template: Template,
+    /// Decides what each pass does.
     agent: NodeAgent,
+    /// When the next pass is due.
     pub(super) pass_at: Option<Time>,
     last_pass_at: Time,
     /// The agent's proposal that is in flight.
     proposal: Option<(Token, Proposal)>,
     /// The last token given to a proposal.
     last_token: u64,
-    /// The table that the routes follow.
+    /// The placement table that the routes follow.
     stored: Arc<StoredTable>,
+    /// The peers that have a link, with their round trips.
     pub(super) links: BTreeMap<NodeId, Duration>,
-    /// Each is created at its first use, which keeps large clusters small in memory.
+    /// A shard's route is created at its first use, which keeps large clusters small in memory.
     routes: BTreeMap<ShardId, Route<CallWaiter>>,
-    /// The incarnation and wire level for tickets as of the last pass, for routes that are created later.
+    /// The incarnation and wire level with which routes issue tickets for forwarded writes, as of the last pass. They
+    /// are kept for routes that are created later.
     tickets: Option<(u64, u8)>,
 }
 
@@ -55,7 +63,7 @@ pub(in crate::sim) enum Report {
 }
 
 impl Host {
-    /// The table that this node follows; empty without a layout.
+    /// Returns the placement table that this node follows. It is empty in an unpartitioned cluster.
     pub(in crate::sim) fn stored(&self) -> Arc<StoredTable> {
         self.partition.as_ref().map(|partition| Arc::clone(&partition.stored)).unwrap_or_default()
     }
@@ -66,7 +74,7 @@ impl Host {
 }
 
 impl HostContext<'_> {
-    /// Tries once to commit an operator's edit of the table.
+    /// Tries once to commit an operator's edit of the placement table, by compare-and-set. The outcome is ignored.
     pub(in crate::sim) fn edit(&mut self, edit: impl FnOnce(&mut Table)) {
         let Some(stored) = self.host.shard(CONTROL).and_then(StoredTable::read) else { return };
         let mut draft = stored.table.clone();
@@ -76,6 +84,7 @@ impl HostContext<'_> {
         }
     }
 
+    /// Handles an encoded message of `protocol::cluster` from another node.
     pub(in crate::sim) fn receive_routed(&mut self, from: usize, frame: &[u8]) {
         let decoded = Message::decode(frame).and_then(Result::ok);
         let (shard, message) = decoded.expect("what was encoded can be decoded");
@@ -99,6 +108,7 @@ impl HostContext<'_> {
         }
     }
 
+    /// Runs one pass, and schedules the next.
     pub(super) fn reconcile_pass(&mut self) {
         let (now, setup) = (self.now, self.setup);
         let Host { partition: Some(partition), replicas, .. } = &mut *self.host else { return };
@@ -121,7 +131,7 @@ impl HostContext<'_> {
             (now, (has_control || is_searching).then_some(next));
     }
 
-    /// Handles the control shard's outcome for a proposal.
+    /// Handles the control shard's outcome for the agent's proposal. Ignores the outcome of any other proposal.
     pub(super) fn on_proposal_outcome(&mut self, token: Token, outcome: &Outcome) {
         let (now, partition) = (self.now, self.partition());
         let Some((_, proposal)) =
@@ -136,6 +146,7 @@ impl HostContext<'_> {
         }
     }
 
+    /// Tells the data replicas and routes that a link has come up with this round trip, or has gone down (`None`).
     pub(super) fn follow_link(&mut self, peer: NodeId, round_trip: Option<Duration>) {
         let partition = self.partition();
         partition.links.remove(&peer);
@@ -144,8 +155,9 @@ impl HostContext<'_> {
         host::on_link_change(self, &stored.table, &links, peer);
     }
 
-    /// Executes a task at the node's own replica if it `may_bypass` the route, or else adds it to `outbound`. Returns
-    /// whether it was added.
+    /// Executes a task directly at the node's own replica, if `may_bypass` and that replica allow it. Otherwise adds
+    /// the task to `outbound`, for `send_batches`. Returns whether the client must wait for the reply before its next
+    /// run of commands.
     pub(super) fn route(
         &mut self,
         token: Token,
@@ -167,6 +179,7 @@ impl HostContext<'_> {
         true
     }
 
+    /// Hands each shard's batch of tasks to that shard's route.
     pub(super) fn send_batches(&mut self, outbound: Outbound) {
         let now = self.now;
         for (shard, calls) in outbound.into_batches() {
@@ -174,6 +187,7 @@ impl HostContext<'_> {
         }
     }
 
+    /// Delivers a message to this node itself, or leaves it for the world to send.
     pub(super) fn send_routed(&mut self, shard: ShardId, outgoing: Outgoing) {
         if outgoing.to == id_of(self.host.number) {
             host::receive(self, outgoing.to, shard, outgoing.message)
@@ -217,6 +231,7 @@ impl HostContext<'_> {
         self.host.partition.as_mut().expect("only a host with a layout gets here")
     }
 
+    /// Submits a compare-and-set of the placement table to the control shard. Returns the token of its outcome.
     fn propose(&mut self, proposal: &Proposal) -> Token {
         self.partition().last_token += 1;
         let (token, task) = (Token(self.partition().last_token), proposal.operation().into());
@@ -236,8 +251,10 @@ impl HostContext<'_> {
         token
     }
 
+    /// Passes an event to a data replica's agent, and carries out the output.
     fn notify_agent(&mut self, shard: ShardId, event: Event) {
         let Some(replica) = self.host.replica(shard) else { return };
+        // Only the pushes of clients' writes may be held back for batching.
         replica.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         replica.with_agent(self.now, self.setup, |agent, step| agent.handle(step, event));
         self.process_output(shard);
@@ -274,6 +291,7 @@ impl host::Host for HostContext<'_> {
         let Ok(at) = self.host.index(shard) else { return };
         let (replica, durable) = (self.host.replicas.remove(at), self.disk.durable());
         self.disk.delete(shard);
+        // The replica's actions that still wait for a sync are lost with it.
         self.host.waiting.retain(|(position, owner, _)| *owner != shard || *position <= durable);
         self.effects.reports.push(Report::Deleted(Box::new(replica.shard)));
     }
@@ -336,6 +354,7 @@ impl host::Host for HostContext<'_> {
     }
 
     fn send(&mut self, to: NodeId, shard: ShardId, message: Message) {
+        // Journal position 0 is always durable, so the message leaves at the end of this step.
         self.host.waiting.push((0, shard, Deferred::Send(Outgoing { to, message })));
     }
 

@@ -1,4 +1,8 @@
-//! Sends and delivers a world's messages. As in the server, large ones travel as transfers.
+//! Sends and delivers a world's messages.
+//!
+//! As in the server, a message with large values travels as a *transfer* (`protocol::transfer`). It is split into an
+//! *outline*, which has the small bytes inline and names each large *part* by its hash. The sender *offers* the
+//! outline, and the parts that the receiver lacks follow in separate frames.
 
 use std::sync::Arc;
 
@@ -17,16 +21,18 @@ use crate::sim::plan::{Delivery, id_of};
 use crate::sim::schedule::{Due, MessageBody, MessageInFlight, Payload, to_u32};
 
 impl World {
-    /// Gives the messages of a step to the network.
+    /// Gives the network everything that a node has sent in this step: replication messages, transfer frames, and a
+    /// partitioned cluster's routed messages.
     pub(super) fn send_all(&mut self, from: usize) {
         let mut sends = std::mem::take(&mut self.effects.output.send);
         sends.drain(..).for_each(|send| self.send_replication(from, send));
-        // The memory is kept for the next step.
+        // Put the empty vector back, so that the next step reuses its memory.
         self.effects.output.send = sends;
         let packets = std::mem::take(&mut self.effects.packets);
         self.send_packets(from, packets);
         for (shard, outgoing) in std::mem::take(&mut self.effects.routed) {
             let (to, frame) = (number_of(outgoing.to), Bytes::from(outgoing.message.encode(shard)));
+            // `cut` splits off the message's large parts, and returns `None` if it has none.
             let outline = self.outline(from, outgoing.message.cut(shard, &frame));
             let offer = outline.and_then(|it| self.offer(from, to, &it));
             let body = offer.unwrap_or_else(|| MessageBody::Routed(Arc::new(frame.into())));
@@ -37,6 +43,7 @@ impl World {
         }
     }
 
+    /// Sends a replication message to each of its receivers, whole or as an offer.
     fn send_replication(&mut self, from: usize, send: Send) {
         let mut envelope = send.envelope;
         // As in the server, a message carries the wire level of its link.
@@ -82,6 +89,8 @@ impl World {
         Some(MessageBody::Transfer(transfers.offer(self.clock(from), id_of(to), outline)?.0))
     }
 
+    /// Sends transfer frames. Schedules the node's next tick if its transfers are busy, or it has link statistics to
+    /// read.
     fn send_packets(&mut self, from: usize, packets: Vec<Packet>) {
         for Packet { to, lane, bytes } in packets {
             self.tally.add("transfer", bytes.len());
@@ -97,6 +106,7 @@ impl World {
         }
     }
 
+    /// Passes a node its links' statistics, runs the timers of its transfers, and sends the resulting frames.
     pub(super) fn tick_transfers(&mut self, node: usize) {
         self.nodes[node].is_ticking = false;
         let readings = Vec::from_iter(
@@ -114,6 +124,7 @@ impl World {
         self.send_packets(node, packets);
     }
 
+    /// Gives one message or frame to the network, addressed to the receiver's current incarnation.
     fn send(&mut self, from: usize, to: usize, lane: Lane, body: MessageBody) -> Sending {
         let (connection, incarnation) = (self.network.connection(from, to), self.incarnation(to));
         if let Some(carried) = &mut self.sent_frames
@@ -126,10 +137,13 @@ impl World {
         self.network.send(self.now, in_flight, lane, &mut self.schedule)
     }
 
+    /// Handles an arrival, and returns the event for its receiver. Returns `None` if the message is lost, waits at a
+    /// paused node, or is a transfer frame that completes no message.
     pub(super) fn deliver(&mut self, in_flight: MessageInFlight) -> Option<SimEvent> {
         let (from, to) = (in_flight.from as usize, in_flight.to as usize);
         let same_connection = self.network.connection(from, to) == in_flight.connection
             && self.network.is_connected(from, to);
+        // Only `Delivery::Lossy` lets a message outlive its connection.
         if !self.still_runs(to, in_flight.incarnation)
             || (self.plan.delivery == Delivery::Reliable && !same_connection)
         {
@@ -152,7 +166,8 @@ impl World {
         self.unless_paused(event)
     }
 
-    /// Returns the first message that the frame completes, and schedules the others.
+    /// Passes a frame to the receiver's transfers. Returns the first message that the frame completes, and schedules
+    /// the others.
     fn receive_transfer(&mut self, from: usize, to: usize, frame: &[u8]) -> Option<SimEvent> {
         let now = self.clock(to);
         let host = self.nodes[to].host.as_mut()?;
