@@ -21,15 +21,15 @@ pub(crate) enum AnyScenario {
 impl AnyScenario {
     /// Each scenario's name and description.
     pub(crate) fn list() -> impl Iterator<Item = (&'static str, &'static str)> {
-        let others = Self::others().map(|(name, about, _)| (name, about));
-        scenario::all().map(|it| (it.name, it.about)).chain(others)
+        let non_replicated = Self::non_replicated().map(|(name, about, _)| (name, about));
+        scenario::all().map(|it| (it.name, it.about)).chain(non_replicated)
     }
 
     /// Looks up a scenario. The error lists all names.
     pub(crate) fn named(name: &str) -> Result<Self, String> {
         scenario::Scenario::named(name).map(Self::Replicated).or_else(|error| {
-            let names = || Vec::from_iter(Self::others().map(|it| it.0)).join(", ");
-            let found = Self::others().find(|it| it.0 == name);
+            let names = || Vec::from_iter(Self::non_replicated().map(|it| it.0)).join(", ");
+            let found = Self::non_replicated().find(|it| it.0 == name);
             found.map(|it| it.2).ok_or_else(|| format!("{error}, {}", names()))
         })
     }
@@ -54,7 +54,7 @@ impl AnyScenario {
     }
 
     /// Returns all scenarios except the `Replicated` ones, each with its name and description.
-    fn others() -> impl Iterator<Item = (&'static str, &'static str, Self)> {
+    fn non_replicated() -> impl Iterator<Item = (&'static str, &'static str, Self)> {
         let partitioned =
             partitioned::SCENARIOS.iter().map(|it| (it.name, it.about, Self::Partitioned(*it)));
         partitioned

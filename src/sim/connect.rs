@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::happening::Happening;
-use super::schedule::{Due, to_u32};
+use super::schedule::{Scheduled, to_u32};
 use super::world::{Node, World};
 
 /// The longest delay before a node dials a reachable peer.
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// Re-evaluates the links between all pairs of nodes.
-    pub(super) fn links_changed(&mut self) {
+    pub(super) fn reevaluate_all_links(&mut self) {
         for one in 0..self.nodes.len() {
             (one + 1..self.nodes.len()).for_each(|other| self.link_changed(one, other));
         }
@@ -49,18 +49,19 @@ impl World {
             return;
         }
         let is_paused = self.nodes[one].paused || self.nodes[other].paused;
-        let stuck = is_paused || self.network.is_cut(self.now, one, other);
-        let since = self.network.set_stuck(self.now, one, other, stuck);
-        let connected = self.network.is_connected(one, other);
+        let is_stuck = is_paused || self.network.is_cut(self.now, one, other);
+        let newly_stuck_at = self.network.set_stuck(self.now, one, other, is_stuck);
+        let is_connected = self.network.is_connected(one, other);
         if let Some(since) = since
-            && connected
+            && is_connected
         {
             let pair = (to_u32(one), to_u32(other));
-            self.schedule.push(self.now + self.plan.detection, Due::Detect { pair, since });
+            self.schedule
+                .push(self.now + self.plan.detection, Scheduled::ConnectionTimeout { pair, since });
         }
-        if !stuck && !connected {
+        if !is_stuck && !is_connected {
             let wait = self.random_delay(REDIAL_MAX) + self.network.round_trip(one, other);
-            self.schedule.push(self.now + wait, Due::Connect(to_u32(one), to_u32(other)));
+            self.schedule.push(self.now + wait, Scheduled::Connect(to_u32(one), to_u32(other)));
         }
     }
 
@@ -83,8 +84,8 @@ impl World {
             changes.into_iter().flatten().filter(|at| *at > now).min()
         });
         if let Some(next) = next.min() {
-            let due = Due::LinkChanges(to_u32(one), to_u32(other));
-            self.schedule.push(self.now + (next - now), due);
+            let entry = Scheduled::ProfileCutChanges(to_u32(one), to_u32(other));
+            self.schedule.push(self.now + (next - now), entry);
         }
     }
 
@@ -112,14 +113,14 @@ impl World {
     /// Makes `node` learn after `wait` that its current connection to `peer` has ended.
     pub(super) fn schedule_peer_down(&mut self, node: usize, peer: usize, wait: Duration) {
         let connection = self.network.connection(node, peer);
-        let due = Due::PeerDown { node: to_u32(node), peer: to_u32(peer), connection };
-        self.schedule.push(self.now + wait, due);
+        let entry = Scheduled::PeerDown { node: to_u32(node), peer: to_u32(peer), connection };
+        self.schedule.push(self.now + wait, entry);
     }
 
     /// Connects two nodes after the round trip of a handshake.
     pub(super) fn dial(&mut self, one: usize, other: usize) {
         let wait = self.network.round_trip(one, other);
-        self.schedule.push(self.now + wait, Due::Connect(to_u32(one), to_u32(other)));
+        self.schedule.push(self.now + wait, Scheduled::Connect(to_u32(one), to_u32(other)));
     }
 
     /// Completes a dial, unless the nodes are connected already or cannot connect now, and notifies both ends.
@@ -139,9 +140,9 @@ impl World {
             // A new connection replaces one whose loss the node has not noticed.
             if std::mem::replace(&mut self.nodes[node].connections[peer], connection) != 0 {
                 let late = Box::new(Happening::PeerDown { node, peer }.into());
-                self.schedule.push(self.now, Due::Postponed(late));
+                self.schedule.push(self.now, Scheduled::Postponed(late));
             }
-            self.schedule.push(self.now, Due::PeerUp(to_u32(node), to_u32(peer)));
+            self.schedule.push(self.now, Scheduled::PeerUp(to_u32(node), to_u32(peer)));
         }
     }
 

@@ -43,7 +43,7 @@ pub struct Told {
 
 /// An entry of the event queue. `link` is a link's number, as in `Detection::links`.
 #[derive(Clone, Debug)]
-enum Due {
+enum Scheduled {
     Wake {
         node: usize,
         wake_number: u32,
@@ -55,7 +55,7 @@ enum Due {
         bytes: Vec<u8>,
     },
     /// Two nodes try to open a link.
-    Link(usize, usize),
+    Connect(usize, usize),
     /// `node` learns that its link to `peer` has closed.
     Unlinked {
         node: usize,
@@ -68,11 +68,11 @@ enum Due {
 /// A simulated node.
 struct Member {
     detector: Membership,
-    alive: bool,
+    is_alive: bool,
     /// The number of the latest wake-up. Earlier ones are ignored.
-    wakes: u32,
+    wake_number: u32,
     /// The queued inputs while the node is paused; `None` while it runs.
-    stopped: Option<Vec<Due>>,
+    paused_inputs: Option<Vec<Scheduled>>,
 }
 
 /// A simulated cluster that consists only of failure detectors and their links.
@@ -85,14 +85,14 @@ pub struct Detection {
     /// The emulation state of each (sender, receiver) direction, created at its first use.
     directions: BTreeMap<(usize, usize), LinkState>,
     /// The default latency, loss and other properties of a link.
-    shape: Arc<Link>,
+    link_profile: Arc<Link>,
     /// The links that are up, by pair of nodes with the lower index first. The value distinguishes a link from the
     /// pair's earlier ones.
     links: BTreeMap<(usize, usize), u32>,
-    links_made: u32,
+    last_link_number: u32,
     /// The (sender, receiver) directions that are cut.
     cuts: BTreeSet<(usize, usize)>,
-    due: Schedule<Due>,
+    queue: Schedule<Scheduled>,
     events: Vec<Told>,
     /// The bytes of all datagrams sent so far.
     bytes: u64,
@@ -100,14 +100,14 @@ pub struct Detection {
 
 impl Detection {
     /// Creates a full mesh of `nodes` detectors, whose links all have the properties `link_profile`.
-    pub fn new(nodes: usize, shape: Arc<Link>, seed: u64) -> Self {
+    pub fn new(nodes: usize, link_profile: Arc<Link>, seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId(rng.u128(..))).collect();
         let member = |id: &NodeId| Member {
             detector: Membership::new(*id, FIRST_RUN, rng.u64(..), Time::START),
-            alive: true,
-            wakes: 0,
-            stopped: None,
+            is_alive: true,
+            wake_number: 0,
+            paused_inputs: None,
         };
         let members = ids.iter().map(member).collect();
         let indexes = ids.iter().enumerate().map(|(index, id)| (*id, index)).collect();
@@ -118,11 +118,11 @@ impl Detection {
             ids,
             indexes,
             directions: BTreeMap::new(),
-            shape,
+            link_profile,
             links: BTreeMap::new(),
-            links_made: 0,
+            last_link_number: 0,
             cuts: BTreeSet::new(),
-            due: Schedule::new(),
+            queue: Schedule::new(),
             events: Vec::new(),
             bytes: 0,
         };
@@ -130,7 +130,7 @@ impl Detection {
             for b in a + 1..nodes {
                 // Links come up during the first second, as when processes start.
                 let after = Duration::from_micros(detection.rng.u64(0..1_000_000));
-                detection.schedule(after, Due::Link(a, b));
+                detection.schedule(after, Scheduled::Connect(a, b));
             }
         }
         detection
@@ -176,7 +176,7 @@ impl Detection {
     /// Kills a node, as `kill -9` does.
     pub fn kill(&mut self, node: usize) {
         if let Some(member) = self.members.get_mut(node) {
-            member.alive = false;
+            member.is_alive = false;
         }
     }
 
@@ -186,21 +186,21 @@ impl Detection {
         let (Some(id), seed) = (self.ids.get(node).copied(), self.rng.u64(..)) else { return };
         let Some(member) = self.members.get_mut(node) else { return };
         member.detector = Membership::new(id, run, seed, self.now);
-        member.alive = true;
+        member.is_alive = true;
         for peer in (0..self.members.len()).filter(|peer| *peer != node) {
             // The peer learns of the old link's end from the restarted node's dial, so it need not wait for a timeout.
             if let Some(link) = self.links.remove(&pair(node, peer)) {
-                self.schedule(Duration::ZERO, Due::Unlinked { node: peer, peer: node, link });
+                self.schedule(Duration::ZERO, Scheduled::Unlinked { node: peer, peer: node, link });
             }
-            self.schedule(REDIAL_AFTER, Due::Link(node, peer));
+            self.schedule(REDIAL_AFTER, Scheduled::Connect(node, peer));
         }
     }
 
     /// Pauses a node for `length`.
     pub fn stop(&mut self, node: usize, length: Duration) {
         if let Some(member) = self.members.get_mut(node) {
-            member.stopped.get_or_insert_default();
-            self.schedule(length, Due::Resume(node));
+            member.paused_inputs.get_or_insert_default();
+            self.schedule(length, Scheduled::Resume(node));
         }
     }
 
@@ -215,7 +215,7 @@ impl Detection {
 
     /// Gives the link between two nodes this latency in both directions; both ends learn of it.
     pub fn set_latency(&mut self, a: usize, b: usize, latency: Duration) {
-        let link = Arc::new(Link { latency, ..Link::clone(&self.shape) });
+        let link = Arc::new(Link { latency, ..Link::clone(&self.link_profile) });
         for direction in [(a, b), (b, a)] {
             self.directions.insert(direction, LinkState::new(Arc::clone(&link)));
         }
@@ -238,40 +238,40 @@ impl Detection {
         self.now = end;
     }
 
-    fn schedule(&mut self, after: Duration, due: Due) {
+    fn schedule(&mut self, after: Duration, due: Scheduled) {
         self.due.push(self.now + after, due);
     }
 
     /// Executes an entry. An input for a killed node is dropped, and one for a paused node is queued.
-    fn dispatch(&mut self, due: Due) {
-        let recipient = match &due {
-            Due::Wake { node, .. } | Due::Unlinked { node, .. } => Some(*node),
-            Due::Datagram { to, .. } => Some(*to),
-            Due::Link(..) | Due::Resume(_) => None,
+    fn dispatch(&mut self, entry: Scheduled) {
+        let recipient = match &entry {
+            Scheduled::Wake { node, .. } | Scheduled::Unlinked { node, .. } => Some(*node),
+            Scheduled::Datagram { to, .. } => Some(*to),
+            Scheduled::Connect(..) | Scheduled::Resume(_) => None,
         };
         if let Some(member) = recipient.and_then(|node| self.members.get_mut(node)) {
-            if !member.alive {
+            if !member.is_alive {
                 return;
             }
-            if let Some(waiting) = &mut member.stopped {
-                waiting.push(due);
+            if let Some(waiting) = &mut member.paused_inputs {
+                waiting.push(entry);
                 return;
             }
         }
-        match due {
-            Due::Wake { node, wake_number } => {
-                if self.members.get(node).is_some_and(|member| member.wakes == wake_number) {
+        match entry {
+            Scheduled::Wake { node, wake_number } => {
+                if self.members.get(node).is_some_and(|member| member.wake_number == wake_number) {
                     self.handle(node, MembershipInput::Wake);
                 }
             }
-            Due::Datagram { from, to, link, bytes } => {
+            Scheduled::Datagram { from, to, link, bytes } => {
                 if self.links.get(&pair(from, to)) == Some(&link)
                     && let Some(from) = self.ids.get(from).copied()
                 {
                     self.handle(to, MembershipInput::Datagram { from, bytes: &bytes });
                 }
             }
-            Due::Unlinked { node, peer, link } => {
+            Scheduled::Unlinked { node, peer, link } => {
                 // If the pair has a newer link, the end of the old one has been reported already, so skip this entry.
                 if self.links.get(&pair(node, peer)).is_none_or(|newer| *newer == link)
                     && let Some(peer) = self.ids.get(peer).copied()
@@ -279,14 +279,15 @@ impl Detection {
                     self.handle(node, MembershipInput::Unlinked(peer));
                 }
             }
-            Due::Link(a, b) => self.link(a, b),
-            Due::Resume(node) => self.resume(node),
+            Scheduled::Link(a, b) => self.link(a, b),
+            Scheduled::Resume(node) => self.resume(node),
         }
     }
 
     fn link(&mut self, a: usize, b: usize) {
-        let status =
-            |node: usize| self.members.get(node).map(|it| (it.alive, it.stopped.is_none()));
+        let status = |node: usize| {
+            self.members.get(node).map(|it| (it.is_alive, it.paused_inputs.is_none()))
+        };
         let (Some((a_is_alive, a_runs)), Some((b_is_alive, b_runs))) = (status(a), status(b))
         else {
             return;
@@ -296,10 +297,10 @@ impl Detection {
         }
         let is_reachable = !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a));
         if !(a_runs && b_runs && is_reachable) {
-            return self.schedule(REDIAL_AFTER, Due::Link(a, b));
+            return self.schedule(REDIAL_AFTER, Scheduled::Connect(a, b));
         }
-        self.links_made += 1;
-        self.links.insert(pair(a, b), self.links_made);
+        self.last_link_number += 1;
+        self.links.insert(pair(a, b), self.last_link_number);
         for (node, peer) in [(a, b), (b, a)] {
             if let Some(peer) = self.ids.get(peer).copied() {
                 self.handle(node, MembershipInput::Linked(peer));
@@ -309,17 +310,19 @@ impl Detection {
 
     fn resume(&mut self, node: usize) {
         let Some(member) = self.members.get_mut(node) else { return };
-        let mut waiting = member.stopped.take().unwrap_or_default();
+        let mut waiting = member.paused_inputs.take().unwrap_or_default();
         // The overdue timer goes first, so the detector checks its deadlines before it sees the queued datagrams.
-        waiting.sort_by_key(|due| !matches!(due, Due::Wake { .. }));
-        for due in waiting {
-            self.schedule(Duration::ZERO, due);
+        waiting.sort_by_key(|entry| !matches!(entry, Scheduled::Wake { .. }));
+        for entry in waiting {
+            self.schedule(Duration::ZERO, entry);
         }
     }
 
     /// Passes an input to a node's detector, and carries out its timer, datagrams and events.
     fn handle(&mut self, node: usize, input: MembershipInput<'_>) {
-        let Some(member) = self.members.get_mut(node).filter(|member| member.alive) else { return };
+        let Some(member) = self.members.get_mut(node).filter(|member| member.is_alive) else {
+            return;
+        };
         let mut output = MembershipOutput::default();
         if matches!(input, MembershipInput::Wake) {
             // A detector expects its links' round trips before each wake-up.
@@ -329,15 +332,16 @@ impl Detection {
                 let direction = self.directions.get(&(node, peer));
                 (
                     *id,
-                    2 * direction.map_or(self.shape.latency, |direction| direction.link().latency),
+                    2 * direction
+                        .map_or(self.link_profile.latency, |direction| direction.link().latency),
                 )
             }));
         }
         member.detector.handle(self.now, input, &mut output);
-        member.wakes += 1;
-        let wake_number = member.wakes;
+        member.wake_number += 1;
+        let wake_number = member.wake_number;
         if let Some(wake) = output.wake {
-            self.schedule(wake.since(self.now), Due::Wake { node, wake_number });
+            self.schedule(wake.since(self.now), Scheduled::Wake { node, wake_number });
         }
         for (to, bytes) in output.send {
             self.send(node, to, bytes);
@@ -358,16 +362,16 @@ impl Detection {
             return;
         }
         let direction = self.directions.entry((from, to));
-        let direction = direction.or_insert_with(|| LinkState::new(Arc::clone(&self.shape)));
+        let direction = direction.or_insert_with(|| LinkState::new(Arc::clone(&self.link_profile)));
         let size = bytes.len() + OVERHEAD_BYTES as usize;
         match direction.fate(self.now.since(Time::START), size, &mut self.rng) {
             Fate::Drop(_) => {}
             Fate::Deliver { after, again } => {
-                let due = Due::Datagram { from, to, link, bytes };
+                let entry = Scheduled::Datagram { from, to, link, bytes };
                 if let Some(again) = again {
-                    self.schedule(again, due.clone());
+                    self.schedule(again, entry.clone());
                 }
-                self.schedule(after, due);
+                self.schedule(after, entry);
             }
         }
     }
@@ -376,9 +380,12 @@ impl Detection {
     fn close_link(&mut self, node: usize, peer: NodeId) {
         let Some(peer) = self.place(peer) else { return };
         let Some(link) = self.links.remove(&pair(node, peer)) else { return };
-        self.schedule(Duration::ZERO, Due::Unlinked { node, peer, link });
-        self.schedule(self.shape.latency, Due::Unlinked { node: peer, peer: node, link });
-        self.schedule(REDIAL_AFTER, Due::Link(node, peer));
+        self.schedule(Duration::ZERO, Scheduled::Unlinked { node, peer, link });
+        self.schedule(
+            self.link_profile.latency,
+            Scheduled::Unlinked { node: peer, peer: node, link },
+        );
+        self.schedule(REDIAL_AFTER, Scheduled::Connect(node, peer));
     }
 }
 
@@ -402,7 +409,7 @@ mod tests {
 
     /// Returns a cluster that has run on a LAN for 4 to 5 s. The exact time depends on the seed, so that tests start at
     /// different points of the probe cycle.
-    fn cluster(nodes: usize, seed: u64) -> Detection {
+    fn warmed_up_cluster(nodes: usize, seed: u64) -> Detection {
         let link = Profile::builtin("lan").unwrap().default_link();
         let mut detection = Detection::new(nodes, link, seed);
         detection.run(MS * (4_000 + seed as u32 * 37 % 1_000));
@@ -419,31 +426,31 @@ mod tests {
         }
 
         /// Returns the times at which node `by` declared a peer down.
-        fn downs(&self, by: usize) -> Vec<Time> {
+        fn down_times(&self, by: usize) -> Vec<Time> {
             let is_down = |it: &&Told| it.by == by && matches!(it.event, MembershipEvent::Down(_));
             self.events.iter().filter(is_down).map(|it| it.at).collect()
         }
 
         /// Kills a node. Returns how long the last of the others takes to declare it down.
-        fn time_failure(&mut self, dead: usize) -> Duration {
+        fn measure_detection_time(&mut self, dead: usize) -> Duration {
             let killed = self.now;
             self.kill(dead);
             self.run(6_000 * MS);
-            let others =
-                (0..self.members.len()).filter(|it| *it != dead && self.members[*it].alive);
-            others.map(|it| self.downs(it).pop().unwrap().since(killed)).max().unwrap()
+            let others = (0..self.members.len())
+                .filter(|node| *node != dead && self.members[*node].is_alive);
+            others.map(|node| self.down_times(node).pop().unwrap().since(killed)).max().unwrap()
         }
     }
 
     #[test]
     fn a_node_isolated_for_two_seconds_declares_nobody_down() {
         for (nodes, seed) in (0..30).flat_map(|seed| [(3, seed), (4, seed), (8, seed)]) {
-            let mut detection = cluster(nodes, seed);
+            let mut detection = warmed_up_cluster(nodes, seed);
             detection.isolate(0, true);
             detection.run(MS * [2_000, 2_000, 1_400][seed as usize % 3]);
             detection.isolate(0, false);
             detection.run(5_000 * MS);
-            assert_eq!(detection.downs(0), [], "{nodes} nodes, seed {seed}");
+            assert_eq!(detection.down_times(0), [], "{nodes} nodes, seed {seed}");
             let is_up = |peer| detection.state(0, peer) == Some(PeerState::Up);
             assert!((1..nodes).all(is_up), "{nodes} nodes, seed {seed}");
         }
@@ -452,13 +459,16 @@ mod tests {
     #[test]
     fn losing_all_peers_delays_detection_by_at_most_one_and_a_half_seconds() {
         for (nodes, seed) in (0..20).flat_map(|seed| [(3, seed), (5, seed)]) {
-            let mut detection = cluster(nodes, seed);
+            let mut detection = warmed_up_cluster(nodes, seed);
             let killed = detection.now();
             (1..nodes).for_each(|node| detection.kill(node));
             detection.run(10_000 * MS);
-            let downs = detection.downs(0);
-            assert_eq!(downs.len(), nodes - 1, "{nodes} nodes, seed {seed}");
-            assert!(downs[0].since(killed) <= 3_200 * MS, "{nodes} nodes, seed {seed}: {downs:?}");
+            let down_times = detection.down_times(0);
+            assert_eq!(down_times.len(), nodes - 1, "{nodes} nodes, seed {seed}");
+            assert!(
+                down_times[0].since(killed) <= 3_200 * MS,
+                "{nodes} nodes, seed {seed}: {down_times:?}"
+            );
         }
     }
 
@@ -467,14 +477,14 @@ mod tests {
     #[test]
     fn a_single_failure_is_detected_without_extra_delay() {
         for (nodes, seed) in (0..20).flat_map(|seed| [(2, seed), (3, seed), (5, seed)]) {
-            let mut detection = cluster(nodes, seed);
+            let mut detection = warmed_up_cluster(nodes, seed);
             // After node 1 has died, node 0's only other peer is node 2. Also cover a slow link to that peer.
             if nodes == 3 && seed % 2 == 0 {
                 (0..2).for_each(|node| detection.set_latency(node, 2, 100 * MS));
                 detection.run(3_000 * MS);
             }
             for dead in 1..nodes.min(3) {
-                let time = detection.time_failure(dead);
+                let time = detection.measure_detection_time(dead);
                 assert!(time <= 2_450 * MS, "{nodes} nodes, seed {seed}, node {dead}: {time:?}");
             }
         }

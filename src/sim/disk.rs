@@ -25,9 +25,9 @@ pub(super) struct Disk {
     /// The position up to which frames survive any crash.
     durable: usize,
     /// The position that the latest sync covers. It is beyond `durable` while that sync runs.
-    syncing: usize,
+    sync_end: usize,
     /// How many frames were durable when the disk was last copied.
-    copied: Option<usize>,
+    copy_end: Option<usize>,
     /// Whether each sync takes `SLOW_SYNC` longer.
     pub(super) is_slow: bool,
 }
@@ -53,7 +53,7 @@ impl Disk {
     }
 
     pub(super) fn is_syncing(&self) -> bool {
-        self.syncing > self.durable
+        self.sync_end > self.durable
     }
 
     /// Starts a sync of all frames, unless they are durable already. Returns the sync's random duration and the
@@ -66,7 +66,7 @@ impl Disk {
         if self.durable == self.end() {
             return None;
         }
-        self.syncing = self.end();
+        self.sync_end = self.end();
         let mut time = duration_max.mul_f64(rng.f64());
         if self.is_slow {
             time += SLOW_SYNC.start + (SLOW_SYNC.end - SLOW_SYNC.start).mul_f64(rng.f64());
@@ -86,12 +86,12 @@ impl Disk {
 
     /// Takes a copy of the durable frames, for `restore_copy`. Frames are only appended, so their number suffices.
     pub(super) fn copy(&mut self) {
-        self.copied = Some(self.durable);
+        self.copy_end = Some(self.durable);
     }
 
     /// Rolls back to the latest copy, if there is one.
     pub(super) fn restore_copy(&mut self) {
-        self.truncate(self.copied.unwrap_or(self.end()));
+        self.truncate(self.copy_end.unwrap_or(self.end()));
     }
 
     /// Replays the frames before position `end`, and returns the recovered state of each shard that is `wanted`.
@@ -120,6 +120,6 @@ impl Disk {
 
     fn truncate(&mut self, frames: usize) {
         self.frames.truncate(frames);
-        (self.durable, self.syncing) = (self.end(), self.end());
+        (self.durable, self.sync_end) = (self.end(), self.end());
     }
 }

@@ -109,20 +109,24 @@ pub struct Outcome {
 /// Runs an experiment, and calls `observe` for each event in time order.
 pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) -> Outcome {
     let plan = experiment.plan();
-    let begin = Time::START + plan.warm_up;
-    let load_end = experiment.writes.last().map_or(Duration::ZERO, |write| write.at);
-    let deadline = begin + load_end + experiment.deadline;
+    let load_start = Time::START + plan.warm_up;
+    let last_write_at = experiment.writes.last().map_or(Duration::ZERO, |write| write.at);
+    let deadline = load_start + last_write_at + experiment.deadline;
     let mut world = World::new(plan, false);
-    let mut losers = BTreeSet::new();
+    let mut conflict_losers = BTreeSet::new();
     let (mut converged, mut answered) = (false, 0);
     while world.now() < deadline {
         // Convergence is not checked before the last write.
-        let poll_at = if world.now() < begin + load_end { begin + load_end } else { world.now() };
+        let poll_at = if world.now() < load_start + last_write_at {
+            load_start + last_write_at
+        } else {
+            world.now()
+        };
         let poll_at = (poll_at + POLL_INTERVAL).min(deadline);
         while let Some(happening) = world.next(poll_at) {
             let node = happening.node().unwrap_or_default();
             world.perform(happening);
-            let at = world.now().since(begin);
+            let at = world.now().since(load_start);
             answered += world.output().reply.len();
             for (token, reply) in &world.output().reply {
                 if let Reply::Written { stamp, .. } = *reply {
@@ -135,7 +139,7 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
                     Event::Visible { key, stamp, .. } => {
                         observe(Observation::Visible { node, key, stamp: *stamp, at });
                     }
-                    Event::Conflict(conflict) => drop(losers.insert(conflict.loser)),
+                    Event::Conflict(conflict) => drop(conflict_losers.insert(conflict.loser)),
                     _ => {}
                 }
             }
@@ -147,16 +151,16 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
     }
     Outcome {
         converged,
-        lasted: world.now().since(begin),
+        lasted: world.now().since(load_start),
         tally: *world.tally(),
-        conflicts: losers.len(),
+        conflicts: conflict_losers.len(),
         world,
     }
 }
 
 impl Experiment {
     /// Returns how many round trips the warm-up needs.
-    fn round_trips(&self) -> u32 {
+    fn warm_up_round_trips(&self) -> u32 {
         if self.settings.strong.is_some() { 50 } else { 3 }
     }
 
@@ -173,7 +177,9 @@ impl Experiment {
         let wires = Wires::Profile(Box::new(self.profile.clone()));
         Plan {
             // A round with each new peer takes up to two round trips, and strong mode has to bootstrap its log.
-            warm_up: self.warm_up_min().max(wires.latency_max(self.nodes) * self.round_trips() * 2),
+            warm_up: self
+                .warm_up_min()
+                .max(wires.latency_max(self.nodes) * self.warm_up_round_trips() * 2),
             encode: false,
             acts: self.writes.iter().map(to_act).collect(),
             ..Plan::idle(self.profile.name(), self.seed, self.nodes, self.settings, wires)
@@ -272,9 +278,13 @@ mod tests {
         assert!(outcome.converged);
         for (write, time) in experiment.writes.iter().zip(times) {
             let time = time.unwrap();
-            let cut = (1_000..4_000).contains(&write.at.as_millis());
+            let is_during_partition = (1_000..4_000).contains(&write.at.as_millis());
             let until_healed = Duration::from_secs(4).saturating_sub(write.at);
-            assert_eq!(time >= until_healed, cut || write.at.as_secs() >= 4, "{write:?}: {time:?}");
+            assert_eq!(
+                time >= until_healed,
+                is_during_partition || write.at.as_secs() >= 4,
+                "{write:?}: {time:?}"
+            );
             assert!(time < Duration::from_millis(4_300), "{time:?}");
         }
     }

@@ -48,9 +48,9 @@ pub(super) struct GuaranteeChecker {
     /// Indexed by token, counted from `TOKEN_BASE`.
     requests: Vec<Request>,
     /// The marks that have not appeared and may still do so, by the index of their request.
-    marks: BTreeMap<usize, Mark>,
+    marks: BTreeMap<usize, PendingMark>,
     /// For each isolated node: since when it has had no link, and since when the others have served without it.
-    away: BTreeMap<usize, (Time, Option<Time>)>,
+    isolated_nodes: BTreeMap<usize, (Time, Option<Time>)>,
     /// When each granted lock was requested and granted.
     grants: Vec<(Epoch, Time, Time)>,
     /// Whether a node with a wrong clock has ever been one of fewer than three voters. The others cannot outvote its
@@ -72,11 +72,11 @@ struct Request {
 }
 
 #[derive(Debug, Default)]
-struct Mark {
+struct PendingMark {
     /// When the client got `UNKNOWN`, because its node had given up the write.
-    given_up: Option<Time>,
+    given_up_at: Option<Time>,
     /// From when the mark must no longer appear.
-    settled: Option<Time>,
+    settled_at: Option<Time>,
 }
 
 /// The name of the checker that failed, and a description.
@@ -103,7 +103,9 @@ impl GuaranteeChecker {
                 && Some(it.state().epoch()) == epoch(world)
                 && it.wire_level() >= LEVEL_28
         };
-        let Some(epoch) = epoch(world).filter(|_| replicas(world).all(is_ready)) else { return };
+        let Some(epoch) = epoch(world).filter(|_| lock_replicas(world).all(is_ready)) else {
+            return;
+        };
         let resumed = self.resumes_at.take_if(|at| *at < now).and(world.setup.virtual_machine);
         let Some(node) = resumed.or_else(|| world.any_node(None)) else { return };
         let has_level = world.shard(node).is_some_and(|it| it.wire_level() >= LEVEL_28);
@@ -116,13 +118,13 @@ impl GuaranteeChecker {
         let (number, kind) = (self.requests.len(), world.network.rng().u8(..5));
         let kind = if resumed.is_some() { 0 } else { kind };
         if kind == 1 && world.setup.virtual_machine == Some(node) {
-            self.pause_briefly(world, node);
+            self.schedule_brief_pause(world, node);
         }
         let command = match kind {
             0 | 1 => Command::new(["SET", LOCK, "held", "NX", "PX", &TTL.as_millis().to_string()]),
             2 => Command::new(["GET", &mark_key(0)]),
             _ => {
-                self.marks.insert(number, Mark::default());
+                self.marks.insert(number, PendingMark::default());
                 Command::new(["SET", &mark_key(number), "mark"])
             }
         };
@@ -147,7 +149,7 @@ impl GuaranteeChecker {
         if self.requests.is_empty() {
             return Ok(());
         }
-        self.observe(world)?;
+        self.check_marks(world)?;
         let own = TOKEN_BASE..TOKEN_BASE + self.requests.len() as u64;
         for (token, replies) in replies.extract_if(.., |(token, _)| own.contains(&token.0)) {
             let number = (token.0 - TOKEN_BASE) as usize;
@@ -165,7 +167,7 @@ impl GuaranteeChecker {
                     }
                 }
                 ClientReply::Unknown => {
-                    _ = self.marks.entry(number).and_modify(|it| it.given_up = Some(world.now()))
+                    _ = self.marks.entry(number).and_modify(|it| it.given_up_at = Some(world.now()))
                 }
                 // The request was refused, so its mark needs no tracking.
                 _ => _ = self.marks.remove(&number),
@@ -176,7 +178,7 @@ impl GuaranteeChecker {
 
     /// Schedules a pause of a virtual machine just after a lock request has made it read the other voters' clocks. The
     /// pause is short, because a longer one would close its links, which discards those readings.
-    fn pause_briefly(&mut self, world: &mut World, node: usize) {
+    fn schedule_brief_pause(&mut self, world: &mut World, node: usize) {
         let begin = world.now() + CLOCK_STOP_MIN / 2;
         let end = begin + CLOCK_STOP_MIN + world.random_delay(CLOCK_STOP_MIN);
         if self.resumes_at.is_none() && end < world.faults_end() {
@@ -188,30 +190,30 @@ impl GuaranteeChecker {
 
     fn observe(&mut self, world: &World) -> Result<(), CheckFailure> {
         if let Some(node) = world.setup.wrong_clock.map(|it| it.0).or(world.setup.virtual_machine) {
-            self.lacks_clock_majority |= replicas(world)
+            self.lacks_clock_majority |= lock_replicas(world)
                 .any(|it| it.ledger().voter_set.len() < 3 && it.votes(world.id(node)));
         }
         let is_away = |node| {
             (0..world.plan().nodes).all(|it| it == node || !world.network.is_connected(node, it))
         };
-        self.away.retain(|node, _| is_away(*node));
+        self.isolated_nodes.retain(|node, _| is_away(*node));
         for number in Vec::from_iter(self.marks.keys().copied()) {
             let (Request { node, epoch: sent_in, .. }, key) =
                 (self.requests[number], mark_key(number));
             if epoch(world) != Some(sent_in) {
                 self.marks.remove(&number);
-            } else if replicas(world)
+            } else if lock_replicas(world)
                 .any(|it| it.store().reader().contains(key.as_bytes(), WallTime(0)))
             {
-                if let Some(settled) = self.marks.remove(&number).and_then(|it| it.settled) {
-                    let late = world.now().since(settled);
+                if let Some(settled_at) = self.marks.remove(&number).and_then(|it| it.settled_at) {
+                    let late = world.now().since(settled_at);
                     return Err((
                         "past",
                         format!("{key} of n{} took effect {late:?} after it was settled", node + 1),
                     ));
                 }
             } else if is_away(node) {
-                self.away.entry(node).or_insert((world.now(), None));
+                self.isolated_nodes.entry(node).or_insert((world.now(), None));
             }
         }
         Ok(())
@@ -219,24 +221,24 @@ impl GuaranteeChecker {
 
     /// Records which pending marks the successful request `served` settles.
     fn settle_marks(&mut self, world: &World, served: Request) {
-        self.away.remove(&served.node);
-        for (since, served_since) in self.away.values_mut() {
+        self.isolated_nodes.remove(&served.node);
+        for (since, served_since) in self.isolated_nodes.values_mut() {
             if served.sent_at > *since + world.plan().detection {
                 served_since.get_or_insert(world.now());
             }
         }
         for (number, mark) in &mut self.marks {
             let Request { node, incarnation, .. } = self.requests[*number];
-            let is_given_up = mark.given_up.is_some_and(|at| at < served.sent_at);
+            let is_given_up = mark.given_up_at.is_some_and(|at| at < served.sent_at);
             let is_followed =
                 is_given_up && (node, incarnation) == (served.node, served.incarnation);
             let is_cut_off = self
-                .away
+                .isolated_nodes
                 .get(&node)
                 .and_then(|it| it.1)
                 .is_some_and(|at| at + CUTOFF_TIME <= served.sent_at);
             if is_followed || is_cut_off && (is_given_up || !world.still_runs(node, incarnation)) {
-                mark.settled.get_or_insert(world.now());
+                mark.settled_at.get_or_insert(world.now());
             }
         }
     }
@@ -256,7 +258,7 @@ impl GuaranteeChecker {
             return Err(format!("n{} granted a lock that another client holds", node + 1));
         }
         self.grants.push((epoch, sent_at, now));
-        let holders = replicas(world).filter(|it| it.store().stamp(dot).is_some());
+        let holders = lock_replicas(world).filter(|it| it.store().stamp(dot).is_some());
         let deadline = holders.filter_map(|it| it.store().reader().deadline(LOCK.as_bytes())).max();
         let due = world.setup.true_wall(sent_at + ttl);
         match deadline.filter(|it| *it < due) {
@@ -273,11 +275,11 @@ fn mark_key(number: usize) -> String {
 }
 
 /// Returns the running replicas of the shard that holds the lock and the marks.
-fn replicas(world: &World) -> impl Iterator<Item = &Shard> {
+fn lock_replicas(world: &World) -> impl Iterator<Item = &Shard> {
     let shard = world.shard_of(LOCK);
     world.replicas().filter(move |(_, id, _)| *id == shard).map(|(.., it)| it)
 }
 
-fn epoch(world: &World) -> Option<Epoch> {
-    replicas(world).map(|it| it.state().epoch()).max()
+fn newest_epoch(world: &World) -> Option<Epoch> {
+    lock_replicas(world).map(|it| it.state().epoch()).max()
 }

@@ -62,7 +62,7 @@ pub(super) struct Host {
     /// The connections whose next command waits for earlier ones.
     connections: Vec<Connection>,
     /// Actions that wait until the journal is durable up to a position, as (position, shard, action).
-    waiting: Vec<(usize, ShardId, Deferred)>,
+    deferred: Vec<(usize, ShardId, Deferred)>,
     /// Whether the node is leaving the cluster, and so refuses clients' writes.
     pub(super) is_leaving: bool,
     /// Sends and receives large values.
@@ -150,7 +150,7 @@ impl Host {
             partition: None,
             pending_commands: BTreeMap::new(),
             connections: Vec::new(),
-            waiting: Vec::new(),
+            deferred: Vec::new(),
             is_leaving: false,
             transfers: Transfers::default(),
             changed_round_trips: Vec::new(),
@@ -162,7 +162,7 @@ impl Host {
     }
 
     pub(super) fn shard(&self, shard: ShardId) -> Option<&Shard> {
-        self.index(shard).ok().map(|at| &self.replicas[at].shard)
+        self.replica_index(shard).ok().map(|index| &self.replicas[index].shard)
     }
 
     /// The replicas that hold clients' keys.
@@ -173,7 +173,7 @@ impl Host {
     /// Whether a client waits for the reply to a command.
     pub(super) fn owes_reply(&self) -> bool {
         let is_reply = |(.., it): &(_, _, Deferred)| matches!(it, Deferred::Reply(..));
-        !self.pending_commands.is_empty() || self.waiting.iter().any(is_reply)
+        !self.pending_commands.is_empty() || self.deferred.iter().any(is_reply)
     }
 
     /// When [`HostContext::wake`] is due: at a replica's timer, or for the next reconciliation with the placement
@@ -200,12 +200,12 @@ impl Host {
     }
 
     /// Returns a shard's index in `replicas`, or as the error the index at which to insert it.
-    fn index(&self, shard: ShardId) -> Result<usize, usize> {
+    fn replica_index(&self, shard: ShardId) -> Result<usize, usize> {
         self.replicas.binary_search_by_key(&shard, Replica::id)
     }
 
     fn replica(&mut self, shard: ShardId) -> Option<&mut Replica> {
-        self.index(shard).ok().map(|at| &mut self.replicas[at])
+        self.replica_index(shard).ok().map(|index| &mut self.replicas[index])
     }
 }
 
@@ -239,13 +239,13 @@ impl HostContext<'_> {
         #[cfg(test)]
         let end = if setup.disks_lie { end / 2 } else { end };
         for (shard, recovery) in self.disk.recover(end, self.host.seed, |_| true) {
-            self.install(shard, Some(recovery));
+            self.start_replica(shard, Some(recovery));
         }
         let placed = setup.fixed_table.iter().flat_map(|stored| stored.table.placements());
         let placed = placed.filter(|(_, it)| it.role(id).is_some()).map(|(shard, _)| shard);
         for shard in placed.chain(setup.fixed_table.is_none().then(|| self.home())) {
             if self.host.shard(shard).is_none() {
-                self.install(shard, None);
+                self.start_replica(shard, None);
             }
         }
         // The server syncs the new incarnations before it opens its links.
@@ -254,8 +254,8 @@ impl HostContext<'_> {
 
     /// Shuts down gracefully: journals the shutdown and syncs.
     pub(super) fn shut_down(&mut self) {
-        for at in 0..self.host.replicas.len() {
-            let replica = &mut self.host.replicas[at];
+        for index in 0..self.host.replicas.len() {
+            let replica = &mut self.host.replicas[index];
             replica.shard.end(&mut replica.output);
             let shard = replica.id();
             self.process_output(shard);
@@ -273,8 +273,8 @@ impl HostContext<'_> {
         }
         let now = self.now;
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
-        for at in 0..self.host.replicas.len() {
-            let replica = &self.host.replicas[at];
+        for index in 0..self.host.replicas.len() {
+            let replica = &self.host.replicas[index];
             // `speaks_at` is when batched pushes are due. Processing the output sends them.
             if is_due(replica.shard.speaks_at()) {
                 self.process_output(replica.id());
@@ -297,9 +297,9 @@ impl HostContext<'_> {
             None => self.host.transfers.link_down(peer),
         }
         let input = round_trip.map_or(Input::PeerDown(peer), |it| Input::PeerUp(peer, it));
-        self.input(self.home(), input);
+        self.input(self.home_shard(), input);
         if self.host.partition.is_some() {
-            self.follow_link(peer, round_trip);
+            self.apply_link_change(peer, round_trip);
         }
     }
 
@@ -317,7 +317,7 @@ impl HostContext<'_> {
         if let Some(Replica { shard, .. }) = self.host.replicas.last_mut() {
             shard.assume_links(ids, round_trip);
         }
-        self.process_output(self.home());
+        self.process_output(self.home_shard());
     }
 
     /// Passes an input to a shard, if this node holds it.
@@ -336,7 +336,7 @@ impl HostContext<'_> {
 
     /// Sends a request to the home replica and ignores its reply.
     pub(super) fn request_without_reply(&mut self, request: Request<'_>) {
-        self.input(self.home(), Input::Request(Token(u64::MAX), request));
+        self.input(self.home_shard(), Input::Request(Token(u64::MAX), request));
     }
 
     /// Submits a plan's requests to an unpartitioned node. They need not execute in order.
@@ -363,8 +363,8 @@ impl HostContext<'_> {
     /// periodic sync, unless a sync is running.
     pub(super) fn run_deferred(&mut self) {
         let durable = self.disk.durable();
-        while let Some(at) = self.host.waiting.iter().position(|it| it.0 <= durable) {
-            match self.host.waiting.remove(at) {
+        while let Some(at) = self.host.deferred.iter().position(|it| it.0 <= durable) {
+            match self.host.deferred.remove(at) {
                 (_, shard, Deferred::Durable(token)) => self.input(shard, Input::Durable(token)),
                 (_, shard, Deferred::Send(outgoing)) => self.send_routed(shard, outgoing),
                 (_, _, Deferred::Reply(token, client_reply)) => {
@@ -372,7 +372,7 @@ impl HostContext<'_> {
                     self.effects
                         .client_replies
                         .extend(client_reply.map(|client_reply| (token, client_reply)));
-                    self.resume(token);
+                    self.resume_connection(token);
                 }
                 (_, _, Deferred::Control(token, outcome)) => {
                     self.on_proposal_outcome(token, &outcome)
@@ -384,7 +384,7 @@ impl HostContext<'_> {
         }
     }
 
-    fn home(&self) -> ShardId {
+    fn home_shard(&self) -> ShardId {
         if self.setup.layout.is_some() { CONTROL } else { ShardId(0) }
     }
 
@@ -404,7 +404,7 @@ impl HostContext<'_> {
             incarnation: *incarnation,
             durability: settings.durability,
             starts_strong: settings.strong.is_some_and(|strong| strong.starts)
-                || self.flag() == Some(Mode::Strong),
+                || self.home_consistency_flag() == Some(Mode::Strong),
             voters: settings.strong.map_or(VOTERS_DEFAULT, |strong| strong.voters),
             hesitates: settings.strong.filter(|_| self.plan.nodes > 1).map(|_| HESITATION),
             trace: self.setup.layout.is_none() || self.setup.overlay.is_some(),
@@ -426,12 +426,12 @@ impl HostContext<'_> {
 
     /// Returns the `--consistency` flag for the home replica. It is `None` in a partitioned cluster, where the node's
     /// agent applies the flag.
-    fn flag(&self) -> Option<Mode> {
+    fn home_consistency_flag(&self) -> Option<Mode> {
         self.setup.consistency_flag.filter(|_| self.setup.layout.is_none())
     }
 
     /// Returns the start-up parameters of the home replica.
-    fn launch(&mut self) -> Launch {
+    fn launch_parameters(&mut self) -> Launch {
         let number = self.host.number;
         // 10.0.0.1, 10.0.0.2, and so on.
         let address = (Ipv4Addr::from_bits(0x0a00_0001 + number as u32), 7400).into();
@@ -448,12 +448,12 @@ impl HostContext<'_> {
         }
     }
 
-    fn levels(&self) -> Levels {
+    fn supported_levels(&self) -> Levels {
         Levels { max: self.setup.level, ..Levels::BUILD }
     }
 
     /// Starts a replica from its records, or empty.
-    fn install(&mut self, id: ShardId, recovery: Option<Recovery>) {
+    fn start_replica(&mut self, id: ShardId, recovery: Option<Recovery>) {
         let (config, random, launch) = (self.config(id), self.host.rng.u32(..), self.launch());
         let (mut shard, mut output) = match recovery {
             None => empty_shard(config, self.plan.has_disks(), random),
@@ -471,7 +471,7 @@ impl HostContext<'_> {
             agent = Some(partition.template.agent(&partition.links, self.host.rng.u64(..)));
         } else {
             shard.use_clock(self.setup.clock);
-            shard.support_levels(self.levels());
+            shard.support_levels(self.supported_levels());
             if self.setup.has_startup {
                 shard.launch(self.now, launch, &mut output)
             } else {
@@ -490,26 +490,26 @@ impl HostContext<'_> {
         // Any other shard has nothing to do before its first link.
         let wakes = self.setup.has_startup || self.plan.settings.strong.is_some();
         let (wake_at, position) = (wakes.then_some(self.now), self.disk.end());
-        let at = self.host.index(id).unwrap_or_else(|at| at);
+        let at = self.host.replica_index(id).unwrap_or_else(|at| at);
         self.host.replicas.insert(at, Replica { shard, output, agent, wake_at, position });
     }
 
     /// Passes a reply on to its client once the journal is durable up to `position`.
-    fn reply(&mut self, position: usize, shard: ShardId, token: Token, reply: Reply) {
+    fn queue_reply(&mut self, position: usize, shard: ShardId, token: Token, queue_reply: Reply) {
         let (reply, client_reply) = match self.host.pending_commands.remove(&token) {
-            Some(shape) => shape.decode(reply),
+            Some(format) => format.decode(reply),
             None => (reply, None),
         };
         self.effects.output.reply.push((token, reply));
-        self.host.waiting.push((position, shard, Deferred::Reply(token, client_reply)));
+        self.host.deferred.push((position, shard, Deferred::Reply(token, client_reply)));
     }
 
     /// Carries out a replica's output: appends its records, starts a sync if something needs one, moves its messages
     /// and events to `effects`, and defers its replies and routed messages.
     fn process_output(&mut self, shard: ShardId) {
         let (now, setup) = (self.now, self.setup);
-        let Ok(at) = self.host.index(shard) else { return };
-        let replica = &mut self.host.replicas[at];
+        let Ok(index) = self.host.replica_index(shard) else { return };
+        let replica = &mut self.host.replicas[index];
         let routed = replica.with_agent(now, setup, ReplicaAgent::finish).unwrap_or_else(|| {
             replica.shard.finish(now, &mut replica.output);
             Vec::new()
@@ -524,12 +524,12 @@ impl HostContext<'_> {
             self.disk.append(shard, append);
             replica.position = self.disk.end();
         }
-        let is_awaited = append.awaited
+        let replies_await_sync = append.awaited
             && self.plan.settings.durability == Durability::Always
             && !setup.has(Defect::AcknowledgesUnsynced);
         let needs_sync =
             |it: &Outgoing| it.message.needs_sync() && !setup.has(Defect::ConfirmsUnsynced);
-        if is_awaited || append.urgent || routed.iter().any(needs_sync) {
+        if replies_await_sync || append.urgent || routed.iter().any(needs_sync) {
             self.effects.syncs.extend(self.disk.sync(setup.sync_time_max, &mut self.host.rng));
         }
         let (position, replies) = (replica.position, std::mem::take(reply));
@@ -537,18 +537,18 @@ impl HostContext<'_> {
         // The shard passes a sync token in `tell` if it wants to learn when these records are durable.
         let sync_token = append.tell.filter(|_| self.plan.has_disks());
         self.host
-            .waiting
+            .deferred
             .extend(sync_token.map(|token| (position, shard, Deferred::Durable(token))));
         self.effects.output.send.append(send);
         self.effects.sources.extend(events.iter().map(|_| (self.host.number, shard)));
         self.effects.output.events.append(events);
         self.effects.output.wake = replica.wake_at;
         replica.output.clear();
-        let wait_position = if is_awaited { position } else { 0 };
+        let wait_position = if replies_await_sync { position } else { 0 };
         self.dispatch_replies(wait_position, shard, replies, outcomes);
         for outgoing in routed {
             let wait_position = if needs_sync(&outgoing) { position } else { wait_position };
-            self.host.waiting.push((wait_position, shard, Deferred::Send(outgoing)));
+            self.host.deferred.push((wait_position, shard, Deferred::Send(outgoing)));
         }
     }
 
@@ -568,11 +568,11 @@ impl HostContext<'_> {
             }
         } else if shard == CONTROL {
             let deferred = outcomes.into_iter().map(|(token, it)| Deferred::Control(token, it));
-            self.host.waiting.extend(deferred.map(|it| (wait_position, shard, it)));
+            self.host.deferred.extend(deferred.map(|it| (wait_position, shard, it)));
         } else {
             self.effects.output.reply.extend(replies);
             for (token, outcome) in outcomes {
-                self.reply(wait_position, shard, token, outcome.into());
+                self.queue_reply(wait_position, shard, token, outcome.into());
             }
         }
     }

@@ -97,7 +97,7 @@ impl MutationTest {
     }
 
     /// Runs one seed, with or without the bug. Returns the first violation that a checker finds.
-    fn run(&self, seed: u64, broken: bool) -> Option<Fault> {
+    fn run(&self, seed: u64, has_bug: bool) -> Option<Fault> {
         let scenario = Scenario::named(self.scenario).expect("the scenario exists");
         let mut plan = scenario.plan(seed, None);
         (self.plan)(&mut plan);
@@ -105,21 +105,21 @@ impl MutationTest {
             // With a roster, such a node would notice that its peers hold more of its writes than it does, and resync.
             plan.settings.roster = false;
         }
-        if broken
+        if has_bug
             && matches!(self.hidden_loss, HiddenLoss::RestartsEmpty | HiddenLoss::ReusesOrigin)
         {
-            let late = plan.faults_end.mul_f64(0.9);
-            plan.acts.extend([(late, Act::Crash(0)), (late, Act::Restart(0))]);
+            let crash_at = plan.faults_end.mul_f64(0.9);
+            plan.acts.extend([(crash_at, Act::Crash(0)), (crash_at, Act::Restart(0))]);
         }
         let mut setup = Setup::trial(&plan);
-        if broken {
+        if has_bug {
             setup.reuses_origins = self.hidden_loss == HiddenLoss::ReusesOrigin;
             setup.injected_bug = self.injected_bug;
             setup.disks_lie = self.hidden_loss == HiddenLoss::LosesSyncedFrames;
         }
         let mut world = World::with_setup(plan, setup, false);
         let mut checks = Checks::new(&world);
-        if broken {
+        if has_bug {
             world.tamper = Some((self.tamper)());
             checks.muted = self.muted;
             checks.exchanges_max = self.exchanges_max;
@@ -132,16 +132,18 @@ impl MutationTest {
     /// Tries seeds until `checker` fails with a message that contains `expected_text`, and asserts that this seed
     /// passes without the bug.
     fn assert_detected(&self, checker: &str, expected_text: &str) {
-        let mut others = BTreeMap::<String, u64>::new();
+        let mut other_failures = BTreeMap::<String, u64>::new();
         for seed in (self.first_seed..=SEEDS_MAX).chain(1..self.first_seed) {
             let Some(fault) = self.run(seed, true) else { continue };
             if fault.checker == checker && fault.what.contains(expected_text) {
                 assert_eq!(self.run(seed, false), None, "unbroken, seed {seed} passes");
                 return;
             }
-            others.entry(format!("[{}] {}", fault.checker, fault.what)).or_insert(seed);
+            other_failures.entry(format!("[{}] {}", fault.checker, fault.what)).or_insert(seed);
         }
-        panic!("no [{checker}] said {expected_text:?} in {SEEDS_MAX} seeds; instead: {others:#?}");
+        panic!(
+            "no [{checker}] said {expected_text:?} in {SEEDS_MAX} seeds; instead: {other_failures:#?}"
+        );
     }
 }
 
@@ -152,15 +154,15 @@ fn no_tampering() -> Tamper {
 
 /// Crashes and restarts the nodes in turn, each ten times.
 fn crash_repeatedly(plan: &mut Plan) {
-    for turn in 0..10 * plan.nodes {
-        let at = plan.faults_end.mul_f64(turn as f64 / (10 * plan.nodes) as f64);
-        let node = turn % plan.nodes;
+    for number in 0..10 * plan.nodes {
+        let at = plan.faults_end.mul_f64(number as f64 / (10 * plan.nodes) as f64);
+        let node = number % plan.nodes;
         plan.acts.extend([(at, Act::Crash(node)), (at, Act::Restart(node))]);
     }
 }
 
 /// Crashes all nodes at once, after the last write.
-fn crash_all_in_the_end(plan: &mut Plan) {
+fn crash_all_at_the_end(plan: &mut Plan) {
     plan.settings.durability = Durability::Always;
     plan.acts.retain(|(_, act)| matches!(act, Act::Ask { .. }));
     plan.acts.extend((0..plan.nodes).map(|node| (plan.faults_end, Act::Crash(node))));
@@ -191,11 +193,11 @@ fn merge_early() -> Tamper {
 
 /// Removes from a delta the writes that superseded its cells while it was being sent.
 fn skip_superseding() -> Tamper {
-    let mut captured = BTreeMap::new();
+    let mut vectors_at_start = BTreeMap::new();
     Box::new(move |shard: &Shard, to, envelope| {
         if let Message::Delta { chunk, .. } = &mut envelope.message {
             let vector: &mut VersionVector =
-                captured.entry((shard.config().node, to, chunk.exchange)).or_default();
+                vectors_at_start.entry((shard.config().node, to, chunk.exchange)).or_default();
             if chunk.number == 0 {
                 *vector = shard.vector().clone();
             }
@@ -287,12 +289,12 @@ fn a_partial_write_is_noticed() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_false_conflict_is_noticed() {
-    let strip = || {
+    let clear_seen = || {
         change_writes(|_, write| {
             write.cells.iter_mut().for_each(|cell| cell.seen = Seen::default())
         })
     };
-    MutationTest::new("calm", strip).assert_detected("conflict", "which knew of it");
+    MutationTest::new("calm", clear_seen).assert_detected("conflict", "which knew of it");
 }
 
 /// If every write claims to have seen all others, no conflict is reported.
@@ -311,7 +313,7 @@ fn an_unreported_conflict_is_noticed() {
 
 #[test]
 fn a_wrong_fingerprint_is_noticed() {
-    let damage = || -> Tamper {
+    let clear_fingerprints = || -> Tamper {
         Box::new(|_, _, envelope| {
             if let Message::Open { fingerprint, .. } = &mut envelope.message {
                 *fingerprint = Fingerprint::default();
@@ -319,7 +321,7 @@ fn a_wrong_fingerprint_is_noticed() {
             true
         })
     };
-    MutationTest::new("calm", damage).assert_detected("alarm", "but other cells");
+    MutationTest::new("calm", clear_fingerprints).assert_detected("alarm", "but other cells");
 }
 
 /// A node quarantines a peer whose stamps are implausibly far ahead.
@@ -333,7 +335,7 @@ fn a_peer_that_is_put_into_quarantine_is_noticed() {
 /// Every peer answers that it holds the write that it was asked about.
 #[test]
 fn a_false_confirmation_is_noticed() {
-    let agree = || -> Tamper {
+    let always_confirm = || -> Tamper {
         Box::new(|_, _, envelope| {
             if let Message::Answer { covers, .. } = &mut envelope.message {
                 *covers = true;
@@ -341,7 +343,7 @@ fn a_false_confirmation_is_noticed() {
             true
         })
     };
-    MutationTest { plan: spread_slowly, ..MutationTest::new("calm", agree) }
+    MutationTest { plan: spread_slowly, ..MutationTest::new("calm", always_confirm) }
         .assert_detected("answer", "which it does not");
 }
 
@@ -349,7 +351,7 @@ fn a_false_confirmation_is_noticed() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn traffic_after_convergence_is_noticed() {
-    let chatter = || -> Tamper {
+    let falsify_digests = || -> Tamper {
         Box::new(|_, _, envelope| {
             if let Message::Open { digest, hash, .. } = &mut envelope.message {
                 *digest = None;
@@ -358,18 +360,18 @@ fn traffic_after_convergence_is_noticed() {
             true
         })
     };
-    MutationTest::new("calm", chatter).assert_detected("quiet", "while idle");
+    MutationTest::new("calm", falsify_digests).assert_detected("quiet", "while idle");
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_cluster_that_never_agrees_is_noticed() {
-    let mute = || -> Tamper {
+    let drop_writes = || -> Tamper {
         Box::new(|_, _, envelope| {
             !matches!(envelope.message, Message::Push { .. } | Message::Delta { .. })
         })
     };
-    MutationTest::new("calm", mute).assert_detected("same", "after the faults have ended");
+    MutationTest::new("calm", drop_writes).assert_detected("same", "after the faults have ended");
 }
 
 #[test]
@@ -429,7 +431,7 @@ fn an_acknowledged_write_that_is_lost_is_noticed() {
 fn a_disk_that_forgets_what_it_had_synced_is_noticed() {
     let mutation = MutationTest {
         hidden_loss: HiddenLoss::LosesSyncedFrames,
-        plan: crash_all_in_the_end,
+        plan: crash_all_at_the_end,
         ..MutationTest::new("disks", no_tampering)
     };
     let muted = &["vector", "order", "shown", "batch", "conflict"];
@@ -457,10 +459,10 @@ fn gossip_with_a_peer_behind_the_horizon_is_noticed() {
 /// Members report which writes they hold. Without those reports, tombstones are never collected.
 #[test]
 fn an_uncollected_tombstone_is_noticed() {
-    let withhold = || -> Tamper {
+    let drop_reports = || -> Tamper {
         Box::new(|_, _, envelope| !matches!(envelope.message, Message::Report { .. }))
     };
-    MutationTest::new("deletes", withhold).assert_detected("collected", "tombstones are left");
+    MutationTest::new("deletes", drop_reports).assert_detected("collected", "tombstones are left");
 }
 
 /// The checkers to mute so that `resurrection` is the one that fails.
@@ -496,10 +498,10 @@ fn a_tombstone_collected_too_early_is_noticed() {
 /// Replaces the plan by a script. A write travels over a slow link to a *relay*, a peer that forwards pushes to the
 /// other nodes, and its writer crashes. Meanwhile a delete with a greater stamp spreads and is collected. The writer's
 /// next incarnation collects it too, and the relay does not learn of that incarnation.
-fn late_at_a_relay(plan: &mut Plan) {
+fn delay_write_to_relay(plan: &mut Plan) {
     const WRITER: usize = 0;
     const RELAY: usize = 1;
-    let others = || vec![2, 3];
+    let other_nodes = || vec![2, 3];
     let set = |value: &str| ClientRequest::Set(b"k".to_vec(), value.as_bytes().to_vec());
     let profile = "description = 'one way is slow'\n[default]\nlatency = '1ms'\n\
                    [[link]]\nfrom = 0\nto = 1\none_way = true\nlatency = '2s'";
@@ -522,7 +524,7 @@ fn late_at_a_relay(plan: &mut Plan) {
         (at(10_000), ask(3, vec![set("before")])),
         // From now on the writer receives nothing, and its messages reach only the relay.
         (at(12_000), cut(vec![RELAY, 2, 3], vec![WRITER])),
-        (at(12_000), cut(vec![WRITER], others())),
+        (at(12_000), cut(vec![WRITER], other_nodes())),
         (at(12_100), ask(WRITER, vec![set("late")])),
         (
             at(12_101),
@@ -530,7 +532,7 @@ fn late_at_a_relay(plan: &mut Plan) {
         ),
         (at(12_800), Act::Crash(WRITER)),
         (at(12_810), Act::Heal),
-        (at(12_810), cut(others(), vec![RELAY])),
+        (at(12_810), cut(other_nodes(), vec![RELAY])),
         (at(12_810), cut(vec![RELAY], vec![WRITER])),
         (at(12_820), Act::Restart(WRITER)),
         (at(15_000), Act::Heal),
@@ -542,7 +544,7 @@ fn late_at_a_relay(plan: &mut Plan) {
 #[test]
 fn relaying_a_superseded_write_is_noticed() {
     let mutation = collection_bug("deletes", InjectedBug::RelaysLosers);
-    let mutation = MutationTest { plan: late_at_a_relay, ..mutation };
+    let mutation = MutationTest { plan: delay_write_to_relay, ..mutation };
     mutation.assert_detected("order", "has come back after its deletion");
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::plan::{Delivery, Plan, Wires};
-use super::schedule::{Due, MessageInFlight, Resend, Schedule, StreamKey};
+use super::schedule::{MessageInFlight, Resend, Schedule, Scheduled, StreamKey};
 use super::sparse::Sparse;
 use crate::protocol::boundary::Lane;
 use crate::protocol::message::RoundId;
@@ -64,7 +64,7 @@ struct Stream {
     /// Each message with its arrival time, or `None` while packets of it are missing.
     waiting: VecDeque<(MessageInFlight, Option<Time>)>,
     /// The sequence number of the first waiting message.
-    first: u64,
+    first_number: u64,
     /// The arrival time of the last released message. No later message may arrive before it.
     last_arrival: Time,
 }
@@ -77,13 +77,13 @@ pub(super) struct Network {
     wires: Wires,
     delivery: Delivery,
     /// The instant from which the link profile's times count.
-    begin: Time,
+    timeline_start: Time,
     /// The node that plays node 0 of the link profile. Node 0 takes this node's number there.
-    first: usize,
+    profile_node_zero: usize,
     /// The rate limits that several links share: the wireless medium and each node's downlink.
-    junction: SharedBottlenecks,
+    bottlenecks: SharedBottlenecks,
     /// The rate limit of each node's uplink, indexed by its number in the profile.
-    ports: Vec<Option<LinkState>>,
+    uplinks: Vec<Option<LinkState>>,
     /// The emulation state of each link, by `link_index`. It is created at the link's first use.
     links: Sparse<Option<LinkState>>,
     /// The extra delay that each node adds to its links, in each direction.
@@ -96,7 +96,7 @@ pub(super) struct Network {
     pairs: Sparse<Pair>,
     streams: BTreeMap<StreamKey, Stream>,
     /// The number of streams at which idle ones are removed.
-    sweep_at: usize,
+    sweep_threshold: usize,
     rng: fastrand::Rng,
 }
 
@@ -110,17 +110,17 @@ impl Network {
             nodes: plan.nodes,
             wires: plan.wires.clone(),
             delivery: plan.delivery,
-            begin: Time::START + plan.warm_up,
-            first: 0,
-            junction: profile.map(|it| SharedBottlenecks::of(it)).unwrap_or_default(),
-            ports: (0..plan.nodes).map(|node| profile?.port(node)).collect(),
+            timeline_start: Time::START + plan.warm_up,
+            profile_node_zero: 0,
+            bottlenecks: profile.map(|it| SharedBottlenecks::of(it)).unwrap_or_default(),
+            uplinks: (0..plan.nodes).map(|node| profile?.port(node)).collect(),
             links: Sparse::default(),
             delays: vec![Duration::ZERO; plan.nodes],
             readings: vec![BTreeMap::new(); plan.nodes],
             cut: Sparse::default(),
             pairs: Sparse::default(),
             streams: BTreeMap::new(),
-            sweep_at: 64,
+            sweep_threshold: 64,
             rng,
         }
     }
@@ -129,7 +129,7 @@ impl Network {
         &mut self.rng
     }
 
-    fn index(&self, from: usize, to: usize) -> usize {
+    fn link_index(&self, from: usize, to: usize) -> usize {
         from * self.nodes + to
     }
 
@@ -207,9 +207,9 @@ impl Network {
         self.links.fill(None);
     }
 
-    /// Starts the profile's timeline, including its cuts. Node `first` plays the profile's node 0.
-    pub(super) fn begin(&mut self, now: Time, first: usize) {
-        (self.begin, self.first) = (now, first);
+    /// Starts the profile's timeline, including its cuts. Node `profile_node_zero` plays the profile's node 0.
+    pub(super) fn begin(&mut self, now: Time, profile_node_zero: usize) {
+        (self.timeline_start, self.profile_node_zero) = (now, profile_node_zero);
         self.links.fill(None);
     }
 
@@ -221,15 +221,15 @@ impl Network {
     /// Returns a node's number in the profile.
     fn profile_number(&self, node: usize) -> usize {
         match node {
-            0 => self.first,
-            node if node == self.first => 0,
+            0 => self.profile_node_zero,
+            node if node == self.profile_node_zero => 0,
             node => node,
         }
     }
 
     /// Converts `now` to the profile's timeline.
     pub(super) fn profile_time(&self, now: Time) -> Duration {
-        now.since(if now < self.begin { Time::START } else { self.begin })
+        now.since(if now < self.timeline_start { Time::START } else { self.timeline_start })
     }
 
     /// Whether nothing passes between two nodes in one direction or both.
@@ -276,14 +276,14 @@ impl Network {
 
     /// Returns how many times a packet crosses the shared wireless medium.
     pub(super) fn crossings(&self, from: usize, to: usize) -> usize {
-        self.junction.crossings(self.profile_number(from), Some(self.profile_number(to)))
+        self.bottlenecks.crossings(self.profile_number(from), Some(self.profile_number(to)))
     }
 
     fn link(&mut self, now: Time, from: usize, to: usize) -> &mut LinkState {
         let index = self.index(from, to);
         if self.links[index].is_none() {
             let link = self.profile_link(from, to);
-            let link = if now >= self.begin || link.cuts.is_empty() {
+            let link = if now >= self.timeline_start || link.cuts.is_empty() {
                 link
             } else {
                 Arc::new(Link { cuts: Vec::new(), ..(*link).clone() })
@@ -306,13 +306,13 @@ impl Network {
             return Sending::Unconnected;
         }
         match self.delivery {
-            Delivery::Lossy => self.send_once(now, message, schedule),
-            Delivery::Reliable => self.send_stream(now, message, lane, schedule),
+            Delivery::Lossy => self.send_lossy(now, message, schedule),
+            Delivery::Reliable => self.send_reliably(now, message, lane, schedule),
         }
     }
 
     /// Decides whether one packet is dropped, or when it arrives.
-    fn fate(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
+    fn packet_fate(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
         if self.cut[self.index(from, to)] {
             return Fate::Drop(DropReason::Cut);
         }
@@ -320,52 +320,55 @@ impl Network {
         let (at, index, port) =
             (self.profile_time(now), self.index(from, to), self.profile_number(from));
         let (clock, receiver) = (now.since(Time::START), self.profile_number(to));
-        let [medium, downlink] = self.junction.hops(port, Some(receiver), clock);
-        let wires = [(self.ports[port].as_mut(), clock, 1), medium, downlink];
+        let [medium, downlink] = self.bottlenecks.hops(port, Some(receiver), clock);
+        let wires = [(self.uplinks[port].as_mut(), clock, 1), medium, downlink];
         let link = self.links[index].as_mut().expect("made just now");
         let delay = self.delays[from] + self.delays[to];
         let fate = link.fate_via(wires, at + delay, bytes, &mut self.rng).delayed(delay);
         if !self.readings.is_empty() {
-            self.count(from, to, bytes as u64, fate);
+            self.update_readings(from, to, bytes as u64, fate);
         }
         fate
     }
 
     /// Adds a packet to both ends' transport statistics, as QUIC would on a quiet link, where every acknowledgement is
     /// delayed. The round-trip sample is the shortest one since the statistics were taken.
-    fn count(&mut self, from: usize, to: usize, bytes: u64, fate: Fate) {
-        let back = ACK_DELAY_MAX + self.latency(to, from);
+    fn update_readings(&mut self, from: usize, to: usize, bytes: u64, fate: Fate) {
+        let ack_time = ACK_DELAY_MAX + self.latency(to, from);
         let reading = self.readings[from].entry(to).or_default();
         reading.sent_packets += 1;
         reading.sent_bytes += bytes;
         let Fate::Deliver { after, .. } = fate else { return reading.lost_packets += 1 };
-        reading.sample = Some(reading.sample.unwrap_or(Duration::MAX).min(after + back));
+        reading.sample = Some(reading.sample.unwrap_or(Duration::MAX).min(after + ack_time));
         self.readings[to].entry(from).or_default().received_bytes += bytes;
     }
 
     /// Sends a message as a single packet, which may be lost, duplicated or reordered.
-    fn send_once(
+    fn send_lossy(
         &mut self,
         now: Time,
         message: MessageInFlight,
         schedule: &mut Schedule,
     ) -> Sending {
         let bytes = message.body.bytes();
-        match self.fate(now, message.from as usize, message.to as usize, bytes) {
+        match self.packet_fate(now, message.from as usize, message.to as usize, bytes) {
             Fate::Drop(reason) => Sending::Lost(reason),
             Fate::Deliver { after, again } => {
-                if let Some(again) = again {
-                    schedule.push(now + again, Due::Deliver(message.clone()));
+                if let Some(duplicate_after) = duplicate_after {
+                    schedule.push(now + duplicate_after, Scheduled::Deliver(message.clone()));
                 }
-                schedule.push(now + after, Due::Deliver(message));
-                Sending::Arrives(now + after, again.map(|again| now + again))
+                schedule.push(now + after, Scheduled::Deliver(message));
+                Sending::Arrives(
+                    now + after,
+                    duplicate_after.map(|duplicate_after| now + duplicate_after),
+                )
             }
         }
     }
 
     /// Sends a message on a QUIC-like stream: lost packets are sent again, and later messages of the stream wait for
     /// them.
-    fn send_stream(
+    fn send_reliably(
         &mut self,
         now: Time,
         message: MessageInFlight,
@@ -379,7 +382,7 @@ impl Network {
         let link = self.link(now, from, to).link();
         let keeps_order = link.loss == 0.0 && link.reorder == 0.0;
         if lost == 0 && keeps_order && link.cuts.is_empty() && self.streams.is_empty() {
-            schedule.push(arrival, Due::Deliver(message));
+            schedule.push(arrival, Scheduled::Deliver(message));
             return Sending::Arrives(arrival, None);
         }
         let round = match lane {
@@ -391,19 +394,19 @@ impl Network {
         let connection = message.connection;
         let key = StreamKey { from: message.from, to: message.to, connection, round };
         let stream = self.streams.entry(key).or_default();
-        let number = stream.first + stream.waiting.len() as u64;
-        let done = lost == 0;
-        stream.waiting.push_back((message, done.then_some(arrival)));
-        if done {
-            let before = stream.waiting.len();
+        let number = stream.first_number + stream.waiting.len() as u64;
+        let is_complete = lost == 0;
+        stream.waiting.push_back((message, is_complete.then_some(arrival)));
+        if is_complete {
+            let waiting_before = stream.waiting.len();
             stream.release(schedule);
-            let delivered = stream.waiting.len() < before;
+            let is_delivered = stream.waiting.len() < waiting_before;
             let at = stream.last_arrival;
-            self.sweep(now);
-            return if delivered { Sending::Arrives(at, None) } else { Sending::Delayed };
+            self.remove_idle_streams(now);
+            return if is_delivered { Sending::Arrives(at, None) } else { Sending::Delayed };
         }
-        let resend = Resend { stream: key, number, packets: lost, bytes, arrival, tries: 1 };
-        schedule.push(now + self.probe_timeout(now, from, to), Due::Resend(Box::new(resend)));
+        let resend = Resend { stream: key, number, packets: lost, bytes, arrival, attempts: 1 };
+        schedule.push(now + self.probe_timeout(now, from, to), Scheduled::Resend(Box::new(resend)));
         Sending::Delayed
     }
 
@@ -418,7 +421,7 @@ impl Network {
     ) -> (Time, usize) {
         let (mut arrival, mut lost) = (now, 0);
         for _ in 0..packets {
-            match self.fate(now, from, to, bytes) {
+            match self.packet_fate(now, from, to, bytes) {
                 Fate::Deliver { after, .. } => arrival = arrival.max(now + after),
                 Fate::Drop(_) => lost += 1,
             }
@@ -430,9 +433,9 @@ impl Network {
     /// stream.
     pub(super) fn resend(&mut self, now: Time, mut retry: Box<Resend>, schedule: &mut Schedule) {
         let (from, to) = (retry.stream.from as usize, retry.stream.to as usize);
-        let alive =
+        let is_connection_alive =
             self.is_connected(from, to) && self.connection(from, to) == retry.stream.connection;
-        if !alive {
+        if !is_connection_alive {
             self.streams.remove(&retry.stream);
             return;
         }
@@ -440,16 +443,16 @@ impl Network {
         retry.arrival = retry.arrival.max(arrival);
         if lost > 0 {
             let timeout = self.probe_timeout(now, from, to);
-            let doubled = timeout * 2u32.pow(retry.tries.min(BACKOFF_DOUBLINGS_MAX));
+            let doubled = timeout * 2u32.pow(retry.attempts.min(BACKOFF_DOUBLINGS_MAX));
             let timeout = doubled.min(RESEND_MAX.max(timeout));
             retry.packets = lost;
-            retry.tries += 1;
-            schedule.push(now + timeout, Due::Resend(retry));
+            retry.attempts += 1;
+            schedule.push(now + timeout, Scheduled::Resend(retry));
             return;
         }
         if let Some(stream) = self.streams.get_mut(&retry.stream) {
-            let at = usize::try_from(retry.number - stream.first).unwrap_or(usize::MAX);
-            if let Some((_, arrival)) = stream.waiting.get_mut(at) {
+            let index = usize::try_from(retry.number - stream.first_number).unwrap_or(usize::MAX);
+            if let Some((_, arrival)) = stream.waiting.get_mut(index) {
                 *arrival = Some(retry.arrival);
             }
             stream.release(schedule);
@@ -464,11 +467,11 @@ impl Network {
     }
 
     /// Removes streams with nothing in flight, each time the number of streams has doubled.
-    fn sweep(&mut self, now: Time) {
-        if self.streams.len() >= self.sweep_at {
+    fn remove_idle_streams(&mut self, now: Time) {
+        if self.streams.len() >= self.sweep_threshold {
             self.streams
                 .retain(|_, stream| !stream.waiting.is_empty() || stream.last_arrival > now);
-            self.sweep_at = 2 * self.streams.len().max(32);
+            self.sweep_threshold = 2 * self.streams.len().max(32);
         }
     }
 }
@@ -478,9 +481,9 @@ impl Stream {
     fn release(&mut self, schedule: &mut Schedule) {
         while let Some((_, Some(arrival))) = self.waiting.front() {
             self.last_arrival = self.last_arrival.max(*arrival);
-            self.first += 1;
+            self.first_number += 1;
             if let Some((message, _)) = self.waiting.pop_front() {
-                schedule.push(self.last_arrival, Due::Deliver(message));
+                schedule.push(self.last_arrival, Scheduled::Deliver(message));
             }
         }
     }

@@ -24,9 +24,9 @@ const SEARCH_BUDGET: Budget = Budget { steps: 10_000 };
 #[derive(Debug, Default)]
 pub(super) struct Periods {
     /// The latest eventual epoch that any replica of each shard has entered.
-    eventual: BTreeMap<ShardId, Epoch>,
+    latest_eventual_epochs: BTreeMap<ShardId, Epoch>,
     /// How many records have been seen.
-    count: usize,
+    records_seen: usize,
     /// The index and period of each record that was sent within a period, and has no reply yet.
     pending: Vec<(usize, Epoch)>,
 }
@@ -39,44 +39,45 @@ impl Periods {
                 && let StrongEvent::Entered { epoch, .. } = **event
                 && !epoch.is_strong()
             {
-                let latest = self.eventual.entry(*shard).or_default();
+                let latest = self.latest_eventual_epochs.entry(*shard).or_default();
                 *latest = epoch.max(*latest);
             }
         }
-        for (at, record) in records.iter().enumerate().skip(self.count) {
-            self.pending.extend(self.current(world, record).map(|period| (at, period)));
+        for (index, record) in records.iter().enumerate().skip(self.records_seen) {
+            self.pending.extend(self.current_period(world, record).map(|period| (index, period)));
         }
-        self.count = records.len();
+        self.records_seen = records.len();
         let has_reply = |it: &Record| it.is_acknowledged() || it.error.is_some();
-        for (at, period) in
+        for (index, period) in
             Vec::from_iter(self.pending.extract_if(.., |it| has_reply(&records[it.0])))
         {
-            records[at].period = self.current(world, &records[at]).filter(|it| *it == period);
+            records[index].period =
+                self.current_period(world, &records[index]).filter(|it| *it == period);
         }
     }
 
     /// Returns the present period of the record's shard, if every replica that could take the request is in it.
-    fn current(&self, world: &World, record: &Record) -> Option<Epoch> {
+    fn current_period(&self, world: &World, record: &Record) -> Option<Epoch> {
         let layout = world.setup.layout;
         let shard = layout.map_or(ShardId(0), |it| it.shard_of(record.key().as_bytes()));
-        let period = self.eventual.get(&shard).copied().unwrap_or_default();
+        let period = self.latest_eventual_epochs.get(&shard).copied().unwrap_or_default();
         // In an unpartitioned cluster, only the client's own node takes the request. A record's `client` is that node.
         let hosts =
             world.hosts().filter(|(node, _)| layout.is_some() || *node == record.operation.client);
-        let oldest =
+        let oldest_epoch =
             hosts.filter_map(|(_, host)| Some(host.shard(shard)?.state().epoch())).min()?;
-        (oldest.is_strong() && oldest > period).then_some(period)
+        (oldest_epoch.is_strong() && oldest_epoch > period).then_some(period)
     }
 }
 
 /// Checks every period of every key. The error describes the first that is not linearizable.
 pub(super) fn check(records: &[Record]) -> Result<(), String> {
     for records in by_key(records).values() {
-        for period in BTreeSet::from_iter(records.iter().filter_map(|it| it.period)) {
+        for period in BTreeSet::from_iter(records.iter().filter_map(|record| record.period)) {
             let mut history = History::default();
             records
                 .iter()
-                .filter_map(|it| operation_in_period(period, it))
+                .filter_map(|record| operation_in_period(period, record))
                 .for_each(|it| history.push(it));
             let verdict = history.check(SEARCH_BUDGET);
             if verdict.is_violated() {

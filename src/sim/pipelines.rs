@@ -29,8 +29,8 @@ const SESSION: &str = "{pipeline}session";
 
 /// The number of bursts per run.
 const BURSTS: usize = 3;
-const CLIENTS: usize = 3;
-const ROUNDS: usize = 4;
+const CLIENTS_PER_BURST: usize = 3;
+const PIPELINES_PER_CLIENT: usize = 4;
 
 /// The first of these clients' tokens, which pair replies with requests. It is above the tokens of plans and of final
 /// checks, and below those of `streams`.
@@ -49,7 +49,7 @@ struct Client {
     /// The node that it is connected to, from its first pipeline on.
     node: Option<usize>,
     /// How many random pipelines it has sent, not counting transactions.
-    rounds: usize,
+    pipelines_sent: usize,
     /// The first request of its last pipeline, and how many replies it waits for.
     first: usize,
     awaited: usize,
@@ -91,7 +91,7 @@ impl Pipelines {
         for _ in 0..BURSTS {
             let at =
                 Time::START + world.plan().warm_up + world.random_delay(world.plan().faults_end);
-            for _ in 0..CLIENTS {
+            for _ in 0..CLIENTS_PER_BURST {
                 let at = at + world.random_delay(Duration::from_millis(5));
                 world.set_timer(at, Timer::Pipeline(to_u32(self.clients.len())));
                 self.clients.push(Client::default());
@@ -104,20 +104,21 @@ impl Pipelines {
     pub(super) fn send_next(&mut self, world: &mut World, client: usize) {
         let node = self.clients[client].node.or_else(|| world.any_node(None));
         let Some(node) = node.filter(|it| world.is_responsive(*it)) else { return };
-        let commands = match self.transaction(client) {
+        let commands = match self.next_transaction(client) {
             _ if world.now() >= world.faults_end() => return,
             Some(transaction) => vec![transaction],
-            None if self.clients[client].rounds == ROUNDS => return,
+            None if self.clients[client].pipelines_sent == PIPELINES_PER_CLIENT => return,
             None => {
-                self.clients[client].rounds += 1;
+                self.clients[client].pipelines_sent += 1;
                 let kinds =
                     random_pipeline(world.network.rng(), self.clients[client].node.is_none());
                 kinds.into_iter().map(|kind| (kind, kind.command())).collect()
             }
         };
         let first = self.requests.len();
-        let rounds = self.clients[client].rounds;
-        self.clients[client] = Client { node: Some(node), rounds, first, awaited: commands.len() };
+        let pipelines_sent = self.clients[client].pipelines_sent;
+        self.clients[client] =
+            Client { node: Some(node), pipelines_sent, first, awaited: commands.len() };
         let request =
             |(kind, _): &(Kind, Command)| Request { client, first, kind: *kind, answer: None };
         self.requests.extend(commands.iter().map(request));
@@ -172,7 +173,7 @@ impl Pipelines {
     }
 
     /// Returns the transaction that increments the balance, if the client's last pipeline has watched and read it.
-    fn transaction(&self, client: usize) -> Option<(Kind, Command)> {
+    fn next_transaction(&self, client: usize) -> Option<(Kind, Command)> {
         let Client { node: Some(_), first, .. } = self.clients[client] else { return None };
         let [Request { kind: Kind::Watch, answer: Some(Answer::Array(versions)), .. }, read, ..] =
             &self.requests[first..]
@@ -192,7 +193,7 @@ impl Pipelines {
 impl Request {
     /// Returns the value of `key` before and after this request, if its reply reveals them.
     fn observed_values(&self, key: &str) -> Option<(i64, i64)> {
-        let shown = match (self.kind, self.answer.as_ref()?) {
+        let value = match (self.kind, self.answer.as_ref()?) {
             (Kind::Increment, Answer::Integer(sum)) if key == COUNT => {
                 return Some((sum - 1, *sum));
             }
@@ -200,7 +201,7 @@ impl Request {
             (Kind::GetWithSession(read), Answer::Array(all)) if read == key => all.first()?,
             _ => return None,
         };
-        match shown {
+        match value {
             Answer::Bulk(digits) => text(digits).parse().ok().map(|it| (it, it)),
             Answer::Nil => Some((0, 0)),
             _ => None,

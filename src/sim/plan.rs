@@ -254,13 +254,13 @@ impl Plan {
     /// Whether a member may be left out of a switch or retired. The writes that such a member acknowledges meanwhile
     /// are not guaranteed to survive.
     pub fn leaves_out(&self) -> bool {
-        let is_left_out = |request: &ClientRequest| match request {
+        let leaves_member_out = |request: &ClientRequest| match request {
             ClientRequest::Switch { without, .. } => !without.is_empty(),
             _ => false,
         };
         // The faults last long enough for an absent member to be retired.
         self.settings.retire_after < self.faults_end
-            || self.requests().any(is_left_out)
+            || self.requests().any(leaves_member_out)
             || self.all_acts().any(|act| matches!(act, Act::Retire { .. }))
     }
 

@@ -73,8 +73,8 @@ impl Orphans {
             let is_lost =
                 |dot: &Dot| !shard.vector().contains(*dot) && !shard.state().fold_holds(*dot);
             for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {
-                let last = orphans.0.entry((orphan.cell.key.clone(), dot.origin)).or_default();
-                *last = dot.seq.max(*last);
+                let seq_max = orphans.0.entry((orphan.cell.key.clone(), dot.origin)).or_default();
+                *seq_max = dot.seq.max(*seq_max);
             }
         }
         orphans
@@ -83,8 +83,8 @@ impl Orphans {
     /// Whether an orphan explains the absence of this write.
     pub(super) fn has(&self, write: &Record) -> bool {
         write.written.is_some_and(|(_, dot)| {
-            let last = self.0.get(&(Key::from(write.key().as_bytes()), dot.origin));
-            last.is_some_and(|last| *last >= dot.seq)
+            let seq_max = self.0.get(&(Key::from(write.key().as_bytes()), dot.origin));
+            seq_max.is_some_and(|seq_max| *seq_max >= dot.seq)
         })
     }
 }
@@ -119,9 +119,9 @@ impl Records {
         reply: &ClientReply,
     ) -> Result<Option<usize>, String> {
         let Some(records) = self.pending.remove(&token) else { return Ok(None) };
-        for (part, record) in self.all[records.clone()].iter_mut().enumerate() {
+        for (key_index, record) in self.all[records.clone()].iter_mut().enumerate() {
             record
-                .on_reply(now, part, reply)
+                .on_reply(now, key_index, reply)
                 .ok_or_else(|| format!("{record} was told {reply}"))?;
         }
         Ok(Some(records.start))
@@ -196,10 +196,10 @@ impl Record {
 
     /// Records the outcome. In a reply for several keys, this record's answer is at `key_index`. Returns `None` if the
     /// reply is of the wrong type for the request.
-    fn on_reply(&mut self, at: Time, part: usize, reply: &ClientReply) -> Option<()> {
+    fn on_reply(&mut self, at: Time, key_index: usize, reply: &ClientReply) -> Option<()> {
         use operation::Answer::{Array, Bulk, Integer, Nil, Ok};
         let (answer, written) = match reply {
-            ClientReply::Answer(Array(all), written) => (all.get(part)?, *written),
+            ClientReply::Answer(Array(all), written) => (all.get(key_index)?, *written),
             ClientReply::Answer(answer, written) => (answer, *written),
             ClientReply::Unexpected(_) => return None,
             ClientReply::Unknown | ClientReply::NeedsStrong | ClientReply::Refused(_) => {

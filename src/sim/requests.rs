@@ -23,10 +23,11 @@ use crate::protocol::strong::Refusal;
 use crate::protocol::time::WallTime;
 
 /// One command in this many is sent as a script, and one as a transaction.
-const FORM_EVERY: u8 = 8;
+const WRAP_ONE_IN: u8 = 8;
 
 /// A script that runs the command in its arguments.
-static CALL: LazyLock<Script> = LazyLock::new(|| compile("return redis.call(unpack(ARGV))"));
+static PASS_THROUGH: LazyLock<Script> =
+    LazyLock::new(|| compile("return redis.call(unpack(ARGV))"));
 /// `INCRBY` as a script. Like `SET_ABSENT`, it gets the whole command as its arguments. Both read and then write, so
 /// they match their command only if scripts are atomic.
 static INCREMENT: LazyLock<Script> = LazyLock::new(|| {
@@ -52,7 +53,7 @@ pub(super) type Watched = Vec<(&'static str, Version)>;
 pub(super) struct Command {
     arguments: Vec<Vec<u8>>,
     /// The commands that follow it in a transaction.
-    rest: Vec<Self>,
+    following: Vec<Self>,
     /// The keys that its transaction watches.
     watched: Watched,
     database: Database,
@@ -98,7 +99,7 @@ impl Command {
     pub(super) fn new<W: AsRef<[u8]>>(arguments: impl IntoIterator<Item = W>) -> Self {
         Self {
             arguments: arguments.into_iter().map(|argument| argument.as_ref().to_vec()).collect(),
-            rest: Vec::new(),
+            following: Vec::new(),
             watched: Vec::new(),
             database: Database::DEFAULT,
         }
@@ -111,7 +112,7 @@ impl Command {
 
     /// Makes a transaction, whose reply lists those of its commands.
     pub(super) fn followed_by(mut self, next: Self) -> Self {
-        self.rest.push(next);
+        self.following.push(next);
         self
     }
 
@@ -150,8 +151,8 @@ impl Command {
         let reply_format = ReplyFormat { is_transaction: false, is_plain_write };
         let calls = [self]
             .into_iter()
-            .chain(&self.rest)
-            .map(|it| it.arguments.iter().map(Vec::as_slice).collect());
+            .chain(&self.following)
+            .map(|command| command.arguments.iter().map(Vec::as_slice).collect());
         let context = Context { database: self.database, ..Context::default() };
         Prepared {
             reply_format,
@@ -167,7 +168,7 @@ impl Command {
     pub(super) fn prepare(&self, setup: &Setup, rng: &mut fastrand::Rng) -> Option<Prepared> {
         let mut plain = self.plain();
         plain.context.decides_locally = setup.decides_locally;
-        let is_transaction = !self.rest.is_empty() || !self.watched.is_empty();
+        let is_transaction = !self.following.is_empty() || !self.watched.is_empty();
         // These commands are never wrapped.
         if self.name().starts_with(b"FLUSH") || self.name() == b"WATCH" || is_transaction {
             return Some(plain);
@@ -181,11 +182,11 @@ impl Command {
             [b"SET", _, value] if setup.has(defect) => vec![arguments[0], &wrong_key[..], value],
             _ => arguments.clone(),
         };
-        Some(match may_wrap.then(|| rng.u8(..FORM_EVERY)) {
+        Some(match may_wrap.then(|| rng.u8(..WRAP_ONE_IN)) {
             Some(0) => {
                 let (eval, script) = Self::script_for(&arguments, setup);
-                let count = keys.len().to_string();
-                let head = [eval, script.sha().as_bytes(), count.as_bytes()].into_iter();
+                let key_count = keys.len().to_string();
+                let head = [eval, script.sha().as_bytes(), key_count.as_bytes()].into_iter();
                 let call = head.chain(keys).chain(misdirected(Defect::MisdirectsScripts)).collect();
                 Prepared { calls: vec![call], script: Some(script), ..plain }
             }
@@ -215,8 +216,8 @@ impl Command {
         match arguments[..] {
             [b"INCRBY", ..] if setup.is_always_strong => (b"EVAL", &INCREMENT),
             [b"SET", _, _, b"NX"] if setup.is_always_strong => (b"EVAL", &SET_ABSENT),
-            [b"GET" | b"MGET" | b"PTTL" | b"XRANGE", ..] => (b"EVAL_RO", &CALL),
-            _ => (b"EVAL", &CALL),
+            [b"GET" | b"MGET" | b"PTTL" | b"XRANGE", ..] => (b"EVAL_RO", &PASS_THROUGH),
+            _ => (b"EVAL", &PASS_THROUGH),
         }
     }
 
@@ -247,8 +248,10 @@ impl Prepared {
                 Step::Operation(Operation::Keys(Keys::Versions(keys))),
             ));
         }
-        let watched =
-            self.watched.iter().map(|(key, it)| (self.context.database, (*key).into(), *it));
+        let watched = self
+            .watched
+            .iter()
+            .map(|(key, version)| (self.context.database, (*key).into(), *version));
         let steps = self
             .calls
             .iter()
@@ -285,7 +288,7 @@ impl ReplyFormat {
         let decoded = match &answer {
             Answer::Refused(Refused::NeedsOrder(_)) => ClientReply::NeedsStrong,
             // `Misread` is any other error, as the text that Redis clients get.
-            Answer::Misread(text) => ClientReply::of_error(&String::from_utf8_lossy(text)),
+            Answer::Misread(text) => ClientReply::from_error_text(&String::from_utf8_lossy(text)),
             answer => ClientReply::Answer(answer.clone(), written),
         };
         // Only these answers have a form as a plain write's reply.
@@ -303,7 +306,7 @@ impl ReplyFormat {
 
 impl ClientReply {
     /// Classifies an error by its text.
-    fn of_error(text: &str) -> Self {
+    fn from_error_text(text: &str) -> Self {
         match text.split_once("; nothing was changed") {
             Some((why, _)) => Self::Refused(why.to_owned()),
             None if text.contains("NEEDSSTRONG") => Self::NeedsStrong,

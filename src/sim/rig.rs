@@ -94,7 +94,7 @@ impl Rig {
             .common_latency()
             .filter(|_| !plan.settings.roster && initial_members > 1);
         let plain = Setup {
-            linked: latency.map(|it| 2 * it),
+            assumed_round_trip: latency.map(|it| 2 * it),
             decides_locally,
             orders_some_reads,
             ..Setup::plain(&plan)
@@ -147,7 +147,7 @@ impl Rig {
     /// Starts the link profile's timeline, from which its partitions count. Node `first` takes the place of node 0 in
     /// the profile.
     pub(crate) fn begin(&mut self, first: usize) {
-        self.world.begin_with(first);
+        self.world.begin_profile(first);
     }
 
     /// Performs the next event that is due by `end`, and returns its node. If there is none, advances to `end` and

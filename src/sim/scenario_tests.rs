@@ -6,9 +6,9 @@ use crate::sim::{load, partitioned, scenario};
 
 /// A run's seed chooses its wire level. These seeds choose the oldest supported level, that of this build, and that of
 /// the previous release.
-const OLDEST: u64 = 0;
-const CURRENT: u64 = 1;
-const PREVIOUS: u64 = 2;
+const OLDEST_LEVEL_SEED: u64 = 0;
+const CURRENT_LEVEL_SEED: u64 = 1;
+const PREVIOUS_LEVEL_SEED: u64 = 2;
 
 fn assert_all_pass(verdicts: impl Iterator<Item = Verdict>) {
     let passed = verdicts.inspect(|it| {
@@ -21,36 +21,38 @@ fn assert_all_pass(verdicts: impl Iterator<Item = Verdict>) {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn every_scenario_holds() {
-    for seed in [CURRENT, PREVIOUS, OLDEST] {
+fn every_unpartitioned_scenario_passes() {
+    for seed in [CURRENT_LEVEL_SEED, PREVIOUS_LEVEL_SEED, OLDEST_LEVEL_SEED] {
         assert_all_pass(scenario::all().map(|it| trial::run(it.plan(seed, None), None)));
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn every_partitioned_scenario_holds() {
-    for seed in [CURRENT, PREVIOUS] {
+fn every_partitioned_scenario_passes() {
+    for seed in [CURRENT_LEVEL_SEED, PREVIOUS_LEVEL_SEED] {
         assert_all_pass(partitioned::SCENARIOS.iter().map(|it| it.run(seed, None, None)));
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn every_scenario_with_pictures_holds() {
+fn every_scenario_with_large_values_passes() {
     let run = |seed| load::SCENARIOS.iter().map(move |it| it.run(seed, None, None));
-    assert_all_pass([PREVIOUS, CURRENT].into_iter().flat_map(run));
+    assert_all_pass([PREVIOUS_LEVEL_SEED, CURRENT_LEVEL_SEED].into_iter().flat_map(run));
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_seed_chooses_the_wire_level() {
-    for (seed, flag) in [(CURRENT, "--wire-level 29"), (PREVIOUS, "--wire-level 28")] {
-        let mut stories: [Story; 3] = Default::default();
-        trial::run(scenario::SCENARIOS[0].plan(seed, Some(1)), Some(&mut stories[0]));
-        partitioned::SCENARIOS[0].run(seed, Some(1), Some(&mut stories[1]));
-        load::SCENARIOS[0].run(seed, Some(3), Some(&mut stories[2]));
-        assert!(stories.iter().all(|it| it.text().contains(flag)), "seed {seed}");
+    for (seed, flag) in
+        [(CURRENT_LEVEL_SEED, "--wire-level 29"), (PREVIOUS_LEVEL_SEED, "--wire-level 28")]
+    {
+        let mut traces: [Story; 3] = Default::default();
+        trial::run(scenario::SCENARIOS[0].plan(seed, Some(1)), Some(&mut traces[0]));
+        partitioned::SCENARIOS[0].run(seed, Some(1), Some(&mut traces[1]));
+        load::SCENARIOS[0].run(seed, Some(3), Some(&mut traces[2]));
+        assert!(traces.iter().all(|it| it.text().contains(flag)), "seed {seed}");
     }
 }
 

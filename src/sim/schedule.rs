@@ -18,7 +18,7 @@ use crate::protocol::time::Time;
 
 /// An entry of the queue. Node indexes are 32-bit here, because there can be millions of entries.
 #[derive(Debug)]
-pub(super) enum Due {
+pub(super) enum Scheduled {
     /// The warm-up ends, and the plan's timeline starts.
     Begin,
     /// The act (a timed action of the plan) with this index runs.
@@ -36,17 +36,17 @@ pub(super) enum Due {
     /// A node learns that a connection to a peer has ended.
     PeerDown { node: u32, peer: u32, connection: u32 },
     /// A cut that the link profile schedules between these two nodes begins or ends.
-    LinkChanges(u32, u32),
+    ProfileCutChanges(u32, u32),
     /// The connection between two nodes times out, if the link has been cut or one end paused ever since `since`.
-    Detect { pair: (u32, u32), since: Time },
+    ConnectionTimeout { pair: (u32, u32), since: Time },
     /// A node's journal is durable up to `frames` frames. Ignored if the node has restarted since.
     Sync { node: u32, incarnation: u32, frames: usize },
     /// Two nodes connect if they can.
     Connect(u32, u32),
     /// The periodic timer of this node's large-value transfers fires.
-    Transfers(u32),
+    TransfersTick(u32),
     /// Sets the extra delay of this node's links.
-    Delay(u32, Duration),
+    SetDelay(u32, Duration),
     /// A timer of a simulated client or operator.
     Timer(Timer),
 }
@@ -101,16 +101,16 @@ impl Payload {
     }
 
     /// Returns the message as a receiver gets it: decoded from the frame if there is one, or else cloned.
-    pub(super) fn read(&self) -> Envelope {
+    pub(super) fn received_envelope(&self) -> Envelope {
         match &self.frame {
             Some(frame) => codec::decode(frame).expect("what was encoded can be decoded"),
             None => self.envelope.clone(),
         }
     }
 
-    /// Like `read`, but avoids a clone for the last receiver.
+    /// Like `received_envelope`, but avoids a clone for the last receiver.
     pub(super) fn into_envelope(self) -> Envelope {
-        if self.frame.is_some() { self.read() } else { self.envelope }
+        if self.frame.is_some() { self.received_envelope() } else { self.envelope }
     }
 }
 
@@ -128,7 +128,7 @@ pub(super) struct Resend {
     /// The latest arrival time of the message's packets that were not lost.
     pub(super) arrival: Time,
     /// How often those packets have been sent.
-    pub(super) tries: u32,
+    pub(super) attempts: u32,
 }
 
 /// Identifies one direction of one stream.
@@ -143,19 +143,19 @@ pub(super) struct StreamKey {
 
 /// A queue in the order of time.
 #[derive(Debug)]
-pub(super) struct Schedule<D = Due> {
+pub(super) struct Schedule<D = Scheduled> {
     queue: BTreeMap<(Time, u64), D>,
-    scheduled: u64,
+    last_sequence_number: u64,
 }
 
 impl<D> Schedule<D> {
     pub(super) fn new() -> Self {
-        Self { queue: BTreeMap::new(), scheduled: 0 }
+        Self { queue: BTreeMap::new(), last_sequence_number: 0 }
     }
 
-    pub(super) fn push(&mut self, at: Time, due: D) {
-        self.scheduled += 1;
-        self.queue.insert((at, self.scheduled), due);
+    pub(super) fn push(&mut self, at: Time, entry: D) {
+        self.last_sequence_number += 1;
+        self.queue.insert((at, self.last_sequence_number), entry);
     }
 
     /// Removes and returns the next entry, unless it is due after `end`.

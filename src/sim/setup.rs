@@ -51,7 +51,7 @@ pub(super) struct Setup {
     pub(super) initial_members: usize,
     /// If set, the nodes begin with all links open, without handshakes, and with this round trip. Only for nodes
     /// without a roster.
-    pub(super) linked: Option<Duration>,
+    pub(super) assumed_round_trip: Option<Duration>,
     /// How many of the first nodes are seed nodes, whose addresses all others get with `--peer`.
     pub(super) seeds: usize,
     /// The `--consistency` with which nodes start.
@@ -113,7 +113,7 @@ impl Setup {
         Self {
             layout: None,
             fixed_table: None,
-            linked: None,
+            assumed_round_trip: None,
             initial_members: plan.nodes,
             seeds: plan.nodes,
             consistency_flag: None,
@@ -175,10 +175,10 @@ impl Setup {
         let mut rng = fastrand::Rng::with_seed(plan.seed);
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
         let error = if rng.u8(..3) == 0 { error } else { -error };
-        let has_machine =
+        let has_virtual_machine =
             self.is_always_strong && self.level >= LEVEL_29 && matches!(plan.seed % 8, 0 | 3 | 4);
         let paused = |(_, act): &(_, Act)| if let Act::Pause(it) = act { Some(*it) } else { None };
-        self.virtual_machine = plan.acts.iter().find_map(paused).filter(|_| has_machine);
+        self.virtual_machine = plan.acts.iter().find_map(paused).filter(|_| has_virtual_machine);
         let node = self.virtual_machine.unwrap_or(node);
         self.wrong_clock = (self.is_always_strong && plan.seed % 2 == 1).then_some((node, error));
     }

@@ -19,7 +19,7 @@ pub(super) fn acknowledged_at(write: &Record) -> Option<Time> {
 /// either may be the last.
 pub(super) fn is_valid_value(
     writes: &[&Record],
-    shown: Option<&str>,
+    value_read: Option<&str>,
     must_see: impl Fn(&Record) -> bool,
 ) -> bool {
     let is_overwritten = |done: Option<Time>| {
@@ -29,8 +29,9 @@ pub(super) fn is_valid_value(
     let may_be_last = |it: &Record| {
         it.is_unknown() || acknowledged_at(it).is_some_and(|at| !is_overwritten(Some(at)))
     };
-    let is_still_absent = shown.is_none() && !is_overwritten(None);
-    is_still_absent || writes.iter().any(|it| it.stored_value() == Some(shown) && may_be_last(it))
+    let is_still_absent = value_read.is_none() && !is_overwritten(None);
+    is_still_absent
+        || writes.iter().any(|it| it.stored_value() == Some(value_read) && may_be_last(it))
 }
 
 #[cfg(test)]
@@ -53,27 +54,29 @@ mod tests {
             let (key, sent_at) = (String::new(), at(sent_at));
             Record::new(0, Operation { client: 0, key, action, asked: sent_at, outcome })
         };
-        let shows = |writes: &[Record], shown: &str| {
+        let may_read = |writes: &[Record], shown: &str| {
             is_valid_value(&Vec::from_iter(writes), Some(shown).filter(|it| !it.is_empty()), |_| {
                 true
             })
         };
         let mut writes = vec![write("1", 1, done(2)), write("2", 5, done(9))];
-        assert!(shows(&writes, "2"));
-        assert!(!shows(&writes, "1") && !shows(&writes, "") && !shows(&writes, "3"));
+        assert!(may_read(&writes, "2"));
+        assert!(!may_read(&writes, "1") && !may_read(&writes, "") && !may_read(&writes, "3"));
         writes.push(write("3", 8, done(10)));
-        assert!(shows(&writes, "2") && shows(&writes, "3"), "both were under way");
+        assert!(may_read(&writes, "2") && may_read(&writes, "3"), "both were under way");
         writes.push(write("4", 20, Outcome::Unknown));
         writes.push(write("5", 30, Outcome::Refused { at: at(31) }));
-        assert!(shows(&writes, "3") && shows(&writes, "4") && !shows(&writes, "5"));
-        assert!(shows(&writes[3..], ""));
+        assert!(may_read(&writes, "3") && may_read(&writes, "4") && !may_read(&writes, "5"));
+        assert!(may_read(&writes[3..], ""));
         writes.push(write("", 40, done(41)));
-        assert!(shows(&writes, "") && shows(&writes, "4") && !shows(&writes, "3"));
+        assert!(may_read(&writes, "") && may_read(&writes, "4") && !may_read(&writes, "3"));
         // A reader that must see only some writes may get older values.
         let writes = Vec::from_iter(&writes);
-        let early = |it: &Record| acknowledged_at(it).is_some_and(|done| done < at(10));
+        let is_acknowledged_early =
+            |it: &Record| acknowledged_at(it).is_some_and(|done| done < at(10));
         assert!(
-            !is_valid_value(&writes, Some("1"), early) && is_valid_value(&writes, Some("3"), early)
+            !is_valid_value(&writes, Some("1"), is_acknowledged_early)
+                && is_valid_value(&writes, Some("3"), is_acknowledged_early)
         );
         assert!(is_valid_value(&writes, Some("1"), |_| false));
     }

@@ -23,13 +23,13 @@ impl<T> Sparse<T> {
 impl<T> Index<usize> for Sparse<T> {
     type Output = T;
 
-    fn index(&self, at: usize) -> &T {
-        self.changed.get(&at).unwrap_or(&self.default_value)
+    fn index(&self, index: usize) -> &T {
+        self.changed.get(&index).unwrap_or(&self.default_value)
     }
 }
 
 impl<T: Clone> IndexMut<usize> for Sparse<T> {
-    fn index_mut(&mut self, at: usize) -> &mut T {
-        self.changed.entry(at).or_insert_with(|| self.default_value.clone())
+    fn index_mut(&mut self, index: usize) -> &mut T {
+        self.changed.entry(index).or_insert_with(|| self.default_value.clone())
     }
 }

@@ -16,14 +16,14 @@ use crate::protocol::strong::{Posture, SwitchOrder};
 impl World {
     /// Partitions the network. `sides` has one entry for each node, and two nodes reach each other only if their
     /// entries are equal.
-    pub(super) fn set_places<T: PartialEq>(&mut self, places: &[T]) {
-        for (one, here) in places.iter().enumerate() {
-            for (other, there) in places[..one].iter().enumerate() {
-                self.network.set_cut(one, other, here != there);
-                self.network.set_cut(other, one, here != there);
+    pub(super) fn set_places<T: PartialEq>(&mut self, sides: &[T]) {
+        for (one, side) in sides.iter().enumerate() {
+            for (other, other_side) in sides[..one].iter().enumerate() {
+                self.network.set_cut(one, other, side != other_side);
+                self.network.set_cut(other, one, side != other_side);
             }
         }
-        self.links_changed();
+        self.reevaluate_all_links();
     }
 
     /// Asks a node for a mode switch. With a layout, this retires the members that are left out and tries one
@@ -63,8 +63,11 @@ impl World {
     /// orphans are dismissed.
     pub(super) fn placed_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
         self.replicas().filter(|(node, id, _)| {
-            let stored = self.host(*node).map(|it| it.stored()).unwrap_or_default();
-            stored.table.placement(*id).is_none_or(|it| it.role(id_of(*node)).is_some())
+            let stored = self.host(*node).map(|host| host.stored()).unwrap_or_default();
+            stored
+                .table
+                .placement(*id)
+                .is_none_or(|placement| placement.role(id_of(*node)).is_some())
         })
     }
 
@@ -73,11 +76,11 @@ impl World {
         if self.owes_reply() {
             return Some("a client waits".to_owned());
         }
-        let running = self.hosts().count();
+        let running_nodes = self.hosts().count();
         for (node, ..) in self.replicas().filter(|_| self.setup.layout.is_some()) {
             let table = &self.host(node)?.stored().table;
             // A table is at rest if all shards are open, in the table's mode, and not moving.
-            if !table.is_at_rest() || table.nodes.len() != running {
+            if !table.is_at_rest() || table.nodes.len() != running_nodes {
                 return Some(format!("node {node} has the table {table:?}"));
             }
         }
@@ -107,19 +110,21 @@ impl World {
     /// Returns a line about each replica, for a failure report.
     pub(super) fn describe_replicas(&self) -> String {
         let control = self.hosts().filter_map(|(at, it)| Some((at, CONTROL, it.shard(CONTROL)?)));
-        let line = |(node, id, it): (usize, ShardId, &Shard)| {
-            let status = it.strong_status();
+        let line = |(node, id, replica): (usize, ShardId, &Shard)| {
+            let status = replica.strong_status();
             format!(
                 "\n  node {node}, shard {id}: epoch {}, {:?}{}, voters {:?}, primary {:?}, applied {:?}, \
                  open to {:?}, {} dots, {:?}",
                 status.epoch,
-                it.service(),
-                if it.is_resync_pending() { ", resyncing" } else { "" },
+                replica.service(),
+                if replica.is_resync_pending() { ", resyncing" } else { "" },
                 Vec::from_iter(status.voters.iter().map(|voter| number_of(voter.node))),
                 status.primary.map(number_of),
                 status.applied,
-                Vec::from_iter(it.peers().filter(|peer| it.is_open_to(*peer)).map(number_of)),
-                it.vector().dots(),
+                Vec::from_iter(
+                    replica.peers().filter(|peer| replica.is_open_to(*peer)).map(number_of)
+                ),
+                replica.vector().dots(),
                 it.summary().1,
             )
         };

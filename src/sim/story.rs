@@ -34,7 +34,7 @@ const VALUE_BYTES_SHOWN: usize = 16;
 pub struct Story {
     text: String,
     /// The name under which each origin is printed.
-    names: BTreeMap<Origin, String>,
+    origin_names: BTreeMap<Origin, String>,
     /// How many incarnations each node has had.
     incarnations: BTreeMap<usize, usize>,
 }
@@ -70,7 +70,7 @@ impl Story {
             settings.delta_bytes_max,
         );
         self.line(world.now(), &sentence);
-        let wires = match &plan.wires {
+        let links = match &plan.links {
             Wires::Uniform(link) => link.to_string(),
             Wires::Profile(profile) => format!("as profile {} says", profile.name()),
         };
@@ -78,7 +78,7 @@ impl Story {
             Delivery::Lossy => "lost messages are not resent",
             Delivery::Reliable => "lost messages are resent",
         };
-        self.line(world.now(), &format!("links: {wires}; {lost}"));
+        self.line(world.now(), &format!("links: {links}; {lost}"));
         let setup = &world.setup;
         let layout = setup.layout.map(|layout| format!("{layout} ")).unwrap_or_default();
         let (durability, level, sync) = (settings.durability, setup.level, setup.sync_time_max);
@@ -100,7 +100,7 @@ impl Story {
     fn name_new_origins(&mut self, world: &World) {
         for (node, shard) in world.shards() {
             let origin = shard.config().origin;
-            if self.names.contains_key(&origin) {
+            if self.origin_names.contains_key(&origin) {
                 continue;
             }
             let incarnations = self.incarnations.entry(node).or_default();
@@ -109,13 +109,13 @@ impl Story {
                 1 => format!("n{}", node + 1),
                 incarnation => format!("n{}/{incarnation}", node + 1),
             };
-            self.names.insert(origin, name);
+            self.origin_names.insert(origin, name);
         }
     }
 
-    fn stamp(&self, stamp: Stamp) -> String {
+    fn format_stamp(&self, format_stamp: Stamp) -> String {
         let unknown = stamp.origin.to_string();
-        let name = self.names.get(&stamp.origin).unwrap_or(&unknown);
+        let name = self.origin_names.get(&stamp.origin).unwrap_or(&unknown);
         stamp.written_at(name)
     }
 
@@ -146,7 +146,7 @@ impl Story {
                 format!("a client asks {} to {}{more}", name(*node), listed.join(", to "))
             }
             Happening::Message { from, to, envelope } => {
-                let what = self.describe(&envelope.message);
+                let what = self.describe_message(&envelope.message);
                 format!("{} gets from {}: {what}", name(*to), name(*from))
             }
             Happening::PeerUp { node, peer } => {
@@ -205,7 +205,7 @@ impl Story {
         // List all receivers of a message on one line.
         for group in sent.chunk_by(Sent::is_same_message) {
             let first = &group[0];
-            let what = self.describe(first.message());
+            let what = self.describe_message(first.message());
             let to: Vec<_> = group.iter().map(describe_sending).collect();
             self.detail_line(&format!(
                 "sends {what} ({} bytes) to {}",
@@ -215,7 +215,7 @@ impl Story {
         }
     }
 
-    fn describe(&self, message: &Message) -> String {
+    fn describe_message(&self, message: &Message) -> String {
         match message {
             Message::Push { writes, relay } => {
                 let relay = if relay.is_some() { ", to be passed on" } else { "" };

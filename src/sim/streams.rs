@@ -24,7 +24,7 @@ use crate::protocol::wire::outcome::Token;
 pub(super) const KEY: &str = "stream";
 
 /// About how many requests a run makes.
-const REQUESTS: u32 = 20;
+const REQUESTS_PER_RUN: u32 = 20;
 
 /// The first of this client's tokens, which pair replies with requests. All other clients' tokens are lower.
 const TOKEN_BASE: u64 = 1 << 61;
@@ -35,7 +35,7 @@ type Entry = ((u64, u64), usize);
 /// The client, and all requests that it has sent.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
-    until: Time,
+    faults_end: Time,
     /// The longest pause between two requests.
     pause_max: Duration,
     /// Indexed by the request's number, which is its token counted from `TOKEN_BASE`.
@@ -53,7 +53,8 @@ struct Request {
 impl Streams {
     /// Schedules the first request. Requests continue from the end of the warm-up until the faults end.
     pub(super) fn start(&mut self, world: &mut World) {
-        (self.until, self.pause_max) = (world.faults_end(), world.plan().faults_end / REQUESTS * 2);
+        (self.faults_end, self.pause_max) =
+            (world.faults_end(), world.plan().faults_end / REQUESTS_PER_RUN * 2);
         world.set_timer(Time::START + world.plan().warm_up, Timer::Stream);
     }
 
@@ -61,7 +62,7 @@ impl Streams {
     pub(super) fn send_next(&mut self, world: &mut World) {
         let (now, number) = (world.now(), self.requests.len());
         let next = now + world.random_delay(self.pause_max).max(Duration::from_millis(1));
-        if next < self.until {
+        if next < self.faults_end {
             world.set_timer(next, Timer::Stream);
         }
         let Some(node) = world.any_node(None) else { return };
@@ -70,7 +71,7 @@ impl Streams {
         let limit: &[_] =
             if world.setup.has(Defect::TrimsStreams) { &["MAXLEN", "2"] } else { &[] };
         let command = if is_read {
-            read_all()
+            read_all_command()
         } else {
             Command::new([&["XADD", KEY], limit, &["*", "n", &number.to_string()]].concat())
         };
@@ -87,10 +88,11 @@ impl Streams {
 
     /// Checks a replica of a converged cluster.
     pub(super) fn check(&self, world: &World, replica: &Shard) -> Result<(), String> {
-        let (read, moment) = (read_all().plain(), Moment { wall: wall_at(world.now()), dice: 0 });
+        let (read, moment) =
+            (read_all_command().plain(), Moment { wall: wall_at(world.now()), dice: 0 });
         let answer =
             read.task(moment.wall).map(|task| task.read_store(replica.store(), moment).answer);
-        let entries = answer.as_ref().and_then(entries_of);
+        let entries = answer.as_ref().and_then(parse_entries);
         let entries = entries.ok_or_else(|| format!("the stream reads as {answer:?}"))?;
         check(&self.requests, &entries, world.setup.is_always_strong)
     }
@@ -123,10 +125,10 @@ fn check(requests: &[Request], entries: &[Entry], is_always_strong: bool) -> Res
             Some(ClientReply::Refused(_)) => position.is_none(),
             Some(ClientReply::NeedsStrong) => position.is_none() && !is_always_strong,
             Some(ClientReply::Unexpected(_)) => false,
-            Some(ClientReply::Answer(answer, _)) if request.is_read => entries_of(answer)
-                .is_some_and(|it| it.len() >= length_min && entries.starts_with(&it)),
+            Some(ClientReply::Answer(answer, _)) if request.is_read => parse_entries(answer)
+                .is_some_and(|read| read.len() >= length_min && entries.starts_with(&read)),
             Some(ClientReply::Answer(answer, _)) => {
-                position.is_some_and(|it| id_of(answer) == Some(entries[it].0))
+                position.is_some_and(|position| parse_id(answer) == Some(entries[position].0))
             }
         };
         if !is_valid {
@@ -136,22 +138,22 @@ fn check(requests: &[Request], entries: &[Entry], is_always_strong: bool) -> Res
     Ok(())
 }
 
-fn read_all() -> Command {
+fn read_all_command() -> Command {
     Command::new(["XRANGE", KEY, "-", "+"])
 }
 
-fn entries_of(answer: &Answer) -> Option<Vec<Entry>> {
+fn parse_entries(answer: &Answer) -> Option<Vec<Entry>> {
     let Answer::Array(entries) = answer else { return None };
     let entry = |entry: &Answer| {
         let Answer::Array(parts) = entry else { return None };
         let [id, Answer::Array(fields)] = &parts[..] else { return None };
         let [_, Answer::Bulk(number)] = &fields[..] else { return None };
-        Some((id_of(id)?, text(number).parse().ok()?))
+        Some((parse_id(id)?, text(number).parse().ok()?))
     };
     entries.iter().map(entry).collect()
 }
 
-fn id_of(answer: &Answer) -> Option<(u64, u64)> {
+fn parse_id(answer: &Answer) -> Option<(u64, u64)> {
     let Answer::Bulk(id) = answer else { return None };
     let (milliseconds, sequence) = std::str::from_utf8(id).ok()?.split_once('-')?;
     Some((milliseconds.parse().ok()?, sequence.parse().ok()?))

@@ -41,9 +41,9 @@ use crate::protocol::wire::member::State;
 use crate::protocol::wire::outcome::Token;
 
 /// How often the checker polls for convergence.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CONVERGENCE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often it polls for the reply to a final request.
-const REPLY_INTERVAL: Duration = Duration::from_millis(5);
+const REPLY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The time limit for convergence after the faults, and for each final request. It allows for voter changes, and for
 /// switches and requests that time out.
@@ -63,7 +63,7 @@ pub(super) struct StrongChecker {
     fingerprints: BTreeMap<(u32, u64), (usize, Fingerprint)>,
     /// The members that a switch may leave out: those that a request for a switch has named, and those that were
     /// retired.
-    excluded: BTreeSet<usize>,
+    excluded_members: BTreeSet<usize>,
     /// The epochs that have begun.
     epochs: BTreeSet<u32>,
     /// Turns off `sees`. A test sets this to show that `kept` finds a bug that `sees` would report first.
@@ -75,7 +75,7 @@ impl StrongChecker {
         // A cluster that starts strong has not switched, so leave out epoch 0, from which `count` would derive a
         // switch.
         let starts = world.plan().settings.strong.is_some_and(|strong| strong.starts);
-        let epochs = if starts { BTreeSet::new() } else { BTreeSet::from([0]) };
+        let epochs = if starts_strong { BTreeSet::new() } else { BTreeSet::from([0]) };
         Self { epochs, ..Self::default() }
     }
 
@@ -95,7 +95,7 @@ impl TrialChecker for StrongChecker {
         GuaranteeChecker::start(&mut trial.world);
         trial.pipelines.start(&mut trial.world);
         trial.run_until(trial.world.faults_end())?;
-        if !trial.wait_for(TIMEOUT, POLL_INTERVAL, Trial::is_at_rest)? {
+        if !trial.wait_for(TIMEOUT, CONVERGENCE_POLL_INTERVAL, Trial::has_settled)? {
             return Err(trial.fault(None, "goes-on", trial.describe_nodes()));
         }
         trial.record_convergence();
@@ -106,7 +106,7 @@ impl TrialChecker for StrongChecker {
         trial.check_history()?;
         // A sole voter that has just restarted looks converged before it has applied its log again and its peers have
         // the result. So wait for the stream before failing.
-        trial.wait_for(TIMEOUT, POLL_INTERVAL, |it| it.check_stream().is_ok())?;
+        trial.wait_for(TIMEOUT, CONVERGENCE_POLL_INTERVAL, |it| it.check_stream().is_ok())?;
         trial.check_stream()
     }
 
@@ -124,13 +124,13 @@ impl TrialChecker for StrongChecker {
                 ClientRequest::Increment(_) => Action::Increment(1),
                 ClientRequest::Delete(keys) if !keys.is_empty() => Action::Delete,
                 ClientRequest::Switch { without, .. } => {
-                    self.excluded.extend(without);
+                    self.excluded_members.extend(without);
                     continue;
                 }
                 _ => continue,
             };
-            let key: Vec<_> = request.keys().take(1).map(text).collect();
-            self.records.on_request(world.now(), *token, *node, pipeline, &key, &action);
+            let first_key: Vec<_> = request.keys().take(1).map(text).collect();
+            self.records.on_request(world.now(), *token, *node, pipeline, &first_key, &action);
         }
         Ok(())
     }
@@ -142,7 +142,7 @@ impl TrialChecker for StrongChecker {
             {
                 trial.checks.epochs.insert(epoch.0);
             } else if let Event::Enrolled { node, state: State::Retired, .. } = event {
-                trial.checks.excluded.insert(trial.world.node(*node));
+                trial.checks.excluded_members.insert(trial.world.node(*node));
             }
         }
         reply.iter().try_for_each(|(token, reply)| trial.check_reply(*token, reply))?;
@@ -164,9 +164,9 @@ impl TrialChecker for StrongChecker {
 
     fn count(&self, verdict: &mut Verdict) {
         // An aborted switch skips an epoch, and does not count.
-        let is_next =
+        let follows_previous =
             |epoch: &&u32| epoch.checked_sub(1).is_some_and(|it| self.epochs.contains(&it));
-        verdict.switches = self.epochs.iter().filter(is_next).count();
+        verdict.switches = self.epochs.iter().filter(follows_previous).count();
         (verdict.writes, verdict.conflicts) = (self.records.writes(), 0);
     }
 }
@@ -182,9 +182,9 @@ impl Trial<'_, StrongChecker> {
     /// Checks `forgets`: waits until all expired keys are purged. After the last expiry, each member must first publish
     /// a few expiry watermarks.
     fn await_collection(&mut self) -> Result<(), Fault> {
-        if self
-            .wait_for(SCENARIO_TTL_MAX + 3 * GRACE, POLL_INTERVAL, |it| it.world.has_collected())?
-        {
+        if self.wait_for(SCENARIO_TTL_MAX + 3 * GRACE, CONVERGENCE_POLL_INTERVAL, |it| {
+            it.world.has_collected()
+        })? {
             return Ok(());
         }
         let left = |(at, shard): (usize, &Shard)| {
@@ -197,7 +197,7 @@ impl Trial<'_, StrongChecker> {
     }
 
     /// Whether all nodes are up, agree on the mode and have the same data, and no client waits.
-    fn is_at_rest(&self) -> bool {
+    fn has_settled(&self) -> bool {
         let world = &self.world;
         let all: Vec<_> = world.shards().map(|(_, shard)| shard.strong_status()).collect();
         all.iter().all(|it| !it.switching && (it.mode, it.epoch) == (all[0].mode, all[0].epoch))
@@ -206,8 +206,8 @@ impl Trial<'_, StrongChecker> {
     }
 
     fn describe_nodes(&self) -> String {
-        let describe = |(at, shard): (usize, &Shard)| {
-            format!("n{}: {:?} {:?}", at + 1, shard.strong_status(), shard.summary())
+        let describe = |(node, shard): (usize, &Shard)| {
+            format!("n{}: {:?} {:?}", node + 1, shard.strong_status(), shard.summary())
         };
         let all: Vec<_> = self.world.shards().map(describe).collect();
         format!("a client waits: {}; {}", self.world.owes_reply(), all.join("\n"))
@@ -230,13 +230,13 @@ impl Trial<'_, StrongChecker> {
         }
         let writes = self.checks.writes_to(record.key());
         // The keys `lock…` are set only with `SET NX` and never deleted, so only one write may succeed.
-        let done = writes.iter().filter(|it| acknowledged_at(it).is_some());
-        if record.key().starts_with("lock") && done.count() > 1 {
+        let acknowledged = writes.iter().filter(|it| acknowledged_at(it).is_some());
+        if record.key().starts_with("lock") && acknowledged.count() > 1 {
             let what = format!("was set twice by set-if-absent: {}", format_records(&writes));
             return Err(self.fault(node, "kept", what));
         }
-        if record.read_value().is_none_or(|shown| {
-            self.checks.skips_read_check || self.is_valid_read(record, shown, &writes)
+        if record.read_value().is_none_or(|value_read| {
+            self.checks.skips_read_check || self.is_valid_read(record, value_read, &writes)
         }) {
             Ok(())
         } else {
@@ -247,7 +247,7 @@ impl Trial<'_, StrongChecker> {
     /// Whether `read` may return `value_read` in a cluster that switches modes. A strong read must reflect all writes
     /// acknowledged before it was sent, in either mode. An eventual read must reflect all writes in its node's vector.
     /// An eventual write of a member that a switch left out may still be missing at other nodes.
-    fn is_valid_read(&self, read: &Record, shown: Option<&str>, writes: &[&Record]) -> bool {
+    fn is_valid_read(&self, read: &Record, value_read: Option<&str>, writes: &[&Record]) -> bool {
         let (checker, sent_at) = (&self.checks, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
         // `is_filling` means resyncing. Such a node's data is incomplete, so its reads are not checked.
@@ -256,40 +256,42 @@ impl Trial<'_, StrongChecker> {
         }
         // A held read is answered in the same step as writes that may follow it, so only immediate answers can be
         // compared with the node's state.
-        let at_once = sent_at == self.world.now();
+        let is_immediate = sent_at == self.world.now();
         let status = shard.strong_status();
-        let is_newest = checker.epochs.last().is_none_or(|newest| *newest == status.epoch);
+        let is_in_newest_epoch = checker.epochs.last().is_none_or(|newest| *newest == status.epoch);
         // A node writes in an epoch only once it holds all writes of earlier strong epochs.
         let is_earlier_strong_write =
             |stamp: Stamp| stamp.epoch.0 % 2 == 1 && stamp.epoch.0 < status.epoch;
         let orphans = self.orphans();
         // Whether a write may be a late write that the reader cannot see yet. The writer itself sees its late writes,
         // except up to wire level 23.
-        let may_be_late = |it: &Record| {
-            let writer = it.operation.client;
-            checker.excluded.contains(&writer)
-                && it.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
+        let may_be_late = |write: &Record| {
+            let writer = write.operation.client;
+            checker.excluded_members.contains(&writer)
+                && write.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
                 && (writer != read.operation.client || shard.state().level().get() <= LEVEL_23)
         };
-        let must_be_visible = |it: &Record| {
-            acknowledged_at(it) < Some(sent_at) && !may_be_late(it) && !orphans.has(it)
+        let must_be_visible = |write: &Record| {
+            acknowledged_at(write) < Some(sent_at) && !may_be_late(write) && !orphans.has(write)
         };
-        let holds = |it: &Record| {
-            !orphans.has(it)
-                && it
-                    .written
-                    .is_some_and(|(stamp, dot)| shard.holds(dot) || is_earlier_strong_write(stamp))
+        let is_held_by_node = |write: &Record| {
+            !orphans.has(write)
+                && write.written.is_some_and(|(stamp, dot)| {
+                    shard.is_held_by_node(dot) || is_earlier_strong_write(stamp)
+                })
         };
         match (status.posture, status.epoch % 2) {
-            (Posture::Direct, _) => !at_once || is_valid_value(writes, shown, holds),
-            (_, 1) if is_newest => is_valid_value(writes, shown, must_be_visible),
+            (Posture::Direct, _) => {
+                !is_immediate || is_valid_value(writes, value_read, is_held_by_node)
+            }
+            (_, 1) if is_in_newest_epoch => is_valid_value(writes, value_read, must_be_visible),
             _ => true,
         }
     }
 
     /// Returns the orphans that explain a missing write. They count only if some member may have been left out.
     fn orphans(&self) -> Orphans {
-        let shards = self.world.shards().filter(|_| !self.checks.excluded.is_empty());
+        let shards = self.world.shards().filter(|_| !self.checks.excluded_members.is_empty());
         Orphans::of(&self.world.setup, shards.map(|(_, shard)| shard))
     }
 
@@ -311,9 +313,12 @@ impl Trial<'_, StrongChecker> {
             let read = self
                 .retry_until_acknowledged(node, |_| ClientRequest::Get(key.clone().into_bytes()))?;
             let (read, writes) = (&self.checks.records.all[read], self.checks.writes_to(key));
-            let shown = read.read_value().flatten();
-            let counts = |it: &Record| !orphans.has(it);
-            if !is_always_strong && !writes.is_empty() && !is_valid_value(&writes, shown, counts) {
+            let value_read = read.read_value().flatten();
+            let must_survive = |it: &Record| !orphans.has(it);
+            if !is_always_strong
+                && !writes.is_empty()
+                && !is_valid_value(&writes, value_read, must_survive)
+            {
                 let what = format!("{read}, after {}", format_records(&writes));
                 return Err(self.fault(Some(node), "kept", what));
             }
@@ -331,18 +336,20 @@ impl Trial<'_, StrongChecker> {
     ) -> Result<usize, Fault> {
         let deadline = self.world.now() + TIMEOUT;
         loop {
-            let at = self.checks.records.all.len();
-            let token = Token(FINAL_TOKEN_BASE + at as u64);
-            self.step(Happening::Requests { node, requests: vec![(token, request(at))] }.into())?;
-            self.wait_for(TIMEOUT, REPLY_INTERVAL, |it| !it.world.owes_reply())?;
-            let record = &self.checks.records.all[at];
+            let index = self.checks.records.all.len();
+            let token = Token(FINAL_TOKEN_BASE + index as u64);
+            self.step(
+                Happening::Requests { node, requests: vec![(token, request(index))] }.into(),
+            )?;
+            self.wait_for(TIMEOUT, REPLY_POLL_INTERVAL, |it| !it.world.owes_reply())?;
+            let record = &self.checks.records.all[index];
             if record.is_acknowledged() {
-                return Ok(at);
+                return Ok(index);
             } else if self.world.now() >= deadline {
                 let what = format!("does not serve {record}; {}", self.describe_nodes());
                 return Err(self.fault(Some(node), "goes-on", what));
             }
-            self.run_until(self.world.now() + POLL_INTERVAL)?;
+            self.run_until(self.world.now() + CONVERGENCE_POLL_INTERVAL)?;
         }
     }
 

@@ -14,7 +14,7 @@ use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::shard::InjectedBug;
 
 /// The maximum number of seeds that a test tries.
-const SEEDS: u64 = 60;
+const SEEDS_MAX: u64 = 60;
 
 /// Asserts that one of `checkers` catches the bug at some seed, and that this seed passes without the bug. `nodes`
 /// overrides the scenario's cluster size. A run's `fault` is the first violation that a checker has found.
@@ -25,8 +25,8 @@ fn assert_caught(
     checkers: &[&str],
 ) {
     let scenario = Scenario::named(scenario).expect("the scenario exists");
-    let mut others = Vec::new();
-    for plan in (1..=SEEDS).map(|seed| scenario.plan(seed, nodes)) {
+    let mut failed_checkers = Vec::new();
+    for plan in (1..=SEEDS_MAX).map(|seed| scenario.plan(seed, nodes)) {
         let mut setup = Setup::trial(&plan);
         bug(&mut setup);
         let world = World::with_setup(plan.clone(), setup, false);
@@ -34,12 +34,12 @@ fn assert_caught(
         // `kept` checks the final values. The check of every read (`sees`) would report a lost write first.
         strong_checker.skips_read_check = checkers == ["kept"];
         let fault = trial::run_with_checker(strong_checker, world, None).fault;
-        others.push(fault.as_ref().map(|it| it.checker));
+        failed_checkers.push(fault.as_ref().map(|it| it.checker));
         if fault.is_some_and(|fault| checkers.contains(&fault.checker)) {
             return assert_eq!(trial::run(plan, None).fault, None);
         }
     }
-    panic!("{checkers:?} caught nothing in {SEEDS} seeds, which ended in {others:?}");
+    panic!("{checkers:?} caught nothing in {SEEDS_MAX} seeds, which ended in {failed_checkers:?}");
 }
 
 fn inject(bug: InjectedBug) -> impl Fn(&mut Setup) {

@@ -27,9 +27,9 @@ pub struct Tally {
 impl Tally {
     /// Counts a message that was sent to one receiver. A kind that is not in `KINDS` is ignored.
     pub(super) fn add(&mut self, kind: &str, bytes: usize) {
-        if let Some(at) = KINDS.iter().position(|known| *known == kind) {
-            self.counts[at].messages += 1;
-            self.counts[at].bytes += bytes as u64;
+        if let Some(index) = KINDS.iter().position(|known| *known == kind) {
+            self.counts[index].messages += 1;
+            self.counts[index].bytes += bytes as u64;
         }
     }
 

@@ -37,7 +37,7 @@ struct TimingCluster {
     /// The non-voter, which forwards or routes its requests.
     non_voter: usize,
     /// The node whose syncs never complete.
-    hung: Option<usize>,
+    hung_node: Option<usize>,
     /// When each request was sent, indexed by its token.
     sent_at: Vec<Time>,
     /// Each reply with its latency.
@@ -47,11 +47,11 @@ struct TimingCluster {
 impl TimingCluster {
     /// Starts a cluster with three voters on a LAN.
     fn new(is_partitioned: bool) -> Self {
-        Self::with(is_partitioned, 3, "lan", |_| ())
+        Self::with_setup(is_partitioned, 3, "lan", |_| ())
     }
 
     /// Starts a cluster on the named link profile, and runs it until it serves. `change` may modify its setup first.
-    fn with(
+    fn with_setup(
         is_partitioned: bool,
         voters: usize,
         profile: &str,
@@ -82,7 +82,7 @@ impl TimingCluster {
         let world = World::with_setup(plan, setup, false);
         let (sent_at, replies) = Default::default();
         let mut cluster =
-            Self { world, voters: Vec::new(), non_voter: 0, hung: None, sent_at, replies };
+            Self { world, voters: Vec::new(), non_voter: 0, hung_node: None, sent_at, replies };
         cluster.advance(15 * SECOND);
         assert_eq!(cluster.world.unsettled_reason(), None);
         let voting = Vec::from_iter(cluster.world.placed_replicas().filter(|it| it.2.has_vote()));
@@ -104,17 +104,18 @@ impl TimingCluster {
     fn step(&mut self, end: Time) -> bool {
         match self.world.next_event(end) {
             None => return false,
-            Some(SimEvent::Plain(Happening::Synced { node, .. })) if self.hung == Some(node) => {}
+            Some(SimEvent::Plain(Happening::Synced { node, .. }))
+                if self.hung_node == Some(node) => {}
             Some(event) => self.world.perform_event(event),
         }
-        self.collect();
+        self.collect_replies();
         true
     }
 
-    fn collect(&mut self) {
-        for (token, outcome) in std::mem::take(&mut self.world.effects.client_replies) {
+    fn collect_replies(&mut self) {
+        for (token, reply) in std::mem::take(&mut self.world.effects.client_replies) {
             self.replies
-                .insert(token, (outcome, self.world.now().since(self.sent_at[token.0 as usize])));
+                .insert(token, (reply, self.world.now().since(self.sent_at[token.0 as usize])));
         }
     }
 
@@ -126,13 +127,14 @@ impl TimingCluster {
     fn send(&mut self, node: usize, line: &str) -> Token {
         let token = Token(self.sent_at.len() as u64);
         self.sent_at.push(self.world.now());
-        self.world.with_host(node, |it| it.submit(vec![(token, Command::new(line.split(' ')))]));
-        self.collect();
+        self.world
+            .with_host(node, |host| host.submit(vec![(token, Command::new(line.split(' ')))]));
+        self.collect_replies();
         token
     }
 
     /// Waits for a reply, and returns it with its latency.
-    fn reply(&mut self, token: Token) -> (ClientReply, Duration) {
+    fn await_reply(&mut self, token: Token) -> (ClientReply, Duration) {
         let end = self.world.now() + 40 * SECOND;
         while !self.replies.contains_key(&token) {
             assert!(self.step(end), "no reply{}", self.world.describe_replicas());
@@ -143,7 +145,7 @@ impl TimingCluster {
     /// Sends a command, and waits for its reply.
     fn request(&mut self, node: usize, line: &str) -> ClientReply {
         let token = self.send(node, line);
-        self.reply(token).0
+        self.await_reply(token).0
     }
 
     /// Like `request`, but panics unless the command succeeds.
@@ -166,7 +168,7 @@ impl TimingCluster {
     }
 
     /// Polls a key at a node until it has expired. Returns the time since `since`, to within 50 ms.
-    fn lifetime(&mut self, node: usize, key: &str, since: Time) -> Duration {
+    fn measure_lifetime(&mut self, node: usize, key: &str, since: Time) -> Duration {
         while !matches!(
             self.request(node, &format!("GET {key}")),
             ClientReply::Answer(Answer::Nil, _)
@@ -177,15 +179,15 @@ impl TimingCluster {
     }
 
     /// Takes a lock of `LOCK_TTL` at `node`. If it is granted, returns how long it lasts as seen at `observer`.
-    fn lock(&mut self, node: usize, observer: usize) -> Option<Duration> {
+    fn measure_lock(&mut self, node: usize, observer: usize) -> Option<Duration> {
         let (sent_at, key) = (self.world.now(), format!("lock{}", self.sent_at.len()));
-        let outcome = self.request(node, &format!("SET {key} held NX PX 2000"));
-        matches!(outcome, ClientReply::Answer(Answer::Ok, _))
-            .then(|| self.lifetime(observer, &key, sent_at))
+        let reply = self.request(node, &format!("SET {key} held NX PX 2000"));
+        matches!(reply, ClientReply::Answer(Answer::Ok, _))
+            .then(|| self.measure_lifetime(observer, &key, sent_at))
     }
 
     /// Sets a TTL at every running voter, which makes it read the other voters' clocks.
-    fn set_ttls(&mut self) {
+    fn refresh_clock_readings(&mut self) {
         for node in self.voters.clone() {
             if self.world.is_responsive(node) {
                 assert_eq!(self.answer(node, "SET session 1 PX 100000"), Answer::Ok);
@@ -198,37 +200,39 @@ fn lasts_full_ttl(lifetime: Duration) -> bool {
     lifetime + 3 * MS >= 2 * SECOND
 }
 
-fn is_exact(lifetime: Option<Duration>) -> bool {
+fn lasts_exact_ttl(lifetime: Option<Duration>) -> bool {
     lifetime.is_some_and(|it| lasts_full_ttl(it) && it < 2_200 * MS)
 }
 
-/// Returns (is partitioned, index into `voters`) for both layouts and the first `roles` voters.
-fn cases(roles: usize) -> impl Iterator<Item = (bool, usize)> {
-    [false, true].into_iter().flat_map(move |layout| (0..roles).map(move |role| (layout, role)))
+/// Returns (is partitioned, index into `voters`) for both layouts and the first `voter_count` voters.
+fn cases(voter_count: usize) -> impl Iterator<Item = (bool, usize)> {
+    [false, true]
+        .into_iter()
+        .flat_map(move |layout| (0..voter_count).map(move |voter_index| (layout, voter_index)))
 }
 
 /// The read must also be final: no write that timed out may take effect after it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_voter_with_a_hung_disk_serves_reads_after_an_unknown() {
-    for (is_partitioned, role) in cases(2) {
+fn a_voter_with_a_hung_disk_serves_reads_after_a_write_has_timed_out() {
+    for (is_partitioned, voter_index) in cases(2) {
         let mut cluster = TimingCluster::new(is_partitioned);
-        let node = cluster.voters[role];
+        let node = cluster.voters[voter_index];
         cluster.answer(node, "SET key old");
         cluster.advance(SECOND);
-        cluster.hung = Some(node);
+        cluster.hung_node = Some(node);
         // The other voters can still decide the first writes. At the primary, a later one must time out.
         let mut written = (0..200).map(|it| cluster.request(node, &format!("SET key {it}")));
-        assert!(written.any(|it| matches!(it, ClientReply::Unknown)) || role > 0);
+        assert!(written.any(|it| matches!(it, ClientReply::Unknown)) || voter_index > 0);
         let read = cluster.send(node, "GET key");
-        let (ClientReply::Answer(settled, _), waited) = cluster.reply(read) else {
-            panic!("{:?} {is_partitioned} {role}", cluster.reply(read))
+        let (ClientReply::Answer(value_read, _), waited) = cluster.await_reply(read) else {
+            panic!("{:?} {is_partitioned} {voter_index}", cluster.await_reply(read))
         };
         assert!(waited < SECOND, "{waited:?}");
-        cluster.hung = None;
+        cluster.hung_node = None;
         cluster.answer(cluster.voters[2], "SET other 1");
         cluster.advance(3 * SECOND);
-        (0..4).for_each(|at| assert_eq!(cluster.answer(at, "GET key"), settled));
+        (0..4).for_each(|node| assert_eq!(cluster.answer(node, "GET key"), value_read));
     }
 }
 
@@ -237,26 +241,29 @@ fn a_voter_with_a_hung_disk_serves_reads_after_an_unknown() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
-    for (is_partitioned, role) in cases(2) {
+    for (is_partitioned, voter_index) in cases(2) {
         for jumps in [false, true] {
             let error = if jumps { 0 } else { HOUR_MILLISECONDS };
-            let fast = TimingCluster::new(is_partitioned).voters[role];
-            let mut cluster = TimingCluster::with(is_partitioned, 3, "lan", |it| {
-                it.wrong_clock = Some((fast, error))
+            let fast = TimingCluster::new(is_partitioned).voters[voter_index];
+            let mut cluster = TimingCluster::with_setup(is_partitioned, 3, "lan", |setup| {
+                setup.wrong_clock = Some((fast, error))
             });
             cluster.world.setup.wrong_clock = Some((fast, HOUR_MILLISECONDS));
             cluster.advance(5 * SECOND);
             let others = Vec::from_iter(cluster.voters.iter().copied().filter(|it| *it != fast));
             // A rolling restart of the two voters whose clocks are correct. The second time, the remaining one has
             // itself just restarted.
-            for (down, right) in [(others[0], others[1]), (others[1], others[0])] {
+            for (down, correct) in [(others[0], others[1]), (others[1], others[0])] {
                 cluster.act(Act::Crash(down));
                 cluster.advance(3 * SECOND);
-                for node in [right, fast, cluster.non_voter] {
-                    let lifetime = cluster.lock(node, right);
-                    assert!(is_exact(lifetime), "{lifetime:?} {is_partitioned} {role} {jumps}");
+                for node in [correct, fast, cluster.non_voter] {
+                    let lifetime = cluster.measure_lock(node, correct);
+                    assert!(
+                        lasts_exact_ttl(lifetime),
+                        "{lifetime:?} {is_partitioned} {voter_index} {jumps}"
+                    );
                     cluster.answer(node, "SET session 1 EX 47");
-                    assert_eq!(cluster.answer(right, "TTL session"), Answer::Integer(47));
+                    assert_eq!(cluster.answer(correct, "TTL session"), Answer::Integer(47));
                 }
                 cluster.act(Act::Restart(down));
                 cluster.advance(5 * SECOND);
@@ -276,16 +283,16 @@ fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     cluster.advance(5 * SECOND);
     cluster.act(Act::Crash(down));
     cluster.advance(3 * SECOND);
-    assert!(is_exact(cluster.lock(slow, fast)));
+    assert!(lasts_exact_ttl(cluster.measure_lock(slow, fast)));
     cluster.world.setup.wrong_clock = Some((fast, 0));
     cluster.advance(5 * SECOND);
-    assert!(is_exact(cluster.lock(slow, fast)));
+    assert!(lasts_exact_ttl(cluster.measure_lock(slow, fast)));
     cluster.pause_machine(slow, 10 * SECOND);
     cluster.advance(3 * SECOND);
     let sent_at = cluster.world.now();
     assert_eq!(cluster.answer(slow, "SET lock held NX PX 2000"), Answer::Ok);
     cluster.act(Act::Restart(down));
-    assert!(lasts_full_ttl(cluster.lifetime(fast, "lock", sent_at)));
+    assert!(lasts_full_ttl(cluster.measure_lifetime(fast, "lock", sent_at)));
 }
 
 /// After the pause, the first lock may be refused or end in `UNKNOWN`, but must never expire early if it is granted.
@@ -293,27 +300,29 @@ fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_paused_machine_grants_no_short_lock() {
-    for (is_partitioned, role) in cases(2) {
+    for (is_partitioned, voter_index) in cases(2) {
         for (voters, pause, down) in [(3, 1_200, 0), (3, 12_000, 1), (5, 200, 0), (5, 1_200, 2)] {
-            let mut cluster = TimingCluster::with(is_partitioned, voters, "lan", |_| ());
-            let (paused, other) = (cluster.voters[role], cluster.voters[1 - role]);
+            let mut cluster = TimingCluster::with_setup(is_partitioned, voters, "lan", |_| ());
+            let (paused, other) = (cluster.voters[voter_index], cluster.voters[1 - voter_index]);
             let down = cluster.voters.split_off(voters - down);
             down.iter().for_each(|node| cluster.act(Act::Crash(*node)));
             cluster.advance(3 * SECOND);
-            cluster.set_ttls();
-            cluster.pause_machine(paused, pause * MS);
+            cluster.refresh_clock_readings();
+            cluster.pause_machine(paused, pause_milliseconds * MS);
             let sent_at = cluster.world.now();
-            let first = cluster.request(paused, "SET lock held NX PX 2000");
+            let first_reply = cluster.request(paused, "SET lock held NX PX 2000");
             // With all voters back, the log's time catches up with the correct clocks, which would expire a short lock.
             down.iter().for_each(|node| cluster.act(Act::Restart(*node)));
             let lifetime = cluster.lifetime(other, "lock", sent_at);
-            let case = format!("{is_partitioned} {role} {voters} {pause}: {first} {lifetime:?}");
+            let case = format!(
+                "{is_partitioned} {voter_index} {voters} {pause_milliseconds}: {first_reply} {lifetime:?}"
+            );
             assert!(
-                lasts_full_ttl(lifetime) || !matches!(first, ClientReply::Answer(..)),
+                lasts_full_ttl(lifetime) || !matches!(first_reply, ClientReply::Answer(..)),
                 "{case}"
             );
             cluster.advance(3 * SECOND);
-            assert!(is_exact(cluster.lock(paused, other)), "{case}");
+            assert!(lasts_exact_ttl(cluster.measure_lock(paused, other)), "{case}");
         }
     }
 }
@@ -322,13 +331,13 @@ fn a_paused_machine_grants_no_short_lock() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_is_not_short_after_a_pause() {
-    for (is_partitioned, role) in cases(3) {
+    for (is_partitioned, voter_index) in cases(3) {
         let mut cluster = TimingCluster::new(is_partitioned);
-        let (paused, other) = (cluster.voters[role], cluster.voters[(role + 1) % 3]);
-        cluster.set_ttls();
+        let (paused, other) = (cluster.voters[voter_index], cluster.voters[(voter_index + 1) % 3]);
+        cluster.refresh_clock_readings();
         cluster.pause_machine(paused, 1_200 * MS);
-        let lifetime = cluster.lock(cluster.non_voter, other);
-        assert!(lifetime.is_none_or(lasts_full_ttl), "{lifetime:?} {is_partitioned} {role}");
+        let lifetime = cluster.measure_lock(cluster.non_voter, other);
+        assert!(lifetime.is_none_or(lasts_full_ttl), "{lifetime:?} {is_partitioned} {voter_index}");
     }
 }
 
@@ -336,12 +345,13 @@ fn a_forwarded_lock_is_not_short_after_a_pause() {
 fn only_a_write_that_sets_a_ttl_fails_after_a_pause() {
     let mut cluster = TimingCluster::new(false);
     let node = cluster.voters[0];
-    cluster.set_ttls();
+    cluster.refresh_clock_readings();
     cluster.pause_machine(node, 1_200 * MS);
     // The `SET … NX` finds its key present, so it sets no TTL.
     let lines = ["SET a 1 EX 9", "SET b 1", "SET session 2 NX EX 9", "TTL session", "EXPIRE b 9"];
     let tokens = lines.map(|line| cluster.send(node, line));
-    let is_unknown = tokens.map(|token| matches!(cluster.reply(token).0, ClientReply::Unknown));
+    let is_unknown =
+        tokens.map(|token| matches!(cluster.await_reply(token).0, ClientReply::Unknown));
     assert_eq!(is_unknown, [true, false, false, false, true]);
 }
 
@@ -350,20 +360,20 @@ fn only_a_write_that_sets_a_ttl_fails_after_a_pause() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_survives_its_voter() {
-    for (is_partitioned, role) in cases(3) {
+    for (is_partitioned, voter_index) in cases(3) {
         let mut cluster = TimingCluster::new(is_partitioned);
         for delay in (0..5).map(|it| it * 250 * Duration::from_micros(1)) {
-            cluster.set_ttls();
+            cluster.refresh_clock_readings();
             let token = cluster
                 .send(cluster.non_voter, &format!("SET {} held NX PX 9000", delay.as_micros()));
             cluster.advance(delay);
-            cluster.act(Act::Crash(cluster.voters[role]));
-            let (outcome, _) = cluster.reply(token);
+            cluster.act(Act::Crash(cluster.voters[voter_index]));
+            let (reply, _) = cluster.await_reply(token);
             assert!(
-                matches!(outcome, ClientReply::Answer(Answer::Ok, _)),
-                "{outcome} {is_partitioned} {role}"
+                matches!(reply, ClientReply::Answer(Answer::Ok, _)),
+                "{reply} {is_partitioned} {voter_index}"
             );
-            cluster.act(Act::Restart(cluster.voters[role]));
+            cluster.act(Act::Restart(cluster.voters[voter_index]));
             cluster.advance(3 * SECOND);
         }
     }
@@ -373,11 +383,12 @@ fn a_forwarded_lock_survives_its_voter() {
 /// with a proposal.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
+fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
     for (voters, profile) in [(3, "lan"), (5, "lan"), (3, "wifi")] {
         let [before, after] = [LEVEL_28, LEVEL_MAX].map(|level| {
-            let mut cluster = TimingCluster::with(false, voters, profile, |it| it.level = level);
-            cluster.set_ttls();
+            let mut cluster =
+                TimingCluster::with_setup(false, voters, profile, |setup| setup.level = level);
+            cluster.refresh_clock_readings();
             [cluster.voters[0], cluster.voters[1], cluster.non_voter].map(|node| {
                 cluster.world.reset_tally();
                 let mut waits = Vec::from_iter((0..300).map(|_| {
@@ -404,7 +415,7 @@ fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
 #[ignore = "needs the optimised build of tests/run"]
 fn locks_are_granted_beside_large_values_and_a_slow_voter() {
     for is_partitioned in [false, true] {
-        let mut cluster = TimingCluster::with(is_partitioned, 3, "narrow", |_| ());
+        let mut cluster = TimingCluster::with_setup(is_partitioned, 3, "narrow", |_| ());
         cluster.world.network.set_delay(cluster.voters[2], 150 * MS);
         let mut tokens = Vec::new();
         for round in 0..12 {
@@ -423,13 +434,13 @@ fn locks_are_granted_beside_large_values_and_a_slow_voter() {
             cluster.advance(700 * MS);
             // Wait for all replies before the voter crashes in the next round.
             if round == 5 {
-                tokens.iter().for_each(|token| _ = cluster.reply(*token));
+                tokens.iter().for_each(|token| _ = cluster.await_reply(*token));
             }
         }
-        for (outcome, waited) in tokens.into_iter().map(|it| cluster.reply(it)) {
+        for (reply, waited) in tokens.into_iter().map(|it| cluster.await_reply(it)) {
             assert!(
-                matches!(outcome, ClientReply::Answer(Answer::Ok, _)),
-                "{outcome} after {waited:?}"
+                matches!(reply, ClientReply::Answer(Answer::Ok, _)),
+                "{reply} after {waited:?}"
             );
         }
     }
@@ -455,7 +466,7 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
             }
             cluster.advance(7 * SECOND);
             cluster.world.set_places(&[0; 4]);
-            let replies = Vec::from_iter(tokens.into_iter().map(|it| cluster.reply(it)));
+            let replies = Vec::from_iter(tokens.into_iter().map(|it| cluster.await_reply(it)));
             // A write that was refused without effect may be repeated.
             let is_late = |it: &(ClientReply, Duration)| {
                 !matches!(it.0, ClientReply::Refused(_)) && it.1 > REPLY_TIME_MAX
@@ -498,8 +509,8 @@ fn a_write_is_not_given_up_with_an_older_one() {
             cluster.advance(20 * MS);
             cluster.send(node, "INCRBY count 1")
         }));
-        for (outcome, waited) in tokens.into_iter().map(|it| cluster.reply(it)) {
-            assert!((4_500 * MS..REPLY_TIME_MAX).contains(&waited), "{outcome} {waited:?}");
+        for (reply, waited) in tokens.into_iter().map(|it| cluster.await_reply(it)) {
+            assert!((4_500 * MS..REPLY_TIME_MAX).contains(&waited), "{reply} {waited:?}");
         }
     }
 }
@@ -514,10 +525,10 @@ fn a_write_over_slow_links_gets_more_time() {
         cluster.world.network.set_delay(cluster.non_voter, 2_400 * MS);
         cluster.advance(40 * SECOND);
         let token = cluster.send(cluster.non_voter, "INCRBY count 1");
-        let (outcome, waited) = cluster.reply(token);
+        let (reply, waited) = cluster.await_reply(token);
         assert!(
-            matches!(outcome, ClientReply::Answer(..)) && waited > 4_700 * MS,
-            "{outcome} {waited:?}"
+            matches!(reply, ClientReply::Answer(..)) && waited > 4_700 * MS,
+            "{reply} {waited:?}"
         );
     }
 }

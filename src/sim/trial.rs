@@ -103,10 +103,10 @@ pub struct VerdictJson {
 }
 
 /// A run in progress.
-pub(super) struct Trial<'a, J> {
+pub(super) struct Trial<'a, C> {
     pub(super) world: World,
     /// The checker for this kind of cluster.
-    pub(super) checks: J,
+    pub(super) checks: C,
     /// This field and the next two are extra clients, each with checks of its own. They are idle unless the checker
     /// starts them.
     pub(super) streams: Streams,
@@ -152,8 +152,8 @@ pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
 }
 
 /// Runs a world that has not started yet under the given checker.
-pub(super) fn run_with_checker<J: TrialChecker>(
-    checks: J,
+pub(super) fn run_with_checker<C: TrialChecker>(
+    checks: C,
     world: World,
     story: Option<&mut Story>,
 ) -> Verdict {
@@ -161,7 +161,7 @@ pub(super) fn run_with_checker<J: TrialChecker>(
     let (streams, pipelines, guarantees) = Default::default();
     let mut trial = Trial { world, checks, streams, pipelines, guarantees, story, verdict };
     trial.story.iter_mut().for_each(|story| story.begin(&trial.world));
-    let fault = J::run(&mut trial).err().or_else(|| {
+    let fault = C::run(&mut trial).err().or_else(|| {
         trial.pipelines.check().err().map(|(checker, what)| trial.fault(None, checker, what))
     });
     let Trial { world, checks, story, mut verdict, .. } = trial;
@@ -174,7 +174,7 @@ pub(super) fn run_with_checker<J: TrialChecker>(
     Verdict { fault, lasted: world.now().since(Time::START), ..verdict }
 }
 
-impl<J: TrialChecker> Trial<'_, J> {
+impl<C: TrialChecker> Trial<'_, C> {
     /// Performs and checks all events up to `end`.
     pub(super) fn run_until(&mut self, end: Time) -> Result<(), Fault> {
         while let Some(event) = self.world.next_event(end) {
@@ -189,10 +189,10 @@ impl<J: TrialChecker> Trial<'_, J> {
         &mut self,
         timeout: Duration,
         interval: Duration,
-        holds: impl Fn(&Self) -> bool,
+        condition: impl Fn(&Self) -> bool,
     ) -> Result<bool, Fault> {
         let deadline = self.world.now() + timeout;
-        while !holds(self) {
+        while !condition(self) {
             if self.world.now() >= deadline {
                 return Ok(false);
             }
@@ -205,12 +205,12 @@ impl<J: TrialChecker> Trial<'_, J> {
     /// it, so that the trace shows the event.
     pub(super) fn step(&mut self, event: SimEvent) -> Result<(), Fault> {
         self.verdict.steps += 1;
-        let (before, timer) = match &event {
+        let (check_before, timer) = match &event {
             SimEvent::Plain(happening) => (self.checks.before(&self.world, happening), None),
             SimEvent::Routed { .. } => (Ok(()), None),
             SimEvent::Timer(timer) => (Ok(()), Some(*timer)),
         };
-        let head = self.story.as_ref().and_then(|story| story.heading(&self.world, &event));
+        let heading = self.story.as_ref().and_then(|story| story.heading(&self.world, &event));
         self.world.perform_event(event);
         match timer {
             Some(Timer::Stream) => self.streams.send_next(&mut self.world),
@@ -218,11 +218,11 @@ impl<J: TrialChecker> Trial<'_, J> {
                 self.pipelines.send_next(&mut self.world, client as usize)
             }
             Some(Timer::Guarantee) => self.guarantees.send_next(&mut self.world),
-            Some(timer) => J::timer(self, timer)?,
+            Some(timer) => C::timer(self, timer)?,
             None => {}
         }
-        if let Some((story, head)) = self.story.as_mut().zip(head) {
-            story.step(&self.world, head);
+        if let Some((story, heading)) = self.story.as_mut().zip(heading) {
+            story.step(&self.world, heading);
         }
         let events = self.world.output().events.iter();
         self.verdict.conflicts +=
@@ -237,7 +237,7 @@ impl<J: TrialChecker> Trial<'_, J> {
         self.guarantees
             .check_step(&self.world, &mut replies)
             .map_err(|(checker, what)| self.fault(None, checker, what))?;
-        J::after(self, replies)
+        C::after(self, replies)
     }
 
     /// Records that the cluster has converged after the faults.
@@ -248,7 +248,7 @@ impl<J: TrialChecker> Trial<'_, J> {
     }
 
     /// Adds a line to the trace, if tracing is on.
-    pub(super) fn trace(&mut self, line: impl FnOnce(&J) -> String) {
+    pub(super) fn trace(&mut self, line: impl FnOnce(&C) -> String) {
         if let Some(story) = &mut self.story {
             story.line(self.world.now(), &line(&self.checks));
         }
@@ -277,10 +277,10 @@ impl TrialChecker for Checks {
         // stop waiting for a full copy (`LONELY_MAX`).
         let timeout = plan.detection * 3 + PATIENCE * 3 + LONELY_MAX + all_pairs_time;
         // An expired key is purged only after `GRACE`, and after a few expiry watermarks from each member.
-        let expiring =
+        let purge_time =
             if plan.has_deadlines() { SCENARIO_TTL_MAX + 2 * GRACE } else { Duration::ZERO };
         trial.run_until(trial.world.faults_end())?;
-        if !trial.wait_for(timeout, POLL_INTERVAL, |it| it.world.is_converged())? {
+        if !trial.wait_for(timeout, POLL_INTERVAL, |trial| trial.world.is_converged())? {
             let what = match trial.checks.finish(&trial.world) {
                 Err(fault) => format!("differ {timeout:?} after the faults have ended: {fault}"),
                 Ok(()) => format!("do not agree {timeout:?} after the faults have ended"),
@@ -290,7 +290,9 @@ impl TrialChecker for Checks {
         trial.record_convergence();
         trial.checks.finish(&trial.world)?;
         // A timeout is not an error here, because the last `finish` reports what is left.
-        trial.wait_for(all_pairs_time + expiring, POLL_INTERVAL, |it| it.world.has_collected())?;
+        trial.wait_for(all_pairs_time + purge_time, POLL_INTERVAL, |trial| {
+            trial.world.has_collected()
+        })?;
         // Let any stalled exchange time out.
         trial.run_until(trial.world.now() + PATIENCE + PATIENCE / 2)?;
         trial.world.reset_tally();

@@ -34,7 +34,7 @@ impl World {
             if trigger.count > 0 {
                 return true;
             }
-            let first = match trigger.whom {
+            let node_zero = match trigger.whom {
                 Whom::Driver => driver,
                 Whom::Member => member,
                 Whom::Primary => {
@@ -43,7 +43,7 @@ impl World {
                     primary.map_or(driver, |id| self.node(id))
                 }
             };
-            self.schedule_triggered(first, std::mem::take(&mut trigger.acts));
+            self.schedule_triggered(node_zero, std::mem::take(&mut trigger.acts));
             false
         });
         self.plan.turns = triggers;
@@ -51,20 +51,20 @@ impl World {
 
     /// Adds a trigger's acts to the plan, with `node_zero` in the place of node 0. Adds none unless all of them run
     /// before the faults end, so that no fault is left without its repair.
-    fn schedule_triggered(&mut self, first: usize, acts: Vec<(Duration, Act)>) {
-        let last = acts.iter().map(|(after, _)| *after).max().unwrap_or_default();
-        if self.now + last < self.faults_end() {
+    fn schedule_triggered(&mut self, node_zero: usize, acts: Vec<(Duration, Act)>) {
+        let longest_delay = acts.iter().map(|(after, _)| *after).max().unwrap_or_default();
+        if self.now + longest_delay < self.faults_end() {
             for (after, act) in acts {
-                self.add_act(self.now + after, act.rotated(first, self.plan.nodes));
+                self.add_act(self.now + after, act.rotated(node_zero, self.plan.nodes));
             }
         }
     }
 }
 
 impl Act {
-    /// Rotates the act's node numbers, so that node 0 becomes `first`.
-    fn rotated(mut self, first: usize, nodes: usize) -> Self {
-        let rotate = |node: &mut usize| *node = (*node + first) % nodes;
+    /// Rotates the act's node numbers, so that node 0 becomes `node_zero`.
+    fn rotated(mut self, node_zero: usize, nodes: usize) -> Self {
+        let rotate = |node: &mut usize| *node = (*node + node_zero) % nodes;
         match &mut self {
             Self::Ask { node, requests } => {
                 rotate(node);

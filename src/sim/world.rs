@@ -23,7 +23,7 @@ use super::happening::{Happening, SimEvent, Timer, token};
 use super::host::{Effects, Host, HostContext, last_dot};
 use super::network::{Network, Sending};
 use super::plan::{Act, ID_SHIFT, Plan, id_of};
-use super::schedule::{Due, MessageInFlight, Payload, Schedule, to_u32};
+use super::schedule::{MessageInFlight, Payload, Schedule, Scheduled, to_u32};
 use super::setup::Setup;
 use super::sparse::Sparse;
 use super::tally::{Count, Tally};
@@ -39,7 +39,7 @@ use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
 /// The minimum time between two wake-ups of a node with several replicas, so that one step serves several of them.
-const WAKE_PAUSE_MIN: Duration = Duration::from_micros(20);
+const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(20);
 
 /// The shortest pause that leaves a virtual machine's clocks behind; after a shorter one they catch up. Leases treat up
 /// to 50 ms plus a round trip as skew.
@@ -73,7 +73,7 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     pub(super) paused: bool,
     /// Since when its clocks have been stopped, if they are.
-    clocks_stopped: Option<Time>,
+    clocks_stopped_at: Option<Time>,
     /// The time that its clocks have missed in earlier pauses.
     clock_lag: Duration,
     /// Whether it has left or was destroyed, and never starts again.
@@ -86,11 +86,11 @@ pub(super) struct Node {
     /// The transfer frames that arrived while it was paused.
     queued_frames: Vec<MessageInFlight>,
     /// Whether a tick of its large-value transfers is scheduled.
-    is_ticking: bool,
+    is_tick_scheduled: bool,
     /// When the host wants its next wake-up.
-    wants_wake: Option<Time>,
+    wake_at: Option<Time>,
     /// The earliest wake-up that is in the schedule. Entries cannot be cancelled, so it may be obsolete.
-    wake_scheduled: Option<Time>,
+    earliest_scheduled_wake: Option<Time>,
     /// For each peer, the number of the connection that this node believes to be up; 0 for none.
     pub(super) connections: Sparse<u32>,
 }
@@ -148,7 +148,7 @@ impl Node {
     /// Ends a pause. If the clocks were stopped for long enough, they stay behind by that time. Returns whether the
     /// node was paused.
     fn unpause(&mut self, now: Time) -> bool {
-        let missed = self.clocks_stopped.take().map(|at| now.since(at));
+        let missed = self.clocks_stopped_at.take().map(|at| now.since(at));
         self.clock_lag += missed.filter(|it| *it >= CLOCK_STOP_MIN).unwrap_or_default();
         std::mem::take(&mut self.paused)
     }
@@ -191,13 +191,13 @@ impl World {
         }
         world.begin_load(world.plan.warm_up);
         (0..initial_members).for_each(|node| world.start(node));
-        if let Some(round_trip) = world.setup.linked {
+        if let Some(round_trip) = world.setup.assumed_round_trip {
             world.assume_links(round_trip);
             return world;
         }
         for one in 0..initial_members {
             for other in one + 1..initial_members {
-                world.schedule.push(Time::START, Due::Connect(to_u32(one), to_u32(other)));
+                world.schedule.push(Time::START, Scheduled::Connect(to_u32(one), to_u32(other)));
             }
         }
         world
@@ -220,7 +220,7 @@ impl World {
 
     /// The shards of the nodes that are up.
     pub fn shards(&self) -> impl Iterator<Item = (usize, &Shard)> {
-        self.hosts().filter_map(|(at, host)| Some((at, host.home()?)))
+        self.hosts().filter_map(|(node, host)| Some((node, host.home()?)))
     }
 
     /// Whether a node is paused.
@@ -264,8 +264,8 @@ impl World {
 
     /// Whether no running node has a tombstone or a key with a TTL left, unless it keeps a backlog.
     pub fn has_collected(&self) -> bool {
-        let left = |store: &Store| store.tombstones() + store.keys_with_deadline();
-        self.shards().all(|(_, shard)| left(shard.store()) == 0 || keeps_backlog(shard))
+        let uncollected = |store: &Store| store.tombstones() + store.keys_with_deadline();
+        self.shards().all(|(_, shard)| uncollected(shard.store()) == 0 || keeps_backlog(shard))
     }
 
     /// The id of a node.
@@ -345,8 +345,8 @@ impl World {
 
     /// Returns the time on a node's monotonic clock, from which its wall clock is derived.
     pub(super) fn clock(&self, node: usize) -> Time {
-        let Node { clocks_stopped, clock_lag, .. } = self.nodes[node];
-        Time::START + clocks_stopped.unwrap_or(self.now).since(Time::START + clock_lag)
+        let Node { clocks_stopped_at, clock_lag, .. } = self.nodes[node];
+        Time::START + clocks_stopped_at.unwrap_or(self.now).since(Time::START + clock_lag)
     }
 
     /// Whether a node runs and is not paused.
@@ -388,14 +388,14 @@ impl World {
     pub(super) fn begin_load(&mut self, warm_up: Duration) {
         self.plan.warm_up = warm_up;
         let begin = Time::START + warm_up;
-        self.schedule.push(begin, Due::Begin);
+        self.schedule.push(begin, Scheduled::Begin);
         for (number, (at, _)) in self.plan.acts.iter().enumerate() {
-            self.schedule.push(begin + *at, Due::Act(to_u32(number)));
+            self.schedule.push(begin + *at, Scheduled::Act(to_u32(number)));
         }
         for (at, node, delay) in &self.setup.delays {
-            self.schedule.push(begin + *at, Due::Delay(to_u32(*node), *delay));
+            self.schedule.push(begin + *at, Scheduled::SetDelay(to_u32(*node), *delay));
         }
-        self.schedule.push(self.faults_end(), Due::Act(u32::MAX));
+        self.schedule.push(self.faults_end(), Scheduled::Act(u32::MAX));
     }
 
     /// Returns the virtual time at which all faults end.
@@ -405,19 +405,19 @@ impl World {
 
     /// Adds an act to the plan while it runs.
     pub(super) fn add_act(&mut self, at: Time, act: Act) {
-        self.schedule.push(at, Due::Act(to_u32(self.plan.acts.len())));
+        self.schedule.push(at, Scheduled::Act(to_u32(self.plan.acts.len())));
         self.plan.acts.push((at.since(Time::START + self.plan.warm_up), act));
     }
 
     pub(super) fn set_timer(&mut self, at: Time, timer: Timer) {
-        self.schedule.push(at, Due::Timer(timer));
+        self.schedule.push(at, Scheduled::Timer(timer));
     }
 
     /// Like [`World::next`], but also returns routed messages and timers.
     pub(super) fn next_event(&mut self, end: Time) -> Option<SimEvent> {
-        while let Some((at, due)) = self.schedule.pop_until(end) {
+        while let Some((at, entry)) = self.schedule.pop_until(end) {
             self.now = self.now.max(at);
-            if let Some(event) = self.process_due(due) {
+            if let Some(event) = self.process_entry(entry) {
                 return Some(event);
             }
         }
@@ -451,12 +451,12 @@ impl World {
         let mut context = HostContext { now, plan, setup, host, disk, effects };
         input(&mut context);
         context.run_deferred();
-        let pause = setup.layout.map_or(Duration::ZERO, |_| WAKE_PAUSE_MIN);
+        let pause = setup.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
         let (wake, instance) = (host.wake_at().map(|at| at.max(now + pause) + lag), *incarnation);
         for (after, frames) in self.effects.syncs.drain(..) {
             self.schedule.push(
                 self.now + after,
-                Due::Sync { node: to_u32(node), incarnation: instance, frames },
+                Scheduled::Sync { node: to_u32(node), incarnation: instance, frames },
             );
         }
         self.send_all(node);
@@ -466,65 +466,67 @@ impl World {
     /// Records when a node wants to wake, and schedules that unless an entry at or before that time exists.
     fn set_wake(&mut self, node: usize, wake: Option<Time>) {
         let state = &mut self.nodes[node];
-        state.wants_wake = wake;
+        state.wake_at = wake;
         if let Some(at) = wake
-            && state.wake_scheduled.is_none_or(|scheduled| at < scheduled)
+            && state.earliest_scheduled_wake.is_none_or(|scheduled| at < scheduled)
         {
-            state.wake_scheduled = Some(at);
-            self.schedule.push(at.max(self.now), Due::Wake(to_u32(node)));
+            state.earliest_scheduled_wake = Some(at);
+            self.schedule.push(at.max(self.now), Scheduled::Wake(to_u32(node)));
         }
     }
 
     /// Processes a queue entry. Returns the event for the caller, or `None` if the entry is internal or obsolete.
-    fn process_due(&mut self, due: Due) -> Option<SimEvent> {
-        match due {
-            Due::Begin => {
-                self.begin();
+    fn process_entry(&mut self, entry: Scheduled) -> Option<SimEvent> {
+        match entry {
+            Scheduled::Begin => {
+                self.end_warm_up();
                 None
             }
-            Due::Act(u32::MAX) => Some(Happening::Act(Act::FaultsEnd).into()),
-            Due::Timer(timer) => Some(SimEvent::Timer(timer)),
-            Due::Act(number) => self.planned_event(number),
-            Due::Deliver(message) => self.deliver(message),
-            Due::Resend(resend) => {
+            Scheduled::Act(u32::MAX) => Some(Happening::Act(Act::FaultsEnd).into()),
+            Scheduled::Timer(timer) => Some(SimEvent::Timer(timer)),
+            Scheduled::Act(number) => self.planned_event(number),
+            Scheduled::Deliver(message) => self.deliver(message),
+            Scheduled::Resend(resend) => {
                 self.network.resend(self.now, resend, &mut self.schedule);
                 None
             }
-            Due::Transfers(node) => {
+            Scheduled::TransfersTick(node) => {
                 self.tick_transfers(node as usize);
                 None
             }
-            Due::Delay(node, delay) => {
+            Scheduled::SetDelay(node, delay) => {
                 self.network.set_delay(node as usize, delay);
                 None
             }
-            Due::Wake(node) => self.wake_event(node as usize),
-            Due::Postponed(happening) => self.unless_paused(*happening),
-            Due::Sync { node, incarnation: instance, .. }
+            Scheduled::Wake(node) => self.wake_event(node as usize),
+            Scheduled::Postponed(event) => self.unless_paused(*event),
+            Scheduled::Sync { node, incarnation: instance, .. }
                 if self.incarnation(node as usize) != instance =>
             {
                 None
             }
-            Due::Sync { node, frames, .. } => {
+            Scheduled::Sync { node, frames, .. } => {
                 self.unless_paused(Happening::Synced { node: node as usize, frames })
             }
             // The node has stopped since it connected. It would never learn that this link is down, so drop the
             // `PeerUp`.
-            Due::PeerUp(node, peer)
+            Scheduled::PeerUp(node, peer)
                 if self.nodes[node as usize].connections[peer as usize] == 0 =>
             {
                 None
             }
-            Due::PeerUp(node, peer) => {
+            Scheduled::PeerUp(node, peer) => {
                 let (node, peer) = (node as usize, peer as usize);
                 self.unless_paused(Happening::PeerUp { node, peer })
             }
             // No timeout fires while the node's clocks are stopped, so try again later.
-            Due::PeerDown { node, .. } if self.nodes[node as usize].clocks_stopped.is_some() => {
-                self.schedule.push(self.now + self.plan.detection, due);
+            Scheduled::PeerDown { node, .. }
+                if self.nodes[node as usize].clocks_stopped_at.is_some() =>
+            {
+                self.schedule.push(self.now + self.plan.detection, entry);
                 None
             }
-            Due::PeerDown { node, peer, connection } => {
+            Scheduled::PeerDown { node, peer, connection } => {
                 let (node, peer) = (node as usize, peer as usize);
                 let seen = &mut self.nodes[node].connections[peer];
                 if *seen != connection {
@@ -533,35 +535,35 @@ impl World {
                 *seen = 0;
                 self.unless_paused(Happening::PeerDown { node, peer })
             }
-            Due::LinkChanges(one, other) => {
+            Scheduled::ProfileCutChanges(one, other) => {
                 self.apply_profile_cuts(one as usize, other as usize);
                 None
             }
-            Due::Detect { pair: (one, other), since } => {
+            Scheduled::ConnectionTimeout { pair: (one, other), since } => {
                 let (one, other) = (one as usize, other as usize);
                 if self.network.is_stuck_since(one, other, since) {
                     self.lose_connection(one, other);
                 }
                 None
             }
-            Due::Connect(one, other) => {
+            Scheduled::Connect(one, other) => {
                 self.connect(one as usize, other as usize);
                 None
             }
         }
     }
 
-    fn begin(&mut self) {
+    fn end_warm_up(&mut self) {
         let is_primary = |node: &usize| {
             let status = self.shard(*node).map(Shard::strong_status);
             status.and_then(|status| status.primary) == Some(id_of(*node))
         };
         // The node that is primary when the load begins plays the link profile's node 0.
-        self.begin_with((0..self.nodes.len()).find(is_primary).unwrap_or(0));
+        self.begin_profile((0..self.nodes.len()).find(is_primary).unwrap_or(0));
     }
 
     /// Starts the link profile's timeline. Node `first` plays the profile's node 0.
-    pub(super) fn begin_with(&mut self, first: usize) {
+    pub(super) fn begin_profile(&mut self, first: usize) {
         self.network.begin(self.now, first);
         self.tally = Tally::default();
         if self.plan.wires.have_cuts() {
@@ -577,7 +579,7 @@ impl World {
         match act {
             Act::Ask { node, requests } => {
                 let act = number as usize;
-                let tokens = (0..).map(|at| token(act, at));
+                let tokens = (0..).map(|index| token(act, index));
                 let requests = tokens.zip(requests.iter().cloned()).collect();
                 self.unless_paused(Happening::Requests { node: *node, requests })
             }
@@ -596,12 +598,12 @@ impl World {
     fn wake_event(&mut self, node: usize) -> Option<SimEvent> {
         let now = self.now;
         let state = &mut self.nodes[node];
-        if state.wake_scheduled.is_some_and(|at| at <= now) {
-            state.wake_scheduled = None;
+        if state.earliest_scheduled_wake.is_some_and(|at| at <= now) {
+            state.earliest_scheduled_wake = None;
         }
-        match state.wants_wake {
+        match state.wake_at {
             Some(at) if at <= now => {
-                state.wants_wake = None;
+                state.wake_at = None;
                 self.unless_paused(Happening::Wake { node })
             }
             wake => {
@@ -641,13 +643,13 @@ impl World {
             }
             Act::Heal => {
                 self.network.heal();
-                self.links_changed();
+                self.reevaluate_all_links();
             }
             Act::Pause(node) => {
                 let state = &mut self.nodes[node];
                 state.paused = state.is_up();
                 if state.paused && self.setup.stops_clocks(node, state.clock_lag) {
-                    state.clocks_stopped.get_or_insert(self.now);
+                    state.clocks_stopped_at.get_or_insert(self.now);
                 }
                 self.review_links(node);
             }
@@ -662,8 +664,8 @@ impl World {
             Act::BringBack(node) => self.nodes[node].disk.restore_copy(),
             Act::Wipe(node) => self.nodes[node].disk = Disk::default(),
             Act::Retire { node, member } => {
-                self.with_host(node, |it| {
-                    it.request_without_reply(Request::Retire { node: id_of(member) })
+                self.with_host(node, |context| {
+                    context.request_without_reply(Request::Retire { node: id_of(member) })
                 });
             }
             Act::Leave(node) => self.with_host(node, |it| {
@@ -671,9 +673,9 @@ impl World {
                 it.request_without_reply(Request::Leave);
             }),
             Act::Go(node) if self.shard(node).is_some_and(Shard::has_vote) => {
-                self.with_host(node, |it| {
-                    it.host.is_leaving = false;
-                    it.request_without_reply(Request::Stay);
+                self.with_host(node, |context| {
+                    context.host.is_leaving = false;
+                    context.request_without_reply(Request::Stay);
                 });
             }
             Act::Go(node) => self.shut_down(node),
@@ -688,7 +690,7 @@ impl World {
                     self.resume(node);
                     self.restart(node);
                 }
-                self.links_changed();
+                self.reevaluate_all_links();
             }
         }
     }
@@ -711,11 +713,11 @@ impl World {
         if !self.nodes[node].unpause(self.now) {
             return;
         }
-        for late in std::mem::take(&mut self.nodes[node].queued_events) {
-            self.schedule.push(self.now, Due::Postponed(Box::new(late)));
+        for event in std::mem::take(&mut self.nodes[node].queued_events) {
+            self.schedule.push(self.now, Scheduled::Postponed(Box::new(event)));
         }
         for message in std::mem::take(&mut self.nodes[node].queued_frames) {
-            self.schedule.push(self.now, Due::Deliver(message));
+            self.schedule.push(self.now, Scheduled::Deliver(message));
         }
         self.review_links(node);
     }
@@ -742,7 +744,7 @@ impl World {
         state.unpause(self.now);
         state.queued_events.clear();
         state.queued_frames.clear();
-        state.wants_wake = None;
+        state.wake_at = None;
         state.connections.fill(0);
         for peer in 0..self.nodes.len() {
             if peer != node && self.network.is_connected(node, peer) {

@@ -19,7 +19,7 @@ pub(super) struct Connection {
     /// The tokens of the submitted commands that have no reply yet.
     awaited: BTreeSet<Token>,
     /// The commands that are submitted once all those replies have arrived.
-    rest: VecDeque<(Token, Command)>,
+    unsent: VecDeque<(Token, Command)>,
 }
 
 impl HostContext<'_> {
@@ -38,11 +38,12 @@ impl HostContext<'_> {
 
     /// Records that the reply with this token has reached its client. If its connection waits for no other reply,
     /// submits that connection's next commands.
-    pub(super) fn resume(&mut self, token: Token) {
-        let is_free = |it: &mut Connection| it.awaited.remove(&token) && it.awaited.is_empty();
-        if let Some(at) = self.host.connections.iter_mut().position(is_free) {
-            let connection = self.host.connections.remove(at);
-            self.submit_run(connection.rest);
+    pub(super) fn resume_connection(&mut self, token: Token) {
+        let is_last_awaited =
+            |it: &mut Connection| it.awaited.remove(&token) && it.awaited.is_empty();
+        if let Some(index) = self.host.connections.iter_mut().position(is_last_awaited) {
+            let connection = self.host.connections.remove(index);
+            self.submit_run(connection.unsent);
         }
     }
 
@@ -68,14 +69,14 @@ impl HostContext<'_> {
         // `comes_back` promises that the host calls the shard again, as the real listener does. The shard may then hold
         // its pushes back to batch them.
         self.host.replicas.iter_mut().for_each(|home| home.output.comes_back = true);
-        self.process_output(self.home());
+        self.process_output(self.home_shard());
     }
 
     /// Submits as many commands as may be in flight together, and queues the rest.
-    fn submit_run(&mut self, mut rest: VecDeque<(Token, Command)>) {
+    fn submit_run(&mut self, mut unsent: VecDeque<(Token, Command)>) {
         let (mut in_flight, mut awaited) = (InFlightTasks::default(), BTreeSet::new());
         let mut outbound = Outbound::default();
-        while let Some((token, command)) = rest.front() {
+        while let Some((token, command)) = unsent.front() {
             let (token, prepared) = (*token, self.prepare(*token, command));
             let task = prepared
                 .as_ref()
@@ -87,19 +88,19 @@ impl HostContext<'_> {
             };
             let access = Access::of(&task);
             let path = order::path(access, false, place);
-            let Some(joined) = in_flight.admit(access, path, 0) else { break };
+            let Some(with_this_task) = in_flight.admit(access, path, 0) else { break };
             let is_pending = match path {
                 Path::Route => self.route(token, &task, in_flight.is_empty(), &mut outbound),
-                _ => self.execute(token, &task, joined.is_writing()),
+                _ => self.execute(token, &task, with_this_task.is_writing()),
             };
             if is_pending {
-                in_flight = joined;
+                in_flight = with_this_task;
                 awaited.insert(token);
             }
-            rest.pop_front();
+            unsent.pop_front();
         }
-        if !rest.is_empty() {
-            self.host.connections.push(Connection { awaited, rest });
+        if !unsent.is_empty() {
+            self.host.connections.push(Connection { awaited, unsent });
         }
         match self.host.partition {
             Some(_) => self.send_batches(outbound),

@@ -95,7 +95,12 @@ impl HostContext<'_> {
         let (me, seed) = (id_of(self.host.number), self.host.rng.u64(..));
         Partition {
             layout,
-            template: Template::new(layout, self.launch(), self.setup.clock, self.levels()),
+            template: Template::new(
+                layout,
+                self.launch_parameters(),
+                self.setup.clock,
+                self.supported_levels(),
+            ),
             agent: NodeAgent::new(me, layout, self.setup.consistency_flag, seed),
             pass_at: Some(self.now),
             last_pass_at: self.now,
@@ -147,7 +152,7 @@ impl HostContext<'_> {
     }
 
     /// Tells the data replicas and routes that a link has come up with this round trip, or has gone down (`None`).
-    pub(super) fn follow_link(&mut self, peer: NodeId, round_trip: Option<Duration>) {
+    pub(super) fn apply_link_change(&mut self, peer: NodeId, round_trip: Option<Duration>) {
         let partition = self.partition();
         partition.links.remove(&peer);
         partition.links.extend(round_trip.map(|round_trip| (peer, round_trip)));
@@ -174,7 +179,7 @@ impl HostContext<'_> {
             return false;
         }
         if let Some(refusal) = outbound.add(0, accepts_stale, token, (task, parts), |_, _| None) {
-            self.reply(0, CONTROL, token, refusal.into());
+            self.queue_reply(0, CONTROL, token, refusal.into());
         }
         true
     }
@@ -271,7 +276,7 @@ impl host::Host for HostContext<'_> {
     }
 
     fn create(&mut self, shard: ShardId) {
-        self.install(shard, None);
+        self.start_replica(shard, None);
         self.input(shard, Input::Wake(self.setup.wall(self.host.number, self.now)));
     }
 
@@ -281,18 +286,18 @@ impl host::Host for HostContext<'_> {
             let count = replica.shard.orphans().count();
             replica.shard.dismiss_orphans(count, &mut replica.output);
         }
-        let fate =
+        let disposition =
             replica.with_agent(self.now, self.setup, |agent, step| agent.reconcile(step, draft));
         self.process_output(shard);
-        fate.filter(|_| !self.setup.has(Defect::KeepsReplicas))
+        disposition.filter(|_| !self.setup.has(Defect::KeepsReplicas))
     }
 
     fn delete(&mut self, shard: ShardId) {
-        let Ok(at) = self.host.index(shard) else { return };
-        let (replica, durable) = (self.host.replicas.remove(at), self.disk.durable());
+        let Ok(index) = self.host.index(shard) else { return };
+        let (replica, durable) = (self.host.replicas.remove(index), self.disk.durable());
         self.disk.delete(shard);
         // The replica's actions that still wait for a sync are lost with it.
-        self.host.waiting.retain(|(position, owner, _)| *owner != shard || *position <= durable);
+        self.host.deferred.retain(|(position, owner, _)| *owner != shard || *position <= durable);
         self.effects.reports.push(Report::Deleted(Box::new(replica.shard)));
     }
 
@@ -349,13 +354,13 @@ impl host::Host for HostContext<'_> {
         change(route, &mut out);
         out.send.into_iter().for_each(|it| self.send(it.to, shard, it.message));
         for (token, outcome) in out.replies.into_iter().filter_map(|(to, it)| to.complete(it)) {
-            self.reply(0, shard, token, outcome.into());
+            self.queue_reply(0, shard, token, outcome.into());
         }
     }
 
     fn send(&mut self, to: NodeId, shard: ShardId, message: Message) {
         // Journal position 0 is always durable, so the message leaves at the end of this step.
-        self.host.waiting.push((0, shard, Deferred::Send(Outgoing { to, message })));
+        self.host.deferred.push((0, shard, Deferred::Send(Outgoing { to, message })));
     }
 
     fn request_pass(&mut self) {

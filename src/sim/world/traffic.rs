@@ -18,7 +18,7 @@ use crate::protocol::transfer::{Actions, MessageSplitter, Outline, Packet, TICK}
 use crate::sim::happening::{Happening, SimEvent};
 use crate::sim::network::Sending;
 use crate::sim::plan::{Delivery, id_of};
-use crate::sim::schedule::{Due, MessageBody, MessageInFlight, Payload, to_u32};
+use crate::sim::schedule::{MessageBody, MessageInFlight, Payload, Scheduled, to_u32};
 
 impl World {
     /// Gives the network everything that a node has sent in this step: replication messages, transfer frames, and a
@@ -74,8 +74,8 @@ impl World {
         }
     }
 
-    fn outline(&self, node: usize, cutter: Option<MessageSplitter<'_>>) -> Option<Outline> {
-        Some(self.host(node)?.transfers.outline(cutter.filter(|_| self.setup.level >= LEVEL_25)?))
+    fn outline(&self, node: usize, splitter: Option<MessageSplitter<'_>>) -> Option<Outline> {
+        Some(self.host(node)?.transfers.outline(splitter.filter(|_| self.setup.level >= LEVEL_25)?))
     }
 
     fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<MessageBody> {
@@ -96,21 +96,24 @@ impl World {
             self.tally.add("transfer", bytes.len());
             self.send(from, number_of(to), lane, MessageBody::Transfer(bytes));
         }
-        if !self.nodes[from].is_ticking
+        if !self.nodes[from].is_tick_scheduled
             && self
                 .host(from)
-                .is_some_and(|it| self.network.has_readings(from) || !it.transfers.is_idle())
+                .is_some_and(|host| self.network.has_readings(from) || !host.transfers.is_idle())
         {
-            self.nodes[from].is_ticking = true;
-            self.schedule.push(self.now + TICK, Due::Transfers(to_u32(from)));
+            self.nodes[from].is_tick_scheduled = true;
+            self.schedule.push(self.now + TICK, Scheduled::TransfersTick(to_u32(from)));
         }
     }
 
     /// Passes a node its links' statistics, runs the timers of its transfers, and sends the resulting frames.
     pub(super) fn tick_transfers(&mut self, node: usize) {
-        self.nodes[node].is_ticking = false;
+        self.nodes[node].is_tick_scheduled = false;
         let readings = Vec::from_iter(
-            self.network.take_readings(node).into_iter().map(|(peer, it)| (id_of(peer), it)),
+            self.network
+                .take_readings(node)
+                .into_iter()
+                .map(|(peer, reading)| (id_of(peer), reading)),
         );
         let now = self.clock(node);
         let (state, mut packets) = (&mut self.nodes[node], Vec::new());
@@ -127,10 +130,10 @@ impl World {
     /// Gives one message or frame to the network, addressed to the receiver's current incarnation.
     fn send(&mut self, from: usize, to: usize, lane: Lane, body: MessageBody) -> Sending {
         let (connection, incarnation) = (self.network.connection(from, to), self.incarnation(to));
-        if let Some(carried) = &mut self.sent_frames
+        if let Some(sent_frames) = &mut self.sent_frames
             && self.network.is_connected(from, to)
         {
-            carried.push((from, to, body.bytes()));
+            sent_frames.push((from, to, body.bytes()));
         }
         let in_flight =
             MessageInFlight { from: to_u32(from), to: to_u32(to), connection, incarnation, body };
@@ -156,11 +159,11 @@ impl World {
             }
             MessageBody::Transfer(frame) => self.receive_transfer(from, to, &frame)?,
             MessageBody::Routed(frame) => SimEvent::Routed { from, to, frame },
-            MessageBody::Replication(payload) => self.message(
+            MessageBody::Replication(payload) => self.message_event(
                 from,
                 to,
                 Arc::try_unwrap(payload)
-                    .map_or_else(|shared| shared.read(), Payload::into_envelope),
+                    .map_or_else(|shared| shared.received_envelope(), Payload::into_envelope),
             ),
         };
         self.unless_paused(event)
@@ -182,12 +185,12 @@ impl World {
         for message in arrived {
             let (from, frame) = (number_of(message.from), message.restore());
             let event = match codec::decode(&frame) {
-                Ok(envelope) => self.message(from, to, envelope),
+                Ok(envelope) => self.message_event(from, to, envelope),
                 Err(_) => SimEvent::Routed { from, to, frame: Arc::new(frame) },
             };
             match first {
                 None => first = Some(event),
-                Some(_) => self.schedule.push(self.now, Due::Postponed(Box::new(event))),
+                Some(_) => self.schedule.push(self.now, Scheduled::Postponed(Box::new(event))),
             }
         }
         first
