@@ -28,9 +28,9 @@ impl AnyScenario {
     /// Looks up a scenario. The error lists all names.
     pub(crate) fn named(name: &str) -> Result<Self, String> {
         scenario::Scenario::named(name).map(Self::Replicated).or_else(|error| {
-            let names = || Vec::from_iter(Self::non_replicated().map(|it| it.0)).join(", ");
-            let found = Self::non_replicated().find(|it| it.0 == name);
-            found.map(|it| it.2).ok_or_else(|| format!("{error}, {}", names()))
+            let names = || Vec::from_iter(Self::non_replicated().map(|(name, ..)| name)).join(", ");
+            let found = Self::non_replicated().find(|(candidate, ..)| *candidate == name);
+            found.map(|(.., scenario)| scenario).ok_or_else(|| format!("{error}, {}", names()))
         })
     }
 

@@ -52,7 +52,7 @@ impl World {
         let is_stuck = is_paused || self.network.is_cut(self.now, one, other);
         let newly_stuck_at = self.network.set_stuck(self.now, one, other, is_stuck);
         let is_connected = self.network.is_connected(one, other);
-        if let Some(since) = since
+        if let Some(since) = newly_stuck_at
             && is_connected
         {
             let pair = (to_u32(one), to_u32(other));
@@ -74,13 +74,15 @@ impl World {
         let now = self.network.profile_time(self.now);
         let cuts = forward.cuts.iter().chain(&back.cuts);
         let next = cuts.filter_map(|cut| {
+            // A cut may repeat periodically. Its next change is the start or the end of its current occurrence, or the
+            // start of the next one.
             let period = cut.every.unwrap_or_default().as_nanos();
             let periods_elapsed = now.saturating_sub(cut.start).as_nanos().checked_div(period);
             let periods_elapsed =
                 u32::try_from(periods_elapsed.unwrap_or_default()).unwrap_or(u32::MAX);
-            let begins = cut.start + cut.every.unwrap_or_default().saturating_mul(periods_elapsed);
-            let again = cut.every.map(|every| begins + every);
-            let changes = [Some(begins), Some(begins + cut.length), again];
+            let start = cut.start + cut.every.unwrap_or_default().saturating_mul(periods_elapsed);
+            let next_start = cut.every.map(|every| start + every);
+            let changes = [Some(start), Some(start + cut.length), next_start];
             changes.into_iter().flatten().filter(|at| *at > now).min()
         });
         if let Some(next) = next.min() {
@@ -125,10 +127,12 @@ impl World {
 
     /// Completes a dial, unless the nodes are connected already or cannot connect now, and notifies both ends.
     pub(super) fn connect(&mut self, one: usize, other: usize) {
-        let ready = |node: &Node| node.is_up() && !node.paused;
+        let is_responsive = |node: &Node| node.is_up() && !node.paused;
         let pair = [&self.nodes[one], &self.nodes[other]];
-        let ready = pair.into_iter().all(ready) && pair.iter().any(|node| node.is_known);
-        if !ready
+        // One end must be a seed node or a member, or else neither would know the other's address.
+        let can_connect =
+            pair.into_iter().all(is_responsive) && pair.iter().any(|node| node.is_known);
+        if !can_connect
             || self.network.is_connected(one, other)
             || self.network.is_cut(self.now, one, other)
         {
@@ -137,10 +141,11 @@ impl World {
         self.network.connect(one, other);
         let connection = self.network.connection(one, other);
         for (node, peer) in [(one, other), (other, one)] {
-            // A new connection replaces one whose loss the node has not noticed.
-            if std::mem::replace(&mut self.nodes[node].connections[peer], connection) != 0 {
-                let late = Box::new(Happening::PeerDown { node, peer }.into());
-                self.schedule.push(self.now, Scheduled::Postponed(late));
+            let previous = std::mem::replace(&mut self.nodes[node].connections[peer], connection);
+            // If the node has not noticed the loss of its previous connection, report that loss first.
+            if previous != 0 {
+                let peer_down = Box::new(Happening::PeerDown { node, peer }.into());
+                self.schedule.push(self.now, Scheduled::Postponed(peer_down));
             }
             self.schedule.push(self.now, Scheduled::PeerUp(to_u32(node), to_u32(peer)));
         }

@@ -231,15 +231,15 @@ impl Detection {
     /// Advances virtual time by `length`.
     pub fn run(&mut self, length: Duration) {
         let end = self.now + length;
-        while let Some((at, due)) = self.due.pop_until(end) {
+        while let Some((at, entry)) = self.queue.pop_until(end) {
             self.now = at;
-            self.dispatch(due);
+            self.dispatch(entry);
         }
         self.now = end;
     }
 
-    fn schedule(&mut self, after: Duration, due: Scheduled) {
-        self.due.push(self.now + after, due);
+    fn schedule(&mut self, after: Duration, entry: Scheduled) {
+        self.queue.push(self.now + after, entry);
     }
 
     /// Executes an entry. An input for a killed node is dropped, and one for a paused node is queued.
@@ -279,14 +279,15 @@ impl Detection {
                     self.handle(node, MembershipInput::Unlinked(peer));
                 }
             }
-            Scheduled::Link(a, b) => self.link(a, b),
+            Scheduled::Connect(a, b) => self.connect(a, b),
             Scheduled::Resume(node) => self.resume(node),
         }
     }
 
-    fn link(&mut self, a: usize, b: usize) {
+    /// Opens a link between two live nodes. If one is paused or the link is cut, tries again later.
+    fn connect(&mut self, a: usize, b: usize) {
         let status = |node: usize| {
-            self.members.get(node).map(|it| (it.is_alive, it.paused_inputs.is_none()))
+            self.members.get(node).map(|member| (member.is_alive, member.paused_inputs.is_none()))
         };
         let (Some((a_is_alive, a_runs)), Some((b_is_alive, b_runs))) = (status(a), status(b))
         else {
@@ -330,11 +331,9 @@ impl Detection {
             let linked = linked.filter(|(peer, _)| self.links.contains_key(&pair(node, *peer)));
             member.detector.set_round_trips(linked.map(|(peer, id)| {
                 let direction = self.directions.get(&(node, peer));
-                (
-                    *id,
-                    2 * direction
-                        .map_or(self.link_profile.latency, |direction| direction.link().latency),
-                )
+                let latency = direction
+                    .map_or(self.link_profile.latency, |direction| direction.link().latency);
+                (*id, 2 * latency)
             }));
         }
         member.detector.handle(self.now, input, &mut output);
@@ -366,10 +365,10 @@ impl Detection {
         let size = bytes.len() + OVERHEAD_BYTES as usize;
         match direction.fate(self.now.since(Time::START), size, &mut self.rng) {
             Fate::Drop(_) => {}
-            Fate::Deliver { after, again } => {
+            Fate::Deliver { after, again: duplicate_after } => {
                 let entry = Scheduled::Datagram { from, to, link, bytes };
-                if let Some(again) = again {
-                    self.schedule(again, entry.clone());
+                if let Some(duplicate_after) = duplicate_after {
+                    self.schedule(duplicate_after, entry.clone());
                 }
                 self.schedule(after, entry);
             }

@@ -108,7 +108,7 @@ impl Disk {
                 continue;
             };
             let recovery = recoveries.entry(*shard).or_insert_with(|| Recovery::new(hash_seed));
-            recovery.apply(records).expect("what was recorded can be read");
+            recovery.apply(records).expect("journaled records can be replayed");
         }
         recoveries
     }

@@ -112,7 +112,8 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
     let load_start = Time::START + plan.warm_up;
     let last_write_at = experiment.writes.last().map_or(Duration::ZERO, |write| write.at);
     let deadline = load_start + last_write_at + experiment.deadline;
-    let mut world = World::new(plan, false);
+    let keeps_sent = false;
+    let mut world = World::new(plan, keeps_sent);
     let mut conflict_losers = BTreeSet::new();
     let (mut converged, mut answered) = (false, 0);
     while world.now() < deadline {
@@ -196,6 +197,7 @@ mod tests {
 
     /// Runs an experiment. Also returns, for each write, the time from its acknowledgement until the last node had it.
     fn measure(experiment: &Experiment) -> (Outcome, Vec<Option<Duration>>) {
+        // For each stamp in `seen`: how many nodes have the write, and when the last of them got it.
         let mut written = BTreeMap::new();
         let mut seen: BTreeMap<Stamp, (usize, Duration)> = BTreeMap::new();
         let outcome = run(experiment, |observation| match observation {
@@ -246,10 +248,11 @@ mod tests {
     #[test]
     fn an_experiment_can_be_repeated() {
         let experiment = experiment("lossy", 8, 50, 100.0);
-        let (one, other) = (measure(&experiment), measure(&experiment));
-        assert_eq!(one.1, other.1);
-        assert_eq!(one.0.tally, other.0.tally);
-        assert_eq!(one.0.lasted, other.0.lasted);
+        let (first, first_times) = measure(&experiment);
+        let (second, second_times) = measure(&experiment);
+        assert_eq!(first_times, second_times);
+        assert_eq!(first.tally, second.tally);
+        assert_eq!(first.lasted, second.lasted);
     }
 
     /// Lost packets are retransmitted, so no write has to wait for the next round.

@@ -49,10 +49,10 @@ pub(super) struct GuaranteeChecker {
     requests: Vec<Request>,
     /// The marks that have not appeared and may still do so, by the index of their request.
     marks: BTreeMap<usize, PendingMark>,
-    /// For each isolated node: since when it has had no link, and since when the others have served without it.
-    isolated_nodes: BTreeMap<usize, (Time, Option<Time>)>,
-    /// When each granted lock was requested and granted.
-    grants: Vec<(Epoch, Time, Time)>,
+    /// The nodes that have a pending mark and no connection to any peer.
+    isolated_nodes: BTreeMap<usize, Isolation>,
+    /// The locks that were granted.
+    grants: Vec<Grant>,
     /// Whether a node with a wrong clock has ever been one of fewer than three voters. The others cannot outvote its
     /// clock then, so `lease` is not checked.
     lacks_clock_majority: bool,
@@ -79,6 +79,21 @@ struct PendingMark {
     settled_at: Option<Time>,
 }
 
+#[derive(Debug)]
+struct Isolation {
+    /// Since when the node has had no connection.
+    since: Time,
+    /// When the other nodes first answered a request that was sent after they must have noticed the isolation.
+    others_served_at: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Grant {
+    epoch: Epoch,
+    requested_at: Time,
+    granted_at: Time,
+}
+
 /// The name of the checker that failed, and a description.
 type CheckFailure = (&'static str, String);
 
@@ -98,16 +113,17 @@ impl GuaranteeChecker {
         }
         let next = now + world.random_delay(PAUSE_MAX);
         world.set_timer(next, Timer::Guarantee);
-        let is_ready = |it: &Shard| {
-            it.is_strong_mode()
-                && Some(it.state().epoch()) == epoch(world)
-                && it.wire_level() >= LEVEL_28
+        let is_ready = |replica: &Shard| {
+            replica.is_strong_mode()
+                && Some(replica.state().epoch()) == newest_epoch(world)
+                && replica.wire_level() >= LEVEL_28
         };
-        let Some(epoch) = epoch(world).filter(|_| lock_replicas(world).all(is_ready)) else {
+        let Some(epoch) = newest_epoch(world).filter(|_| lock_replicas(world).all(is_ready)) else {
             return;
         };
-        let resumed = self.resumes_at.take_if(|at| *at < now).and(world.setup.virtual_machine);
-        let Some(node) = resumed.or_else(|| world.any_node(None)) else { return };
+        let resumed_machine =
+            self.resumes_at.take_if(|at| *at < now).and(world.setup.virtual_machine);
+        let Some(node) = resumed_machine.or_else(|| world.any_node(None)) else { return };
         let has_level = world.shard(node).is_some_and(|it| it.wire_level() >= LEVEL_28);
         if !has_level
             || !world.is_responsive(node)
@@ -115,8 +131,10 @@ impl GuaranteeChecker {
         {
             return;
         }
+        // Kinds 0 and 1 request the lock, 2 is a read, and 3 and 4 write a mark. At a virtual machine, kind 1 is
+        // followed by a pause.
         let (number, kind) = (self.requests.len(), world.network.rng().u8(..5));
-        let kind = if resumed.is_some() { 0 } else { kind };
+        let kind = if resumed_machine.is_some() { 0 } else { kind };
         if kind == 1 && world.setup.virtual_machine == Some(node) {
             self.schedule_brief_pause(world, node);
         }
@@ -150,12 +168,13 @@ impl GuaranteeChecker {
             return Ok(());
         }
         self.check_marks(world)?;
-        let own = TOKEN_BASE..TOKEN_BASE + self.requests.len() as u64;
-        for (token, replies) in replies.extract_if(.., |(token, _)| own.contains(&token.0)) {
+        let own_tokens = TOKEN_BASE..TOKEN_BASE + self.requests.len() as u64;
+        for (token, reply) in replies.extract_if(.., |(token, _)| own_tokens.contains(&token.0)) {
             let number = (token.0 - TOKEN_BASE) as usize;
             let request = self.requests[number];
-            match replies {
-                _ if epoch(world) != Some(request.epoch) => {}
+            match reply {
+                // The guarantees do not span a mode switch, so ignore the reply.
+                _ if newest_epoch(world) != Some(request.epoch) => {}
                 ClientReply::Answer(answer, written) => {
                     self.settle_marks(world, request);
                     if let Some((_, dot)) = written
@@ -188,23 +207,28 @@ impl GuaranteeChecker {
         }
     }
 
-    fn observe(&mut self, world: &World) -> Result<(), CheckFailure> {
-        if let Some(node) = world.setup.wrong_clock.map(|it| it.0).or(world.setup.virtual_machine) {
-            self.lacks_clock_majority |= lock_replicas(world)
-                .any(|it| it.ledger().voter_set.len() < 3 && it.votes(world.id(node)));
+    /// Updates which nodes are isolated and which marks are pending. Fails `past` if a settled mark has appeared.
+    fn check_marks(&mut self, world: &World) -> Result<(), CheckFailure> {
+        let wrong_clock_node = world.setup.wrong_clock.map(|(node, _)| node);
+        if let Some(node) = wrong_clock_node.or(world.setup.virtual_machine) {
+            self.lacks_clock_majority |= lock_replicas(world).any(|replica| {
+                replica.ledger().voter_set.len() < 3 && replica.votes(world.id(node))
+            });
         }
-        let is_away = |node| {
-            (0..world.plan().nodes).all(|it| it == node || !world.network.is_connected(node, it))
+        let is_isolated = |node| {
+            (0..world.plan().nodes)
+                .all(|peer| peer == node || !world.network.is_connected(node, peer))
         };
-        self.isolated_nodes.retain(|node, _| is_away(*node));
+        self.isolated_nodes.retain(|node, _| is_isolated(*node));
         for number in Vec::from_iter(self.marks.keys().copied()) {
-            let (Request { node, epoch: sent_in, .. }, key) =
-                (self.requests[number], mark_key(number));
-            if epoch(world) != Some(sent_in) {
+            let Request { node, epoch, .. } = self.requests[number];
+            let key = mark_key(number);
+            // A mark has no TTL, so the time of the read does not matter.
+            let has_mark =
+                |replica: &Shard| replica.store().reader().contains(key.as_bytes(), WallTime(0));
+            if newest_epoch(world) != Some(epoch) {
                 self.marks.remove(&number);
-            } else if lock_replicas(world)
-                .any(|it| it.store().reader().contains(key.as_bytes(), WallTime(0)))
-            {
+            } else if lock_replicas(world).any(has_mark) {
                 if let Some(settled_at) = self.marks.remove(&number).and_then(|it| it.settled_at) {
                     let late = world.now().since(settled_at);
                     return Err((
@@ -212,8 +236,9 @@ impl GuaranteeChecker {
                         format!("{key} of n{} took effect {late:?} after it was settled", node + 1),
                     ));
                 }
-            } else if is_away(node) {
-                self.isolated_nodes.entry(node).or_insert((world.now(), None));
+            } else if is_isolated(node) {
+                let isolation = Isolation { since: world.now(), others_served_at: None };
+                self.isolated_nodes.entry(node).or_insert(isolation);
             }
         }
         Ok(())
@@ -222,22 +247,25 @@ impl GuaranteeChecker {
     /// Records which pending marks the successful request `served` settles.
     fn settle_marks(&mut self, world: &World, served: Request) {
         self.isolated_nodes.remove(&served.node);
-        for (since, served_since) in self.isolated_nodes.values_mut() {
-            if served.sent_at > *since + world.plan().detection {
-                served_since.get_or_insert(world.now());
+        for isolation in self.isolated_nodes.values_mut() {
+            if served.sent_at > isolation.since + world.plan().detection {
+                isolation.others_served_at.get_or_insert(world.now());
             }
         }
         for (number, mark) in &mut self.marks {
             let Request { node, incarnation, .. } = self.requests[*number];
             let is_given_up = mark.given_up_at.is_some_and(|at| at < served.sent_at);
-            let is_followed =
+            let is_followed_at_its_node =
                 is_given_up && (node, incarnation) == (served.node, served.incarnation);
             let is_cut_off = self
                 .isolated_nodes
                 .get(&node)
-                .and_then(|it| it.1)
+                .and_then(|isolation| isolation.others_served_at)
                 .is_some_and(|at| at + CUTOFF_TIME <= served.sent_at);
-            if is_followed || is_cut_off && (is_given_up || !world.still_runs(node, incarnation)) {
+            // A node that still waits for the write may renew it after its return, so a cutoff settles only a write
+            // that nobody waits for.
+            let is_abandoned = is_given_up || !world.still_runs(node, incarnation);
+            if is_followed_at_its_node || is_cut_off && is_abandoned {
                 mark.settled_at.get_or_insert(world.now());
             }
         }
@@ -252,18 +280,23 @@ impl GuaranteeChecker {
         dot: Dot,
     ) -> Result<(), String> {
         let (now, ttl) = (world.now(), TTL - ROUNDING);
-        if self.grants.iter().any(|(grant_epoch, other, granted)| {
-            *grant_epoch == epoch && now < *other + ttl && *granted < sent_at + ttl
-        }) {
+        // A client certainly holds the lock from its grant until a TTL after its request.
+        let overlaps = |other: &Grant| {
+            other.epoch == epoch
+                && now < other.requested_at + ttl
+                && other.granted_at < sent_at + ttl
+        };
+        if self.grants.iter().any(overlaps) {
             return Err(format!("n{} granted a lock that another client holds", node + 1));
         }
-        self.grants.push((epoch, sent_at, now));
+        self.grants.push(Grant { epoch, requested_at: sent_at, granted_at: now });
         let holders = lock_replicas(world).filter(|it| it.store().stamp(dot).is_some());
         let deadline = holders.filter_map(|it| it.store().reader().deadline(LOCK.as_bytes())).max();
-        let due = world.setup.true_wall(sent_at + ttl);
-        match deadline.filter(|it| *it < due) {
-            Some(it) => {
-                Err(format!("n{} granted a lock that ends {} ms early", node + 1, due.0 - it.0))
+        let deadline_min = world.setup.true_wall(sent_at + ttl);
+        match deadline.filter(|deadline| *deadline < deadline_min) {
+            Some(deadline) => {
+                let early = deadline_min.0 - deadline.0;
+                Err(format!("n{} granted a lock that ends {early} ms early", node + 1))
             }
             None => Ok(()),
         }

@@ -241,9 +241,10 @@ impl HostContext<'_> {
         for (shard, recovery) in self.disk.recover(end, self.host.seed, |_| true) {
             self.start_replica(shard, Some(recovery));
         }
-        let placed = setup.fixed_table.iter().flat_map(|stored| stored.table.placements());
-        let placed = placed.filter(|(_, it)| it.role(id).is_some()).map(|(shard, _)| shard);
-        for shard in placed.chain(setup.fixed_table.is_none().then(|| self.home())) {
+        let placements = setup.fixed_table.iter().flat_map(|stored| stored.table.placements());
+        let placed_here =
+            placements.filter(|(_, it)| it.role(id).is_some()).map(|(shard, _)| shard);
+        for shard in placed_here.chain(setup.fixed_table.is_none().then(|| self.home_shard())) {
             if self.host.shard(shard).is_none() {
                 self.start_replica(shard, None);
             }
@@ -267,7 +268,8 @@ impl HostContext<'_> {
     /// placement table.
     pub(super) fn wake(&mut self) {
         for (shard, peer, round_trip) in std::mem::take(&mut self.host.changed_round_trips) {
-            if self.host.shard(shard).is_some_and(|it| it.peers().any(|it| it == peer)) {
+            // A repeated `PeerUp` updates the round trip of a link that is up.
+            if self.host.shard(shard).is_some_and(|replica| replica.peers().any(|it| it == peer)) {
                 self.input(shard, Input::PeerUp(peer, round_trip));
             }
         }
@@ -348,6 +350,7 @@ impl HostContext<'_> {
                 shard.handle(now, Input::Request(*token, request), output);
             };
             match request {
+                // Asks the peer whether it holds everything that this node has written so far.
                 ClientRequest::Ask(peer) => submit(Request::Ask { peer: id_of(*peer), dot }),
                 ClientRequest::Switch { to, without } => {
                     let without = without.iter().map(|node| id_of(*node)).collect();
@@ -363,8 +366,10 @@ impl HostContext<'_> {
     /// periodic sync, unless a sync is running.
     pub(super) fn run_deferred(&mut self) {
         let durable = self.disk.durable();
-        while let Some(at) = self.host.deferred.iter().position(|it| it.0 <= durable) {
-            match self.host.deferred.remove(at) {
+        while let Some(index) =
+            self.host.deferred.iter().position(|(position, ..)| *position <= durable)
+        {
+            match self.host.deferred.remove(index) {
                 (_, shard, Deferred::Durable(token)) => self.input(shard, Input::Durable(token)),
                 (_, shard, Deferred::Send(outgoing)) => self.send_routed(shard, outgoing),
                 (_, _, Deferred::Reply(token, client_reply)) => {
@@ -406,7 +411,9 @@ impl HostContext<'_> {
             starts_strong: settings.strong.is_some_and(|strong| strong.starts)
                 || self.home_consistency_flag() == Some(Mode::Strong),
             voters: settings.strong.map_or(VOTERS_DEFAULT, |strong| strong.voters),
+            // A node with peers holds requests at first, until it learns whether the cluster is in strong mode.
             hesitates: settings.strong.filter(|_| self.plan.nodes > 1).map(|_| HESITATION),
+            // Emits an event for each write that becomes visible. With a layout, only `compare` needs those.
             trace: self.setup.layout.is_none() || self.setup.overlay.is_some(),
             hash_seed: *seed,
             ..Config::new(id, Origin::of(id, *incarnation), *seed)
@@ -438,7 +445,7 @@ impl HostContext<'_> {
         Launch {
             site: Site { address, directory: self.plan.has_disks().then_some(number as u64) },
             started: None,
-            flag: self.flag(),
+            flag: self.home_consistency_flag(),
             initial_voters: self.setup.layout.map(|layout| layout.replicas()),
             is_placed: false,
             folds: self.setup.fold_interval,
@@ -454,7 +461,8 @@ impl HostContext<'_> {
 
     /// Starts a replica from its records, or empty.
     fn start_replica(&mut self, id: ShardId, recovery: Option<Recovery>) {
-        let (config, random, launch) = (self.config(id), self.host.rng.u32(..), self.launch());
+        let (config, random, launch) =
+            (self.config(id), self.host.rng.u32(..), self.launch_parameters());
         let (mut shard, mut output) = match recovery {
             None => empty_shard(config, self.plan.has_disks(), random),
             Some(recovery) => {
@@ -487,15 +495,16 @@ impl HostContext<'_> {
             self.disk.append(id, &output.append);
         }
         output.clear();
-        // Any other shard has nothing to do before its first link.
-        let wakes = self.setup.has_startup || self.plan.settings.strong.is_some();
-        let (wake_at, position) = (wakes.then_some(self.now), self.disk.end());
-        let at = self.host.replica_index(id).unwrap_or_else(|at| at);
-        self.host.replicas.insert(at, Replica { shard, output, agent, wake_at, position });
+        // A replica without start-up steps or strong mode has nothing to do before its first link, so it needs no
+        // timer.
+        let needs_timer = self.setup.has_startup || self.plan.settings.strong.is_some();
+        let (wake_at, position) = (needs_timer.then_some(self.now), self.disk.end());
+        let index = self.host.replica_index(id).unwrap_or_else(|index| index);
+        self.host.replicas.insert(index, Replica { shard, output, agent, wake_at, position });
     }
 
     /// Passes a reply on to its client once the journal is durable up to `position`.
-    fn queue_reply(&mut self, position: usize, shard: ShardId, token: Token, queue_reply: Reply) {
+    fn queue_reply(&mut self, position: usize, shard: ShardId, token: Token, reply: Reply) {
         let (reply, client_reply) = match self.host.pending_commands.remove(&token) {
             Some(format) => format.decode(reply),
             None => (reply, None),
@@ -564,11 +573,11 @@ impl HostContext<'_> {
         if self.setup.layout.is_none() {
             let outcomes = outcomes.into_iter().map(|(token, outcome)| (token, outcome.into()));
             for (token, reply) in replies.into_iter().chain(outcomes) {
-                self.reply(wait_position, shard, token, reply);
+                self.queue_reply(wait_position, shard, token, reply);
             }
         } else if shard == CONTROL {
-            let deferred = outcomes.into_iter().map(|(token, it)| Deferred::Control(token, it));
-            self.host.deferred.extend(deferred.map(|it| (wait_position, shard, it)));
+            let actions = outcomes.into_iter().map(|(token, it)| Deferred::Control(token, it));
+            self.host.deferred.extend(actions.map(|action| (wait_position, shard, action)));
         } else {
             self.effects.output.reply.extend(replies);
             for (token, outcome) in outcomes {

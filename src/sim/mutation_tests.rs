@@ -117,7 +117,8 @@ impl MutationTest {
             setup.injected_bug = self.injected_bug;
             setup.disks_lie = self.hidden_loss == HiddenLoss::LosesSyncedFrames;
         }
-        let mut world = World::with_setup(plan, setup, false);
+        let keeps_sent = false;
+        let mut world = World::with_setup(plan, setup, keeps_sent);
         let mut checks = Checks::new(&world);
         if has_bug {
             world.tamper = Some((self.tamper)());
@@ -134,9 +135,14 @@ impl MutationTest {
     fn assert_detected(&self, checker: &str, expected_text: &str) {
         let mut other_failures = BTreeMap::<String, u64>::new();
         for seed in (self.first_seed..=SEEDS_MAX).chain(1..self.first_seed) {
-            let Some(fault) = self.run(seed, true) else { continue };
+            let (with_bug, without_bug) = (true, false);
+            let Some(fault) = self.run(seed, with_bug) else { continue };
             if fault.checker == checker && fault.what.contains(expected_text) {
-                assert_eq!(self.run(seed, false), None, "unbroken, seed {seed} passes");
+                assert_eq!(
+                    self.run(seed, without_bug),
+                    None,
+                    "seed {seed} must pass without the bug"
+                );
                 return;
             }
             other_failures.entry(format!("[{}] {}", fault.checker, fault.what)).or_insert(seed);

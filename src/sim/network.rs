@@ -35,6 +35,9 @@ const VARIANCE_MIN: Duration = Duration::from_millis(1);
 /// earlier.
 const BACKOFF_DOUBLINGS_MAX: u32 = 10;
 
+/// The number of streams below which idle ones are not removed.
+const SWEEP_THRESHOLD_MIN: usize = 64;
+
 /// The result of sending a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sending {
@@ -120,7 +123,7 @@ impl Network {
             cut: Sparse::default(),
             pairs: Sparse::default(),
             streams: BTreeMap::new(),
-            sweep_threshold: 64,
+            sweep_threshold: SWEEP_THRESHOLD_MIN,
             rng,
         }
     }
@@ -134,17 +137,17 @@ impl Network {
     }
 
     fn pair(&mut self, one: usize, other: usize) -> &mut Pair {
-        let index = self.index(one.min(other), one.max(other));
+        let index = self.link_index(one.min(other), one.max(other));
         &mut self.pairs[index]
     }
 
     /// Returns the number of two nodes' current or last connection.
     pub(super) fn connection(&self, one: usize, other: usize) -> u32 {
-        self.pairs[self.index(one.min(other), one.max(other))].connection
+        self.pairs[self.link_index(one.min(other), one.max(other))].connection
     }
 
     pub(super) fn is_connected(&self, one: usize, other: usize) -> bool {
-        self.pairs[self.index(one.min(other), one.max(other))].connected
+        self.pairs[self.link_index(one.min(other), one.max(other))].connected
     }
 
     pub(super) fn has_readings(&self, node: usize) -> bool {
@@ -179,7 +182,7 @@ impl Network {
 
     /// Cuts a link, or repairs it.
     pub(super) fn set_cut(&mut self, from: usize, to: usize, cut: bool) {
-        let index = self.index(from, to);
+        let index = self.link_index(from, to);
         self.cut[index] = cut;
     }
 
@@ -234,11 +237,12 @@ impl Network {
 
     /// Whether nothing passes between two nodes in one direction or both.
     pub(super) fn is_cut(&mut self, now: Time, one: usize, other: usize) -> bool {
-        let by_act = self.cut[self.index(one, other)] || self.cut[self.index(other, one)];
+        let is_cut_by_plan =
+            self.cut[self.link_index(one, other)] || self.cut[self.link_index(other, one)];
         let at = self.profile_time(now);
-        by_act
-            || self.link(now, one, other).link().is_cut(at)
-            || self.link(now, other, one).link().is_cut(at)
+        is_cut_by_plan
+            || self.link_state(now, one, other).link().is_cut(at)
+            || self.link_state(now, other, one).link().is_cut(at)
     }
 
     /// Records whether two nodes are *stuck*: their link is cut or one of them is paused. Returns `now` if they have
@@ -258,7 +262,7 @@ impl Network {
 
     /// Whether two nodes are connected, but have been stuck ever since `since`.
     pub(super) fn is_stuck_since(&self, one: usize, other: usize, since: Time) -> bool {
-        let pair = &self.pairs[self.index(one.min(other), one.max(other))];
+        let pair = &self.pairs[self.link_index(one.min(other), one.max(other))];
         pair.connected && pair.stuck_since == Some(since)
     }
 
@@ -268,8 +272,8 @@ impl Network {
     }
 
     fn latency(&self, from: usize, to: usize) -> Duration {
-        let used = self.links[self.index(from, to)].as_ref().map(|it| it.link().latency);
-        used.unwrap_or_else(|| self.profile_link(from, to).latency)
+        let cached = self.links[self.link_index(from, to)].as_ref().map(|it| it.link().latency);
+        cached.unwrap_or_else(|| self.profile_link(from, to).latency)
             + self.delays[from]
             + self.delays[to]
     }
@@ -279,8 +283,9 @@ impl Network {
         self.bottlenecks.crossings(self.profile_number(from), Some(self.profile_number(to)))
     }
 
-    fn link(&mut self, now: Time, from: usize, to: usize) -> &mut LinkState {
-        let index = self.index(from, to);
+    /// Returns a link's emulation state, and creates it if needed. During the warm-up, the profile's cuts are left out.
+    fn link_state(&mut self, now: Time, from: usize, to: usize) -> &mut LinkState {
+        let index = self.link_index(from, to);
         if self.links[index].is_none() {
             let link = self.profile_link(from, to);
             let link = if now >= self.timeline_start || link.cuts.is_empty() {
@@ -290,7 +295,7 @@ impl Network {
             };
             self.links[index] = Some(LinkState::new(link));
         }
-        self.links[index].as_mut().expect("made just now")
+        self.links[index].as_mut().expect("the link's state was just created")
     }
 
     /// Sends a message over its link, and schedules its delivery.
@@ -313,18 +318,20 @@ impl Network {
 
     /// Decides whether one packet is dropped, or when it arrives.
     fn packet_fate(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
-        if self.cut[self.index(from, to)] {
+        if self.cut[self.link_index(from, to)] {
             return Fate::Drop(DropReason::Cut);
         }
-        self.link(now, from, to);
-        let (at, index, port) =
-            (self.profile_time(now), self.index(from, to), self.profile_number(from));
-        let (clock, receiver) = (now.since(Time::START), self.profile_number(to));
-        let [medium, downlink] = self.bottlenecks.hops(port, Some(receiver), clock);
-        let wires = [(self.uplinks[port].as_mut(), clock, 1), medium, downlink];
-        let link = self.links[index].as_mut().expect("made just now");
+        // Create the link's state now, and borrow it below together with the bottlenecks.
+        self.link_state(now, from, to);
+        let (profile_time, index) = (self.profile_time(now), self.link_index(from, to));
+        let (sender, receiver) = (self.profile_number(from), self.profile_number(to));
+        let elapsed = now.since(Time::START);
+        // The packet queues at three bottlenecks. Each is given with its clock, and how often the packet crosses it.
+        let [medium, downlink] = self.bottlenecks.hops(sender, Some(receiver), elapsed);
+        let hops = [(self.uplinks[sender].as_mut(), elapsed, 1), medium, downlink];
+        let link = self.links[index].as_mut().expect("the link's state was just created");
         let delay = self.delays[from] + self.delays[to];
-        let fate = link.fate_via(wires, at + delay, bytes, &mut self.rng).delayed(delay);
+        let fate = link.fate_via(hops, profile_time + delay, bytes, &mut self.rng).delayed(delay);
         if !self.readings.is_empty() {
             self.update_readings(from, to, bytes as u64, fate);
         }
@@ -353,7 +360,7 @@ impl Network {
         let bytes = message.body.bytes();
         match self.packet_fate(now, message.from as usize, message.to as usize, bytes) {
             Fate::Drop(reason) => Sending::Lost(reason),
-            Fate::Deliver { after, again } => {
+            Fate::Deliver { after, again: duplicate_after } => {
                 if let Some(duplicate_after) = duplicate_after {
                     schedule.push(now + duplicate_after, Scheduled::Deliver(message.clone()));
                 }
@@ -377,10 +384,11 @@ impl Network {
     ) -> Sending {
         let (from, to) = (message.from as usize, message.to as usize);
         let packets = message.body.bytes().div_ceil(PACKET_BYTES).max(1);
-        let bytes = message.body.bytes() / packets;
-        let (arrival, lost) = self.send_packets(now, from, to, packets, bytes);
-        let link = self.link(now, from, to).link();
+        let packet_bytes = message.body.bytes() / packets;
+        let (arrival, lost) = self.send_packets(now, from, to, packets, packet_bytes);
+        let link = self.link_state(now, from, to).link();
         let keeps_order = link.loss == 0.0 && link.reorder == 0.0;
+        // Fast path: nothing can overtake this message or hold it up, so it needs no stream.
         if lost == 0 && keeps_order && link.cuts.is_empty() && self.streams.is_empty() {
             schedule.push(arrival, Scheduled::Deliver(message));
             return Sending::Arrives(arrival, None);
@@ -405,7 +413,14 @@ impl Network {
             self.remove_idle_streams(now);
             return if is_delivered { Sending::Arrives(at, None) } else { Sending::Delayed };
         }
-        let resend = Resend { stream: key, number, packets: lost, bytes, arrival, attempts: 1 };
+        let resend = Resend {
+            stream: key,
+            number,
+            packets: lost,
+            bytes: packet_bytes,
+            arrival,
+            attempts: 1,
+        };
         schedule.push(now + self.probe_timeout(now, from, to), Scheduled::Resend(Box::new(resend)));
         Sending::Delayed
     }
@@ -461,8 +476,9 @@ impl Network {
 
     /// Returns QUIC's probe timeout (RFC 9002, section 6.2.1) for a stable round-trip estimate.
     fn probe_timeout(&mut self, now: Time, from: usize, to: usize) -> Duration {
-        let variance =
-            (self.link(now, from, to).link().jitter + self.link(now, to, from).link().jitter) * 2;
+        let jitter = self.link_state(now, from, to).link().jitter
+            + self.link_state(now, to, from).link().jitter;
+        let variance = jitter * 2;
         self.round_trip(from, to) + variance.max(VARIANCE_MIN) + ACK_DELAY_MAX
     }
 
@@ -471,7 +487,7 @@ impl Network {
         if self.streams.len() >= self.sweep_threshold {
             self.streams
                 .retain(|_, stream| !stream.waiting.is_empty() || stream.last_arrival > now);
-            self.sweep_threshold = 2 * self.streams.len().max(32);
+            self.sweep_threshold = (2 * self.streams.len()).max(SWEEP_THRESHOLD_MIN);
         }
     }
 }

@@ -47,10 +47,11 @@ impl Periods {
             self.pending.extend(self.current_period(world, record).map(|period| (index, period)));
         }
         self.records_seen = records.len();
-        let has_reply = |it: &Record| it.is_acknowledged() || it.error.is_some();
-        for (index, period) in
-            Vec::from_iter(self.pending.extract_if(.., |it| has_reply(&records[it.0])))
-        {
+        let has_reply = |record: &Record| record.is_acknowledged() || record.error.is_some();
+        let answered =
+            Vec::from_iter(self.pending.extract_if(.., |(index, _)| has_reply(&records[*index])));
+        // A record belongs to a period only if that period still lasts at its reply.
+        for (index, period) in answered {
             records[index].period =
                 self.current_period(world, &records[index]).filter(|it| *it == period);
         }
@@ -78,7 +79,7 @@ pub(super) fn check(records: &[Record]) -> Result<(), String> {
             records
                 .iter()
                 .filter_map(|record| operation_in_period(period, record))
-                .for_each(|it| history.push(it));
+                .for_each(|operation| history.push(operation));
             let verdict = history.check(SEARCH_BUDGET);
             if verdict.is_violated() {
                 return Err(format!("in strong mode after epoch {}: {verdict}", period.0));

@@ -50,8 +50,9 @@ struct Client {
     node: Option<usize>,
     /// How many random pipelines it has sent, not counting transactions.
     pipelines_sent: usize,
-    /// The first request of its last pipeline, and how many replies it waits for.
+    /// The index in `Pipelines::requests` of the first request of its last pipeline.
     first: usize,
+    /// How many replies it waits for.
     awaited: usize,
 }
 
@@ -110,8 +111,8 @@ impl Pipelines {
             None if self.clients[client].pipelines_sent == PIPELINES_PER_CLIENT => return,
             None => {
                 self.clients[client].pipelines_sent += 1;
-                let kinds =
-                    random_pipeline(world.network.rng(), self.clients[client].node.is_none());
+                let is_first = self.clients[client].node.is_none();
+                let kinds = random_pipeline(world.network.rng(), is_first);
                 kinds.into_iter().map(|kind| (kind, kind.command())).collect()
             }
         };
@@ -135,8 +136,9 @@ impl Pipelines {
         token: Token,
         reply: &ClientReply,
     ) -> bool {
-        let own = token.0.checked_sub(TOKEN_BASE).and_then(|it| self.requests.get_mut(it as usize));
-        let Some(request) = own else { return false };
+        let request =
+            token.0.checked_sub(TOKEN_BASE).and_then(|index| self.requests.get_mut(index as usize));
+        let Some(request) = request else { return false };
         if let ClientReply::Answer(answer, _) = reply {
             request.answer = Some(answer.clone());
         }
@@ -164,7 +166,10 @@ impl Pipelines {
         for pipeline in self.requests.chunk_by(|one, next| one.first == next.first) {
             for key in [BALANCE, COUNT] {
                 let seen = Vec::from_iter(pipeline.iter().filter_map(|it| it.observed_values(key)));
-                if seen.windows(2).any(|pair| pair[0].1 > pair[1].0) {
+                let mut neighbours = seen.iter().zip(seen.iter().skip(1));
+                if neighbours
+                    .any(|((_, after_first), (before_second, _))| after_first > before_second)
+                {
                     return Err(("order", format!("{key} fell within the pipeline {pipeline:?}")));
                 }
             }
@@ -180,12 +185,13 @@ impl Pipelines {
         else {
             return None;
         };
-        let version = |it: &Answer| match it {
+        let version = |answer: &Answer| match answer {
             Answer::Integer(version) => Version(version.cast_unsigned()),
             _ => Version::default(),
         };
         let watched = [BALANCE, SESSION].into_iter().zip(versions.iter().map(version));
-        let store = Kind::Store(read.observed_values(BALANCE)?.1 + 1);
+        let (_, balance) = read.observed_values(BALANCE)?;
+        let store = Kind::Store(balance + 1);
         Some((store, store.command().watching(watched.collect())))
     }
 }

@@ -334,7 +334,7 @@ impl ClientRequest {
 
     /// The keys that it names.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let (set, all, delete) = match self {
+        let (single_key, pairs, key_list) = match self {
             Self::Set(key, _)
             | Self::Get(key)
             | Self::SetAbsent(key, _)
@@ -345,8 +345,9 @@ impl ClientRequest {
             Self::Delete(keys) => (None, None, Some(keys)),
             Self::Ask(_) | Self::Switch { .. } => (None, None, None),
         };
-        let all = all.into_iter().flatten().map(|(key, _)| key);
-        set.into_iter().chain(all).chain(delete.into_iter().flatten()).map(Vec::as_slice)
+        let paired_keys = pairs.into_iter().flatten().map(|(key, _)| key);
+        let listed_keys = key_list.into_iter().flatten();
+        single_key.into_iter().chain(paired_keys).chain(listed_keys).map(Vec::as_slice)
     }
 }
 
@@ -372,11 +373,13 @@ impl Plan {
         for _ in 0..2 {
             at += millis(rng.u64(500..3_000));
             let (node, end) = (rng.usize(..self.nodes), at + millis(rng.u64(5_000..10_000)));
-            let to = Vec::from_iter((0..self.nodes).filter(|it| *it != node));
+            let peers = Vec::from_iter((0..self.nodes).filter(|peer| *peer != node));
+            // One in four is a pause, one a cut of the node's outgoing links, and two a cut in both directions.
             self.acts.extend(match rng.u8(..4) {
                 0 => [(at, Act::Pause(node)), (end, Act::Resume(node))],
                 kind => {
-                    [(at, Act::Cut { from: vec![node], to, one_way: kind == 1 }), (end, Act::Heal)]
+                    let cut = Act::Cut { from: vec![node], to: peers, one_way: kind == 1 };
+                    [(at, cut), (end, Act::Heal)]
                 }
             });
             if rng.u8(..3) == 0 {

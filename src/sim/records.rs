@@ -61,10 +61,16 @@ impl Orphans {
     /// is no excuse.
     pub(super) fn of<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut orphans = Self::default();
-        for (shard, orphan) in shards.flat_map(|it| it.orphans().map(move |orphan| (it, orphan))) {
-            let is_justified = shard.state().level().get() <= LEVEL_23
-                || orphan.stamp.epoch.is_strong()
-                || setup.backlog_size.is_some() && role::is_count(&orphan.cell);
+        let all = shards.flat_map(|shard| shard.orphans().map(move |orphan| (shard, orphan)));
+        for (shard, orphan) in all {
+            // Up to wire level 23 any late write may become an orphan.
+            let is_old_level = shard.state().level().get() <= LEVEL_23;
+            // A strong write becomes an orphan only if its log was lost.
+            let is_from_lost_log = orphan.stamp.epoch.is_strong();
+            // A returning member's increments cannot be merged if its backlog was dropped for its size.
+            let is_count_without_backlog =
+                setup.backlog_size.is_some() && role::is_count(&orphan.cell);
+            let is_justified = is_old_level || is_from_lost_log || is_count_without_backlog;
             if !is_justified {
                 continue;
             }

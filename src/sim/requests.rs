@@ -177,6 +177,8 @@ impl Command {
         let arguments: Vec<&[u8]> = self.arguments.iter().map(Vec::as_slice).collect();
         // In a partitioned cluster several keys may be in several shards, which a script or transaction cannot span.
         let may_wrap = setup.varies_forms && (setup.layout.is_none() || keys.len() == 1);
+        // An injected bug sends a wrapped `SET` to `{key}`, another key of the same shard. Without that bug,
+        // `misdirected` returns the arguments unchanged.
         let wrong_key = [b"{", *keys.first()?, b"}"].concat();
         let misdirected = |defect| match arguments[..] {
             [b"SET", _, value] if setup.has(defect) => vec![arguments[0], &wrong_key[..], value],

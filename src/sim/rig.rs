@@ -82,34 +82,36 @@ impl Rig {
         } = options;
         let mut plan = experiment.plan();
         let warm_up = std::mem::replace(&mut plan.warm_up, NEVER);
-        let flag = layout.and_then(|_| plan.settings.strong.take()).map(|_| Mode::Strong);
+        // In a partitioned cluster strong mode is requested by `--consistency`, not by the replicas' settings.
+        let consistency_flag =
+            layout.and_then(|_| plan.settings.strong.take()).map(|_| Mode::Strong);
+        // These nodes start as servers do, with a roster and a journal.
         let has_startup = layout.is_some() || restarts;
         if has_startup {
             (plan.settings.roster, plan.settings.durability) = (true, Durability::Interval);
         }
-        let (overlay, sync_time_max) = (Some(overlay), Duration::ZERO);
         plan.detection = DETECTION;
-        let latency = experiment
+        // Without a roster, nodes whose links all have one latency start connected, which saves a handshake for each
+        // pair.
+        let common_latency = experiment
             .profile
             .common_latency()
             .filter(|_| !plan.settings.roster && initial_members > 1);
-        let plain = Setup {
-            assumed_round_trip: latency.map(|it| 2 * it),
-            decides_locally,
-            orders_some_reads,
-            ..Setup::plain(&plan)
-        };
         let setup = Setup {
             layout,
             initial_members,
-            consistency_flag: flag,
+            assumed_round_trip: common_latency.map(|latency| 2 * latency),
+            consistency_flag,
             has_startup,
+            decides_locally,
+            orders_some_reads,
             clock,
-            overlay,
-            sync_time_max,
-            ..plain
+            overlay: Some(overlay),
+            sync_time_max: Duration::ZERO,
+            ..Setup::plain(&plan)
         };
-        Self { world: World::with_setup(plan, setup, false), warm_up }
+        let keeps_sent = false;
+        Self { world: World::with_setup(plan, setup, keeps_sent), warm_up }
     }
 
     /// The id that a node has in any rig.
@@ -172,11 +174,10 @@ impl Rig {
         arguments: &[&[u8]],
     ) -> Option<Answer> {
         let (read, wall) = (Command::new(arguments).plain(), wall_at(self.now()));
-        Some(
-            read.task(wall)?
-                .read_store(self.shard(node, shard)?.store(), Moment { wall, dice: 0 })
-                .answer,
-        )
+        let task = read.task(wall)?;
+        let store = self.shard(node, shard)?.store();
+        // `dice` seeds random choices, which these reads do not make.
+        Some(task.read_store(store, Moment { wall, dice: 0 }).answer)
     }
 
     /// Makes a replica ask its peers whether they hold the writes that `copies` waits for, if such queries are due.

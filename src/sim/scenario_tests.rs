@@ -10,13 +10,14 @@ const OLDEST_LEVEL_SEED: u64 = 0;
 const CURRENT_LEVEL_SEED: u64 = 1;
 const PREVIOUS_LEVEL_SEED: u64 = 2;
 
+/// Asserts that no run found a violation (`fault`), and that the runs together had enough writes to mean something.
 fn assert_all_pass(verdicts: impl Iterator<Item = Verdict>) {
-    let passed = verdicts.inspect(|it| {
-        if let Some(fault) = &it.fault {
-            panic!("{fault}\n{}", it.replay());
+    let passed = verdicts.inspect(|verdict| {
+        if let Some(fault) = &verdict.fault {
+            panic!("{fault}\n{}", verdict.replay());
         }
     });
-    assert!(passed.map(|it| it.writes).sum::<usize>() > 100);
+    assert!(passed.map(|verdict| verdict.writes).sum::<usize>() > 100);
 }
 
 #[test]

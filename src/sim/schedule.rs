@@ -160,8 +160,9 @@ impl<D> Schedule<D> {
 
     /// Removes and returns the next entry, unless it is due after `end`.
     pub(super) fn pop_until(&mut self, end: Time) -> Option<(Time, D)> {
-        let next = self.queue.first_entry().filter(|next| next.key().0 <= end)?;
-        Some((next.key().0, next.remove()))
+        let next = self.queue.first_entry()?;
+        let (at, _) = *next.key();
+        (at <= end).then(|| (at, next.remove()))
     }
 }
 

@@ -162,6 +162,7 @@ impl Setup {
         let mut rng = fastrand::Rng::with_seed(!plan.seed);
         let changes = if plan.seed % 5 < 3 { 0 } else { rng.usize(2..=5) };
         for change in 0..changes {
+            // The first two changes apply from the start, and the others at random times.
             let at = plan.faults_end.mul_f64(if change < 2 { 0.0 } else { rng.f64() });
             let delay = Duration::from_millis([0, 3, 8, 20][rng.usize(..4)]);
             self.delays.push((at, rng.usize(..plan.nodes), delay));
@@ -177,8 +178,10 @@ impl Setup {
         let error = if rng.u8(..3) == 0 { error } else { -error };
         let has_virtual_machine =
             self.is_always_strong && self.level >= LEVEL_29 && matches!(plan.seed % 8, 0 | 3 | 4);
-        let paused = |(_, act): &(_, Act)| if let Act::Pause(it) = act { Some(*it) } else { None };
-        self.virtual_machine = plan.acts.iter().find_map(paused).filter(|_| has_virtual_machine);
+        let paused_node =
+            |(_, act): &(_, Act)| if let Act::Pause(node) = act { Some(*node) } else { None };
+        self.virtual_machine =
+            plan.acts.iter().find_map(paused_node).filter(|_| has_virtual_machine);
         let node = self.virtual_machine.unwrap_or(node);
         self.wrong_clock = (self.is_always_strong && plan.seed % 2 == 1).then_some((node, error));
     }
@@ -190,16 +193,16 @@ impl Setup {
 
     /// Returns the true wall-clock time. It starts late enough that a slow clock is still past 1970.
     pub(super) fn true_wall(&self, now: Time) -> WallTime {
-        WallTime(
-            wall_at(now).0.saturating_add_signed(
-                self.wrong_clock.map_or(0, |_| CLOCK_ERROR_MILLISECONDS_MAX),
-            ),
-        )
+        let head_start = self.wrong_clock.map_or(0, |_| CLOCK_ERROR_MILLISECONDS_MAX);
+        WallTime(wall_at(now).0.saturating_add_signed(head_start))
     }
 
     /// Returns the time on a node's wall clock.
     pub(super) fn wall(&self, node: usize, now: Time) -> WallTime {
-        let error = self.wrong_clock.filter(|it| it.0 == node).map_or(0, |it| it.1);
+        let error = match self.wrong_clock {
+            Some((wrong_node, offset)) if wrong_node == node => offset,
+            _ => 0,
+        };
         WallTime(self.true_wall(now).0.saturating_add_signed(error))
     }
 

@@ -22,16 +22,21 @@ pub(super) fn is_valid_value(
     value_read: Option<&str>,
     must_see: impl Fn(&Record) -> bool,
 ) -> bool {
-    let is_overwritten = |done: Option<Time>| {
-        let is_later = |it: &Record| done.is_none_or(|done| it.operation.asked > done);
-        writes.iter().any(|it| acknowledged_at(it).is_some() && must_see(it) && is_later(it))
+    // Whether a write that the reader must see was sent after `acknowledged`. `None` stands for the key's initial
+    // absence, which any such write ends.
+    let is_overwritten = |acknowledged: Option<Time>| {
+        let is_later = |write: &Record| acknowledged.is_none_or(|at| write.operation.asked > at);
+        writes
+            .iter()
+            .any(|write| acknowledged_at(write).is_some() && must_see(write) && is_later(write))
     };
-    let may_be_last = |it: &Record| {
-        it.is_unknown() || acknowledged_at(it).is_some_and(|at| !is_overwritten(Some(at)))
+    // A write of unknown outcome may take effect at any later time.
+    let may_be_last = |write: &Record| {
+        write.is_unknown() || acknowledged_at(write).is_some_and(|at| !is_overwritten(Some(at)))
     };
     let is_still_absent = value_read.is_none() && !is_overwritten(None);
     is_still_absent
-        || writes.iter().any(|it| it.stored_value() == Some(value_read) && may_be_last(it))
+        || writes.iter().any(|write| write.stored_value() == Some(value_read) && may_be_last(write))
 }
 
 #[cfg(test)]
@@ -54,10 +59,9 @@ mod tests {
             let (key, sent_at) = (String::new(), at(sent_at));
             Record::new(0, Operation { client: 0, key, action, asked: sent_at, outcome })
         };
-        let may_read = |writes: &[Record], shown: &str| {
-            is_valid_value(&Vec::from_iter(writes), Some(shown).filter(|it| !it.is_empty()), |_| {
-                true
-            })
+        let may_read = |writes: &[Record], value: &str| {
+            let value = Some(value).filter(|value| !value.is_empty());
+            is_valid_value(&Vec::from_iter(writes), value, |_| true)
         };
         let mut writes = vec![write("1", 1, done(2)), write("2", 5, done(9))];
         assert!(may_read(&writes, "2"));

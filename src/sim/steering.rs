@@ -100,18 +100,20 @@ impl World {
     /// Returns the sum of the log slots that all replicas have applied. It only measures progress: an unpartitioned
     /// node's replica counts twice.
     pub(super) fn slots(&self) -> u64 {
-        let homes = self.shards().map(|(_, it)| it);
+        let homes = self.shards().map(|(_, replica)| replica);
         homes
-            .chain(self.replicas().map(|(.., it)| it))
-            .filter_map(|it| it.strong_status().applied)
+            .chain(self.replicas().map(|(.., replica)| replica))
+            .filter_map(|replica| replica.strong_status().applied)
             .sum()
     }
 
     /// Returns a line about each replica, for a failure report.
     pub(super) fn describe_replicas(&self) -> String {
-        let control = self.hosts().filter_map(|(at, it)| Some((at, CONTROL, it.shard(CONTROL)?)));
+        let control =
+            self.hosts().filter_map(|(node, host)| Some((node, CONTROL, host.shard(CONTROL)?)));
         let line = |(node, id, replica): (usize, ShardId, &Shard)| {
             let status = replica.strong_status();
+            let (_, fingerprint) = replica.summary();
             format!(
                 "\n  node {node}, shard {id}: epoch {}, {:?}{}, voters {:?}, primary {:?}, applied {:?}, \
                  open to {:?}, {} dots, {:?}",
@@ -125,7 +127,7 @@ impl World {
                     replica.peers().filter(|peer| replica.is_open_to(*peer)).map(number_of)
                 ),
                 replica.vector().dots(),
-                it.summary().1,
+                fingerprint,
             )
         };
         self.replicas().chain(control).map(line).collect()

@@ -70,7 +70,7 @@ impl Story {
             settings.delta_bytes_max,
         );
         self.line(world.now(), &sentence);
-        let links = match &plan.links {
+        let links = match &plan.wires {
             Wires::Uniform(link) => link.to_string(),
             Wires::Profile(profile) => format!("as profile {} says", profile.name()),
         };
@@ -113,9 +113,9 @@ impl Story {
         }
     }
 
-    fn format_stamp(&self, format_stamp: Stamp) -> String {
-        let unknown = stamp.origin.to_string();
-        let name = self.origin_names.get(&stamp.origin).unwrap_or(&unknown);
+    fn format_stamp(&self, stamp: Stamp) -> String {
+        let raw_origin = stamp.origin.to_string();
+        let name = self.origin_names.get(&stamp.origin).unwrap_or(&raw_origin);
         stamp.written_at(name)
     }
 
@@ -165,19 +165,19 @@ impl Story {
     pub(super) fn step(&mut self, world: &World, heading: String) {
         self.name_new_origins(world);
         let output = world.output();
-        let silent =
+        let is_idle_wake_up =
             world.sent().is_empty() && output.events.is_empty() && heading.ends_with("wakes");
-        if silent {
+        if is_idle_wake_up {
             return;
         }
         self.line(world.now(), &heading);
         self.write_sent(world.sent());
         for (_, reply) in &output.reply {
             let sentence = match reply {
-                Reply::Written { stamp, .. } => format!("done as {}", self.stamp(*stamp)),
+                Reply::Written { stamp, .. } => format!("done as {}", self.format_stamp(*stamp)),
                 Reply::Operated { answer, written: None } => format!("answered {answer:?}"),
                 Reply::Operated { answer, written: Some((stamp, _)) } => {
-                    format!("done as {}, answered {answer:?}", self.stamp(*stamp))
+                    format!("done as {}, answered {answer:?}", self.format_stamp(*stamp))
                 }
                 Reply::Nothing => "nothing to be done".to_owned(),
                 Reply::Exhausted => "refused: the counters are exhausted".to_owned(),
@@ -247,7 +247,7 @@ impl Story {
                 let resyncing = if handshake.filling { ", resyncing" } else { "" };
                 let you = handshake.you.map(|(_, member_state)| member_state);
                 let asks = if handshake.asks { ", asking for one" } else { "" };
-                let entry = handshake.entry.as_ref().map(|entry| self.stamp(entry.stamp));
+                let entry = handshake.entry.as_ref().map(|entry| self.format_stamp(entry.stamp));
                 format!(
                     "handshake {} of incarnation {} at {}{resyncing}, entry {entry:?}: you are {you:?}{asks}",
                     handshake.number, handshake.incarnation, handshake.lamport.0
@@ -274,7 +274,7 @@ impl Story {
                 .map(|cell| format!("{} {}", cell.key, describe_content(&cell.content)))
                 .collect();
             let more = if write.cells.len() > LISTED_MAX { ", …" } else { "" };
-            parts.push(format!("{} ({}{more})", self.stamp(write.stamp), cells.join(", ")));
+            parts.push(format!("{} ({}{more})", self.format_stamp(write.stamp), cells.join(", ")));
         }
         match writes.len() {
             0 => "no writes".to_owned(),
@@ -288,12 +288,12 @@ impl Story {
         let name = |id| format!("n{}", world.node(id) + 1);
         Some(match event {
             Event::Visible { key, stamp, .. } => {
-                format!("{key} shows {} from now on", self.stamp(*stamp))
+                format!("{key} shows {} from now on", self.format_stamp(*stamp))
             }
             Event::Conflict(Conflict { key, winner, loser }) => format!(
                 "LOST UPDATE: {} of {key} yields to {}; neither writer knew of the other",
-                self.stamp(*loser),
-                self.stamp(*winner)
+                self.format_stamp(*loser),
+                self.format_stamp(*winner)
             ),
             Event::RoundOpened { .. } => return None,
             Event::Changed { key, change } => format!("{key}: {}", change.name),

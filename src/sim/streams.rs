@@ -53,8 +53,9 @@ struct Request {
 impl Streams {
     /// Schedules the first request. Requests continue from the end of the warm-up until the faults end.
     pub(super) fn start(&mut self, world: &mut World) {
-        (self.faults_end, self.pause_max) =
-            (world.faults_end(), world.plan().faults_end / REQUESTS_PER_RUN * 2);
+        self.faults_end = world.faults_end();
+        // A pause is random, and on average half of the longest.
+        self.pause_max = world.plan().faults_end / REQUESTS_PER_RUN * 2;
         world.set_timer(Time::START + world.plan().warm_up, Timer::Stream);
     }
 
@@ -82,8 +83,11 @@ impl Streams {
 
     /// Records a reply. Returns false if the token is not one of this client's.
     pub(super) fn take_reply(&mut self, now: Time, token: Token, reply: &ClientReply) -> bool {
-        let own = token.0.checked_sub(TOKEN_BASE).and_then(|it| self.requests.get_mut(it as usize));
-        own.map(|request| request.reply = Some((now, reply.clone()))).is_some()
+        let request =
+            token.0.checked_sub(TOKEN_BASE).and_then(|index| self.requests.get_mut(index as usize));
+        let Some(request) = request else { return false };
+        request.reply = Some((now, reply.clone()));
+        true
     }
 
     /// Checks a replica of a converged cluster.
@@ -110,11 +114,15 @@ fn check(requests: &[Request], entries: &[Entry], is_always_strong: bool) -> Res
             return Err(format!("the ID of entry {number} does not rise"));
         }
     }
-    // How long the stream must be for a request that is sent at `sent_at`.
-    let length_at = |sent_at: Time| {
-        let is_done = |it: &Request| matches!(&it.reply, Some((at, ClientReply::Answer(..))) if *at < sent_at);
-        let done = positions.iter().filter(|(number, _)| is_done(&requests[**number]));
-        done.map(|(_, position)| position + 1).max().unwrap_or(0)
+    // The least length of the stream at `time`: it includes every entry that was acknowledged before then.
+    let length_at = |time: Time| {
+        let is_acknowledged = |request: &Request| {
+            let reply = request.reply.as_ref();
+            reply.is_some_and(|(at, reply)| matches!(reply, ClientReply::Answer(..)) && *at < time)
+        };
+        let acknowledged =
+            positions.iter().filter(|(number, _)| is_acknowledged(&requests[**number]));
+        acknowledged.map(|(_, position)| position + 1).max().unwrap_or(0)
     };
     for (number, request) in requests.iter().enumerate() {
         let (position, length_min) = (positions.get(&number).copied(), length_at(request.sent_at));
@@ -169,28 +177,28 @@ mod tests {
             let sent_at = Time::START + Duration::from_secs(sent_at);
             Request { is_read, sent_at, reply: Some((sent_at + Duration::from_millis(1), reply)) }
         };
-        let added = |sent_at, id: &str| {
-            request(false, sent_at, ClientReply::Answer(Answer::bulk(id), None))
-        };
+        let append = |sent_at, reply| request(false, sent_at, reply);
+        let empty_read =
+            |sent_at| request(true, sent_at, ClientReply::Answer(Answer::Array(Vec::new()), None));
         let mut requests = vec![
-            added(1, "5-0"),
-            request(false, 2, ClientReply::Unknown),
-            request(false, 3, ClientReply::NeedsStrong),
+            append(1, ClientReply::Answer(Answer::bulk("5-0"), None)),
+            append(2, ClientReply::Unknown),
+            append(3, ClientReply::NeedsStrong),
         ];
-        let holds =
+        let passes =
             |requests: &[Request], entries: &[Entry]| check(requests, entries, false).is_ok();
         let first = ((5, 0), 0);
-        assert!(holds(&requests, &[first]) && holds(&requests, &[first, ((6, 0), 1)]));
-        assert!(!holds(&requests, &[]) && !holds(&requests, &[((4, 0), 0)]));
-        assert!(
-            !holds(&requests, &[first, ((6, 0), 0)]) && !holds(&requests, &[first, ((6, 0), 2)])
-        );
-        assert!(
-            !holds(&requests, &[((4, 0), 1), first]) && !holds(&requests, &[first, ((4, 0), 1)])
-        );
-        requests.push(request(true, 0, ClientReply::Answer(Answer::Array(Vec::new()), None)));
-        assert!(holds(&requests, &[first]));
-        requests.push(request(true, 4, ClientReply::Answer(Answer::Array(Vec::new()), None)));
-        assert!(!holds(&requests, &[first]));
+        assert!(passes(&requests, &[first]));
+        assert!(passes(&requests, &[first, ((6, 0), 1)]), "an unknown outcome may be a success");
+        assert!(!passes(&requests, &[]), "the acknowledged entry is lost");
+        assert!(!passes(&requests, &[((4, 0), 0)]), "the ID differs from the reply");
+        assert!(!passes(&requests, &[first, ((6, 0), 0)]), "an entry is repeated");
+        assert!(!passes(&requests, &[first, ((6, 0), 2)]), "a refused entry is present");
+        assert!(!passes(&requests, &[((4, 0), 1), first]), "the entries are reordered");
+        assert!(!passes(&requests, &[first, ((4, 0), 1)]), "the IDs fall");
+        requests.push(empty_read(0));
+        assert!(passes(&requests, &[first]), "the read precedes the first append");
+        requests.push(empty_read(4));
+        assert!(!passes(&requests, &[first]), "the read is stale");
     }
 }

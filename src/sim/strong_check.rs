@@ -55,6 +55,10 @@ const FINAL_TOKEN_BASE: u64 = 1 << 60;
 /// The key that every node writes in the end.
 const FINAL_KEY: &str = "last";
 
+/// The limit on the steps of the search for a linearization of the whole history.
+const SEARCH_BUDGET: Budget = Budget { steps: 100_000 };
+
+/// What the checks have observed so far. They are implemented on `Trial`, which also has the world.
 #[derive(Default)]
 pub(super) struct StrongChecker {
     /// The clients' history. A record's client number is its node's index.
@@ -74,7 +78,7 @@ impl StrongChecker {
     pub(super) fn new(world: &World) -> Self {
         // A cluster that starts strong has not switched, so leave out epoch 0, from which `count` would derive a
         // switch.
-        let starts = world.plan().settings.strong.is_some_and(|strong| strong.starts);
+        let starts_strong = world.plan().settings.strong.is_some_and(|strong| strong.starts);
         let epochs = if starts_strong { BTreeSet::new() } else { BTreeSet::from([0]) };
         Self { epochs, ..Self::default() }
     }
@@ -135,7 +139,8 @@ impl TrialChecker for StrongChecker {
         Ok(())
     }
 
-    fn after(trial: &mut Trial<'_, Self>, reply: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
+    /// Records new epochs, retirements and replies, and checks `replay`.
+    fn after(trial: &mut Trial<'_, Self>, replies: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
         for event in &trial.world.output().events {
             if let Event::Strong(event) = event
                 && let StrongEvent::Entered { epoch, .. } = **event
@@ -145,16 +150,16 @@ impl TrialChecker for StrongChecker {
                 trial.checks.excluded_members.insert(trial.world.node(*node));
             }
         }
-        reply.iter().try_for_each(|(token, reply)| trial.check_reply(*token, reply))?;
+        replies.iter().try_for_each(|(token, reply)| trial.check_reply(*token, reply))?;
         trial.checks.records.assign_periods(&trial.world);
         for (node, shard) in trial.world.shards() {
             let Some((epoch, slot, fingerprint)) = shard.log_point() else { continue };
-            let (first, before) =
+            let (first_node, expected) =
                 *trial.checks.fingerprints.entry((epoch.0, slot)).or_insert((node, fingerprint));
-            if before != fingerprint {
-                let (epoch, first) = (epoch.0, first + 1);
+            if expected != fingerprint {
+                let (epoch, first_number) = (epoch.0, first_node + 1);
                 let what = format!(
-                    "holds {fingerprint} after {slot} slots of epoch {epoch}, where n{first} holds {before}"
+                    "holds {fingerprint} after {slot} slots of epoch {epoch}, where n{first_number} holds {expected}"
                 );
                 return Err(trial.fault(Some(node), "replay", what));
             }
@@ -182,17 +187,16 @@ impl Trial<'_, StrongChecker> {
     /// Checks `forgets`: waits until all expired keys are purged. After the last expiry, each member must first publish
     /// a few expiry watermarks.
     fn await_collection(&mut self) -> Result<(), Fault> {
-        if self.wait_for(SCENARIO_TTL_MAX + 3 * GRACE, CONVERGENCE_POLL_INTERVAL, |it| {
-            it.world.has_collected()
-        })? {
+        let timeout = SCENARIO_TTL_MAX + 3 * GRACE;
+        if self.wait_for(timeout, CONVERGENCE_POLL_INTERVAL, |it| it.world.has_collected())? {
             return Ok(());
         }
-        let left = |(at, shard): (usize, &Shard)| {
+        let describe_left = |(node, shard): (usize, &Shard)| {
             let (expiring, deleted) =
                 (shard.store().keys_with_deadline(), shard.store().tombstones());
-            format!("n{}: {expiring} keys with deadlines, {deleted} tombstones", at + 1)
+            format!("n{}: {expiring} keys with deadlines, {deleted} tombstones", node + 1)
         };
-        let left: Vec<_> = self.world.shards().map(left).collect();
+        let left: Vec<_> = self.world.shards().map(describe_left).collect();
         Err(self.fault(None, "forgets", left.join("; ")))
     }
 
@@ -213,10 +217,13 @@ impl Trial<'_, StrongChecker> {
         format!("a client waits: {}; {}", self.world.owes_reply(), all.join("\n"))
     }
 
+    /// Records a reply. In a cluster that switches modes, also checks `sees`, and that a lock is granted only once.
     fn check_reply(&mut self, token: Token, reply: &ClientReply) -> Result<(), Fault> {
-        let settled = self.checks.records.on_reply(self.world.now(), token, reply);
-        let settled = settled.map_err(|what| self.fault(None, "linearizable", what))?;
-        let Some(record) = settled.map(|at| &self.checks.records.all[at]) else { return Ok(()) };
+        let index = self.checks.records.on_reply(self.world.now(), token, reply);
+        let index = index.map_err(|what| self.fault(None, "linearizable", what))?;
+        let Some(record) = index.map(|index| &self.checks.records.all[index]) else {
+            return Ok(());
+        };
         let node = Some(record.operation.client);
         // A cluster that is always strong has its whole history checked at the end. It only must not act as if it were
         // in eventual mode.
@@ -261,7 +268,7 @@ impl Trial<'_, StrongChecker> {
         let is_in_newest_epoch = checker.epochs.last().is_none_or(|newest| *newest == status.epoch);
         // A node writes in an epoch only once it holds all writes of earlier strong epochs.
         let is_earlier_strong_write =
-            |stamp: Stamp| stamp.epoch.0 % 2 == 1 && stamp.epoch.0 < status.epoch;
+            |stamp: Stamp| stamp.epoch.is_strong() && stamp.epoch.0 < status.epoch;
         let orphans = self.orphans();
         // Whether a write may be a late write that the reader cannot see yet. The writer itself sees its late writes,
         // except up to wire level 23.
@@ -276,15 +283,18 @@ impl Trial<'_, StrongChecker> {
         };
         let is_held_by_node = |write: &Record| {
             !orphans.has(write)
-                && write.written.is_some_and(|(stamp, dot)| {
-                    shard.is_held_by_node(dot) || is_earlier_strong_write(stamp)
-                })
+                && write
+                    .written
+                    .is_some_and(|(stamp, dot)| shard.holds(dot) || is_earlier_strong_write(stamp))
         };
-        match (status.posture, status.epoch % 2) {
-            (Posture::Direct, _) => {
-                !is_immediate || is_valid_value(writes, value_read, is_held_by_node)
+        let is_strong_epoch = status.epoch % 2 == 1;
+        match status.posture {
+            // The node serves from its own copy, as in eventual mode.
+            Posture::Direct => !is_immediate || is_valid_value(writes, value_read, is_held_by_node),
+            _ if is_strong_epoch && is_in_newest_epoch => {
+                is_valid_value(writes, value_read, must_be_visible)
             }
-            (_, 1) if is_in_newest_epoch => is_valid_value(writes, value_read, must_be_visible),
+            // A switch is under way, so it is not known which mode has served the read.
             _ => true,
         }
     }
@@ -359,7 +369,7 @@ impl Trial<'_, StrongChecker> {
             return periods::check(&self.checks.records.all)
                 .map_err(|what| self.fault(None, "linearizable", what));
         }
-        let verdict = self.checks.records.history().check(Budget { steps: 100_000 });
+        let verdict = self.checks.records.history().check(SEARCH_BUDGET);
         // The scenarios' keys that start with `p` are only set and read. Such a history needs no search, so an
         // undecided one is a failure of the checker.
         let is_undecided = match &verdict {

@@ -26,6 +26,9 @@ const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_MILLISECONDS: i64 = 3_600_000;
 
+/// The TTL of the locks whose lifetime is measured.
+const LOCK_TTL: Duration = Duration::from_secs(2);
+
 /// The time within which a client with redis-py's default timeout needs its reply, less a margin.
 const REPLY_TIME_MAX: Duration = Duration::from_millis(4_800);
 
@@ -85,10 +88,13 @@ impl TimingCluster {
             Self { world, voters: Vec::new(), non_voter: 0, hung_node: None, sent_at, replies };
         cluster.advance(15 * SECOND);
         assert_eq!(cluster.world.unsettled_reason(), None);
-        let voting = Vec::from_iter(cluster.world.placed_replicas().filter(|it| it.2.has_vote()));
-        let primary = voting[0].2.strong_status().primary.map(number_of);
-        cluster.voters = voting.iter().map(|it| it.0).collect();
-        cluster.voters.sort_by_key(|it| Some(*it) != primary);
+        let voting = Vec::from_iter(
+            cluster.world.placed_replicas().filter(|(.., replica)| replica.has_vote()),
+        );
+        let (.., first_replica) = voting[0];
+        let primary = first_replica.strong_status().primary.map(number_of);
+        cluster.voters = voting.iter().map(|(node, ..)| *node).collect();
+        cluster.voters.sort_by_key(|node| Some(*node) != primary);
         assert_eq!(cluster.voters.len(), voters);
         cluster.non_voter = (0..).find(|it| !cluster.voters.contains(it)).unwrap();
         cluster
@@ -196,19 +202,22 @@ impl TimingCluster {
     }
 }
 
+/// Whether a lock has lasted its TTL, apart from the rounding of clock readings to milliseconds.
 fn lasts_full_ttl(lifetime: Duration) -> bool {
-    lifetime + 3 * MS >= 2 * SECOND
+    lifetime + 3 * MS >= LOCK_TTL
 }
 
+/// Whether a lock was granted, and has expired neither early nor more than 200 ms late.
 fn lasts_exact_ttl(lifetime: Option<Duration>) -> bool {
-    lifetime.is_some_and(|it| lasts_full_ttl(it) && it < 2_200 * MS)
+    lifetime.is_some_and(|it| lasts_full_ttl(it) && it < LOCK_TTL + 200 * MS)
 }
 
-/// Returns (is partitioned, index into `voters`) for both layouts and the first `voter_count` voters.
+/// Returns (is partitioned, index into `voters`) for both layouts and the first `voter_count` voters. Index 0 is the
+/// primary, and the others are backups.
 fn cases(voter_count: usize) -> impl Iterator<Item = (bool, usize)> {
-    [false, true]
-        .into_iter()
-        .flat_map(move |layout| (0..voter_count).map(move |voter_index| (layout, voter_index)))
+    let with_each_voter =
+        move |is_partitioned: bool| (0..voter_count).map(move |index| (is_partitioned, index));
+    [false, true].into_iter().flat_map(with_each_voter)
 }
 
 /// The read must also be final: no write that timed out may take effect after it.
@@ -301,10 +310,12 @@ fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_paused_machine_grants_no_short_lock() {
     for (is_partitioned, voter_index) in cases(2) {
-        for (voters, pause, down) in [(3, 1_200, 0), (3, 12_000, 1), (5, 200, 0), (5, 1_200, 2)] {
+        for (voters, pause_milliseconds, down_count) in
+            [(3, 1_200, 0), (3, 12_000, 1), (5, 200, 0), (5, 1_200, 2)]
+        {
             let mut cluster = TimingCluster::with_setup(is_partitioned, voters, "lan", |_| ());
             let (paused, other) = (cluster.voters[voter_index], cluster.voters[1 - voter_index]);
-            let down = cluster.voters.split_off(voters - down);
+            let down = cluster.voters.split_off(voters - down_count);
             down.iter().for_each(|node| cluster.act(Act::Crash(*node)));
             cluster.advance(3 * SECOND);
             cluster.refresh_clock_readings();
@@ -313,7 +324,7 @@ fn a_paused_machine_grants_no_short_lock() {
             let first_reply = cluster.request(paused, "SET lock held NX PX 2000");
             // With all voters back, the log's time catches up with the correct clocks, which would expire a short lock.
             down.iter().for_each(|node| cluster.act(Act::Restart(*node)));
-            let lifetime = cluster.lifetime(other, "lock", sent_at);
+            let lifetime = cluster.measure_lifetime(other, "lock", sent_at);
             let case = format!(
                 "{is_partitioned} {voter_index} {voters} {pause_milliseconds}: {first_reply} {lifetime:?}"
             );
@@ -393,14 +404,19 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
                 cluster.world.reset_tally();
                 let mut waits = Vec::from_iter((0..300).map(|_| {
                     let token = cluster.send(node, "SET session 1 EX 9");
-                    cluster.reply(token).1.as_secs_f64()
+                    let (_, latency) = cluster.await_reply(token);
+                    latency.as_secs_f64()
                 }));
                 waits.sort_by(f64::total_cmp);
-                let messages = cluster.world.tally().kinds().map(|it| it.1.messages).sum::<u64>();
-                [waits[150], waits.iter().sum(), messages as f64]
+                let messages = cluster.world.tally().total().messages;
+                let (median, total) = (waits[150], waits.iter().sum::<f64>());
+                [median, total, messages as f64]
             })
         });
-        let ratios = [0, 1, 2].map(|node| [0, 1, 2].map(|it| after[node][it] / before[node][it]));
+        // Each of the three figures relative to its baseline, for a client at the primary, a backup and the
+        // non-voter.
+        let ratios = [0, 1, 2]
+            .map(|node| [0, 1, 2].map(|figure| after[node][figure] / before[node][figure]));
         for (node, [median, total, messages]) in ratios.into_iter().enumerate() {
             // A backup among 5 voters needs one reading from another backup.
             let messages_max = if voters == 5 && node > 0 { 1.25 } else { 1.05 };
@@ -468,18 +484,20 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
             cluster.world.set_places(&[0; 4]);
             let replies = Vec::from_iter(tokens.into_iter().map(|it| cluster.await_reply(it)));
             // A write that was refused without effect may be repeated.
-            let is_late = |it: &(ClientReply, Duration)| {
-                !matches!(it.0, ClientReply::Refused(_)) && it.1 > REPLY_TIME_MAX
+            let is_late = |(reply, latency): &(ClientReply, Duration)| {
+                !matches!(reply, ClientReply::Refused(_)) && *latency > REPLY_TIME_MAX
             };
-            let late = replies.iter().enumerate().filter(|(_, it)| is_late(it));
-            let late = Vec::from_iter(late.map(|(at, it)| (at % 4, it)));
+            let late = replies.iter().enumerate().filter(|(_, timed_reply)| is_late(timed_reply));
+            // The requests went to the four nodes in turn, so this pairs each late reply with its node.
+            let late = Vec::from_iter(late.map(|(index, timed_reply)| (index % 4, timed_reply)));
             assert!(
                 late.is_empty(),
                 "{is_partitioned} {detection:?} {:?}: {late:?}",
                 cluster.voters
             );
-            let count =
-                |test: fn(&ClientReply) -> bool| replies.iter().filter(|it| test(&it.0)).count();
+            let count = |test: fn(&ClientReply) -> bool| {
+                replies.iter().filter(|(reply, _)| test(reply)).count()
+            };
             let done = count(|it| matches!(it, ClientReply::Answer(..)));
             let unknown = count(|it| matches!(it, ClientReply::Unknown));
             cluster.advance(5 * SECOND);

@@ -229,11 +229,10 @@ impl<C: TrialChecker> Trial<'_, C> {
             events.filter(|it| matches!(it, Event::Conflict(_))).count() as u64;
         let (now, mut replies) =
             (self.world.now(), std::mem::take(&mut self.world.effects.client_replies));
-        replies.retain(|(token, replies)| !self.streams.take_reply(now, *token, replies));
-        replies.retain(|(token, replies)| {
-            !self.pipelines.take_reply(&mut self.world, *token, replies)
-        });
-        before?;
+        // The extra clients take their own replies, and the checker gets the rest.
+        replies.retain(|(token, reply)| !self.streams.take_reply(now, *token, reply));
+        replies.retain(|(token, reply)| !self.pipelines.take_reply(&mut self.world, *token, reply));
+        check_before?;
         self.guarantees
             .check_step(&self.world, &mut replies)
             .map_err(|(checker, what)| self.fault(None, checker, what))?;

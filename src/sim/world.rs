@@ -41,8 +41,11 @@ use crate::protocol::wire::outcome::Token;
 /// The minimum time between two wake-ups of a node with several replicas, so that one step serves several of them.
 const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(20);
 
-/// The shortest pause that leaves a virtual machine's clocks behind; after a shorter one they catch up. Leases treat up
-/// to 50 ms plus a round trip as skew.
+/// The act number that stands for `Act::FaultsEnd`, which is not in the plan's list.
+const FAULTS_END_ACT: u32 = u32::MAX;
+
+/// The shortest pause that leaves a virtual machine's clocks behind; after a shorter one they catch up. The protocol
+/// treats up to 50 ms plus a round trip as clock skew, so it could not detect a much shorter lag.
 pub(super) const CLOCK_STOP_MIN: Duration = Duration::from_millis(200);
 
 /// A message that was handed to the network, kept for the trace.
@@ -257,9 +260,10 @@ impl World {
     pub fn is_converged(&self) -> bool {
         let mut summaries = self.shards().map(|(_, shard)| shard.summary());
         let first = summaries.next();
-        let is_done = self.nodes.iter().all(Node::is_up)
+        // `is_filling` means resyncing.
+        let are_all_ready = self.nodes.iter().all(Node::is_up)
             && self.shards().all(|(_, shard)| !shard.is_filling());
-        is_done && summaries.all(|summary| Some(summary) == first)
+        are_all_ready && summaries.all(|summary| Some(summary) == first)
     }
 
     /// Whether no running node has a tombstone or a key with a TTL left, unless it keeps a backlog.
@@ -379,8 +383,10 @@ impl World {
     /// The replica that a machine would have after a power failure now.
     pub(super) fn durable_copy(&self, node: usize, shard: ShardId) -> Option<Shard> {
         let (disk, id) = (&self.nodes[node].disk, id_of(node));
+        // The copy is only inspected, so its seeds and its origin do not matter.
         let recovery = disk.recover(disk.durable(), 0, |it| it == shard).remove(&shard)?;
-        Some(recovery.into_shard(Config::new(id, Origin::of(id, 1), 0), 0).0)
+        let (replica, _) = recovery.into_shard(Config::new(id, Origin::of(id, 1), 0), 0);
+        Some(replica)
     }
 
     /// Schedules the plan's acts, the changes of link delays, and the end of the faults. Their times count from
@@ -395,7 +401,7 @@ impl World {
         for (at, node, delay) in &self.setup.delays {
             self.schedule.push(begin + *at, Scheduled::SetDelay(to_u32(*node), *delay));
         }
-        self.schedule.push(self.faults_end(), Scheduled::Act(u32::MAX));
+        self.schedule.push(self.faults_end(), Scheduled::Act(FAULTS_END_ACT));
     }
 
     /// Returns the virtual time at which all faults end.
@@ -451,12 +457,14 @@ impl World {
         let mut context = HostContext { now, plan, setup, host, disk, effects };
         input(&mut context);
         context.run_deferred();
-        let pause = setup.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
-        let (wake, instance) = (host.wake_at().map(|at| at.max(now + pause) + lag), *incarnation);
+        let gap = setup.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
+        // The host's times are on its own clock, which is `lag` behind the world's.
+        let wake = host.wake_at().map(|at| at.max(now + gap) + lag);
+        let incarnation = *incarnation;
         for (after, frames) in self.effects.syncs.drain(..) {
             self.schedule.push(
                 self.now + after,
-                Scheduled::Sync { node: to_u32(node), incarnation: instance, frames },
+                Scheduled::Sync { node: to_u32(node), incarnation, frames },
             );
         }
         self.send_all(node);
@@ -482,7 +490,7 @@ impl World {
                 self.end_warm_up();
                 None
             }
-            Scheduled::Act(u32::MAX) => Some(Happening::Act(Act::FaultsEnd).into()),
+            Scheduled::Act(FAULTS_END_ACT) => Some(Happening::Act(Act::FaultsEnd).into()),
             Scheduled::Timer(timer) => Some(SimEvent::Timer(timer)),
             Scheduled::Act(number) => self.planned_event(number),
             Scheduled::Deliver(message) => self.deliver(message),
@@ -500,8 +508,8 @@ impl World {
             }
             Scheduled::Wake(node) => self.wake_event(node as usize),
             Scheduled::Postponed(event) => self.unless_paused(*event),
-            Scheduled::Sync { node, incarnation: instance, .. }
-                if self.incarnation(node as usize) != instance =>
+            Scheduled::Sync { node, incarnation, .. }
+                if self.incarnation(node as usize) != incarnation =>
             {
                 None
             }
@@ -528,11 +536,11 @@ impl World {
             }
             Scheduled::PeerDown { node, peer, connection } => {
                 let (node, peer) = (node as usize, peer as usize);
-                let seen = &mut self.nodes[node].connections[peer];
-                if *seen != connection {
+                let believed_connection = &mut self.nodes[node].connections[peer];
+                if *believed_connection != connection {
                     return None;
                 }
-                *seen = 0;
+                *believed_connection = 0;
                 self.unless_paused(Happening::PeerDown { node, peer })
             }
             Scheduled::ProfileCutChanges(one, other) => {
@@ -668,10 +676,11 @@ impl World {
                     context.request_without_reply(Request::Retire { node: id_of(member) })
                 });
             }
-            Act::Leave(node) => self.with_host(node, |it| {
-                it.host.is_leaving = true;
-                it.request_without_reply(Request::Leave);
+            Act::Leave(node) => self.with_host(node, |context| {
+                context.host.is_leaving = true;
+                context.request_without_reply(Request::Leave);
             }),
+            // `Go` completes a `Leave`. If the log still needs the node's vote, the node stays instead.
             Act::Go(node) if self.shard(node).is_some_and(Shard::has_vote) => {
                 self.with_host(node, |context| {
                     context.host.is_leaving = false;
@@ -679,8 +688,9 @@ impl World {
                 });
             }
             Act::Go(node) => self.shut_down(node),
+            // `Rebuild` means resync.
             Act::Rebuild(node) => {
-                self.with_host(node, |it| it.request_without_reply(Request::Rebuild))
+                self.with_host(node, |context| context.request_without_reply(Request::Rebuild))
             }
             Act::Tell { node, counter, value } => self.push_delayed_write(node, counter, &value),
             Act::FaultsEnd => {
@@ -790,5 +800,5 @@ pub(super) fn keeps_backlog(shard: &Shard) -> bool {
 
 /// Returns the index of the node with this id.
 pub(super) fn number_of(id: NodeId) -> usize {
-    usize::try_from((id.0 >> ID_SHIFT) - 1).expect("ids have small numbers here")
+    usize::try_from((id.0 >> ID_SHIFT) - 1).expect("a simulated node's id holds its index")
 }

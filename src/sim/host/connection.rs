@@ -50,8 +50,8 @@ impl HostContext<'_> {
     /// Submits a single command, outside any pipeline, to the home replica. An invalid command gets `Reply::Nothing`.
     pub(super) fn execute_alone(&mut self, token: Token, command: &Command) {
         let prepared = self.prepare(token, command);
-        match prepared.as_ref().and_then(|it| it.task(self.setup.wall(self.host.number, self.now)))
-        {
+        let wall = self.setup.wall(self.host.number, self.now);
+        match prepared.as_ref().and_then(|prepared| prepared.task(wall)) {
             Some(task) => {
                 // Treat every fourth read as if it followed its client's writes, so that reads also go through the log.
                 let in_order = self.setup.orders_some_reads && token.0.is_multiple_of(4);
@@ -78,17 +78,18 @@ impl HostContext<'_> {
         let mut outbound = Outbound::default();
         while let Some((token, command)) = unsent.front() {
             let (token, prepared) = (*token, self.prepare(*token, command));
-            let task = prepared
-                .as_ref()
-                .and_then(|it| it.task(self.setup.wall(self.host.number, self.now)));
+            let wall = self.setup.wall(self.host.number, self.now);
+            let task = prepared.as_ref().and_then(|prepared| prepared.task(wall));
             let task = task.expect("the simulator's own clients send valid commands");
             let place = match (&self.host.partition, self.host.home()) {
                 (None, Some(home)) => home.service().into(),
                 _ => Place::Remote,
             };
             let access = Access::of(&task);
-            let path = order::path(access, false, place);
-            let Some(with_this_task) = in_flight.admit(access, path, 0) else { break };
+            // These clients never accept stale reads, and the whole run is submitted under one lock.
+            let (accepts_stale, lock_id) = (false, 0);
+            let path = order::path(access, accepts_stale, place);
+            let Some(with_this_task) = in_flight.admit(access, path, lock_id) else { break };
             let is_pending = match path {
                 Path::Route => self.route(token, &task, in_flight.is_empty(), &mut outbound),
                 _ => self.execute(token, &task, with_this_task.is_writing()),

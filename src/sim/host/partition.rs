@@ -124,16 +124,19 @@ impl HostContext<'_> {
         };
         let draft = host::follow_table(self, current_pass);
         self.partition().tickets = draft.tickets();
-        let (held, has_control) = (self.held(), setup.fixed_table.is_none());
-        if has_control && let Some(proposal) = self.partition().agent.propose(now, draft, &held) {
+        let (held_shards, has_control_shard) = (self.held(), setup.fixed_table.is_none());
+        if has_control_shard
+            && let Some(proposal) = self.partition().agent.propose(now, draft, &held_shards)
+        {
             let token = self.propose(&proposal);
             self.partition().proposal = Some((token, proposal));
         }
-        let is_searching = host::tick_routes(self);
+        let has_waiting_requests = host::tick_routes(self);
         let partition = self.partition();
-        let next = now + partition.agent.interval(is_searching);
-        (partition.last_pass_at, partition.pass_at) =
-            (now, (has_control || is_searching).then_some(next));
+        let next_pass_at = now + partition.agent.interval(has_waiting_requests);
+        partition.last_pass_at = now;
+        // A fixed table never changes, so further passes are needed only while requests wait for a replica.
+        partition.pass_at = (has_control_shard || has_waiting_requests).then_some(next_pass_at);
     }
 
     /// Handles the control shard's outcome for the agent's proposal. Ignores the outcome of any other proposal.
@@ -178,7 +181,11 @@ impl HostContext<'_> {
         {
             return false;
         }
-        if let Some(refusal) = outbound.add(0, accepts_stale, token, (task, parts), |_, _| None) {
+        // `outbound` holds only one client's tasks, and no part of a multi-shard task bypasses its route.
+        let client = 0;
+        if let Some(refusal) =
+            outbound.add(client, accepts_stale, token, (task, parts), |_, _| None)
+        {
             self.queue_reply(0, CONTROL, token, refusal.into());
         }
         true
@@ -213,13 +220,14 @@ impl HostContext<'_> {
         self.with_route(shard, |route, _| is_local = route.is_local(now));
         let wall = self.setup.wall(self.host.number, now);
         let Some(replica) = self.host.replica(shard).filter(|_| is_local) else { return false };
-        if replica.with_agent(now, self.setup, |agent, step| agent.serves_directly(step.shard))
-            != Some(true)
-        {
+        let serves_directly =
+            replica.with_agent(now, self.setup, |agent, step| agent.serves_directly(step.shard));
+        if serves_directly != Some(true) {
             return false;
         }
-        let (task, moment) =
-            (split::confined(layout, shard, Cow::Borrowed(task)), Moment { wall, dice: seed });
+        let task = split::confined(layout, shard, Cow::Borrowed(task));
+        let moment = Moment { wall, dice: seed };
+        // The host calls the shard again, so the shard may hold its pushes back to batch them.
         replica.output.comes_back = true;
         let outcome =
             replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
@@ -293,7 +301,7 @@ impl host::Host for HostContext<'_> {
     }
 
     fn delete(&mut self, shard: ShardId) {
-        let Ok(index) = self.host.index(shard) else { return };
+        let Ok(index) = self.host.replica_index(shard) else { return };
         let (replica, durable) = (self.host.replicas.remove(index), self.disk.durable());
         self.disk.delete(shard);
         // The replica's actions that still wait for a sync are lost with it.
@@ -352,8 +360,11 @@ impl host::Host for HostContext<'_> {
             route
         });
         change(route, &mut out);
-        out.send.into_iter().for_each(|it| self.send(it.to, shard, it.message));
-        for (token, outcome) in out.replies.into_iter().filter_map(|(to, it)| to.complete(it)) {
+        out.send.into_iter().for_each(|outgoing| self.send(outgoing.to, shard, outgoing.message));
+        // A multi-shard task is complete only when its last part has been answered.
+        let completed =
+            out.replies.into_iter().filter_map(|(waiter, outcome)| waiter.complete(outcome));
+        for (token, outcome) in completed {
             self.queue_reply(0, shard, token, outcome.into());
         }
     }

@@ -38,7 +38,7 @@ impl World {
             let body = offer.unwrap_or_else(|| MessageBody::Routed(Arc::new(frame.into())));
             self.routed.messages += 1;
             self.routed.bytes += body.bytes() as u64;
-            // The server sends these on the stream of votes, too.
+            // The server sends routed messages on the QUIC stream of votes, too.
             self.send(from, to, Lane::Vote, body);
         }
     }
@@ -61,8 +61,10 @@ impl World {
         let lane = outline.as_ref().map_or(send.lane, |it| it.lane(send.lane));
         let payload = Arc::new(Payload::new(envelope, frame, self.plan.encode));
         for to in send.to.iter().map(|id| number_of(*id)) {
-            let whole = || Some(MessageBody::Replication(Arc::clone(&payload)));
-            let Some(body) = outline.as_ref().map_or_else(whole, |it| self.offer(from, to, it))
+            let whole_message = || Some(MessageBody::Replication(Arc::clone(&payload)));
+            let Some(body) = outline
+                .as_ref()
+                .map_or_else(whole_message, |outline| self.offer(from, to, outline))
             else {
                 continue;
             };
@@ -74,19 +76,26 @@ impl World {
         }
     }
 
+    /// Returns a message's outline, or `None` if the message is sent whole: it has no large parts (no `splitter`), or
+    /// the nodes speak a wire level below 25, which has no transfers.
     fn outline(&self, node: usize, splitter: Option<MessageSplitter<'_>>) -> Option<Outline> {
-        Some(self.host(node)?.transfers.outline(splitter.filter(|_| self.setup.level >= LEVEL_25)?))
+        let host = self.host(node)?;
+        let splitter = splitter.filter(|_| self.setup.level >= LEVEL_25)?;
+        Some(host.transfers.outline(splitter))
     }
 
+    /// Returns the frame that offers a message to `to`. Returns `None` if the sender knows of no connection to that
+    /// peer, or has too much queued for it.
     fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<MessageBody> {
-        let transfers =
-            &self.host(from).filter(|_| self.nodes[from].connections[to] != 0)?.transfers;
+        let host = self.host(from).filter(|_| self.nodes[from].connections[to] != 0)?;
+        let transfers = &host.transfers;
         // A large world starts with its links open and sends no link-up events, so register the link here.
         transfers.link_up(
             id_of(to),
             self.setup.link(&self.plan.wires, self.network.round_trip(from, to)),
         );
-        Some(MessageBody::Transfer(transfers.offer(self.clock(from), id_of(to), outline)?.0))
+        let (frame, _receipt) = transfers.offer(self.clock(from), id_of(to), outline)?;
+        Some(MessageBody::Transfer(frame))
     }
 
     /// Sends transfer frames. Schedules the node's next tick if its transfers are busy, or it has link statistics to
@@ -184,6 +193,7 @@ impl World {
         let mut first = None;
         for message in arrived {
             let (from, frame) = (number_of(message.from), message.restore());
+            // Routed messages have a prefix that no replication message can have, so they fail to decode here.
             let event = match codec::decode(&frame) {
                 Ok(envelope) => self.message_event(from, to, envelope),
                 Err(_) => SimEvent::Routed { from, to, frame: Arc::new(frame) },
@@ -196,7 +206,9 @@ impl World {
         first
     }
 
-    fn message(&mut self, from: usize, to: usize, envelope: Envelope) -> SimEvent {
+    /// Returns the event for a replication message that has arrived. First fires the plan's fault triggers that wait
+    /// for this message.
+    fn message_event(&mut self, from: usize, to: usize, envelope: Envelope) -> SimEvent {
         if let Message::Strong(message) = &envelope.message {
             self.fire_triggers(from, to, message);
         }
