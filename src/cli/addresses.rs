@@ -16,7 +16,8 @@ pub(super) fn as_peers(listen: SocketAddr) -> String {
     all(listen).join(",")
 }
 
-/// Returns at least one address. Without a network that is the loopback address, since any peer must then be local.
+/// Returns the addresses at which other machines may reach `listen`, the most likely one first. There is always at
+/// least one: without a network it is the loopback address, since any peer must then be local.
 fn all(listen: SocketAddr) -> Vec<String> {
     let mut ips = if listen.ip().is_unspecified() { lan_ips() } else { vec![listen.ip()] };
     // Prefer IPv4, because a node dials IPv6 only if it listens on IPv6 itself.

@@ -94,13 +94,14 @@ pub(super) fn bytes_bar(total: Option<u64>) -> ProgressBar {
     bar.with_style(ProgressStyle::with_template(template).expect("the constant template is valid"))
 }
 
-/// Prints the warning that a backup carries.
+/// Prints the warning that a backup carries if the node that made it may have lacked data.
 pub(super) fn warn(warning: Option<String>) {
     warning.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
 }
 
 /// Runs `quorumor backup`.
 pub async fn run(mut args: BackupArgs) -> Exit {
+    // With `quorumor backup ADDR`, the address becomes the file's name, and the default node is backed up.
     if args.address.is_none() && args.file.to_string_lossy().parse::<std::net::SocketAddr>().is_ok()
     {
         eprintln!(
@@ -189,6 +190,7 @@ impl Target {
         written.map_err(|source| BackupFailure::Write { path, source })
     }
 
+    /// Syncs the temporary file and renames it to its final name, or flushes standard output.
     fn finish(mut self) -> Result<(), BackupFailure> {
         let (finished, path) = match &mut self {
             Self::File { file, temporary, path } => {

@@ -1,4 +1,6 @@
 //! The HTTP client with which CLI commands talk to a running node, and its address and password flags.
+//!
+//! An *instance* is one of several nodes on a machine (`--instance N`). Each instance has its own default ports.
 
 use std::fmt;
 use std::io;
@@ -91,6 +93,7 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
+    /// Creates an endpoint for an exact address, without credentials.
     pub(super) fn at(address: SocketAddr) -> Self {
         let address = HttpAddress { host: address.ip().to_string(), port: Some(address.port()) };
         Self { address, instance: InstanceFlag::default(), credentials: Credentials::default() }
@@ -196,7 +199,7 @@ impl PasswordError {
 /// Reads a password, without trailing white space, from a file that only its owner can access.
 pub(super) fn read_password(path: &Path) -> Result<PasswordFile, PasswordError> {
     let bytes = read_private(path)?;
-    // A file that is not text is a binary password.
+    // If the file is not text, its bytes are the password.
     let text = text::decode(&bytes).ok();
     let decoded = text.as_ref().map_or(bytes.as_slice(), String::as_bytes);
     if decoded.trim_ascii_end().len() > PASSWORD_BYTES_MAX {
@@ -262,12 +265,14 @@ pub(super) enum FetchError {
         "the server does not speak HTTP or closed the connection: {0}; use the node's HTTP address"
     )]
     Http(#[from] hyper::Error),
+    /// The connection broke during a request that changes something.
     #[error(
         "the connection ended: {0}; the change may have been applied, so check with `quorumor status`"
     )]
     Interrupted(hyper::Error),
     #[error("cannot read the response: {0}")]
     Body(Box<dyn std::error::Error + Send + Sync>),
+    /// The node answered with a status other than 200, and with this text.
     #[error("{1}")]
     Refused(StatusCode, String),
     #[error("the response is not JSON: {0}; use the node's HTTP address")]
@@ -304,6 +309,7 @@ pub(super) struct Connection {
     sender: hyper::client::conn::http1::SendRequest<Body>,
     address: SocketAddr,
     password: Option<Vec<u8>>,
+    /// The task that performs hyper's I/O. Dropping the connection cancels it.
     driver: Option<task::JoinHandle<hyper::Result<()>>>,
 }
 
@@ -341,8 +347,9 @@ impl Connection {
         body: Option<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
         if body.is_some() {
-            // A node that denies an upload closes the connection, and the write error would hide the
-            // reason. Access is checked before the method, so a GET finds out without side effects.
+            // A node that denies an upload closes the connection, and the write error would hide the reason. So probe
+            // with a GET first. The node checks access before the method, so the GET reveals a denial and has no side
+            // effects.
             let probe = self.request(Method::GET, path, None).await?;
             if matches!(probe.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
                 return Ok(probe);
@@ -359,11 +366,13 @@ impl Connection {
         path: &str,
         body: Option<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
+        // If a request that changes something is cut off, the error must say that it may have been applied. Dry runs
+        // and `/inspect` are POSTs that change nothing.
         let is_change = method == Method::POST && !path.ends_with("dry-run") && path != "/inspect";
         let request = Request::builder().method(method).uri(path);
         let mut request = request.header(HOST, self.address.to_string()).header(HEADER, "1");
         if let Some(password) = &self.password {
-            // Unlike Bearer, Basic can carry any bytes.
+            // Use Basic authentication, because a Bearer token cannot carry arbitrary bytes.
             let pair = BASE64.encode(&[b"default:", password.as_slice()].concat());
             request = request.header(AUTHORIZATION, format!("Basic {pair}"));
         }
@@ -435,7 +444,7 @@ async fn send_request(
     }
 }
 
-/// Posts a body and returns the response body, which the node may take `within` to produce.
+/// Posts a body and returns the response body. `within` is how long the node may take; the timeout adds a margin.
 pub(super) async fn post(
     address: &Endpoint,
     path: &str,
@@ -481,8 +490,10 @@ pub(super) async fn await_node(node: &Endpoint, limit: Duration) -> Result<Durat
     let remaining = || limit.saturating_sub(began.elapsed());
     while let Err(error) = open_stream(node, Method::GET, "/health").await {
         let may_be_starting = match &error {
+            // Any HTTP response shows that the node has started.
             FetchError::Refused(..) => break,
-            // A container's port forwarder accepts connections before the node does, and closes them.
+            // A container's port forwarder accepts connections before the node does, and closes them. So retry, unless
+            // the reply was not HTTP at all.
             FetchError::Http(error) => !error.is_parse(),
             error => error.exit() == Exit::Unreachable,
         };

@@ -1,7 +1,8 @@
 //! `quorumor compare`: its arguments, their validation, and the writing of reports.
 //!
-//! Every *axis* (a varied parameter, such as `--nodes`) takes a list, and all combinations are run. `--quick` changes
-//! only the defaults, so it combines with every other flag.
+//! A *run* applies one load of writes to one cluster, and measures it. Every *axis* (a varied parameter, such as
+//! `--nodes`) takes a list, and all combinations are run. A *question* is a named, predefined comparison, as in
+//! `quorumor compare failover`. `--quick` changes only the defaults, so it combines with every other flag.
 //!
 //! Tables go to standard output; if JSON or CSV goes there (`-`), the table goes to standard error. Progress is shown
 //! on standard error and only on a terminal.
@@ -235,6 +236,8 @@ impl CompareArgs {
         Ok(config)
     }
 
+    /// Loads each network profile, and pairs it with the cluster sizes to run on it: those of `--nodes`, or else the
+    /// profile's own size, or else the defaults.
     fn links(&self) -> Result<Vec<Links>, CompareArgsError> {
         let defaults = if self.quick { NODES_QUICK } else { NODES_ASSUMED };
         let names = self.profiles.as_deref().unwrap_or_default();
@@ -255,6 +258,7 @@ impl CompareArgs {
             .collect()
     }
 
+    /// Rejects empty lists, duplicates, and output or baseline flags that contradict each other.
     fn check_lists(&self, config: &CompareConfig) -> Result<(), CompareArgsError> {
         check_distinct("--consistency", &config.consistency)?;
         check_distinct("--strategies", &config.strategies)?;
@@ -288,6 +292,7 @@ const LOAD_DEFAULT: LoadDefaults = LoadDefaults { writes: 500, rate: 200.0 };
 /// With `--quick`, 4 configurations of 3 runs of 1 s take about 20 s, including set-up.
 const LOAD_QUICK: LoadDefaults = LoadDefaults { writes: 300, rate: 300.0 };
 
+/// Checks that each number is within its bounds.
 fn check_numbers(config: &CompareConfig) -> Result<(), CompareArgsError> {
     let nodes_max = if config.simulate { NODES_SIMULATED_MAX } else { NODES_REAL_MAX };
     for nodes in config.links.iter().flat_map(|links| &links.nodes) {
@@ -299,6 +304,7 @@ fn check_numbers(config: &CompareConfig) -> Result<(), CompareArgsError> {
     check_bounds("--values", config.value_bytes, 0, VALUE_BYTES_MAX, "bytes")?;
     check_bounds("--runs", config.runs, 1, RUNS_MAX, "runs")?;
     check_bounds("--fanout", config.fanout.unwrap_or(1), 1, nodes_max, "peers")?;
+    // The negated form also rejects NaN.
     if !(config.rate >= RATE_MIN && config.rate <= RATE_MAX) {
         let expected = format!("{RATE_MIN} to {RATE_MAX} writes per second");
         return Err(out_of_bounds("--rate", config.rate, &expected));
@@ -315,7 +321,7 @@ fn check_numbers(config: &CompareConfig) -> Result<(), CompareArgsError> {
 /// The lowest rate: one write in 1,000 seconds. Anything slower is not a meaningful load.
 const RATE_MIN: f64 = 0.001;
 
-/// The shortest gossip interval. Timers already overshoot by a tenth of it.
+/// The shortest gossip interval. Timers overshoot even this one by about a tenth.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// The longest interval or deadline: an hour, which is enough for an interactive command.
@@ -360,7 +366,8 @@ pub async fn run(args: CompareArgs) -> Exit {
     }
 }
 
-/// Like [`run`], but includes the flags that the released `CompareArgs` lacks.
+/// Like `run`, but with all flags, including those that the released `CompareArgs` lacks (`Options::more`). Dispatches
+/// to the kind of comparison that the flags ask for.
 pub(super) async fn run_with(given: Options) -> Exit {
     given
         .lists
@@ -374,6 +381,7 @@ pub(super) async fn run_with(given: Options) -> Exit {
     let options = match given.question().map(|it| named::with_defaults(it, &given)) {
         Some(Ok(options)) => options,
         Some(Err(error)) => return Exit::Usage.because(error),
+        // The only valid name that is not a single question is `lecture`, which runs them all.
         None if given.more.question.is_some() => return lecture::run(&given).await,
         None => given,
     };
@@ -384,7 +392,8 @@ pub(super) async fn run_with(given: Options) -> Exit {
     }
 }
 
-/// Checks that the reports can be written, and leaves no new file behind.
+/// Checks, before any run, that the output files can be written and that no flag would overwrite another's file.
+/// Creates the directory of `--export`, but leaves no new file behind.
 fn check_outputs(options: &Options) -> Result<(), String> {
     let (args, mut created) = (&options.args, Vec::new());
     let export = options.more.export.as_deref();
@@ -425,7 +434,8 @@ pub(super) fn columns(output: impl IsTerminal) -> Option<usize> {
     output.is_terminal().then(|| size().unwrap_or(COLUMNS_DEFAULT))
 }
 
-/// Prints the text report at the terminal's width, and writes the requested JSON, CSV and HTML.
+/// Prints the text report, and writes the requested JSON, CSV and HTML. `text` gets the terminal's width, or `None`
+/// without a terminal. Returns the exit code of printing the text.
 fn write_outputs(
     options: &Options,
     text: &dyn Fn(Option<usize>) -> String,
@@ -456,6 +466,7 @@ fn write_outputs(
     Ok(printed)
 }
 
+/// Passes `write` the file at `path`, or standard output for `-`.
 fn write_to(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,

@@ -54,7 +54,9 @@ struct ConflictsResponse {
     #[serde(default)]
     conflicts: Vec<Conflict>,
     #[serde(default)]
+    /// The most records that one member has dropped for lack of room.
     dropped: u64,
+    /// The members that could not be asked.
     unanswered: Vec<Unanswered>,
 }
 
@@ -64,6 +66,7 @@ struct Unanswered {
     error: String,
 }
 
+/// Two concurrent writes to a key. An `Exact` holds bytes, as text or as base64.
 #[derive(Deserialize)]
 struct Conflict {
     database: u8,
@@ -73,13 +76,17 @@ struct Conflict {
     ago_ms: f64,
 }
 
+/// The winning or the losing write.
 #[derive(Deserialize)]
 struct ConflictSide {
+    /// The kind of write, as a lower-case command name such as `set` or `incrby`.
     change: String,
     field: Option<Exact>,
     value: Option<Exact>,
     value_bytes: Option<usize>,
+    /// Why `value` is missing or incomplete.
     omitted: Option<String>,
+    /// The write's stamp, in words.
     stamp_text: String,
     lamport: u64,
     epoch: u32,
@@ -111,6 +118,7 @@ pub(super) async fn run(args: ConflictsArgs) -> Exit {
     }
 }
 
+/// Lists or clears the records. Returns the response as raw JSON, for `--json`, and decoded.
 async fn fetch_conflicts(
     args: &ConflictsArgs,
 ) -> Result<(bytes::Bytes, ConflictsResponse), FetchError> {
@@ -130,6 +138,8 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
     for Conflict { database, key, winner, loser, ago_ms } in conflicts.into_iter().rev() {
         let database =
             if database == 0 { String::new() } else { format!(" in database {database}") };
+        // Stamps are ordered by epoch, then Lamport counter, then the writer's random id. Give a reason unless the
+        // counter decided.
         let reason = match (winner.epoch > loser.epoch, winner.lamport == loser.lamport) {
             (true, _) => ", after a mode switch",
             (_, true) => ", a tie that a random number decides",
@@ -197,6 +207,7 @@ fn shown(bytes: Exact) -> String {
     quoted_start(&bytes.into_bytes().unwrap_or_default(), SHOWN_BYTES_MAX)
 }
 
+/// Formats an age in the largest unit of which at least two have passed.
 fn age(milliseconds: f64) -> String {
     match (milliseconds / 1e3) as u64 {
         seconds @ ..120 => format!("{seconds} s"),

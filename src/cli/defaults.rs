@@ -13,6 +13,7 @@ pub(super) const RESP_PORT: u16 = 7401;
 /// The default data directory.
 pub(super) const DATA_DIRECTORY: &str = "quorumor-data";
 
+/// Returns the host name, which is a node's default name.
 pub(super) fn machine_name() -> String {
     let host = gethostname::gethostname();
     let name = host.to_string_lossy();

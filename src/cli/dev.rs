@@ -1,4 +1,7 @@
 //! `quorumor dev`: runs an in-memory cluster in one process, for experiments.
+//!
+//! Each peer has its own Redis and HTTP listeners. The dashboard and `quorumor link` can *stop* a peer: it then goes
+//! offline with its data, and its Redis listener is closed until it is started again.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -27,7 +30,8 @@ use crate::server::requests::policy::ConditionalWrites;
 use crate::server::{Cluster, Layout, LocalOptions, Node};
 use crate::task;
 
-/// The Redis port of the first peer. Each further peer's port is 10 higher.
+/// The Redis port of the first peer. Each further peer's port is `PORT_STEP` higher. A peer's HTTP port is one above
+/// its Redis port.
 const RESP_PORT: u16 = 7401;
 
 /// The distance between the ports of consecutive peers.
@@ -126,13 +130,14 @@ struct Peer {
     node: Node,
     /// Closed while the peer is stopped.
     resp: Option<RespListener>,
+    /// The port at which `resp` is reopened.
     resp_port: u16,
     tls: Option<Tls>,
     http: HttpListener,
 }
 
 impl Peer {
-    /// Closes or reopens the Redis listener after a stop or start.
+    /// Closes the Redis listener if the peer has been stopped, and reopens it if the peer has been started again.
     async fn sync_resp_listener(&mut self) {
         if let Some(resp) = self.resp.take_if(|_| self.node.net().is_offline()) {
             resp.close().await;
@@ -196,8 +201,10 @@ pub async fn run(args: DevArgs) -> Exit {
         (&mut requested).await;
         false
     };
+    // A signal before the banner skips the loop below, and only closes the peers.
     let is_announced = future::or(announce, interrupted).await;
     while is_announced && !peers.is_empty() {
+        // Subscribe before updating the listeners, so that a stop or start in between is not missed.
         let listener = cluster.toggled();
         for peer in &mut peers {
             peer.sync_resp_listener().await;
@@ -221,7 +228,7 @@ pub async fn run(args: DevArgs) -> Exit {
     Exit::Ok
 }
 
-/// Waits until every node knows that all shards take requests. Returns at once without shards.
+/// Waits until every node knows that all shards take requests. Returns at once in an unpartitioned cluster.
 async fn wait_for_shards(cluster: &Cluster) {
     let mut notice_at = Some(Instant::now() + FORMING_NOTICE_TIME);
     let is_open = |node: &Node| node.layout().is_none() || node.router().table().table.is_formed();
@@ -243,6 +250,7 @@ async fn wait_for_leave(peers: &[Peer]) -> usize {
     future::poll_fn(has_left).await
 }
 
+/// Starts the cluster and opens each peer's listeners.
 async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     let failed = |error: &dyn std::fmt::Display| Exit::Failed.because(error);
     let profile = net::load_profile(&args.profile).map_err(|error| Exit::Usage.because(error))?;
@@ -327,6 +335,7 @@ async fn open_http_at(
     Ok(http)
 }
 
+/// Formats the peers' addresses and some first commands. `has_http_flag` says whether the user gave `--http`.
 fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
     let is_shared = peers.iter().any(|peer| !peer.http.address().ip().is_loopback());
     let reach = if is_shared { "other machines may watch" } else { "this machine only" };

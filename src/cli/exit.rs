@@ -40,6 +40,7 @@ impl Exit {
         self.explain(&reason)
     }
 
+    /// The body of `because`, which is not generic so that it is compiled only once.
     fn explain(self, reason: &dyn fmt::Display) -> Self {
         let lines: Vec<_> = without_passwords(reason.to_string()).lines().map(shortened).collect();
         eprintln!("quorumor: {}", lines.join("\n"));
@@ -68,7 +69,7 @@ pub fn printed(written: io::Result<()>) -> Exit {
     }
 }
 
-/// Formats an error and its chain of causes on one line.
+/// Formats an error and its chain of causes on one line. It stops at a cause that the message already ends with.
 pub fn with_sources(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(source) if !error.to_string().ends_with(&source.to_string()) => {

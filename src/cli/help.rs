@@ -5,7 +5,7 @@ use clap::{Arg, Command};
 use super::compare::COLUMNS_DEFAULT;
 use crate::lab::format::wrapped;
 
-/// Where the description of a command begins.
+/// The indentation of a command's description in the list of commands.
 const INDENT: &str = "               ";
 
 const ABOUT: &str = "\
@@ -107,7 +107,7 @@ const MAIN_FLAGS: [Group; 4] = [
     ("compare", &["quick", "nodes", "consistency", "profiles", "simulate", "html", "attach"]),
 ];
 
-/// Adds the headings, and `--mode` wherever there is `--consistency`.
+/// Groups the commands and flags under headings, and adds the alias `--mode` to every `--consistency`.
 pub(super) fn arrange(program: Command) -> Command {
     let alias = |flag: Arg| {
         if flag.get_long() == Some("consistency") { flag.visible_alias("mode") } else { flag }
@@ -133,7 +133,7 @@ pub(super) fn arrange(program: Command) -> Command {
         .override_help(format!("{text}\n{MORE}--version prints the version.\n\n{EXIT_CODES}"))
 }
 
-/// Reduces the help of the program and its commands to a screen each.
+/// For `-h`: reduces the help of the program and of its longest commands to one screen each.
 pub(super) fn shorten(program: Command) -> Command {
     let groups = COMMANDS.map(|(heading, names)| format!("  {heading:<29}{}\n", names.join(", ")));
     let overview = format!("{ABOUT}\nCommands:\n{}\n{MORE}", groups.concat());

@@ -49,6 +49,7 @@ impl Instance {
         if self == Self::FIRST { String::new() } else { format!("-{self}") }
     }
 
+    /// Returns this instance's data directory, given that of the first instance.
     pub(super) fn directory(self, first: &Path) -> PathBuf {
         if self == Self::FIRST { first.to_owned() } else { numbered(first, self.0.into()) }
     }

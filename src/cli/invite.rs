@@ -1,7 +1,11 @@
 //! `quorumor invite`: hands the secret of a running member to machines that know a code.
 //!
-//! The member's HTTP API says where its secret file is, and never what is in it. So only an account that can read
-//! the file can invite.
+//! An *invitation* is a TCP listener, at the port number of the member's UDP port, that sends the secret to each
+//! machine with the right code. `node --create` serves one inside the node, and `quorumor invite` serves one in its own
+//! process.
+//!
+//! The member's HTTP API says where its secret file is, and never what is in it. So only an account that can read the
+//! file can invite.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,7 +36,8 @@ use crate::text::{counted, printable};
 /// How long the code of `--create` is valid.
 const INITIAL_CODE_LIFETIME: Duration = Duration::from_secs(600);
 
-/// How many times, and at what interval, binding the port is retried while the member closes its own invitation.
+/// How many times, and at what interval, binding the port is retried while the member closes the invitation of its
+/// `--create`.
 const PORT_TRIES: usize = 40;
 const PORT_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -59,11 +64,13 @@ struct InvitingMember {
     /// The address to name with `--peer`.
     peer: String,
     /// Whether `peer` was detected when the node started, and so may be out of date.
+    // Older releases omit the fields that have a default.
     #[serde(default)]
     is_detected: bool,
+    /// Whether the member can be found by mDNS.
     discovery: bool,
     secret_file: PathBuf,
-    /// The discovery tag, which shows whether the file still has the secret in use.
+    /// The tag that the node derives from its secret for discovery. It shows whether the file still holds that secret.
     tag: [u8; 8],
     /// The settings that must be the same on every member, as TOML.
     settings: String,
@@ -80,6 +87,7 @@ impl InvitingMember {
     /// Describes a running node. Returns `None` if it has no secret.
     fn of(node: &Node, settings: &Settings, guest: JoiningProgram) -> Option<Self> {
         let (config, file) = (node.config(), settings.secret_file.clone()?);
+        // The secret of a `--join --merge` is renamed once the merge has succeeded, so name its final path.
         let merged =
             settings.data_directory().filter(|data| file == JoinFiles::MERGING.secret_file(data));
         let file = merged.map_or(file, |data| JoinFiles::JOINED.secret_file(data));
@@ -103,7 +111,8 @@ impl InvitingMember {
     }
 }
 
-/// Lets `quorumor invite` work for a node that has a secret.
+/// Makes the node's `/invitation` route describe this member, which `quorumor invite` needs. Does nothing for a node
+/// without a secret.
 pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest: JoiningProgram) {
     match InvitingMember::of(node, settings, guest).map(serde_json::to_value) {
         Some(Ok(member)) => http.offer_invitation(member),
@@ -112,8 +121,8 @@ pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest
     }
 }
 
-/// Serves the invitation of `--create`, which admits any number of machines. The node keeps running however the
-/// invitation ends.
+/// Serves the invitation of `--create`, which admits any number of machines. It ends early if `quorumor invite` asks
+/// for its port. The node keeps running however the invitation ends.
 pub(super) async fn serve_initial(
     http: &HttpListener,
     node: &Node,
@@ -164,8 +173,9 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
     )))
 }
 
-/// Prints a code and admits machines. Returns the number admitted and, unless the code was used up, why it became
-/// invalid.
+/// Prints a code and admits up to `machines` machines, or any number for `None`. Returns the number admitted and,
+/// unless the code was used up, the exit code and reason for its end. `endpoint` is the member's HTTP API, if this is a
+/// separate process.
 async fn serve(
     member: &InvitingMember,
     machines: Option<usize>,
@@ -188,6 +198,7 @@ async fn serve(
     // Switch to non-blocking output, because selecting the code in a Windows console pauses the output.
     super::terminal::detach();
     let (mut admitted, of_total) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
+    // Each attempt is reported with the machine's name, or `None` if its code was wrong.
     let served =
         invitation.serve(&terms, machines.unwrap_or(usize::MAX), |(name, address)| match name {
             Some(name) => {
@@ -252,6 +263,7 @@ fn terms(member: &InvitingMember) -> Result<Vec<u8>, Exit> {
     Ok(InvitationPayload::encode(&secret, &member.settings))
 }
 
+/// Formats the command that the user must run on each new machine.
 fn instructions(
     member: &InvitingMember,
     code: Code,

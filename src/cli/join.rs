@@ -1,4 +1,7 @@
 //! `--join CODE`: obtains a cluster's secret from `quorumor invite`, and keeps it in the data directory.
+//!
+//! The secret and the cluster's shared settings are stored as a pair of files (`JoinFiles`). Comment lines at the start
+//! of the settings record the code that was redeemed, and whether FaceTwit did so.
 
 use std::net::ToSocketAddrs;
 use std::path::Path;
@@ -14,7 +17,8 @@ pub(super) use crate::embed::joined::heading;
 use crate::embed::joined::{self, Admission, JoinError};
 use crate::net::invitation::Code;
 
-/// How many local instances are tried at their default ports, in case they run in another folder.
+/// A join without `--peer` also tries the default ports of this many instances (`--instance N`) on this machine, in
+/// case the inviter runs in another folder.
 const LOCAL_INSTANCES: usize = 5;
 
 /// The line of the stored settings that marks a directory as FaceTwit's.
@@ -49,6 +53,7 @@ pub(super) fn is_marked(data: &Path, line: &str) -> bool {
     JoinFiles::JOINED.has_line(data, line)
 }
 
+/// Redeems the code, unless that was done before, and stores the secret. Returns the pair of files that holds it.
 async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Result<JoinFiles, Exit> {
     if settings.secret_file.is_some() {
         return Err(
@@ -59,6 +64,7 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     // Recognize a code that was already redeemed, so that the same command restarts the node long after the code has
     // expired.
     let heading = heading(code);
+    // With `--merge`, an existing secret must stay until the merge has worked. So the new one goes into separate files.
     let replaces = settings.merge && JoinFiles::JOINED.secret_file(data).exists();
     let target = if replaces { JoinFiles::MERGING } else { JoinFiles::JOINED };
     let has_code = |it: &JoinFiles| it.has_line(data, &heading) && it.secret_file(data).exists();
@@ -73,6 +79,7 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
         heading + if program == JoiningProgram::FaceTwit { BY_FACETWIT } else { "" };
     local_settings += &stored::name_toml(settings, data);
     let text = local_settings + &shared;
+    // Store only settings that this release can parse, or every later start would fail.
     toml::from_str::<Settings>(&text).map_err(|_| Exit::Failed.because(JoinError::Unreadable))?;
     target.write(&directory, &secret, &text).map_err(|error| Exit::Failed.because(error))?;
     if replaces {

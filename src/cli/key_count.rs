@@ -1,4 +1,5 @@
-//! Counts the keys in a backup while it is streamed. The backup's trailer and a node's response count only cells.
+//! Counts the keys in a backup while it is streamed. Users think in keys, but the backup's trailer and a node's
+//! response count only cells.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::storage::{BackupPart, BackupReader};
 pub(super) struct KeyCount {
     /// The keys that have a value and have not expired.
     pub(super) keys: u64,
-    /// The keys without a value.
+    /// The keys without a value, of which the backup has only a deletion.
     pub(super) deleted: u64,
     /// Strings, elements of collections and TTLs.
     pub(super) values: u64,
@@ -47,6 +48,7 @@ impl KeyCount {
 /// leaves the error to its consumer.
 pub(super) struct KeyCountingReader<R> {
     source: R,
+    /// The parser of the backup; `None` once counting has stopped.
     reader: Option<BackupReader>,
     count: Arc<Mutex<KeyCount>>,
 }

@@ -110,6 +110,7 @@ pub(super) async fn run(args: LinkArgs) -> Exit {
     args.node.show(faults, args.json, describe)
 }
 
+/// Sends the action's POST, or a GET without one. Either returns the faults that are now in effect.
 async fn send(node: &Endpoint, post: Option<(&str, Value)>) -> Result<Value, FetchError> {
     let Some((path, body)) = post else {
         return client::fetch(node, Method::GET, "/links", REQUEST_TIMEOUT).await;
@@ -139,6 +140,7 @@ fn describe(faults: &Value) -> String {
                 format!("{} - {}", (&a).min(&b), (&a).max(&b)),
                 if link["cut"] == true { "cut" } else { "open" }.to_owned(),
                 format!("{} ms", number("latency_ms")),
+                // Show the fraction as a percentage, with up to three decimals.
                 format!("{}%", (number("loss") * 1e5).round() / 1e3),
             ]
         })

@@ -1,4 +1,5 @@
-//! `quorumor link test`: measures the network of a running cluster.
+//! `quorumor link test`: measures round trips, loss and rates between the members of a running cluster. `--save` writes
+//! them as a network profile, which the simulator and `dev` can emulate.
 
 use std::io;
 use std::path::Path;

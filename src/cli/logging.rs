@@ -11,8 +11,10 @@ use crate::lock::Mutex;
 /// A line that repeats the previous one within this time is dropped.
 const REPEAT_TIME: Duration = Duration::from_secs(2);
 
+/// Drops repeated lines, except at the debug and trace levels.
 struct DedupLogger {
     logger: env_logger::Logger,
+    /// The previous line, and when it was printed.
     last: Mutex<Option<(Instant, String)>>,
 }
 

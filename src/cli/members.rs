@@ -93,6 +93,7 @@ pub async fn leave(mut args: LeaveArgs) -> Exit {
     let (answer, outcome) = if args.cancel {
         (fetch(node, Method::POST, "/stay", LEAVE_TIME).await, "stays")
     } else {
+        // `follow_moves` only prints progress, and never ends.
         (future::or(await_leave(node), follow_moves(node)).await, "has left")
     };
     node.show(answer, args.json, |answer| {
@@ -106,6 +107,7 @@ async fn await_leave(node: &Endpoint) -> Result<Value, FetchError> {
     let mut path = "/leave";
     loop {
         match fetch(node, Method::POST, path, LEAVE_TIME).await {
+            // The moves are still running. `?wait` only waits, so that polling cannot restart a cancelled leave.
             Err(FetchError::Refused(StatusCode::ACCEPTED, _)) => path = "/leave?wait",
             answer => return answer,
         }
@@ -132,6 +134,7 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
                 last = answer.clone();
                 answers.push(answer);
             }
+            // A refusal concerns only this member, so go on. Any other error ends the command.
             Err(error @ FetchError::Refused(..)) => {
                 failure.get_or_insert(error.report(&args.peer.http));
                 answers.push(json!({"wanted": name_or_id, "error": error.to_string()}));
@@ -162,7 +165,7 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
         }
         retired.map(|answer| outcome_line(answer, "is retired")).collect()
     };
-    // `lacks_quorum` means that strong mode still has no quorum, so retiring has not helped.
+    // `is_missed` says that strong mode still needs the votes of absent members, so retiring has not helped.
     let lacks_quorum = last.get("is_missed").and_then(Value::as_bool) == Some(true);
     match print(&output) {
         Exit::Ok => failure.unwrap_or(if lacks_quorum { Exit::WrongMode } else { Exit::Ok }),
@@ -170,7 +173,8 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
     }
 }
 
-/// If the last of several arguments is an address, removes it, selects that node and returns the argument.
+/// If the last of several arguments is an address, removes it, selects that node and returns the argument. A bare word
+/// could be a host or a member: it is a member if it follows a comma, or names a member that is not up.
 async fn take_address(args: &mut RetireArgs) -> Option<String> {
     let [.., before, last] = &args.words[..] else { return None };
     let address = last.parse().ok().filter(|_| !before.ends_with(','))?;
@@ -183,7 +187,7 @@ async fn take_address(args: &mut RetireArgs) -> Option<String> {
 
 /// Whether a node knows `argument` as a member that is not up.
 async fn is_absent(node: &Endpoint, argument: &str) -> bool {
-    // The password may be meant for another node, and this route needs none.
+    // Send no password: it may be meant for another node, and this route needs none.
     let node = node.without_password();
     let members = fetch(&node, Method::GET, "/members", Duration::ZERO).await.unwrap_or_default();
     // Do not mistake a port number for the prefix of a member's id.
@@ -217,6 +221,7 @@ pub(super) fn member(text: &str) -> Result<String, String> {
     }
 }
 
+/// Returns a string field of a JSON object, or `?`.
 fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     value.get(name).and_then(Value::as_str).unwrap_or("?")
 }

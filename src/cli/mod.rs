@@ -159,13 +159,15 @@ fn program() -> clap::Command {
     help::arrange(Cli::command())
 }
 
-/// Parses the command line, or exits. A command that names two nodes is refused, since it might stop the wrong one.
+/// Parses the command line, or exits. A command that names two nodes is refused, since it might act on the wrong one,
+/// and for example stop it.
 fn parse_command() -> Command {
     let arguments = usage::arguments();
     let is_short = arguments.iter().any(|argument| argument == "-h");
     let parser = if is_short { help::shorten(program()) } else { program() };
     let matches =
         parser.try_get_matches_from(arguments).unwrap_or_else(|error| usage::exit(&error));
+    // Find another argument that names a node beside `--http`. `status` is exempt, because its ADDR has the id `http`.
     let second_address = matches.subcommand().and_then(|(name, given)| {
         let is_typed = |id: &str| {
             given.ids().any(|it| it == id)
@@ -230,6 +232,7 @@ pub fn main() -> ExitCode {
         _ => "error",
     };
     let _flush_guard = terminal::FlushOnDrop;
+    // These commands run nodes for a long time, which a blocked terminal must not stall.
     if matches!(command, Command::Dev(_) | Command::Facetwit(_) | Command::Node(_)) {
         terminal::detach();
     }

@@ -75,7 +75,7 @@ pub(super) fn mode_or_address(text: &str) -> Result<ModeOrAddress, String> {
     text.parse().map(ModeOrAddress::Mode).map_err(|error| format!("{error}, or HOST:PORT"))
 }
 
-/// Points `peer` at the ADDR of `[MODE] [ADDR]` and returns the MODE.
+/// Resolves the arguments `[MODE] [ADDR]`: points `peer` at ADDR, and returns MODE.
 pub(super) fn select(
     peer: &mut HttpArgs,
     first: Option<ModeOrAddress>,
@@ -126,6 +126,7 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     let switched = fetch(&args.peer.http, Method::POST, &path, SWITCH_TIMEOUT);
     let answer = match future::or(switched, print_progress(&args)).await {
         Ok(answer) => answer,
+        // A switch that fails has an error status, but its body is still a report.
         Err(error) => match failed_switch(&error) {
             Some(report) => report,
             None => return error.report(&args.peer.http),
@@ -195,6 +196,7 @@ fn progress(strong: &Value) -> Option<String> {
     if !waits_for.is_empty() {
         return Some(format!("waiting for {}", waits_for.join(", ")));
     }
+    // `posture` says how the node answers requests.
     let is_held = strong.get("posture").and_then(Value::as_str) == Some("held");
     is_held.then(|| "client requests are paused".to_owned())
 }
@@ -226,6 +228,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     if !voters.is_empty() && (text("mode") != "eventual" || is_set("switching")) {
         let here = match strong.get("applied").and_then(Value::as_u64) {
             Some(slots) => format!("{} applied here", counted(slots, "slot")),
+            // This node does not apply the log itself. Show how many of the log's writes it holds.
             None => {
                 format!("{} of its {} here", number("held"), counted(number("written"), "write"))
             }

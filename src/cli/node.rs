@@ -1,4 +1,8 @@
 //! `quorumor node`: resolves the settings, starts one node with its listeners, and shuts it down cleanly.
+//!
+//! A setting that the flags and the `--config` file leave unset may come from two more places: from what `--create` or
+//! `--join` has *stored* in the data directory, and from the node's *siblings*, which are the other `--instance` nodes
+//! in the same folder.
 
 mod banner;
 pub(super) mod last_directory;
@@ -129,6 +133,7 @@ pub async fn run(args: NodeArgs) -> Exit {
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
+    // These futures run beside the node and never complete, so that only a signal ends `stop`.
     let notifies = Box::pin(async {
         notify::when_started(&opened.node).await;
         future::pending().await
@@ -152,6 +157,7 @@ pub async fn run(args: NodeArgs) -> Exit {
     }
     opened.resp.close().await;
     opened.http.close().await;
+    // Only after a clean stop, give the peers time to receive this node's last writes.
     if exit == Exit::Ok {
         opened.node.drain(DRAIN_TIME).await;
     }
@@ -170,10 +176,12 @@ fn disable_purge_delay_if_low_memory(limit: Option<usize>) {
     }
 }
 
-/// Gathers the settings from the flags, the file and the data directory.
+/// Gathers the settings from the flags, the file, the data directory and the siblings. This also carries out `--create`
+/// and `--join`.
 async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Exit> {
     let settings = args.settings.with_config_file(args.config.as_deref())?;
     check_free(&settings, args.create, args.join.is_some())?;
+    // Examine the directory for the banner before anything is stored in it.
     let is_new = settings.data_directory().is_some_and(last_directory::is_new);
     let kept = settings.data_directory().filter(|_| args.create).and_then(banner::kept_by_create);
     if args.join.is_none() {
@@ -184,8 +192,8 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
         join::resolve_settings(settings, args.join, JoiningProgram::Node).await?,
     );
     siblings::check_related(&settings)?;
-    // An in-memory node with an explicit `--listen` is a throwaway node, so a missing secret only causes a warning in
-    // its banner.
+    // A member that is started without its secret would run alone, so refuse that unless `--listen` names a host
+    // explicitly. An in-memory node with any `--listen` is a throwaway node, which only gets a warning in its banner.
     let is_member = settings.data_directory().is_some() || settings.listen.is_none();
     match (stored::missing_secret(&settings).filter(|_| is_member), settings.listen) {
         (Some(reason), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
@@ -196,8 +204,8 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     }
 }
 
-/// Refuses to start if the directory or the ports are in use. It passes if the settings are invalid, so that the later,
-/// more important error about them is reported instead.
+/// Refuses to start if the directory or the ports are in use. Reports nothing if the settings are invalid, so that the
+/// user sees that more important error first.
 fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exit> {
     let data = settings.data_directory();
     let brings_secret = creates || joins || settings.secret_file.is_some();
@@ -251,6 +259,7 @@ pub(super) async fn wait_for_end(node: &Node, stop: impl Future<Output = ()>) ->
         future::or(stop, node.left()).await;
         Exit::Ok
     };
+    // `gave_way` completes if an older node turns out to have this node's identity.
     let duplicate_identity = async { Exit::Refused.because(node.gave_way().await) };
     let halted = async { Exit::Refused.because(node.halted().await) };
     future::or(ended, future::or(duplicate_identity, halted)).await
@@ -274,6 +283,7 @@ pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
     Ok(node)
 }
 
+/// Starts the node and opens its Redis and HTTP listeners.
 async fn open(settings: &Settings) -> Result<ServingNode, Exit> {
     let access = http_access(settings)?;
     let tls = client_tls(settings)?;
@@ -293,6 +303,7 @@ async fn open(settings: &Settings) -> Result<ServingNode, Exit> {
     let address = settings.resp();
     let resp = RespListener::open_with(node.clone(), address, resp_settings, tls.clone(), threads)
         .map_err(|error| bind_error("--resp", &with_sources(&error)))?;
+    // `client_files` is the number of clients that the limit on open files has room for.
     match crate::system::client_files() {
         0 => {
             return Err(Exit::Failed.because(format!(
@@ -377,6 +388,7 @@ fn bytes(size: ByteSize) -> usize {
     usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
 }
 
+/// Validates `--max-value`. `None` selects the default, and so does a size of 0.
 fn value_limit(settings: &Settings) -> Result<Option<ByteSize>, InvalidSetting> {
     let limit = ByteSize::b(VALUE_BYTES_MAX as u64);
     match settings.max_value.filter(|size| size.as_u64() > 0) {
@@ -387,6 +399,7 @@ fn value_limit(settings: &Settings) -> Result<Option<ByteSize>, InvalidSetting> 
     }
 }
 
+/// Loads the `--profile` that the node emulates on its links, if there is one.
 fn emulation(settings: &Settings) -> Result<Option<Emulation>, InvalidSetting> {
     let Some(name) = &settings.profile else { return Ok(None) };
     let profile = net::load_profile(name).map_err(InvalidSetting::usage)?;
@@ -423,6 +436,7 @@ pub(super) fn name_problem(flag: &str, name: Option<&str>) -> Option<InvalidSett
     Some(InvalidSetting::usage(format!("{flag} cannot be used: {problem}")))
 }
 
+/// Checks that the directory of `--ready-file` exists, or will be created as a part of the data directory's path.
 fn ready_file_problem(settings: &Settings) -> Option<InvalidSetting> {
     let parent = settings.ready_file.as_ref()?.parent()?;
     let is_created =
@@ -452,6 +466,7 @@ fn layout(settings: &Settings) -> Result<Option<Layout>, InvalidSetting> {
     parse::layout(settings.shards, settings.replicas).map_err(InvalidSetting::usage)
 }
 
+/// Validates `--advertise`.
 fn advertised(settings: &Settings) -> Result<Option<(String, u16)>, InvalidSetting> {
     let Some(address) = &settings.advertise else { return Ok(None) };
     let ip = address.host.parse::<IpAddr>();
@@ -471,6 +486,7 @@ fn second_secret(settings: &Settings) -> Result<Option<Secret>, InvalidSetting> 
     Secret::read(path).map(Some).map_err(|error| InvalidSetting::new(Exit::Refused, error))
 }
 
+/// Returns the storage settings, or `None` for a node that runs in memory.
 fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, InvalidSetting> {
     let durability = settings.durability.unwrap_or_default();
     if durability == Durability::None {
@@ -501,10 +517,12 @@ fn client_tls(settings: &Settings) -> Result<Option<Tls>, InvalidSetting> {
     tls::load(certificate, key, settings.tls_ca_cert_file.as_deref()).map_err(InvalidSetting::usage)
 }
 
+/// Reads the password, and the rules on who needs it. The Redis listener uses them too.
 fn http_access(settings: &Settings) -> Result<HttpAccess, InvalidSetting> {
     let password = settings.requirepass_file.as_deref().map(read_password).transpose();
     let password = password
         .map_err(|error| InvalidSetting::new(error.exit(), error))?
+        // Accept the password both as decoded text and as the file's raw bytes.
         .map(|file| Password::new(&file.decoded).or(&file.raw));
     let authenticates_local = settings.http_auth == Some(HttpAuth::Always);
     if authenticates_local && password.is_none() {

@@ -1,4 +1,5 @@
-//! `quorumor orphans`: the writes that a returning member has set aside.
+//! `quorumor orphans`: lists, applies or dismisses *orphans*. These are writes that a member made while it was away,
+//! and that it has set aside on its return because they could not merge.
 //!
 //! The node streams one orphan per line, and each line is printed as it arrives, because the list may not fit into
 //! memory.
@@ -88,6 +89,7 @@ async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
     let (_connection, mut body) = open_stream(&args.peer.http, Method::POST, path).await?;
     let (mut buffer, mut written, mut has_conflicts) = (BytesMut::new(), Ok(()), false);
     while let Some(json) = next_line(&mut body, &mut buffer).await? {
+        // Each line names a skipped key, except the last, which has the totals `applied` and `remaining`.
         let line: Value = serde_json::from_slice(&json)?;
         let number = |name: &str| line.get(name).and_then(Value::as_u64);
         let text = match number("applied") {
@@ -97,6 +99,7 @@ async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
         };
         written = written.and_then(|()| io::stdout().write_all(text.as_bytes()));
         let Some(remaining) = number("remaining") else {
+            // `--overwrite` helps with any reason but the size.
             has_conflicts |= line.get("reason").is_some_and(|reason| reason != "too-large");
             continue;
         };
@@ -155,7 +158,7 @@ async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
     Ok(stdout.write_all(summary.as_bytes()).and_then(|()| stdout.flush()))
 }
 
-/// Returns the next line of the response, including its newline. `buffer` buffers the bytes after that line.
+/// Returns the next line of the response, including its newline. The bytes after that line stay in `buffer`.
 async fn next_line(
     body: &mut Incoming,
     buffer: &mut BytesMut,
@@ -174,7 +177,7 @@ async fn next_line(
     Err(FetchError::Body("a line is too long".into()))
 }
 
-/// Formats one JSON line as text. Returns `None` for the lines with the list's brackets.
+/// Formats one line of the node's JSON array as text. Returns `None` for the lines with the array's brackets.
 fn line(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let json = json.trim_ascii_end();
     let json = json.strip_suffix(b",").unwrap_or(json);

@@ -1,5 +1,8 @@
 //! `quorumor restore`: restores a backup into a running node or a new data directory.
 //!
+//! By default the backup is posted to a node's HTTP API. `--as-new` writes its keys through the Redis listener instead
+//! (`import::backup`), and `--data` builds a data directory without any node.
+//!
 //! A file is validated in full before any of it is sent, so a damaged or truncated backup changes nothing. A pipe
 //! cannot be read twice, so after an error the command reports what it had already restored.
 
@@ -137,6 +140,7 @@ fn write_as_new(args: &RestoreArgs) -> Exit {
 
 /// Opens a backup so that it can be read twice. A pipe is copied to an unnamed temporary file.
 fn seekable(path: &Path) -> io::Result<File> {
+    // Only a regular file has a length.
     let (mut pipe, None) = source(path)? else { return File::open(path) };
     let mut file = tempfile::tempfile()?;
     io::copy(&mut pipe, &mut file)?;
@@ -195,13 +199,14 @@ fn create_directory(args: &RestoreArgs, data: &Path) -> Exit {
     }
 }
 
-/// Sends a backup to a peer.
+/// Posts the backup to a node, and prints the result.
 async fn send(args: RestoreArgs) -> Exit {
     let file = &args.file;
     let (mut reader, length) = match source(file) {
         Ok(opened) => opened,
         Err(error) => return unreadable(file, &error),
     };
+    // Check a regular file first, and then open it again.
     if length.is_some() {
         let checked = task::spawn_blocking(move || {
             let bar = bytes_bar(length);
@@ -238,6 +243,7 @@ async fn send(args: RestoreArgs) -> Exit {
         }
         Some(error) => Exit::Failed.because(format!("{error}; before the error: {counts}")),
         None => {
+            // `known` counts the values that the cluster had seen already, and `older` those that lost to newer data.
             if answer.counts.known + answer.counts.older > 0 {
                 eprintln!(
                     "Keys that were deleted or overwritten since the backup stay so. To bring deleted keys back, \
@@ -249,8 +255,8 @@ async fn send(args: RestoreArgs) -> Exit {
     }
 }
 
-/// Formats the result in keys. A collection can be restored in part, so values are counted where keys would not be
-/// exact.
+/// Formats the result. The node counts values, and a collection can be restored in part. So the text counts keys only
+/// if everything was restored, or if each key has one value.
 fn describe(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -> String {
     let (keys, values) = (counted(sent.keys, "key"), sent.values);
     let rest = format!("{known} already known, {older} superseded");
@@ -267,6 +273,7 @@ fn describe(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -
     }
 }
 
+/// Uploads the backup. A restore that fails midway still responds with its counts, so any status may have JSON.
 async fn post(
     args: &RestoreArgs,
     reader: Box<dyn Read + Send>,
@@ -292,6 +299,7 @@ async fn post(
     }
 }
 
+/// Turns the chunks into a request body, and advances `bar` as they are sent.
 fn body(chunks: Receiver<io::Result<Bytes>>, bar: indicatif::ProgressBar) -> Body {
     let frames = chunks.map(move |chunk| {
         let chunk = chunk?;

@@ -16,7 +16,7 @@ use super::settings::parse;
 use crate::server::{NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
 use crate::text::{counted, printable, with_id};
 
-/// How long one request waits for the cluster to settle, and so how often progress is printed.
+/// How long one request lets the node wait for the shards to settle, and so how often progress is printed.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the node may wait for the other nodes' reports on a slow link.
@@ -90,7 +90,8 @@ pub(super) async fn follow_moves<T>(node: &Endpoint) -> T {
     }
 }
 
-/// Fetches `/shards`, as JSON and, if the cluster is partitioned, decoded.
+/// Fetches `/shards`, as JSON and, if the cluster is partitioned, decoded. The node first waits up to `within` for the
+/// shards to settle.
 async fn fetch_shards(
     node: &Endpoint,
     within: Duration,
@@ -114,7 +115,8 @@ fn with_distinct_names(mut status: ShardsStatus) -> ShardsStatus {
     status
 }
 
-/// Prints the moves and notices to standard error, except for the lines of the previous call, which `last_progress` holds.
+/// Prints the notices (the cluster's problems) and the moves to standard error. Skips the lines that the previous call
+/// printed, which `last_progress` holds.
 fn print_progress(status: &ShardsStatus, last_progress: &mut String) {
     let moves = status.shards.iter().flat_map(|shard| {
         let moving = shard.replicas.iter().filter(|it| it.role != ReplicaRole::Serving);
@@ -129,12 +131,14 @@ fn print_progress(status: &ShardsStatus, last_progress: &mut String) {
     *last_progress = lines.join("\n");
 }
 
+/// Formats a summary line, a table of shards, a table of nodes, and the notices.
 fn page(status: &ShardsStatus) -> String {
     let is_moving =
         |shard: &&ShardStatus| shard.replicas.iter().any(|it| it.role != ReplicaRole::Serving);
     let is_forming = status.notices.iter().any(|it| it.kind == NoticeKind::Forming);
     let state = match status.shards.iter().filter(is_moving).count() {
         _ if is_forming => "the cluster is forming".to_owned(),
+        // `at_rest`: no move or switch is running or due, and every shard has its redundancy.
         _ if status.at_rest => "all in place".to_owned(),
         0 => "not all in place".to_owned(),
         moving => format!("{} moving", counted(moving, "shard")),
@@ -177,6 +181,7 @@ fn shard_row(shard: &ShardStatus, is_forming: bool) -> [String; 5] {
     ]
 }
 
+/// Formats a replica's name, with a `*` for the primary, and its state unless it is simply serving.
 fn replica(replica: &ReplicaStatus, shard: &ShardStatus) -> String {
     let primary = if shard.primary.as_ref() == Some(&replica.node) { "*" } else { "" };
     let state = match (replica.role, replica.percent) {

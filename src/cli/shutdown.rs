@@ -38,7 +38,7 @@ impl Shutdown {
             log::info!("shutting down on signal {signal:?}; send it again to exit immediately");
         }
         task::spawn(async move {
-            // A closing terminal sends SIGHUP more than once.
+            // Ignore further SIGHUPs, because a closing terminal sends more than one.
             if signals.any(|signal| !matches!(signal, Ok(Signal::Hup))).await {
                 super::terminal::flush();
                 std::process::exit(1);

@@ -2,6 +2,10 @@
 //!
 //! The scenario, the seed and the number of nodes determine a run. The same three give the same trace, byte for byte,
 //! on every machine. A failed run prints the command that replays it.
+//!
+//! A run's result is a `Verdict`, whose `fault` is the first violated invariant, not an injected fault. A `Story` is
+//! the run's trace. Some scenarios also report their `Coverage`: how much of the run was compared with a reference
+//! model.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -79,6 +83,8 @@ pub fn run(args: &SimulateArgs) -> Exit {
     }
 }
 
+/// Runs the seeds in parallel, and prints their results in order. Of several seeds, only the failed ones are described,
+/// unless `--trace` is set.
 fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     if args.list {
         for (name, description) in AnyScenario::list() {

@@ -1,4 +1,7 @@
 //! `quorumor status`: fetches a running node's status over HTTP, and prints it.
+//!
+//! The status is read as untyped JSON, so a field that a node of another release lacks is skipped or shown as `?`. Each
+//! `…_text` function formats one part of it.
 
 use std::time::Duration;
 
@@ -62,6 +65,7 @@ pub async fn run(args: StatusArgs) -> Exit {
     };
     let answer = match fetch(&node, Method::GET, &path, within).await {
         Ok(answer) => answer,
+        // The node did answer `await_node`, so losing it now counts as not converging.
         Err(error) if args.wait_converged.is_some() && error.exit() == Exit::Unreachable => {
             return Exit::NotConverged.because(format!("{node}: {error}"));
         }
@@ -110,6 +114,7 @@ fn status_text(status: &Value) -> String {
         lines.push(format!("writes       refused: {why}"));
     }
     lines.extend(memory_text(status));
+    // `filling` is the JSON name for resyncing.
     if status.get("filling").and_then(Value::as_bool) == Some(true) {
         lines.push("resync       in progress".to_owned());
     }
@@ -127,6 +132,7 @@ fn status_text(status: &Value) -> String {
     lines.extend(peers.iter().map(|peer| peer_text(status, peer)));
     lines.extend(absent_text(status));
     lines.extend(unlinked_text(status));
+    // The node's diagnosis goes first, followed by an empty line.
     lines.splice(..0, status["verdict"]["text"].as_str().map(|it| printable(it) + "\n"));
     lines.join("\n") + "\n"
 }
@@ -161,6 +167,7 @@ fn overview_text(status: &Value) -> Vec<String> {
             _ => format!("conflicts    {}", text("conflicts")),
         },
     ];
+    // Insert the layout and then the mode after the first two lines, `node` and `cluster`.
     if let Some(strong) = status.get("strong") {
         lines.splice(2..2, strong_text(strong));
     }
@@ -221,7 +228,7 @@ fn peer_text(status: &Value, peer: &Value) -> String {
     }
 }
 
-/// The peers that are not up, and the members that are gone.
+/// Lists the peers that are not up, and the members that have left or were retired.
 fn absent_text(status: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     let known = status.get("liveness").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -250,7 +257,7 @@ fn unlinked_text(status: &Value) -> Vec<String> {
     count.into_iter().chain(lines).collect()
 }
 
-/// Formats the progress of a full sync from a peer, if one is running.
+/// Formats the progress of a full sync from a peer (`fill` in the JSON), if one is running.
 fn sync_text(status: &Value) -> Option<String> {
     let progress = status.get("fill")?.as_object()?;
     let number = |name: &str| progress.get(name).and_then(Value::as_f64).unwrap_or_default();
@@ -292,10 +299,11 @@ fn orphans_text(status: &Value) -> Vec<String> {
     lines.collect()
 }
 
-/// Lists the members that block the collection of tombstones and expired keys.
+/// Formats the number of tombstones, and lists the members that block the collection of tombstones and expired keys.
 fn collection_text(status: &Value) -> Vec<String> {
     let Some(collection) = status.get("collection") else { return Vec::new() };
     let tombstones = collection.get("tombstones").and_then(Value::as_u64).unwrap_or_default();
+    // `retires` says whether enough members are up to retire absent ones automatically.
     let advice = match collection.get("retires").and_then(Value::as_bool) {
         Some(false) => {
             "; it stays a member until you run `quorumor retire`, because no majority is up"
@@ -314,6 +322,7 @@ fn collection_text(status: &Value) -> Vec<String> {
     });
     let lines: Vec<_> = lines.collect();
     let count = (tombstones > 0).then(|| format!("tombstones   {tombstones}"));
+    // `caution` warns a minority that retiring the others would make it a separate cluster.
     let caution = status["caution"].as_str().filter(|_| !lines.is_empty());
     count.into_iter().chain(lines).chain(caution.map(|it| format!("  {it}."))).collect()
 }

@@ -1,4 +1,8 @@
-//! The secret, the node's name and the shared settings that `--create` and `--join` keep in the data directory.
+//! The secret, the node's name and the shared settings that `--create` and `--join` keep in the data directory, so that
+//! later starts need no flags.
+//!
+//! `JoinFiles` names a secret file with its settings file. `JOINED` is the pair in use. `MERGING` comes from `--join
+//! --merge`, and replaces it once the merge has worked. *Shared* settings must be the same on all members.
 
 use std::fs;
 use std::path::Path;
@@ -36,8 +40,8 @@ impl JoinFiles {
             mut peer,
             ..
         } = Settings::read(&self.settings_file(data))?;
-        // The inviter is needed as a peer only until the first link. Before that the node knows no other member, and
-        // would start a cluster of its own.
+        // The stored peer is the inviter, which is needed only until the first link. Before that the node knows no
+        // other member, and without the inviter it would start a cluster of its own.
         if self == Self::JOINED && knows_members(data) {
             peer.clear();
         }
@@ -77,7 +81,7 @@ pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'
     })
 }
 
-/// Opens a directory, if it is free and can hide a secret from other accounts.
+/// Opens a data directory for storing a secret. Fails if it is in use, or cannot hide a file from other accounts.
 pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
     occupied::check_owner(data)?;
     let directory = Directory::open(data).map_err(|error| Exit::Failed.because(error))?;
@@ -181,6 +185,7 @@ pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
     let is_merging =
         |data: &&Path| settings.secret_file == Some(JoinFiles::MERGING.secret_file(data));
     let Some(data) = settings.data_directory().filter(is_merging) else { return };
+    // `is_open_to` means that the link carries writes in both directions.
     let is_replicating = || {
         let guard = node.home().lock();
         let shard = guard.shard();

@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 use crate::lock::{Condvar, Mutex};
 use crate::text::counted;
 
-/// About 10,000 log lines.
+/// The capacity of a queue: about 10,000 log lines.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
 /// How long an exit waits for a blocked output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a panicking thread waits for its message. An abort may follow, but the thread may also go on serving.
+/// How long a panicking thread waits for its message to be written. It must wait, because an abort may follow, but only
+/// briefly, because the thread may also go on serving.
 const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) static STDOUT: Stream = Stream::new(|bytes| {
@@ -33,16 +34,21 @@ static IS_DETACHED: AtomicBool = AtomicBool::new(false);
 
 /// An output behind a bounded queue.
 pub(super) struct Stream {
+    /// Performs the blocking write.
     sink: fn(&[u8]) -> io::Result<()>,
     queue: Mutex<Queue>,
+    /// Notified when a text is queued, and when the queue has been written out.
     changed: Condvar,
+    /// Whether the output thread could be started. The first `push` tries that.
     has_thread: OnceLock<bool>,
 }
 
 struct Queue {
     texts: VecDeque<Vec<u8>>,
     bytes: usize,
+    /// The lines that were dropped since the last text was written.
     dropped_lines: usize,
+    /// Whether the output thread is writing a text that it has taken from `texts`.
     is_writing: bool,
 }
 
@@ -97,6 +103,7 @@ impl Stream {
         Ok(())
     }
 
+    /// Queues a text, and drops the oldest ones if the queue is full.
     fn push(&'static self, text: &[u8]) {
         let spawn = || thread::Builder::new().name("output".to_owned()).spawn(|| self.drain());
         if !*self.has_thread.get_or_init(|| spawn().is_ok()) {
@@ -115,6 +122,7 @@ impl Stream {
         self.changed.notify_all();
     }
 
+    /// The output thread's loop. It writes without holding the lock, so that `push` never blocks.
     fn drain(&self) {
         let mut queue = self.queue.lock();
         loop {
@@ -188,6 +196,7 @@ mod tests {
         drop(blocked);
         STREAM.await_written(Instant::now() + Duration::from_secs(60));
 
+        // Each number must appear in order, or be covered by a notice of dropped lines.
         let (text, mut next) = (String::from_utf8(WRITTEN.lock().clone()).unwrap(), 0);
         for line in text.lines() {
             next += match line.strip_prefix("quorumor: dropped ") {

@@ -1,5 +1,8 @@
-//! Adjusts the arguments before clap parses them, and its errors afterwards. This accepts join codes typed with spaces
-//! and `set --wait` before the key, and keeps passwords out of errors.
+//! Adjusts the arguments before clap parses them, and clap's errors afterwards.
+//!
+//! - A join code may be typed with spaces between its groups of digits.
+//! - In `set --wait KEY VALUE`, clap would take KEY for the flag's optional time.
+//! - Errors must not repeat the password of a URL.
 
 use std::ffi::OsString;
 
@@ -15,6 +18,7 @@ pub(super) fn arguments() -> Vec<OsString> {
         let is_digit_group = !after_separator
             && argument.as_encoded_bytes().iter().all(|it| it.is_ascii_digit() || *it == b'-');
         match &mut all[..] {
+            // Append a further group of digits to the join code.
             [.., flag, code]
                 if is_digit_group
                     && (flag == "--join" || code.as_encoded_bytes().starts_with(b"--join=")) =>
@@ -41,6 +45,7 @@ pub(super) fn arguments() -> Vec<OsString> {
 pub(super) fn without_passwords(mut text: String) -> String {
     for argument in std::env::args_os() {
         let argument = argument.to_string_lossy();
+        // Look for `USER:PASSWORD@`, after a URL's scheme, after `--flag=`, or at the argument's start.
         let Some((before, _)) = argument.rsplit_once('@').filter(|(it, _)| it.contains(':')) else {
             continue;
         };
@@ -48,6 +53,7 @@ pub(super) fn without_passwords(mut text: String) -> String {
             .split_once("://")
             .or(before.split_once('=').filter(|_| argument.starts_with('-')));
         let secret = start.map_or(before, |(_, rest)| rest);
+        // The text may quote the argument as it is, or with the escapes of `Debug`.
         for form in [secret.to_owned(), secret.replace('\\', r"\\").replace('"', "\\\"")] {
             text = text.replace(&format!("{form}@"), "***@");
         }
@@ -57,8 +63,8 @@ pub(super) fn without_passwords(mut text: String) -> String {
 
 /// Prints the parser's error or help, and exits.
 pub(super) fn exit(error: &clap::Error) -> ! {
-    // clap reads a value such as `-hello` as `-h`. Exit with an error, so that this is not mistaken for a successful
-    // write.
+    // clap reads a value such as `-hello` as `-h`, and would print the help and succeed. For the commands that take
+    // keys and values, exit with an error instead, so that this is not mistaken for a successful write.
     let args = arguments();
     let takes_data = ["set", "get", "del", "keys", "watch", "call"].map(OsString::from);
     let is_plain_help = matches!(&args[..], [_, _, argument] if ["-h", "--help", "-V", "--version"].iter().any(|it| argument == it));

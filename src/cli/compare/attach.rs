@@ -1,4 +1,7 @@
 //! `quorumor compare --attach`: measures a running cluster through one node's HTTP API.
+//!
+//! That node is the *coordinator*. The lab's requests to the members are posted to its `/probe` route, and it forwards
+//! them over its links.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -18,6 +21,7 @@ use crate::msgpack;
 use crate::protocol::id::NodeId;
 use crate::server::rpc::{Request, Responses};
 
+/// Sends the lab's requests through the coordinator's HTTP API.
 impl Relay for Endpoint {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
         let within = requests.iter().map(|it| it.1.time_limit()).max().unwrap_or_default();
@@ -27,6 +31,7 @@ impl Relay for Endpoint {
                 .ok()
                 .filter(|responses: &Responses| responses.each.len() == requests.len())
                 .ok_or_else(version_mismatch),
+            // A node of another release may lack the route (404, 405), or be unable to decode the requests (400).
             Err(FetchError::Refused(status, _)) if matches!(status.as_u16(), 400 | 404 | 405) => {
                 Err(version_mismatch())
             }
@@ -48,7 +53,7 @@ fn version_mismatch() -> AttachError {
     AttachError::Refused("this needs a node of the same Quorumor version".to_owned())
 }
 
-/// Rejects named questions and flags that cannot be used on a running cluster.
+/// With `--attach`, rejects the flags and questions (predefined comparisons) that cannot be used on a running cluster.
 pub(super) fn check(options: &super::Options) -> Result<(), String> {
     if options.endpoint().is_none() {
         return Ok(());
@@ -56,6 +61,8 @@ pub(super) fn check(options: &super::Options) -> Result<(), String> {
     if let Some(question) = options.question()
         && let Attach::Never { why, .. } = question.attach
     {
+        // `replay` is a command that answers the question without `--attach`. It simulates a saved profile of this
+        // network, except for a question about peak throughput, which needs none.
         let (name, replay) = (question.name, question.replay());
         let save = if question.is_peak() { "" } else { "quorumor link test --save ours.toml\n  " };
         return Err(format!(
@@ -81,6 +88,7 @@ pub(super) fn check(options: &super::Options) -> Result<(), String> {
     Ok(())
 }
 
+/// Converts a failed measurement into its exit code and message.
 pub(in crate::cli) fn failure(endpoint: &Endpoint, error: &AttachError) -> (Exit, String) {
     let exit = match error {
         AttachError::TooLarge => Exit::Usage,
@@ -94,6 +102,7 @@ pub(in crate::cli) fn failure(endpoint: &Endpoint, error: &AttachError) -> (Exit
     (exit, format!("{endpoint}: {error}"))
 }
 
+/// Fetches the node's `/status`. An error names `flag` as the way to select another node.
 pub(super) async fn status(endpoint: &Endpoint, flag: &str) -> Result<Value, (Exit, String)> {
     let status = client::fetch(endpoint, Method::GET, "/status", Duration::ZERO).await;
     status
@@ -140,7 +149,8 @@ pub(super) async fn measure(
     result.map_err(|error| failure(endpoint, &error))
 }
 
-/// Returns the command that repeats the comparison, without the flags whose values come from the cluster.
+/// Returns the command that repeats the comparison, without the flags whose values come from the cluster. An empty axis
+/// means that the user did not give its flag.
 pub(super) fn command_line(endpoint: &dyn Display, attached: &Attached<'_>) -> String {
     let axes = attached.axes;
     let command = axes.command_line(attached.config, |flag| match flag {

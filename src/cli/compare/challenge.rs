@@ -1,5 +1,5 @@
-//! `compare --challenge`: grades users' programs on a Gossip Glomers exercise. They run one at a time, and a failure
-//! does not stop the others.
+//! `compare --challenge`: grades users' node programs on an exercise of Gossip Glomers, the distributed systems
+//! challenges that are built on Maelstrom. The programs run one at a time, and one that fails does not stop the others.
 
 use futures_lite::{StreamExt, future};
 
@@ -38,6 +38,7 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
         progress.inc(1);
     }
     progress.finish_and_clear();
+    // After a signal, the unfinished programs still get a row, which shows an error.
     let skipped = programs[grades.len()..].iter();
     grades.extend(skipped.map(|name| Grade::of(&challenge, name, Err("interrupted".to_owned()))));
     let sheet = GradeSheet { challenge, topology, seed, grades };
@@ -49,7 +50,7 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
     }
 }
 
-/// Checks the flags, and returns the topology to offer.
+/// Checks the flags, and returns the topology that the programs are told to use.
 fn check(options: &Options) -> Result<Topology, String> {
     check_distinct("--program", &options.more.program).map_err(|it| it.to_string())?;
     if options.outputs().filter(|path| is_dash(path)).count() > 1 {
@@ -63,6 +64,7 @@ fn check(options: &Options) -> Result<Topology, String> {
     }
 }
 
+/// Prints the grades, and writes the requested JSON and CSV. Returns the exit code of printing.
 fn write(options: &Options, sheet: &GradeSheet) -> Result<Exit, String> {
     let mut printed = Exit::Ok;
     if options.outputs().any(|path| is_dash(path)) {

@@ -1,4 +1,5 @@
-//! The comparison that the dashboard runs: `compare --attach --quick` of both modes, inside the node.
+//! The comparison that the dashboard offers: the equivalent of `compare --attach --quick` in both modes. It runs inside
+//! the node, so its requests to the members need no HTTP.
 
 use clap::{Args, FromArgMatches};
 use futures_lite::future::{self, Boxed};
@@ -26,6 +27,7 @@ impl Relay for Node {
 /// Measures the cluster of `node` and returns the HTML report.
 pub(in crate::cli) fn compare(node: Node, progress: Progress) -> Boxed<Result<String, String>> {
     Box::pin(async move {
+        // Parse the fixed flags, to get the same defaults as the command line.
         let command = CompareArgs::augment_args(clap::Command::new("compare").no_binary_name(true));
         let args = CompareArgs::from_arg_matches(&command.get_matches_from(FLAGS));
         let mut config = args.expect("fixed flags").config().expect("fixed flags");
@@ -35,12 +37,15 @@ pub(in crate::cli) fn compare(node: Node, progress: Progress) -> Boxed<Result<St
                 progress(format!("Measuring {} mode.", point.configuration.consistency))
             }
         };
+        // An attached comparison measures only the cluster's current mode, unless the axes list the modes (`levels`).
         let levels = config.consistency.iter().map(|mode| (*mode).into()).collect();
         let axes = Axes { levels, ..Axes::default() };
         let attached =
             Attached { coordinator: node.id(), config: &config, axes: &axes, report: &report };
+        // The report shows a command that repeats it, with a placeholder for this node's address.
         let command = Some(super::attach::command_line(&"HTTP_ADDR", &attached));
         let mut measured = Measurements { command, ..Measurements::default() };
+        // `future::pending` takes the place of Ctrl-C: nothing interrupts this comparison.
         let result = Box::pin(attached.measure(&node, future::pending(), &mut measured)).await;
         result.map_err(|error| format!("The comparison failed: {error}."))?;
         config.interval = node.config().interval;

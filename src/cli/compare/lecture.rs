@@ -1,4 +1,7 @@
 //! `compare lecture`: runs every *question* (a named, predefined comparison) in turn, and writes one combined report.
+//!
+//! Some questions are left out, and the report says so. A simulation cannot measure peak throughput. With `--attach`, a
+//! question must work on a running cluster and be *unattended*: nobody has to stop a machine by hand.
 
 use std::ffi::OsStr;
 use std::io;
@@ -18,6 +21,7 @@ use crate::system::{Signal, Signals};
 
 /// The flags that apply to every question.
 const FLAGS: [&str; 8] = ["html", "json", "simulate", "runs", "seed", "deadline", "quick", "short"];
+/// The further flags that are allowed with `--attach`, beginning with that flag itself.
 const ATTACHED_FLAGS: [&str; 4] = ["attach", "consistency", "instance", "password-file"];
 
 pub(super) async fn run(options: &Options) -> Exit {
@@ -54,6 +58,7 @@ pub(super) async fn run(options: &Options) -> Exit {
             left_out.extend(questions.extract_if(.., |it| it.name == "gossip"));
             lecture.notes.push(format!("Left out: gossip, as {}.", AttachError::NoGossip));
         }
+        // For each question that is left out, the report shows a command that answers it without `--attach`.
         lecture.replays = left_out.iter().map(|it| (it.title().to_owned(), it.replay())).collect();
     } else {
         eprintln!("Each question takes up to 2 minutes. Ctrl-C keeps the finished ones.");
@@ -69,6 +74,7 @@ pub(super) async fn run(options: &Options) -> Exit {
             lecture.add(json);
             has_converged &= is_ok;
         });
+        // A signal that arrived during the question ends the lecture. An unanswered question counts as missing.
         let remaining = &questions[index + usize::from(answered.is_ok())..];
         if future::poll_once(signals.next()).await.is_some() && !remaining.is_empty() {
             errors.push(format!("The lecture was interrupted. Missing: {}.", names(remaining)));
@@ -86,6 +92,7 @@ pub(super) async fn run(options: &Options) -> Exit {
     }
 }
 
+/// Rejects the flags that do not apply to all questions, and invalid values and outputs, before any question runs.
 fn check(options: &Options) -> Result<(), String> {
     let known =
         [&FLAGS[..], &ATTACHED_FLAGS[..options.endpoint().map_or(1, |_| ATTACHED_FLAGS.len())]]
@@ -101,6 +108,7 @@ fn check(options: &Options) -> Result<(), String> {
 /// Runs one question. Returns its JSON report, and whether the cluster converged.
 async fn run_question(question: &Question, given: &Options) -> Result<(String, bool), String> {
     let mut given = given.clone();
+    // Only eventual mode gossips, so this question ignores the other values of `--consistency`.
     if question.name == "gossip" {
         given
             .lists
@@ -132,6 +140,7 @@ fn write(options: &Options, lecture: &Lecture) -> Result<Exit, String> {
         options,
         &|columns| brief::lecture(lecture, &reports, columns.unwrap_or(COLUMNS_DEFAULT)),
         &|| json_text(lecture),
+        // A lecture has no CSV form, and `check` has rejected `--csv`.
         &|_| Err(io::ErrorKind::Unsupported.into()),
         &|| handout::lecture(lecture, &reports),
     )

@@ -1,4 +1,6 @@
-//! Runs a comparison at a fixed rate of writes, and writes its report.
+//! The usual kind of `compare`: measures clusters under a fixed rate of writes, and writes the report.
+//!
+//! With `--attach` the cluster is a running one. Otherwise `runs` executes the plan in this process.
 
 use super::runs::export_failed;
 use super::{
@@ -13,6 +15,7 @@ use crate::lab::results::finished::Measurements;
 use crate::lab::summary::baseline::Baseline;
 use crate::lab::summary::saved::Comparison;
 
+/// An exit code with its message.
 type Failure = (Exit, String);
 
 pub(super) async fn run(options: &Options) -> Exit {
@@ -52,6 +55,7 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
             .err()
             .map(|error| (Exit::Failed, error)),
     };
+    // A failure before the first finished run leaves nothing to report.
     if let Some(failure) = failed.take_if(|_| measured.runs.is_empty()) {
         return Err(failure);
     }
@@ -62,6 +66,7 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
     if failed.is_some() {
         measured.notes.push("The comparison is incomplete; only completed runs are shown.".into());
     }
+    // Move the runs' remaining per-write traces into `--export`, or drop them without it.
     let exported = measured.runs.iter_mut().try_for_each(|run| Export::take(export.as_mut(), run));
     let report = Report::of(&plan.config, measured, &args.fail_if, baseline.as_ref());
     let exported = exported.and(export.map_or(Ok(()), |it| it.finish(&Comparison::of(&report))));
@@ -69,6 +74,8 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
 }
 
 fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
+    // `columns` is the terminal's width, or `None` for a pipe or file. A terminal gets the short table, and so does a
+    // question (a predefined comparison) or `--short`. `--wide` always selects the full table.
     let text = |columns| match columns {
         Some(columns) if !options.more.wide => report.brief(columns),
         None if options.more.short || options.more.question.is_some() && !options.more.wide => {

@@ -7,13 +7,15 @@ use super::Options;
 use crate::lab::questions::{LECTURE, Question};
 use crate::lab::summary::lecture;
 
+/// Returns the parser of NAME, which accepts each question's name, and `lecture` for all of them.
 pub(super) fn names() -> PossibleValuesParser {
     let questions = LECTURE.map(|it| PossibleValue::new(it.name).help(it.title()));
     let all = PossibleValue::new(lecture::KIND).help("All of these, for a handout with --html");
     PossibleValuesParser::new(questions.into_iter().chain([all]))
 }
 
-/// Returns the user's options, plus the question's default for each flag that was not given.
+/// Returns the user's options, plus the question's default for each flag that was not given. It appends those defaults
+/// to the user's arguments, and parses the whole command line again.
 pub(super) fn with_defaults(
     question: &Question,
     user_options: &Options,
@@ -28,10 +30,12 @@ pub(super) fn with_defaults(
         parser.try_get_matches_from(arguments).and_then(|it| Options::from_arg_matches(&it));
     let mut options = parsed.map_err(|error| {
         let text = error.to_string();
+        // Keep only the first paragraph of clap's error, without its usage text.
         let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
         user_options.explain(cause)
     })?;
     options.more.question = Some(question.name.to_owned());
+    // A *contrast* is a default strategy that is measured only for reference. The user's own strategies have none.
     options.lists.has_contrast =
         question.adds_contrast(user_options.endpoint().is_some()) && !given.contains(&"strategies");
     Ok(options)
@@ -49,6 +53,7 @@ pub(super) fn argument_order_hint(options: &Options) -> Option<String> {
 }
 
 impl Options {
+    /// Returns the question that NAME selects; `None` without a name, and for `lecture`.
     pub(super) fn question(&self) -> Option<&'static Question> {
         Question::named(self.more.question.as_deref()?)
     }

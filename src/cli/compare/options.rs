@@ -1,5 +1,11 @@
-//! All flags of `quorumor compare`: the released [`CompareArgs`], whose fields cannot change, and the flags added
-//! since.
+//! All flags of `quorumor compare`. `Options` combines three parts:
+//!
+//! - `args`: the released `CompareArgs`, whose fields cannot change without breaking the public API.
+//! - `more`: the flags that `CompareArgs` lacks.
+//! - `lists`: the values of those flags of `CompareArgs` that accept more than their fields can hold. For example, the
+//!   field `rate` is one number, but `--rate` takes a list.
+//!
+//! An *axis* is a flag with a list of values to compare, and a *question* is a named, predefined comparison.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -19,6 +25,8 @@ use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::strong::VOTERS_MAX;
 
+// The `mut_arg` attributes widen the flags of `CompareArgs`. A `Level` is a mode with an optional guarantee, and a
+// `Method` is any gossip strategy.
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(Level)).help(CONSISTENCY_HELP)))]
 #[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(Method)).help(STRATEGIES_HELP)))]
@@ -45,6 +53,7 @@ const STRATEGIES_HELP: &str = "Gossip strategies: push, pull or push-pull, with 
     write at once, or classic- for rounds in step with --fanout random partners (1 by default); or \
     rumor:K, which loses interest with probability 1/K [default: eager+push-pull,push-pull]";
 
+/// Lets `--interval`, `--fanout` and `--rate` take a comma-separated list.
 fn with_lists(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
         "interval" | "fanout" | "rate" => {
@@ -59,13 +68,13 @@ fn with_lists(arg: Arg) -> Arg {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Lists {
     pub(super) axes: Axes,
-    /// A warning for each list that could be meant as one number with a thousands separator.
+    /// A warning for each list that could be meant as one number with a thousands separator, such as `--rate 1,000`.
     pub(super) ambiguous: Vec<String>,
     /// The ids of the flags on the command line.
     pub(super) given_ids: Vec<String>,
     /// Each value on the command line, as the flag's name and a complete `--flag=value` argument.
     pub(super) arguments: Vec<(String, OsString)>,
-    /// See [`Question::adds_contrast`](crate::lab::questions::Question::adds_contrast).
+    /// Whether a question's default strategies include some only for reference, which `--fail-if` does not judge.
     pub(super) has_contrast: bool,
 }
 
@@ -75,6 +84,7 @@ impl FromArgMatches for Lists {
     }
 
     fn from_arg_matches_mut(matches: &mut ArgMatches) -> Result<Self, clap::Error> {
+        /// Returns a flag's values, or none if it has only its default.
         fn given<T: Copy + Send + Sync + 'static>(matches: &ArgMatches, flag: &str) -> Vec<T> {
             let values = matches
                 .get_many(flag)
@@ -83,6 +93,7 @@ impl FromArgMatches for Lists {
         }
         let ambiguity_warning = |flag: &str| {
             let all: Vec<_> = matches.get_raw(flag)?.filter_map(|it| it.to_str()).collect();
+            // A thousands separator would be followed by exactly three digits.
             let is_ambiguous = all.len() > 1 && all[1..].iter().all(|it| it.len() == 3);
             is_ambiguous.then(|| {
                 format!(
@@ -100,6 +111,7 @@ impl FromArgMatches for Lists {
             ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine)).collect();
         let arguments = given_arguments(matches);
         let axes = Axes {
+            // Remove these two from the matches, because `CompareArgs` would read them as its narrower types.
             levels: matches.remove_many("consistency").into_iter().flatten().collect(),
             methods: matches.remove_many("strategies").into_iter().flatten().collect(),
             intervals: given(matches, "interval"),
@@ -115,6 +127,7 @@ impl FromArgMatches for Lists {
     }
 }
 
+/// Rebuilds the command line for `Lists::arguments`, with one `--flag=value` per value and without NAME.
 fn given_arguments(matches: &ArgMatches) -> Vec<(String, OsString)> {
     let mut arguments = Vec::new();
     for flag in Options::augment_args(Command::new("compare")).get_arguments() {
@@ -132,6 +145,7 @@ fn given_arguments(matches: &ArgMatches) -> Vec<(String, OsString)> {
     arguments
 }
 
+/// `Lists` defines no flags of its own. It only reads those of `CompareArgs`.
 impl Args for Lists {
     fn augment_args(command: Command) -> Command {
         command
@@ -273,16 +287,21 @@ fn voters(text: &str) -> Result<usize, String> {
     ))
 }
 
+/// Parses a percentage. Only 0 may lack the `%` sign, because a bare 0.5 could also mean a fraction.
 fn loss(text: &str) -> Result<f64, String> {
     let number = text.trim().strip_suffix('%').or(Some(text.trim()).filter(|it| *it == "0"));
     let percent =
         number.and_then(|it| it.trim().parse::<f64>().ok()).filter(|it| (0.0..=50.0).contains(it));
+    // `abs` turns -0 into 0.
     percent.map(f64::abs).ok_or("expected a percentage from 0% to 50%, such as 5%".to_owned())
 }
 
+/// For callers of the public `compare::run`, which have no command line.
 impl From<CompareArgs> for Options {
     fn from(args: CompareArgs) -> Self {
         let levels = args.consistency.iter().map(|mode| (*mode).into()).collect();
+        // Treat the load's parameters as given, so that a baseline does not replace them. `keys` and `values` always
+        // count as given, because their defaults cannot be told from the caller's values.
         let load = [
             args.writes.and(Some("writes")),
             args.rate.and(Some("rate")),

@@ -1,4 +1,7 @@
 //! `compare --peak`, which measures the highest throughput: checks its flags, executes the runs and writes the report.
+//!
+//! Each node is a process, and closed-loop clients keep it busy for a fixed time. A *setup* is one combination of mode,
+//! workload, layout, nodes and threads.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -48,17 +51,20 @@ const NODES_MAX: usize = 32;
 /// The maximum total size of all replicas' values, which must fit a laptop's memory along with the nodes' buffers.
 const DATA_BYTES_MAX: u64 = 1_000_000_000;
 
-/// Clients repeat a sequence with 100 requests per key, within these bounds.
+/// Clients repeat a prepared sequence of requests. Its length is this many per key, within the two bounds.
 const SEQUENCE_REQUESTS_MIN: usize = 5_000;
 const SEQUENCE_REQUESTS_MAX: usize = 100_000;
 
+/// How long one run applies its load, normally and with `--quick`.
 const DURATION: Duration = Duration::from_secs(2);
 const DURATION_QUICK: Duration = Duration::from_millis(500);
 
+/// The validated measurement: what to run, and how often.
 struct Plan {
     setups: Vec<Setup>,
     load: Load,
     runs: usize,
+    /// The command that repeats the measurement.
     command: String,
     notes: Vec<String>,
 }
@@ -98,6 +104,7 @@ pub(super) async fn measure(options: &Options) -> Result<Report, String> {
 }
 
 impl Plan {
+    /// Validates the flags, applies the defaults, and lists every combination of their values.
     fn of(options: &Options) -> Result<Self, String> {
         let Options { args, more, lists } = options;
         check_flags(options)?;
@@ -108,6 +115,7 @@ impl Plan {
         let workloads = given_or_default(&more.workload, &[Mix::YcsbA, Mix::YcsbC]);
         let sizes = given_or_default(
             args.nodes.as_deref().unwrap_or_default(),
+            // A comparison of thread counts runs on one node by default.
             if more.threads.len() > 1 { &[1] } else { &[1, 3, 6] },
         );
         let mut threads = given_or_default(&more.threads, &[1]);
@@ -138,6 +146,7 @@ impl Plan {
         let (keys, value_bytes, seed, deadline) =
             (args.keys, args.values, args.seed, args.deadline);
         let duration = if args.quick { DURATION_QUICK } else { DURATION };
+        // Here the default is one run, not that of `CompareArgs`.
         let runs = if options.is_given("runs") { args.runs } else { 1 };
         let mut command = format!(
             "quorumor compare --peak --consistency {} --workload {} --nodes {} --threads {} --keys {keys} \
@@ -188,6 +197,7 @@ impl Plan {
     }
 }
 
+/// Returns the caveats for the report. Its *projection* extrapolates the measured rate to cores that are not shared.
 fn notes(setups: &[Setup]) -> Vec<String> {
     let locks =
         |it: &Setup| it.workload.read_share() < 1.0 || it.consistency == Consistency::Strong;
@@ -209,6 +219,7 @@ fn check_flags(options: &Options) -> Result<(), String> {
             FLAGS.join(", --")
         ));
     }
+    // The values of `--consistency` with a guarantee are `session` and `majority`.
     if options.lists.axes.levels.iter().any(|it| it.guarantee.is_some()) {
         return Err("--peak takes only eventual and strong for --consistency".to_owned());
     }
@@ -232,6 +243,7 @@ fn check_values(
         .iter()
         .try_for_each(|it| check_bounds("--nodes", *it, 1, NODES_MAX, "nodes with --peak"))?;
     check_bounds("--keys", args.keys, 1, SEQUENCE_REQUESTS_MAX, "keys with --peak")?;
+    // Build the usual configuration only for its checks of the remaining numbers.
     args.config()?;
     check_distinct("--workload", workloads)?;
     check_distinct("--threads", threads)?;

@@ -1,7 +1,11 @@
 //! Turns the flags of `quorumor compare` into a plan: applies the defaults, and checks bounds and contradictions.
 //!
 //! An *axis* is a parameter with a list of values, and a *point* is one combination of values to measure. A *question*
-//! is a named, predefined comparison.
+//! is a named, predefined comparison. A *store* is an external Redis-protocol system (`--against`), and a *program* is
+//! a user's own node for Maelstrom's broadcast protocol (`--program`).
+//!
+//! In `Axes`, `levels` holds `--consistency`, `methods` holds `--strategies` and `mixes` holds `--workload`. An empty
+//! list means that the flag was not given.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +39,8 @@ const POINTS_MAX: usize = 2_000;
 /// The default rate with `--missed`, where the load only prepares the measurement.
 const CATCH_UP_RATE: f64 = 5_000.0;
 
-/// The default rate with `--program`: that of Gossip Glomers 3d, where half of 100 operations are reads.
+/// The defaults with `--program`. The rate is that of the exercise Gossip Glomers 3d: 100 operations per second, half
+/// of which are reads.
 const PROGRAM_RATE: f64 = 50.0;
 const PROGRAM_WRITES: usize = 250;
 
@@ -52,14 +57,15 @@ const READ_AT_WRITES: usize = 100;
 const SWEEP_NODES_MAX: usize = 256;
 const SWEEP_WRITES: usize = 100;
 
-/// How long the `voters` question waits for a cluster that may have lost its majority. It adds `FAILOVER_HOPS` link
-/// latencies, enough for several failovers.
+/// The `voters` question stops nodes until the majority is lost, so it waits only briefly for convergence: for
+/// `VOTERS_DEADLINE` plus `FAILOVER_HOPS` link latencies, which is enough for several failovers.
 const VOTERS_DEADLINE: Duration = Duration::from_secs(2);
 const FAILOVER_HOPS: u32 = 300;
 
 /// The machine's memory to assume if the system does not report it.
 const MEMORY_ASSUMED: u64 = 16 << 30;
 
+/// A validated comparison: everything that is needed to execute its runs.
 pub(super) struct Plan {
     pub(super) config: CompareConfig,
     pub(super) axes: Axes,
@@ -71,6 +77,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// Builds the plan for these flags. Load parameters that the user did not give may come from the `baseline`.
     pub(super) fn of(options: &Options, baseline: Option<&Baseline>) -> Result<Self, String> {
         let (more, is_attached) = (&options.more, options.endpoint().is_some());
         let mut axes = requested_axes(options)?;
@@ -99,6 +106,7 @@ impl Plan {
                 .topology
                 .check(point.configuration.nodes, &point.configuration.profile)?;
         }
+        // Only the points whose strategy uses the fan-out get a value from its list. Reject a list that none uses.
         if axes.fanouts.len() > 1
             && !is_attached
             && points.iter().all(|it| it.config.fanout == config.fanout)
@@ -115,6 +123,7 @@ impl Plan {
         Ok(Self { config, axes, points, stores, notes })
     }
 
+    /// Estimates how long all runs take together.
     pub(super) fn expected_duration(&self) -> Duration {
         let once = self
             .points
@@ -129,6 +138,8 @@ impl Plan {
         let is_load_flag = |flag: &str| {
             ["writes", "rate", "values", "runs", "seed", "deadline", "even"].contains(&flag)
         };
+        // With `--against` only the load's flags apply. `--writes` is left out with `--missed`, which conflicts with
+        // it.
         let mut command = self.axes.command_line(&self.config, |flag| {
             if self.stores.is_empty() {
                 flag != "writes" || self.axes.missed.is_empty()
@@ -164,12 +175,14 @@ fn requested_axes(options: &Options) -> Result<Axes, String> {
         missed: more.missed.clone(),
         clocks: more.clock.clone(),
         layout: parse::layout(more.shards, replicas)?,
+        // In `failover`, a node that is going to fail has clients until it does.
         keeps_clients: more.question.as_deref() == Some("failover"),
         ..options.lists.axes.clone()
     })
 }
 
-/// Applies those defaults of a question that depend on the network profiles.
+/// Applies those defaults of a question that depend on the network profiles: the deadline of `voters`, and for
+/// `partition` a network split in each profile that has none.
 fn apply_profile_defaults(options: &Options, config: &mut CompareConfig) {
     match options.more.question.as_deref() {
         Some("voters") if !options.is_given("deadline") => {
@@ -220,16 +233,17 @@ fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
     Ok(())
 }
 
-/// Drops the failure counts that would leave a smaller cluster without a node. For the largest size, such a count
-/// stays, and validation rejects it.
+/// Drops the points in which `--down N` would stop every node of one of the smaller clusters. A point whose N would
+/// stop even the largest cluster stays, so that `check_point` reports the mistake.
 fn drop_total_failures(points: &mut Vec<Point>) {
     let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
     points.retain(|it| !(it.configuration.nodes..largest).contains(&it.conditions.down));
 }
 
-/// Applies the defaults for large clusters to the points of strong mode. Returns a note if any are left out.
+/// Under the reduced defaults for large clusters, drops the points of strong mode that do not fit into memory. Returns
+/// a note if strong mode is missing at any size.
 fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
-    // With `--fail-if`, large clusters keep strong mode by default, but only at the sizes that fit into memory.
+    // Those defaults have strong points only with `--fail-if`; otherwise `build_config` has left the mode out.
     let is_large =
         has_large_defaults(args, axes) && axes.voters.is_empty() && !axes.varies_gossip();
     let all = points.len();
@@ -258,8 +272,10 @@ fn has_large_defaults(args: &CompareArgs, axes: &Axes) -> bool {
     args.nodes.iter().flatten().any(|nodes| *nodes > SWEEP_NODES_MAX) && axes.levels.is_empty()
 }
 
-/// Like [`CompareArgs::config`], but a comparison that varies a specific axis gets shorter default lists, to limit the
-/// combinations.
+/// Like `CompareArgs::config`, but with defaults that suit the axes.
+///
+/// Large clusters get fewer modes, profiles and writes. A *focused* comparison, which varies more than modes and
+/// strategies, gets one profile, strategy and size by default, to limit the combinations.
 fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsError> {
     let mut args = CompareArgs {
         consistency: vec![Consistency::Eventual, Consistency::Strong],
@@ -276,6 +292,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     // Programs are measured by polling, which is too coarse for the latencies of a LAN.
     let profile = if axes.programs.is_empty() { "lan" } else { "glomers" };
     args.profiles.get_or_insert_with(|| vec![profile.to_owned()]);
+    // Some flags bring their own default load. The user's value wins, and then the first default that applies.
     args.rate = args.rate.or(axes.missed.first().map(|_| CATCH_UP_RATE));
     args.rate = args.rate.or(axes.programs.first().map(|_| PROGRAM_RATE));
     args.writes = args.writes.or(axes.programs.first().map(|_| PROGRAM_WRITES));
@@ -296,8 +313,9 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
         config.consistency = vec![Consistency::Strong];
     }
     let size = match axes.layout {
-        // With 3 copies, each node holds half of the keys.
+        // With twice as many nodes as replicas, each node holds half of the keys.
         Some(layout) => 6.max(2 * layout.replicas()),
+        // Nine nodes make a square grid.
         None if !axes.topologies.is_empty() => 9,
         None if appends => 3,
         None => 5,
@@ -307,6 +325,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     {
         links.nodes = vec![size];
     }
+    // Each replica needs its own node. With `--missed`, one more node is absent during the load.
     let needed =
         axes.layout.map_or(0, |layout| layout.replicas() + usize::from(!axes.missed.is_empty()));
     if let Some(nodes) =
@@ -319,8 +338,8 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     Ok(config)
 }
 
-/// Fills in the default axes. With `--voters`, more and more voters fail until the majority is gone. Programs get a
-/// grid, as in Maelstrom, because flooding a mesh takes n² messages.
+/// Fills in the default axes. With `--voters` alone, the rows stop 0, 1, 2, … nodes until the majority is gone.
+/// Programs get a grid, as in Maelstrom, because flooding a mesh takes n² messages.
 fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
     let profiles = || config.links.iter().map(|links| &links.profile);
     if let Some(voters_max) = axes.voters.iter().max()
@@ -337,6 +356,7 @@ fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
     }
 }
 
+/// Rejects the flags that cannot be used with `--program`.
 fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Result<(), String> {
     let has_faults = axes.downs.len() + axes.missed.len() + axes.voters.len() > 0
         || config.links.iter().any(|it| !it.profile.faults.is_empty());
@@ -358,6 +378,7 @@ fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Res
     Err(format!("--program {reason}"))
 }
 
+/// Rejects lists that have duplicates or contradict each other, and values of `--missed` that are out of bounds.
 fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), CompareArgsError> {
     fn check_no_duplicates<T: PartialEq + std::fmt::Display>(
         flag: &'static str,
@@ -397,6 +418,7 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
 
 /// Rejects the lists that cannot be used together.
 fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArgsError> {
+    // Without `--consistency`, `--voters` selects strong mode alone, and an axis of gossip selects eventual mode alone.
     let is_only_strong = axes.levels.len() + axes.voters.len() > 0
         && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
     let has_strong = axes.levels.is_empty() && !axes.varies_gossip()
@@ -445,6 +467,7 @@ fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArg
     }))
 }
 
+/// Checks the bounds of a point's numbers, some of which depend on its cluster's size.
 fn check(point: &Point) -> Result<(), CompareArgsError> {
     let nodes = point.configuration.nodes;
     check_numbers(&point.config)?;
@@ -456,10 +479,12 @@ fn check(point: &Point) -> Result<(), CompareArgsError> {
         point.voter_candidates().max(1),
         "voters, the number of nodes",
     )?;
+    // The `joiner` is the node of `--missed`, which is absent during the load and then catches up.
     let nodes_min = if point.conditions.joiner.is_some() { 3 } else { 1 };
     check_bounds("--nodes", nodes, nodes_min, NODES_SIMULATED_MAX, "nodes with --missed")
 }
 
+/// Checks that each timed failure, from `--down NODE@START` or from the profile, can take place in this point's run.
 fn check_faults(point: &Point) -> Result<(), String> {
     let (faults, nodes) = (point.conditions.chosen_faults(), point.configuration.nodes);
     let failing: BTreeSet<_> =
@@ -481,6 +506,7 @@ fn check_faults(point: &Point) -> Result<(), String> {
     Ok(())
 }
 
+/// Rejects a point that is estimated to need more memory than this machine has.
 fn check_memory(point: &Point) -> Result<(), String> {
     let (needed, limit) =
         (point.expected_bytes(), system::memory_bytes().unwrap_or(MEMORY_ASSUMED));

@@ -1,4 +1,7 @@
 //! Executes the runs of a comparison in this process, until they are done or the user interrupts.
+//!
+//! A *point* is one combination of the compared parameters, and each point is run `--runs` times. It is measured on
+//! real nodes, in the simulator, on a user's own nodes (`--program`), or on an external store (`--against`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,6 +23,7 @@ use crate::text::counted;
 /// A comparison that is expected to take at least this long prints its estimate first.
 const ESTIMATE_THRESHOLD: Duration = Duration::from_secs(60);
 
+/// The report's note on why the figures of a `--program` differ from those that Maelstrom prints.
 const PROGRAM_UNITS: &str = "Maelstrom divides messages by broadcasts plus reads, which halves them, and its latency \
     ends at the last stale read, before the last arrival. --challenge gives its figures.";
 
@@ -38,8 +42,9 @@ pub(super) fn export_failed(error: io::Error) -> String {
     format!("cannot write the directory of --export: {error}")
 }
 
-/// Executes the first run of every configuration before any second run, so that a machine that slows down affects all
-/// of them equally. After an error, `results` has the finished runs. A `--program` that fails loses only its own runs.
+/// Executes the first run of every point before any second run, so that a machine that slows down affects all points
+/// equally. After an error, `results` has the finished runs. A `--program` that fails loses only its own runs, but the
+/// comparison ends once every point with a program has failed.
 pub(super) async fn measure(
     plan: &Plan,
     baseline: Option<&Baseline>,
@@ -50,6 +55,7 @@ pub(super) async fn measure(
     results.notes.extend(plan.notes.clone());
     let (runs, expected) = (plan.points.len() * plan.config.runs, plan.expected_duration());
     if expected >= ESTIMATE_THRESHOLD && results.question.is_none() {
+        // Round to the nearest minute.
         let minutes = counted(expected.as_secs().saturating_add(30) / 60, "minute");
         eprintln!("{runs} runs will take roughly {minutes}. Ctrl-C keeps the finished ones.");
     }
@@ -70,6 +76,8 @@ pub(super) async fn measure(
                     continue;
                 }
                 progress.set_message(point.to_string());
+                // If an earlier release made the baseline, the same flags may have meant another experiment. Repeat
+                // that experiment, and note each adjustment once.
                 let mut aligned = point.clone();
                 for note in baseline.map(|it| it.align(&mut aligned, number)).unwrap_or_default() {
                     if !results.notes.iter().any(|it| it == note) {
@@ -110,6 +118,7 @@ pub(super) async fn measure(
     errors.reduce(|all, next| format!("{all}\n{next}")).map_or(Ok(()), Err)
 }
 
+/// Executes run number `run` of a point, and gives up when `stop` completes.
 async fn run_once(
     plan: &Plan,
     point: Point,
@@ -125,6 +134,7 @@ async fn run_once(
         _ if plan.config.simulate => Box::pin(task::spawn_blocking(move || {
             simulated::measure_point(&point, run).map_err(|it| it.to_string())
         })),
+        // The runner of real nodes handles `stop` itself.
         _ => return cluster::measure_point(&point, run, stop).await.map_err(|it| it.to_string()),
     };
     let stopped = async {

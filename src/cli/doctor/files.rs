@@ -67,6 +67,7 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
                 .collect();
         }
     };
+    // Test the directory itself or, if it is missing, the nearest ancestor that exists.
     let existing = path.ancestors().find(|it| it.as_os_str().is_empty() || it.exists());
     // The empty ancestor of a relative path such as `data` is the current directory.
     let existing = match existing {
@@ -103,7 +104,8 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
     findings
 }
 
-/// Warns if this directory has no cluster secret, but one that this account used earlier has.
+/// Warns if these settings have no cluster secret, but the directory that this account last ran a node in has one. The
+/// user is then probably in the wrong folder.
 pub(super) fn earlier(settings: &Settings) -> Option<Finding> {
     let earlier = PreviousDirectory::find(settings).filter(|it| it.is_preferred)?;
     let description = "an earlier node of this account has a cluster's secret in another directory";
@@ -114,8 +116,8 @@ pub(super) fn earlier(settings: &Settings) -> Option<Finding> {
     ))
 }
 
-/// Checks that the data directory matches the `wanted` numbers of shards and replicas. Returns `None` if neither is
-/// partitioned.
+/// Checks that the data directory matches the `wanted` numbers of shards and replicas. Returns `None` if no node has
+/// initialized the directory, or if neither it nor `wanted` is partitioned.
 pub(super) fn layout(path: &Path, wanted: Option<Layout>) -> Option<Finding> {
     crate::storage::examine(path).ok().filter(|examined| *examined == Examined::Begun)?;
     match examine_layout(path, wanted) {
@@ -171,12 +173,14 @@ fn writable(folder: &Path) -> io::Result<()> {
     fs::remove_file(&trial)
 }
 
+/// Warns if other accounts can access the directory.
 fn check_permissions(path: &Path) -> Option<Finding> {
     let check_permissions = system::exposed_mode(&system::open_any(path).ok()?).ok()??;
     let description = format!("{} is {}", path.display(), advice::exposure(check_permissions));
     Some(Finding::warn("data", description, advice::make_private(path)))
 }
 
+/// Reports the node that has locked the directory, if there is one. That is no problem.
 fn check_lock(path: &Path) -> Option<Finding> {
     let process = lock_holder(path)?.map(|id| format!(" (process {id})")).unwrap_or_default();
     Some(Finding::ok("data", format!("{} is locked{process}: a node runs on it", path.display())))

@@ -14,7 +14,7 @@ use crate::system::advice::{ProgramFirewall, program_firewall};
 /// How deep jumps are followed.
 const JUMPS_MAX: usize = 8;
 
-/// Checks whether the firewall admits the node's ports and mDNS.
+/// Checks whether the firewall admits mDNS and the node's port: UDP for peers, and TCP for invitations.
 pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     if listen.ip().is_loopback() {
         return Vec::new();
@@ -35,6 +35,7 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     if nft.trim().is_empty() && iptables.trim().is_empty() {
         return vec![Finding::ok("firewall", "no rules in this network namespace")];
     }
+    // If a front end manages the rules, the fix must use it. `port_finding` fills in PORT and KIND.
     let manager = if nft.contains("ufw-") || iptables.contains("ufw-") {
         Some("ufw allow PORT/KIND")
     } else if Path::new("/run/firewalld").exists() {
@@ -54,6 +55,7 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     [("udp", listen.port()), ("udp", MDNS_PORT), ("tcp", listen.port())].map(check_port).into()
 }
 
+/// Checks the firewall of Windows or macOS, whose rules name programs instead of ports.
 fn by_program(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
     let rules = program_output(query.0, query.1).unwrap_or_default();
     if admits(&rules, &admitted) {
@@ -79,6 +81,8 @@ fn admits(rules: &str, program: &str) -> bool {
         && !after.lines().take(2).any(|line| line.contains("block incoming"))
 }
 
+/// Reports whether `chains` block a port. The fix is `manager_command` if there is one, and otherwise a rule for the
+/// blocking chain.
 fn finding(chains: &[Chain], protocol: &str, port: u16, manager: Option<&str>) -> Finding {
     let kind = protocol.to_uppercase();
     let Some((chain, reason)) = find_blocking_chain(chains, port) else {
@@ -135,8 +139,10 @@ struct Rule {
     verdict: Verdict,
 }
 
+/// What a rule does with a packet that matches it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Verdict {
+    /// Nothing, as with a rule that only counts or logs.
     None,
     Accept,
     Drop,
@@ -162,8 +168,11 @@ fn find_blocking_chain(chains: &[Chain], port: u16) -> Option<(&Chain, Closed)> 
     })
 }
 
-/// Evaluates a chain for a port. Returns `None` if no rule decides. After a conditional jump (`is_conditional`), only rules
-/// that name the port count.
+/// Evaluates a chain for a port. Returns `Ok` if a rule accepts the port, `Err` if one drops it, and `None` if no rule
+/// decides.
+///
+/// `is_conditional` means that a jump with a condition has led here. Whether a packet meets that condition is unknown,
+/// so only the rules that name the port can then decide.
 fn evaluate(
     chains: &[Chain],
     chain: &Chain,
@@ -245,6 +254,7 @@ fn nft_chains(text: &str, protocol: &str) -> Vec<Chain> {
     chains
 }
 
+/// Parses one rule. Its ports count only if they are for `protocol`, or for any transport header (`th dport`).
 fn nft_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
     let after = |token: &str| {
         let at = tokens.iter().position(|it| *it == token)?;
@@ -262,11 +272,14 @@ fn nft_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
         .position(|pair| matches!(pair, [kind, "dport"] if [protocol, "th"].contains(kind)));
     let ports = dport_index.and_then(|at| {
         let rest = tokens.get(at + 2..)?;
+        // The value is one token, or a set in braces.
         let end =
             if rest.first() == Some(&"{") { rest.iter().position(|it| *it == "}")? } else { 1 };
         ranges(rest.get(..end)?)
     });
     let first = tokens.first().copied().unwrap_or_default();
+    // A rule lists its conditions first. So it is unconditional if it begins with a statement, a verdict, or a match of
+    // only the protocol.
     let has_condition = !(STATEMENT_KEYWORDS.contains(&first)
         || matches!(first, "accept" | "drop" | "jump" | "goto")
         || tokens.starts_with(&["meta", "l4proto", protocol])
@@ -330,6 +343,7 @@ fn iptables_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
     let matches_protocol = after(&["-p"]) == Some(protocol);
     let ports = after(&["--dport", "--dports"]).filter(|_| matches_protocol);
     let ports = ports.and_then(|ports| ranges(&[ports]));
+    // Skip `-p PROTOCOL`. Any other option before the target is a condition.
     let rest = if matches_protocol { tokens.get(2..).unwrap_or_default() } else { tokens };
     let has_condition = !matches!(rest.first(), Some(&"-j" | &"-g"));
     Rule { text: text.to_owned(), ports, has_condition, verdict }

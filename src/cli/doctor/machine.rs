@@ -13,7 +13,7 @@ const PLAUSIBLE_TIME_MIN: Duration = Duration::from_secs(1_767_225_600);
 const OPEN_FILES_MIN: u64 = 1024;
 /// The socket buffer size that a node requests; see `net/socket.rs`.
 const BUFFER_BYTES: u64 = 2 << 20;
-/// Linux's default limit on socket buffers.
+/// Linux's default limit on socket buffers. A lower limit causes a warning.
 const BUFFER_BYTES_MIN: u64 = 208 << 10;
 
 /// Checks that the clock is plausible and synchronized.

@@ -142,6 +142,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     let queried = RunningNode::query(given.http());
     let service = running::service(&queried, &given);
     let running = queried.ok();
+    // Settings that were not given come from the running node, or else from what `--create` or `--join` has stored.
     let settings = match &running {
         Some(node) => node.resolve_settings(given),
         None => JoinFiles::JOINED.complete(given),
@@ -203,6 +204,7 @@ fn check_ports(settings: &Settings, running: Option<&RunningNode>) -> Vec<Findin
     let listen = settings.listen();
     let listeners =
         [("redis port", "--resp", settings.resp()), ("http port", "--http", settings.http())];
+    // Identify the node's process: by its HTTP port if it answers, and otherwise by the lock on its data directory.
     let node = running
         .map(|_| network::tcp_holder(settings.http().port()))
         .or_else(|| settings.data_directory().and_then(crate::storage::lock_holder));
@@ -233,6 +235,7 @@ fn print_report(report: &Report, is_json: bool) -> Exit {
     }
 }
 
+/// Formats one line per finding, with its fix on the line below.
 fn as_text(report: &Report) -> String {
     let mut text = String::new();
     for Finding { check, health, what, fix, checked } in &report.findings {

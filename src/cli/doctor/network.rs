@@ -36,6 +36,7 @@ pub(super) fn tcp_port(
     port(check, "TCP", flag, address, bound, node)
 }
 
+/// Turns the result of binding `address` into a finding. A port in use is no problem if a Quorumor process holds it.
 fn port(
     check: &'static str,
     protocol: &str,
@@ -59,6 +60,7 @@ fn port(
                 format!("{address} ({protocol}) is taken by {name} (process {pid})"),
                 format!("stop that program, or choose another address with {flag}"),
             ),
+            // The holder is hidden, as when it belongs to another account.
             None if node.is_some() => Finding::skipped(
                 check,
                 format!("{address} ({protocol}): in use, probably by the running node"),
@@ -90,11 +92,12 @@ fn port(
     }
 }
 
+/// Returns the id of the process that listens on a TCP port, if it is visible.
 pub(super) fn tcp_holder(port: u16) -> Option<u32> {
     holder("TCP", port).map(|it| it.pid)
 }
 
-/// Whether another process runs Quorumor, as `invite` does.
+/// Whether `process` is another Quorumor process, such as a node or `quorumor invite`.
 fn is_this_program(process: &Process) -> bool {
     let is_own_file = std::env::current_exe().is_ok_and(|it| it.as_os_str() == &*process.path);
     process.name.trim_end_matches(".exe") == "quorumor"
@@ -149,7 +152,8 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
         )];
     }
     let probes = Vec::from_iter(found.iter().map(multicast));
-    // One working LAN is enough: every Mac has interfaces that refuse multicast.
+    // Every Mac has interfaces that refuse multicast. So if it works on one LAN interface, the warnings about the other
+    // interfaces are downgraded.
     let lans = lan_indexes(&found);
     let on_lan = found.iter().zip(&probes).filter(|(interface, _)| lans.contains(&interface.index));
     let works = on_lan.flat_map(|(_, probes)| probes).any(|it| it.health == Health::Ok);
@@ -226,6 +230,7 @@ fn check_self_delivery(interface: &Interface) -> Vec<Finding> {
         IpAddr::V4(_) => true,
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     });
+    // Prefer IPv4.
     let Some(own) = own.min_by_key(|address| address.is_ipv6()) else { return Vec::new() };
     vec![match arrives(*own) {
         Ok(true) => Finding::ok("udp", format!("a packet to {own} arrives")),
@@ -242,6 +247,7 @@ fn check_self_delivery(interface: &Interface) -> Vec<Finding> {
     }]
 }
 
+/// Whether a UDP packet that a socket at `own_address` sends to itself is received.
 fn arrives(own: IpAddr) -> io::Result<bool> {
     let socket = UdpSocket::bind((own, 0))?;
     let payload = fastrand::u64(..).to_be_bytes();

@@ -1,7 +1,7 @@
 //! `doctor`'s checks of the links to peers.
 //!
-//! A peer that is linked with the running node passes. For any other peer that `--peer` names or mDNS finds, a trial
-//! handshake shows why there is no link.
+//! A peer that is linked with the running node passes. For any other peer that `--peer` names or mDNS finds, `doctor`
+//! makes a *trial* handshake with the node's settings, which shows why there is no link.
 
 use super::running::{Link, RunningNode};
 use crate::server::host::identity::examine_id;
@@ -32,6 +32,7 @@ pub(super) fn handshakes(
 ) -> Vec<Finding> {
     // Other checks report the settings that cannot be used.
     let Some(trial) = trial(settings, data).map(Arc::new) else { return Vec::new() };
+    // `addresses` are those to probe. `foreign_nodes` are the nodes of other clusters that mDNS finds.
     let (mut findings, mut addresses, mut foreign_nodes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
     for peer in settings.peer.iter().flatten() {
@@ -52,6 +53,7 @@ pub(super) fn handshakes(
                 None => drop(addresses.insert(address)),
                 Some(link_failure) if !addresses.contains(&address) => {
                     foreign_nodes.push((address, link_failure));
+                    // A foreign node that `--peer` names is probed anyway, and reported then.
                 }
                 Some(_) => {}
             }
@@ -66,6 +68,7 @@ pub(super) fn handshakes(
         let trial = Arc::clone(&trial);
         (address, task::spawn(async move { trial.handshake(address).await }))
     };
+    // Collect the tasks first, so that all probes run concurrently.
     for (address, probe) in Vec::from_iter(addresses.into_iter().map(spawn)) {
         let probe = future::block_on(probe);
         findings.push(evaluate_probe(address, named.contains(&address), probe, settings, node));
@@ -105,8 +108,8 @@ pub(super) fn unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
     ))
 }
 
-/// Evaluates the trial handshake with an address at which the node has no link. A successful `probe` holds the peer's
-/// name.
+/// Evaluates the trial handshake (`probe`) with an address at which the node has no link. A successful `probe` holds
+/// the peer's name. `is_named` says whether `--peer` gave the address, as opposed to mDNS.
 fn evaluate_probe(
     address: SocketAddr,
     is_named: bool,
@@ -143,7 +146,7 @@ fn evaluate_probe(
                 "run `quorumor invite` there, and start this node with --join CODE",
             )
         }
-        // The address may be a second address of a peer that is already linked.
+        // mDNS may have found a second address of a peer that is already linked, so this is only a warning.
         (Err(link_failure), Some(node), None) if !is_named && node.has_all_links() => {
             Finding::warn(
                 CHECK,
@@ -162,7 +165,8 @@ fn failure(peer: impl std::fmt::Display, link_failure: LinkFailure) -> Finding {
     Finding::fail(CHECK, format!("{peer}: {}", link_failure.cause), link_failure.remedy)
 }
 
-/// Builds the handshake configuration that a node with these settings would use.
+/// Builds the handshake configuration that a node with these settings would use. Returns `None` if a setting is
+/// invalid.
 fn trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
     let read = |path: Option<&Path>| path.map(Secret::read).transpose().ok();
     let defaults = NodeConfig::new("this node", NodeIdentity::fresh().ok()?);

@@ -46,13 +46,14 @@ impl RunningNode {
         Ok(Self { status: get("/status")?, invitation: get("/invitation").unwrap_or_default() })
     }
 
-    /// Completes the `given` settings from the running node and the data directory. The node takes precedence, unless
-    /// the user has named a directory.
+    /// Fills the settings that are not `given` from the running node, and from what `--create` or `--join` has stored
+    /// in the data directory. The node takes precedence, unless the user has named a directory.
     pub(super) fn resolve_settings(&self, mut given: Settings) -> Result<Settings, Exit> {
         if given.data.is_some() || given.data_directory().is_none() {
             return JoinFiles::JOINED.complete(given).map(|it| self.complete(it));
         }
-        // Prefer the first path, because the second may be relative to another working directory.
+        // Use the node's own directory. Prefer the absolute path from `/invitation`, because the one in `/status` may
+        // be relative to another working directory.
         let paths = [&self.invitation["data"], &self.status["storage"]["directory"]];
         let path = paths.into_iter().find_map(Value::as_str).map(PathBuf::from);
         given.data = path.filter(|it| lock_holder(it).is_some());
@@ -67,7 +68,7 @@ impl RunningNode {
         self.status["security"] == "secret"
     }
 
-    /// Takes the node's secret, address and shared settings, if `settings` name no secret.
+    /// Fills in the node's secret file, listen address and shared settings, unless `settings` name a secret already.
     fn complete(&self, settings: Settings) -> Settings {
         let text =
             |name: &str| self.invitation[name].as_str().filter(|_| settings.secret_file.is_none());
@@ -104,6 +105,7 @@ impl RunningNode {
         })
     }
 
+    /// Returns the node's links that are up.
     pub(super) fn links(&self) -> Vec<Link<'_>> {
         let links = self.list("peers").filter_map(|peer| {
             let relayed = self.list("relayed").find(|it| it["node"] == peer["node"]);
@@ -127,11 +129,13 @@ impl RunningNode {
         self.status["verdict"]["service"] == "normal" && !self.links().is_empty()
     }
 
+    /// Iterates over the array `name` in `/status`.
     fn list(&self, name: &str) -> impl Iterator<Item = &Value> {
         self.status[name].as_array().into_iter().flatten()
     }
 
-    /// Reports a pending switch and a warning about the voters, or else the mode.
+    /// Warns if the node waits for something, such as members for strong mode, or has a warning about its voters.
+    /// Otherwise reports its mode.
     pub(super) fn consistency(&self) -> Vec<Finding> {
         const CHECK: &str = "consistency";
         let text = |name: &str| self.status["strong"][name].as_str();
@@ -171,15 +175,18 @@ impl RunningNode {
     }
 }
 
+/// Parses a peer's address. An IPv4 address that is mapped into IPv6 becomes plain IPv4, so that addresses compare
+/// equal.
 fn address_of(peer: &Value) -> Option<SocketAddr> {
     let mut address: SocketAddr = peer["address"].as_str()?.parse().ok()?;
     address.set_ip(address.ip().to_canonical());
     Some(address)
 }
 
-/// Checks that a node is running with these settings, and reports its own diagnosis.
+/// Checks that a node is running with these settings, and reports the node's own diagnosis (`verdict` in `/status`).
 pub(super) fn service(queried: &Result<RunningNode, FetchError>, settings: &Settings) -> Finding {
     const CHECK: &str = "service";
+    // `holder` is `Some` if a process has locked the data directory, and contains its id if that is known.
     let (http, holder) = (settings.http(), settings.data_directory().and_then(lock_holder));
     let diagnosis = match queried {
         Ok(node) => &node.status["verdict"],

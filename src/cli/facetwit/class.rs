@@ -1,5 +1,7 @@
-//! `quorumor facetwit --class`: serves a *room*, with its own cluster, to each pair of students, and prints the
-//! addresses.
+//! `quorumor facetwit --class`: serves FaceTwit to a whole class from one machine, and prints the addresses.
+//!
+//! Each pair of students opens a *room*, which has its own in-memory cluster. The *lobby* is the page on which they
+//! open it.
 
 use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
@@ -24,8 +26,8 @@ const CONNECTIONS_PER_ROOM: usize = 12;
 /// The sockets of a room's peers during the guided step that runs two clusters.
 const SOCKETS_PER_ROOM: usize = 6;
 
-/// The file descriptors reserved for the process itself. The same number of connections is reserved for the lobby and
-/// the teacher.
+/// The file descriptors that are reserved for the process itself. As many again are reserved for the connections of the
+/// lobby and the teacher.
 const SPARE: usize = 64;
 
 /// Runs until Ctrl-C or SIGTERM. The rooms are in memory, so nothing needs closing.

@@ -19,7 +19,7 @@ use crate::server::config::CLUSTER_DEFAULT;
 /// The highest directory number. Directories may have been deleted, so a gap does not end the search.
 const DIRECTORIES_MAX: usize = 999;
 
-/// The first line of the settings that `--create` stores.
+/// The first line of the settings that `--create` stores. It marks the directories that a later `--create` may resume.
 const CREATED: &str = "# The settings of the group that was created here.\n";
 
 /// Creates a group, or resumes the last one that was created here. Also returns whether to print an invitation code.
@@ -38,7 +38,8 @@ pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
     Ok((JoinFiles::JOINED.complete(settings)?, invites))
 }
 
-/// Joins with `code` unless that was done before, and chooses the directory for the secret.
+/// Joins with `code` unless that was done before, and chooses the data directory that belongs to the resulting secret.
+/// Without a code or `--secret-file`, resumes the last group that FaceTwit joined or created here, if there is one.
 pub(super) async fn resolve_settings(
     mut settings: Settings,
     code: Option<Code>,
@@ -46,6 +47,8 @@ pub(super) async fn resolve_settings(
     let Some(first) = settings.data_directory().map(Path::to_owned) else { return Ok(settings) };
     let has_joined = settings.secret_file.is_none() || code.is_some();
     if has_joined {
+        // Find the directory whose stored settings mention this code or, without a code, FaceTwit. A new code gets a
+        // new directory.
         let mark = code.map_or(BY_FACETWIT.to_owned(), join::heading);
         let joined = latest(&first, |directory| join::is_marked(directory, &mark));
         let Some(directory) = joined.or_else(|| code.map(|_| next_free(&first, is_used))) else {
@@ -63,8 +66,8 @@ pub(super) async fn resolve_settings(
         return Ok(settings);
     };
     let cluster = settings.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
-    // A directory of 0.2.0 has no cluster record. It can only belong to a `--secret-file` group, because 0.2.0 had no
-    // `--join`.
+    // A directory's cluster record says which secret it belongs to. A directory of 0.2.0 has no record. It can only
+    // belong to a `--secret-file` group, because 0.2.0 had no `--join`.
     let is_ours = |directory: &Path| match ClusterRecord::read(directory) {
         Some(record) => record.membership.belongs_to(&secret, cluster),
         None => !has_joined && is_used(directory),
@@ -82,13 +85,15 @@ fn numbered_directories(first: &Path) -> impl Iterator<Item = PathBuf> {
     [first.to_owned()].into_iter().chain(occupied::numbered(first)).take(DIRECTORIES_MAX)
 }
 
+/// Returns the existing directory with the highest number that satisfies `predicate`.
 fn latest(first: &Path, predicate: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     numbered_directories(first)
         .filter(|directory| directory.exists() && predicate(directory))
         .last()
 }
 
-/// Returns the directory after the last taken one, so that a later group has a higher number.
+/// Returns the directory after the last taken one, so that a later group has a higher number. If the highest number is
+/// taken, returns that directory.
 fn next_free(first: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
     let last = latest(first, is_taken);
     let mut later =

@@ -1,4 +1,8 @@
-//! `quorumor facetwit`: the teaching application, on three local peers, for a class, or as one peer of a LAN.
+//! `quorumor facetwit`: runs FaceTwit, the teaching application, in one of three ways:
+//!
+//! - By default, on three in-memory peers in this process.
+//! - With `--class`, on such a cluster for each pair of students; see `class`.
+//! - With a secret, as one peer of a *group*, which is a cluster of students' laptops; see `group`.
 
 mod class;
 mod group;
@@ -27,6 +31,7 @@ use crate::server::Cluster;
 /// The default port of the page.
 const PAGE_PORT: u16 = 7403;
 
+/// Headings in the help.
 const CLASS: &str = "For a class, one machine for all";
 const LAN: &str = "On a LAN, one peer a laptop";
 
@@ -157,6 +162,7 @@ fn settings(args: &FaceTwitArgs) -> Settings {
     }
 }
 
+/// Starts one peer of a group if there is a secret, and otherwise three in-memory peers.
 async fn start(settings: &Settings) -> Result<Cluster, Exit> {
     if settings.secret_file.is_none() {
         let Settings { name, cluster, listen, peer, data, .. } = settings;
@@ -184,6 +190,7 @@ async fn start(settings: &Settings) -> Result<Cluster, Exit> {
     Ok(Cluster::of(node))
 }
 
+/// Opens the dashboard and the page, prints their addresses, and serves until a signal or until the node ends.
 async fn serve(
     args: &FaceTwitArgs,
     settings: &Settings,
@@ -231,7 +238,7 @@ async fn serve(
     Ok(exit)
 }
 
-/// Listens on the given address. Without one, tries the default port and then a free one.
+/// Listens on the `given` address. Without one, tries `port` at `host`, and then a free port. An error names `flag`.
 async fn bind<T, F: Future<Output = io::Result<T>>>(
     flag: &str,
     given: Option<SocketAddr>,

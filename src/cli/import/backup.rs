@@ -1,8 +1,8 @@
 //! `quorumor restore --as-new`: an import whose source is a backup.
 //!
 //! A backup consists of *pieces*, each holding the cells of some whole keys. Each piece is merged into a temporary
-//! store, which answers the copier's read commands as a node would. Only one piece is therefore in memory at a time,
-//! and only the store needs to know how cells make up a value.
+//! store. That store takes the place of the source server, and answers the read commands of `copy::Copier` as a node
+//! would. Only one piece is therefore in memory at a time, and only the store needs to know how cells make up a value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -86,6 +86,7 @@ fn count(file: &mut File, prefix: &[u8]) -> Result<u64, MakeError> {
     Ok(keys)
 }
 
+/// Copies the backup's keys to the target, piece by piece, and then verifies that the target still has them.
 fn restore(
     file: File,
     mut target: Connection,
@@ -93,10 +94,12 @@ fn restore(
     summary: &mut Summary,
 ) -> Result<(), Error> {
     let is_strong = target.is_strong()?;
+    // A target that never evicts can lose a restored key only because a client deletes it, which is no failure.
     if target.info()?.field("maxmemory_policy") == Some("noeviction") {
         summary.allow_deletes();
     }
     let (has_conditions, shards) = (target.identify_as_import()?, target.first_slots());
+    // A backup has absolute expiry times, so evaluate them by the target's clock.
     let (seconds, micros): (u64, u64) = target.query(&cmd("TIME"))?;
     let wall = WallTime(seconds.saturating_mul(1000).saturating_add(micros / 1000));
     let backup_time = BackupTime { instant: Instant::now(), wall };
@@ -125,6 +128,7 @@ fn restore(
                 expected_keys: &mut expected_keys,
                 summary,
             };
+            // Once per database, delete the temporary keys that an interrupted restore has left.
             if !plan.is_dry_run && visited.insert(database) {
                 partial::discard_drafts(copier.target)?;
             }
@@ -143,6 +147,7 @@ fn names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> 
     let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
     for cell in cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0.cell) {
         let (database, name) = Database::split(&cell.key);
+        // A deadline is a key's TTL, which is not a value.
         let is_value = !cell.key.is_internal() && Role::of(&cell.field) != Role::Deadline;
         if is_value && name.starts_with(prefix) {
             let names = names.entry(database).or_default();
@@ -163,6 +168,7 @@ impl From<MakeError> for Error {
 /// A store with one piece of a backup. Reads evaluate TTLs at `now`.
 struct Piece {
     store: Store,
+    /// The database that reads refer to, as after a `SELECT`.
     database: Database,
     now: WallTime,
 }
@@ -185,6 +191,7 @@ impl Piece {
         let kept: OwnedArguments = arguments.collect();
         let step = Call::new(kept.arguments()).ok()?.step(self.now, None)?.ok()?;
         let task = Task::new(Context { database: self.database, ..Context::default() }, step);
+        // `dice` is the seed for random choices, which these reads do not make.
         Some(task.read_store(&self.store, Moment { wall: self.now, dice: 0 }).answer)
     }
 }

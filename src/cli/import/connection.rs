@@ -1,4 +1,6 @@
 //! Pipelined Redis connections to an import's source and target, and the import's errors.
+//!
+//! The *source* is the server that keys are copied from, and the *target* is a node of the Quorumor cluster.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -31,7 +33,8 @@ impl fmt::Display for Side {
     }
 }
 
-/// Why a key, or the whole import, failed.
+/// Why a key, or the whole import, failed. The message of a key's error is printed after the key's name, so its "it" is
+/// that key.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum Error {
     #[error("cannot reach {side} at {address}: {cause}")]
@@ -89,10 +92,12 @@ impl Error {
         }
     }
 
-    /// Whether the server cannot serve now, whatever the key.
+    /// Whether the error means that the server cannot serve any key at the moment.
     pub(super) fn is_outage(&self) -> bool {
         let codes = ["NOQUORUM", "CLUSTERDOWN", "SWITCHING", "LOADING", "TRYAGAIN", "UNKNOWN"];
         match self {
+            // The code may be the second word, because a node puts `ERR` before it if a pipeline may have had an
+            // effect.
             Self::Refused { reply, .. } => reply.split(' ').take(2).any(|it| codes.contains(&it)),
             _ => matches!(self, Self::Unreachable { .. }),
         }
@@ -281,6 +286,7 @@ impl Connection {
     pub(super) fn identify_as_import(&mut self) -> Result<bool, Error> {
         let announce = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
         let mut replies =
+            // Probe with `WATCH`: the key does not matter, only whether the command is refused.
             self.pipeline(&[announce, command("WATCH", UNFINISHED), cmd("UNWATCH")])?;
         let refusal = replies.check(2).err();
         Ok(
@@ -288,7 +294,7 @@ impl Connection {
         )
     }
 
-    /// The first slot of each shard of a partitioned cluster.
+    /// Returns the first hash slot of each shard of a partitioned cluster.
     pub(super) fn first_slots(&mut self) -> Vec<u16> {
         let first = |range: Vec<Value>| parse::<u16>(range.into_iter().next()?).ok();
         self.slot_ranges().into_iter().filter_map(first).collect()
@@ -303,10 +309,12 @@ impl Connection {
         let size_commands = |database| [command("SELECT", database), cmd("DBSIZE")];
         let mut replies =
             self.pipeline(&(0..=DATABASE_MAX).flat_map(size_commands).collect::<Vec<_>>())?;
+        // Each database has two replies: the OK of `SELECT`, and its size.
         (0..=DATABASE_MAX).map(|_| replies.check(1).and_then(|()| replies.take())).collect()
     }
 
-    /// For each shard of a partitioned cluster: its first and last slot, and then its replicas.
+    /// Returns the reply to `CLUSTER SLOTS`: for each shard its first and last slot, and then its replicas. It is empty
+    /// if the command fails.
     pub(super) fn slot_ranges(&mut self) -> Vec<Vec<Value>> {
         self.query(&command("CLUSTER", "SLOTS")).unwrap_or_default()
     }
@@ -362,6 +370,8 @@ impl Replies {
         let queued = self.check(1 + count);
         match self.values.next() {
             Some(Value::Array(results)) => Ok(Some(results)),
+            // `EXEC` has replied nil, for a changed key, or an error. Prefer an error from queuing, which names the
+            // cause.
             other => {
                 let executed = Self::new(self.side, other.into_iter().collect()).check(1);
                 queued.and(executed).map(|()| None)

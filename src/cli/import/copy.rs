@@ -1,12 +1,18 @@
-//! Copies one database, a `SCAN` page at a time.
+//! Copies one database from the source to the target, a `SCAN` page at a time. A key is written in one of four ways:
 //!
-//! Strings and small collections are each written atomically with their TTL. Streams and large collections are written
-//! in pages, and are marked as unfinished meanwhile; see [`partial`]. A backup cannot change, so it needs pages only
-//! for a key that exceeds one [`Transaction`]. Strong mode can then build that key as a *draft* under another name and
-//! rename it, if it fits into one write.
+//! - *Whole*: a string or a small collection is written atomically with its TTL.
+//! - *In pages*: a stream or a large collection takes many writes. Meanwhile it is *marked* as unfinished, so that a
+//!   later run can resume it; see `partial`.
+//! - *In one transaction*: a backup cannot change, so its collections are first collected in a `Transaction`. Only a
+//!   key that exceeds the transaction's limit is written in pages.
+//! - *As a draft*: in strong mode, such a large key of a backup is built under a temporary name and then renamed, if it
+//!   fits into the single write that the rename is.
 //!
 //! With `--existing skip`, each write is conditional on the key's absence, and none begins with a `DEL`. In eventual
 //! mode a `DEL` would also delete clients' writes that have not yet reached the target node.
+//!
+//! A problem with one key is recorded in the `Summary`, and the copy goes on. An `Err` that leaves `Copier` aborts the
+//! import.
 
 use std::time::Instant;
 
@@ -25,7 +31,7 @@ use super::ttl::{BackupTime, Expiry, NO_SUCH_KEY, Ttl};
 /// The `COUNT` of each `SCAN`.
 const SCAN_KEYS: usize = 1000;
 
-/// A pipeline of whole values ends once it holds this much.
+/// Keys that are read whole are collected into one pipeline, until their values add up to this size.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// The longest key that a cluster holds.
@@ -49,12 +55,13 @@ pub(super) struct Copier<'a> {
     pub(super) database: u32,
     pub(super) existing: Existing,
     pub(super) field_ttls: FieldTtls,
+    /// Whether the target is in strong mode.
     pub(super) is_strong: bool,
     /// Whether the target accepts `SET NX` and `WATCH`.
     pub(super) accepts_conditional_writes: bool,
     /// The fixed time at which the source is read, if it is a backup.
     pub(super) backup_time: Option<BackupTime>,
-    /// The first slot of each of the target's shards.
+    /// The first hash slot of each of the target's shards.
     pub(super) shards: &'a [u16],
     pub(super) expected_keys: &'a mut ExpectedKeys,
     pub(super) summary: &'a mut Summary,
@@ -69,7 +76,7 @@ struct Page {
 
 /// The result of a paged copy that did not fail.
 enum PagedOutcome {
-    /// The key was copied completely. `expiring` counts the hash fields that lost a TTL.
+    /// The key was copied completely. `expiring_fields` counts the hash fields that lost a TTL.
     Whole { ttl: Ttl, expiring: u64 },
     /// A client has written this key at the target, so it is kept.
     Kept,
@@ -103,10 +110,12 @@ impl Copier<'_> {
         // A scan can return a key twice.
         names.sort_unstable();
         names.dedup();
+        // Resume the unfinished keys first. They exist at the target, so `--existing skip` would pass over them.
         let marked = partial::marked(self.target)?;
         let unfinished = names.extract_if(.., |name| marked.contains(name)).collect();
         for key in self.inspect(unfinished)? {
             if key.kind == Kind::String {
+                // The source's key has become a string since, and strings are never paged. Treat it like any other key.
                 partial::unmark(self.target, &key.name)?;
                 names.push(key.name);
             } else {
@@ -151,6 +160,7 @@ impl Copier<'_> {
         if self.existing == Existing::Replace {
             return Ok(names);
         }
+        // `PTTL` shows whether the key exists, and also until when the final verification may expect it.
         let checks: Vec<_> = names.iter().map(|name| command("PTTL", name)).collect();
         let requested_at = Instant::now();
         let mut replies = self.target.pipeline(&checks)?;
@@ -172,7 +182,7 @@ impl Copier<'_> {
         self.expected_keys.add(self.database, name, outcome, expiry)
     }
 
-    /// Finds each key's type and size.
+    /// Asks the source for each key's type and size. A key that is gone or cannot be copied is recorded and left out.
     fn inspect(&mut self, names: Vec<Vec<u8>>) -> Result<Vec<Key>, Error> {
         let queries: Vec<_> = names.iter().map(|name| command("TYPE", name)).collect();
         let mut replies = self.source.pipeline(&queries)?;
@@ -194,6 +204,7 @@ impl Copier<'_> {
         let mut keys = Vec::new();
         for (name, kind) in typed {
             let length = replies.take();
+            // The source may refuse `MEMORY USAGE`. `Key::new` then estimates the size.
             let memory = (kind != Kind::String).then(|| replies.take().ok()).flatten();
             match length.and_then(|length| self.admit(kind, length)) {
                 Ok(length) => keys.push(Key::new(name, kind, length, memory)),
@@ -214,6 +225,8 @@ impl Copier<'_> {
         }
     }
 
+    /// Copies each key in the way that suits it, as the header describes. Keys that need no pages are written in
+    /// batches.
     fn copy_keys(&mut self, keys: &[Key]) -> Result<(), Error> {
         let (mut batch, mut reads, mut writes, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
         for key in keys {
@@ -246,18 +259,20 @@ impl Copier<'_> {
         (self.existing == Existing::Replace).then(|| command("DEL", key.target()))
     }
 
+    /// Executes the writes, with several small keys of one shard in each transaction.
     fn write_combined(&mut self, writes: Vec<Write<'_>>) -> Result<(), Error> {
         combine(writes, self.shards).iter().try_for_each(|group| self.write_group(group))
     }
 
     /// Writes a group of keys in one transaction. If that does not execute, retries each key alone. An outage of the
-    /// target aborts a restore.
+    /// target aborts a restore, but in an import it fails only these keys.
     fn write_group(&mut self, group: &[Write<'_>]) -> Result<(), Error> {
         match (self.transact(group), group) {
             (Ok(Some(mut replies)), _) => {
                 for write in group {
                     let written = replies.check(write.commands.len());
                     // A transaction continues after an error. Roll the partial key back, or the next run would skip it.
+                    // `WRONGTYPE` means that the key is not ours, so it stays.
                     if written.as_ref().is_err_and(|error| !error.is_wrong_type()) {
                         self.roll_back(write.key)?;
                     }
@@ -270,6 +285,7 @@ impl Copier<'_> {
                 Some(_) => Err(error),
                 None => group.iter().try_for_each(|it| self.record_write(it, Err(error.clone()))),
             },
+            // The transaction of a single key did not execute: it failed, or the key exists.
             (other, [write]) => self.record_write(write, other.map(|_| false)),
             _ => group.chunks(1).try_for_each(|alone| self.write_group(alone)),
         }
@@ -306,13 +322,15 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Adds the transaction that writes a key to `writes`, and returns its size. Copies a larger key in pages.
+    /// For a backup's collection: adds the commands that write it in one transaction to `writes`, and returns their
+    /// size. A key that is too large for that is copied in pages right away.
     fn add_transaction<'k>(
         &mut self,
         key: &'k Key,
         writes: &mut Vec<Write<'k>>,
     ) -> Result<usize, Error> {
         let mut transaction = Transaction::new(&key.name, self.is_strong);
+        // Run the usual paged copy against `transaction`, which only records the commands.
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut transaction,
@@ -364,6 +382,7 @@ impl Copier<'_> {
                 other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
             }
         }
+        // A string is a single `SET`, which needs no transaction. Its reply is nil if `NX` found the key.
         let sets: Vec<_> = strings.iter_mut().filter_map(|write| write.commands.pop()).collect();
         let mut replies = self.target.pipeline(&sets)?;
         for write in &strings {
@@ -379,6 +398,7 @@ impl Copier<'_> {
         items: &[Vec<u8>],
         ttl: Ttl,
     ) -> Result<Option<Vec<Cmd>>, Error> {
+        // The outer `None` means that the key is gone, and the inner one that it has no TTL.
         let Some(expiry) = ttl.expiry(self.backup_time).filter(|_| !items.is_empty()) else {
             return Ok(None);
         };
@@ -422,11 +442,13 @@ impl Copier<'_> {
                     .to_owned(),
             ));
         }
+        // `items` alternates fields and values, so each TTL applies to two items.
         let live = items.into_iter().zip(ttls.iter().flat_map(|ttl| [*ttl != NO_SUCH_KEY; 2]));
         let items = live.filter_map(|(item, is_live)| is_live.then_some(item)).collect();
         Ok(Page { items, expiring })
     }
 
+    /// Chooses how a paged copy detects a client's write to the key. That matters only if such a write must be kept.
     fn guard(&self, key: &Key) -> Guard {
         match self.existing {
             Existing::Skip if !key.is_draft() && self.accepts_conditional_writes => Guard::Watch,
@@ -484,7 +506,7 @@ impl Copier<'_> {
     }
 
     /// Watches the target's key and marks it as unfinished. Returns how many of the source's elements it already has,
-    /// or `None` if a client wrote the key and it must be kept.
+    /// or `None` if a client wrote the key and it must be kept. `is_marked` says whether an earlier run has marked it.
     fn begin_paged(
         &mut self,
         key: &Key,
@@ -498,12 +520,14 @@ impl Copier<'_> {
         if guard != Guard::None
             && let Some(kind) = Kind::parse(&self.target.query::<String>(&command("TYPE", name))?)?
         {
+            // The key exists. It can be our own partial copy only if it is marked and has the source's type.
             if !is_marked || kind != key.kind {
                 return Ok(None);
             }
             target_length = self.target.query(&kind.length(name))?;
             if !partial::is_subset(key, target_length, self.source, self.target)? {
-                // Another run may have completed the key without seeing its unfinished mark.
+                // The key has elements that the source lacks. If it is long enough, another run may have completed it
+                // without seeing its unfinished mark, so keep it. Otherwise the user must decide.
                 let may_be_whole = target_length >= key.length && kind != Kind::Stream;
                 return if may_be_whole { Ok(None) } else { Err(Error::Diverged) };
             }
@@ -511,8 +535,8 @@ impl Copier<'_> {
         partial::mark(self.target, name).map(|()| Some(target_length))
     }
 
-    /// Completes a key that `begin_paged` has marked, or deletes it on failure. It stays marked only if it is partial and
-    /// another client has written to it. The inner error fails the key, and the outer error aborts the run.
+    /// Completes a key that `begin_paged` has marked, or deletes it on failure. The key stays marked only if it is
+    /// partial and another client has written to it. The inner error fails the key, and the outer error aborts the run.
     fn finish_paged(
         &mut self,
         key: &Key,
@@ -521,6 +545,7 @@ impl Copier<'_> {
     ) -> Result<Result<PagedOutcome, Error>, Error> {
         let name = key.target();
         let mut pages = PageWriter::new(&mut *self.target, key, guard, target_length);
+        // Write through `pages`, which stops with `Error::Changed` once a client has written to the key.
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut pages,
@@ -535,6 +560,7 @@ impl Copier<'_> {
             _ => pages.roll_back(),
         };
         match deleted {
+            // A client created the key before our first page. It holds nothing of ours, so it counts as skipped.
             Err(Error::Changed)
                 if target_length == 0
                     && !pages.has_written()
@@ -542,6 +568,7 @@ impl Copier<'_> {
             {
                 outcome = Ok(PagedOutcome::Kept);
             }
+            // A client's write has stopped the rollback. If the key still exists, it is partial and stays marked.
             Err(Error::Changed) => {
                 if self.target.query(&command("EXISTS", name))? {
                     return Ok(outcome.and(Err(Error::Changed)));
@@ -552,8 +579,8 @@ impl Copier<'_> {
         partial::unmark(self.target, name).map(|()| outcome)
     }
 
-    /// Renames a draft to its real name. Returns `false` if a client has created that key meanwhile and it must be
-    /// kept.
+    /// Renames a draft to its real name; any other key has that name already. Returns `false` if a client has created
+    /// the key meanwhile and it must be kept.
     fn rename_draft(&mut self, key: &Key) -> Result<bool, Error> {
         let names = (key.target(), &key.name);
         match self.existing {
@@ -563,6 +590,8 @@ impl Copier<'_> {
         }
     }
 
+    /// Writes the elements and the TTL of a key that has `target_length` elements so far, and renames it if it is a
+    /// draft.
     fn write_pages(&mut self, key: &Key, target_length: usize) -> Result<PagedOutcome, Error> {
         let expiring = self.write_elements(key, target_length)?;
         // Compare the lengths: if the key was evicted between two pages, the later pages have recreated only part of
@@ -622,6 +651,7 @@ impl Copier<'_> {
         }
     }
 
+    /// Appends the source's elements from index `target_length` on.
     fn copy_list(&mut self, key: &Key, target_length: usize) -> Result<(), Error> {
         let page = key.page_elements();
         for first in (target_length..key.length).step_by(page) {
@@ -631,13 +661,13 @@ impl Copier<'_> {
             self.summary.tick();
         }
         // Fail if the length has changed: pushes and pops shift the indexes, so the pages may have missed or repeated
-        // elements.
+        // elements. A length of 0 means that the key is gone, which is no failure.
         let length: usize = self.source.query(&key.kind.length(&key.name))?;
         if length == key.length || length == 0 { Ok(()) } else { Err(Error::ListChanged) }
     }
 }
 
-/// Consumes a key's value and TTL.
+/// Consumes the two replies with a key's value and TTL. Both are consumed even if the first is an error.
 fn read_whole(
     key: &Key,
     replies: &mut Replies,

@@ -22,17 +22,18 @@ const BATCH_KEYS: usize = 1000;
 /// How long to wait for the other replicas, which may have smaller memory limits.
 const REPLICATION_MILLIS_MAX: u64 = 10_000;
 
-/// Eviction counts as finished when no key disappears for this long. Expiring keys look the same, so the number of
-/// tries is limited.
+/// Eviction counts as finished once the number of keys has not fallen for `QUIET_TIME`. Expiring keys lower that number
+/// too, so the number of tries is limited.
 const QUIET_TIME: Duration = Duration::from_millis(200);
 const QUIET_TRIES_MAX: usize = 15;
 
 /// How much earlier a key may expire at the target than the local clock predicts.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// The keys that were copied or skipped, in order.
+/// The keys that were copied or skipped, in order, as a sequence of MessagePack `Entry` values.
 pub(super) struct ExpectedKeys {
     file: BufWriter<SpooledTempFile>,
+    /// The number of entries.
     length: usize,
     started: Instant,
 }
@@ -67,7 +68,7 @@ impl ExpectedKeys {
         self.file.write_all(&rmp_serde::to_vec(&entry).expect("plain data")).map_err(file_error)
     }
 
-    /// Turns each key that the target has lost into a failure.
+    /// Checks that the target still has each key that has not expired, and records the results in `summary`.
     pub(super) fn verify(
         self,
         target: &mut Connection,
@@ -108,7 +109,7 @@ fn await_eviction(target: &mut Connection) -> Result<(), Error> {
     let copies = ranges.iter().map(|range| range.len().saturating_sub(3)).fold(peers, usize::min);
     target.pipeline(&[command("WAIT", (copies, REPLICATION_MILLIS_MAX))])?;
 
-    // If a shard is down, the check of its keys reports that.
+    // Ignore errors here: if a shard is down, the check of its keys reports that.
     let mut count = || target.database_sizes().map_or(0, |sizes| sizes.iter().sum::<u64>());
     let mut keys = count();
     for _ in 0..QUIET_TRIES_MAX {

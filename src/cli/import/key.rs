@@ -5,7 +5,7 @@ use redis::Cmd;
 use super::connection::{Error, command};
 use crate::protocol::model::slot::slot_of;
 
-/// The most elements in one read or write. Eventual mode replicates up to 1,000 atomically.
+/// The most elements in one read or write. It is below the 1,000 that eventual mode replicates atomically.
 pub(super) const PAGE_ELEMENTS_MAX: usize = 500;
 
 /// The target size of one read, and the size at which a write is split.
@@ -79,6 +79,7 @@ pub(super) struct Key {
 }
 
 impl Key {
+    /// `memory` is the source's reply to `MEMORY USAGE`, if it gave one.
     pub(super) fn new(name: Vec<u8>, kind: Kind, length: usize, memory: Option<usize>) -> Self {
         let bytes = match kind {
             Kind::String => length,
@@ -87,7 +88,8 @@ impl Key {
         Self { name, draft: None, kind, length, bytes }
     }
 
-    /// Returns this key with a temporary name that begins with `prefix` and hashes to the same slot.
+    /// Returns this key as a *draft*, which is built under a temporary name and then renamed. The name begins with
+    /// `prefix` and hashes to the same slot, so that the rename stays within one shard.
     pub(super) fn drafted(&self, prefix: &str) -> Self {
         let slot = slot_of(&self.name);
         let mut names = (0_u32..).map(|number| format!("{prefix}:{number}").into_bytes());
@@ -123,7 +125,8 @@ impl Key {
         }
     }
 
-    /// The commands that add a flat array of elements to a hash, list, set or sorted set.
+    /// Returns the commands that add elements to a hash, list, set or sorted set, one per page. `items` is a flat array
+    /// as Redis returns it, in which each field or member is followed by its value or score.
     pub(super) fn add(&self, items: &[Vec<u8>]) -> Result<Vec<Cmd>, Error> {
         let (name, width) = match self.kind {
             Kind::Hash => ("HSET", 2),

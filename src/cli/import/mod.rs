@@ -4,8 +4,9 @@
 //! are read with the commands of their type, because `DUMP` payloads are RDB.
 //!
 //! `source` finds the servers, `copy` copies their databases, and `expected_keys` checks that the target kept the keys.
-//! `summary` records everything that was not copied, and decides the exit code. `quorumor restore --as-new` is the same
-//! copy with a `backup` as its source.
+//! `summary` records everything that was not copied, and decides the exit code. That includes *gaps*: missing data that
+//! cannot be listed key by key, such as the keys of an unreachable master. `quorumor restore --as-new` is the same copy
+//! with a `backup` as its source.
 
 pub(super) mod backup;
 mod connection;
@@ -138,6 +139,7 @@ pub(super) fn run(args: &ImportArgs) -> Exit {
     summary.finish(outcome.err(), args.json)
 }
 
+/// Parses the source and the target, in this order, and reads their passwords.
 fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
     let usage = |reason: String| Exit::Usage.because(reason);
     let source_password = match &args.source_password_file {
@@ -173,6 +175,8 @@ fn password_from_file(path: &Path) -> Result<Vec<u8>, Exit> {
     read_password(path).map(|file| file.decoded).map_err(|error| error.exit().because(error))
 }
 
+/// Copies each database of each source server. Then verifies the keys at the target, and checks that the source has not
+/// changed meanwhile.
 fn import(
     Source { mut servers, gaps }: Source,
     target: &Endpoint,
@@ -188,7 +192,8 @@ fn import(
         }
         is_strong => is_strong?,
     };
-    // Replacing a large key with itself would delete it.
+    // Refuse to import a cluster into itself: replacing a large key begins with a `DEL`, which would delete the
+    // source's key.
     let members = target.members()?;
     if servers.iter().flat_map(|server| &server.members).any(|node| members.contains(node)) {
         return Err(Error::Usage("the source and the target are the same cluster".to_owned()));

@@ -1,8 +1,8 @@
 //! Tracks the keys that an import writes in pages, which an interruption can leave partial.
 //!
-//! The hash [`UNFINISHED`] lists such keys while they are being written. Clients can write to them at any time, and
-//! `--existing skip` must keep those writes. A run therefore resumes a key only if it [is a subset](is_part) of the
-//! source's key, and [`PageWriter`] stops writing to it once another client does.
+//! Such a key is *marked* while it is being written: the hash `UNFINISHED` at the target lists it. Clients can write to
+//! a marked key at any time, and `--existing skip` must keep those writes. A later run therefore resumes a key only if
+//! it is a subset of the source's key (`is_subset`), and `PageWriter` stops writing to a key once another client does.
 
 use redis::{Arg, Cmd, Value, cmd};
 
@@ -26,9 +26,10 @@ pub(super) fn unmark(target: &mut dyn CommandExecutor, name: &[u8]) -> Result<()
     target.execute(&[command("HDEL", (UNFINISHED, name))])
 }
 
-/// Deletes the [drafts](Key::drafted) that an interrupted run has left in the selected database.
+/// Deletes the *drafts* that an interrupted run has left in the selected database. A draft is a key that is built under
+/// a temporary name, which begins with `UNFINISHED`.
 pub(super) fn discard_drafts(target: &mut dyn CommandExecutor) -> Result<(), Error> {
-    // Up to 0.6.0 the marker was a string with one name.
+    // Up to 0.6.0, `UNFINISHED` was a string with one name. Convert such a string into the hash.
     if let Ok(Some(name)) = target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED)) {
         let convert = [command("DEL", UNFINISHED), command("HSET", (UNFINISHED, name, ""))];
         target.transact(&convert)?;
@@ -64,6 +65,7 @@ pub(super) fn is_subset(
         Kind::Set => ("SSCAN", "SISMEMBER", 1),
         Kind::SortedSet => ("ZSCAN", "ZSCORE", 2),
     };
+    // Scan the target's elements, and look each one up at the source.
     let mut cursor = 0_u64;
     loop {
         let (next, items): (u64, Vec<Vec<u8>>) =
@@ -79,6 +81,7 @@ pub(super) fn is_subset(
                     replies.take::<Option<f64>>()? == score
                 }
                 (_, [_, value]) => replies.take::<Option<Vec<u8>>>()?.as_ref() == Some(value),
+                // A set's member: the reply to `SISMEMBER`.
                 _ => replies.take()?,
             };
             if !is_same {
@@ -99,7 +102,7 @@ pub(super) enum Guard {
     None,
     /// By the key's length only, because the target refuses `WATCH`.
     Length,
-    /// By `WATCH`. The key's length covers the gap between an `EXEC` and the next `WATCH`.
+    /// By `WATCH`. A write between an `EXEC` and the next `WATCH` is detected by the key's length.
     Watch,
 }
 
@@ -139,6 +142,7 @@ impl<'a> PageWriter<'a> {
         if self.guard != Guard::Watch {
             return delete(self);
         }
+        // A stream exists even without entries, so it always reaches the `DEL` below.
         while self.target_length.clone()? > 0 || kind == Kind::Stream {
             let remove = match kind {
                 Kind::String | Kind::Stream => return delete(self),
@@ -156,6 +160,8 @@ impl<'a> PageWriter<'a> {
         Ok(())
     }
 
+    /// Runs `commands` in one transaction, and returns their replies. The same pipeline then watches the key again and
+    /// reads its length, which must be the length that the commands have produced.
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
         let mut target_length = self.target_length.clone()?;
         let read_length = self.key.kind.length(self.key.target());
@@ -190,6 +196,7 @@ impl<'a> PageWriter<'a> {
 }
 
 impl CommandExecutor for PageWriter<'_> {
+    /// Splits the commands into transactions of about `PAGE_BYTES` each.
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
         let (mut results, mut first, mut bytes) = (Vec::new(), 0, 0);
         for (index, command) in commands.iter().enumerate() {
@@ -203,7 +210,8 @@ impl CommandExecutor for PageWriter<'_> {
     }
 }
 
-/// The length of a key after a command and its reply.
+/// Returns a key's length after a command, from its reply. Some commands reply with the new length, and others with the
+/// number of added elements.
 fn length_after(before: usize, (command, reply): (&Cmd, &Value)) -> usize {
     let (Some(Arg::Simple(name)), Value::Int(count)) = (command.args_iter().next(), reply) else {
         return before;

@@ -2,6 +2,8 @@
 //!
 //! For a Sentinel the server is its master, and for a Redis Cluster node the servers are all masters. A Quorumor node
 //! serves its whole cluster's keys, so it is the only server even if it reports cluster mode.
+//!
+//! A *gap* is a sentence for the user about keys that may be missing from the copy, but cannot be named.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -25,6 +27,7 @@ pub(super) struct Source {
 }
 
 impl Source {
+    /// Finds the servers behind the `named` endpoint. An unreachable master of a Redis Cluster is a gap, not an error.
     pub(super) fn find(named: &Endpoint, sentinel: &SentinelOptions) -> Result<Self, Error> {
         let (endpoint, mut connection) = follow_sentinel(named, sentinel)?;
         let info = connection.info()?;
@@ -66,6 +69,7 @@ pub(super) struct Server {
 }
 
 impl Server {
+    /// Reads a server's key counts and features. `slots` is its number of slots, if it is a master of a Redis Cluster.
     fn inspect(endpoint: Endpoint, slots: Option<u64>) -> Result<Self, Error> {
         let mut connection = endpoint.open()?;
         let info = connection.info()?;
@@ -76,7 +80,7 @@ impl Server {
             return Err(Error::SourceIsStale);
         }
         let (mut databases, members) = if is_quorumor(&info) {
-            // A partitioned node's `INFO` counts only its own replicas.
+            // Ask for each database's size, because a partitioned node's `INFO` counts only its own replicas.
             ((0..).zip(connection.database_sizes()?).collect(), connection.members()?)
         } else {
             (key_counts(&info), Vec::new())
@@ -84,8 +88,9 @@ impl Server {
         databases.retain(|database, keys| {
             *keys > 0 && endpoint.database.is_none_or(|only| only == *database)
         });
-        // A proxy's `INFO` may list no database.
+        // Always scan the selected or default database, because a proxy's `INFO` may list none.
         databases.entry(endpoint.database.unwrap_or(0)).or_default();
+        // Send `HPTTL` without arguments: any error but "unknown command" shows that the server has it.
         let has_field_ttls = match connection.query::<Value>(&cmd("HPTTL")) {
             Err(error @ Error::Refused { .. }) => !error.is_unknown_command(),
             other => other.map(|_| true)?,
@@ -98,7 +103,7 @@ impl Server {
         Ok(Self { endpoint, databases, members, has_functions, has_field_ttls, slots })
     }
 
-    /// Records how many keys the scan of a database returned.
+    /// Records how many keys the scan of a database returned. `find_gaps` reports any keys beyond that number.
     pub(super) fn record_scan(&mut self, database: u32, scanned: u64) {
         let keys = self.databases.entry(database).or_default();
         // Redis counts expired keys that it has not deleted yet, which no scan returns.
@@ -110,6 +115,7 @@ impl Server {
         let current =
             Self::inspect(self.endpoint.clone(), self.slots.as_ref().map(|(slots, _)| *slots))?;
         let (address, mut gaps) = (self.endpoint.address(), Vec::new());
+        // A migration is open, or the master disagrees with the cluster about its slots.
         let is_unsettled =
             |(slots, ownership): &(u64, SlotOwnership)| ownership.settled_slots() != Some(*slots);
         if current.slots != self.slots || current.slots.as_ref().is_some_and(is_unsettled) {
@@ -180,7 +186,8 @@ fn follow_sentinel(
         None => named.open(),
     };
     let mut connection = match opened {
-        // A Sentinel often has no password although its master has one.
+        // A Sentinel often has no password although its master has one. So retry without credentials, and accept that
+        // connection only if it leads to a Sentinel.
         Err(denied @ Error::Denied { .. }) => {
             let mut anonymous =
                 named.with_password(None, false).open().map_err(|_| denied.clone())?;

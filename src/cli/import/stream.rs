@@ -1,7 +1,8 @@
 //! Copies a stream: its entries and counters, then its groups, consumers and pending entries.
 //!
-//! An entry can be pending although its message is deleted, but `XCLAIM` needs the message. A placeholder stands in
-//! for it until the groups are copied.
+//! An entry can be pending in a group although its message is deleted or trimmed. `XCLAIM` recreates pending entries at
+//! the target, but it needs the message. So a *placeholder* message is added under that id, and removed once the groups
+//! are copied.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,7 +12,8 @@ use super::connection::{CommandExecutor, Error, Side, command, parse};
 use super::key::{Key, PAGE_ELEMENTS_MAX, check_size};
 use super::summary::Summary;
 
-/// The most placeholders in one stream, about 100 MiB. Further entries are dropped and counted.
+/// The most placeholders in one stream, about 100 MiB. Further pending entries without a message are dropped, and
+/// counted in the summary.
 const PLACEHOLDERS_MAX: usize = 500_000;
 
 /// The field and value of a placeholder.
@@ -29,7 +31,8 @@ struct CopiedEntries {
     length: usize,
     /// The id of the first message.
     first: Option<(u64, u64)>,
-    /// Placeholders before the first message stand for trimmed ones, the others for deleted ones.
+    /// The ids of the placeholders. Those before the first message stand for trimmed messages, the others for deleted
+    /// ones.
     placeholders: Vec<(u64, u64)>,
 }
 
@@ -41,7 +44,7 @@ pub(super) fn copy(
     summary: &mut Summary,
 ) -> Result<(), Error> {
     let (name, target_name) = (&key.name, key.target());
-    // Groups are read first, so none is ahead of the entries that are copied.
+    // Read the groups first, so that no group has been delivered an entry beyond those that are copied.
     let groups: Vec<Info> = source.query(&command("XINFO", ("GROUPS", name)))?;
     let info: Info = source.query(&command("XINFO", ("STREAM", name)))?;
     let last: String = field(&info, "last-generated-id")?;
@@ -52,7 +55,7 @@ pub(super) fn copy(
         command("XGROUP", ("DESTROY", target_name, "import")),
     ])?;
     let entries = copy_entries(key, &groups, &last, source, target, summary)?;
-    // Redis 6 has neither counter.
+    // Redis 6 has neither counter, so both options may be absent.
     let added = field::<Option<u64>>(&info, "entries-added")?.map(|it| ("ENTRIESADDED", it));
     let deleted =
         field::<Option<String>>(&info, "max-deleted-entry-id")?.map(|it| ("MAXDELETEDID", it));
@@ -87,7 +90,7 @@ pub(super) fn is_subset(
         || source.query::<Vec<Value>>(&command("XRANGE", (name, &id, &id)))? == last)
 }
 
-/// Copies the messages up to the id `last`, and adds a placeholder for each pending entry that has no message.
+/// Copies the messages up to `last_id`, and adds a placeholder for each pending entry that has no message.
 fn copy_entries(
     key: &Key,
     groups: &[Info],
@@ -101,6 +104,7 @@ fn copy_entries(
     let (mut first, mut placeholders) = (None, Vec::new());
     loop {
         let read = command("XRANGE", (name, &start, last, "COUNT", key.page_elements()));
+        // `page` sorts the writes by id, because `XADD` needs ascending ids and placeholders fall between the messages.
         let (mut page, mut end) = (BTreeMap::new(), last.to_owned());
         for entry in source.query::<Vec<Value>>(&read)? {
             let (id, fields): (String, Vec<Vec<u8>>) = parse(entry)?;
@@ -128,6 +132,7 @@ fn copy_entries(
         if end == last {
             break;
         }
+        // A `(` makes the start of a range exclusive.
         start = format!("({end}");
     }
     Ok(CopiedEntries { length, first, placeholders })
@@ -145,7 +150,8 @@ fn remove_placeholders(
     if placeholders.is_empty() {
         return Ok(());
     }
-    // `XDEL` raises the highest deleted id, which `XSETID` cannot reset to 0-0. `XTRIM` leaves it.
+    // Remove the leading placeholders with `XTRIM`, and only the others with `XDEL`. `XDEL` raises the highest deleted
+    // id, which `XSETID` cannot reset to 0-0, whereas `XTRIM` leaves it unchanged.
     placeholders.retain(|id| first.is_some_and(|first| *id > first));
     for page in placeholders.chunks(PAGE_ELEMENTS_MAX) {
         let ids: Vec<_> =
@@ -188,6 +194,7 @@ fn copy_group(
         let claims: Vec<_> = pending.into_iter().map(claim).collect();
         let mut replies = target.pipeline(&claims)?;
         for _ in &claims {
+            // `XCLAIM` replies with an empty list if the message does not exist.
             dropped += u64::from(replies.take::<Value>()? == Value::Array(Vec::new()));
         }
         Ok(())
@@ -210,6 +217,7 @@ fn each_pending(
         let read = command("XPENDING", (stream, &name, start, end, PAGE_ELEMENTS_MAX));
         let page = source.query::<Vec<Value>>(&read)?.into_iter().map(parse);
         let page: Vec<Pending> = page.collect::<Result<_, _>>()?;
+        // Only a full page can have a successor, which begins after the page's last id.
         next = page.get(PAGE_ELEMENTS_MAX - 1).map(|(id, ..)| format!("({id}"));
         visit(page)?;
     }

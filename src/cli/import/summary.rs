@@ -51,7 +51,9 @@ pub(super) struct Summary {
     /// In a dry run, the copied keys that the target has now.
     #[serde(skip_serializing_if = "Option::is_none")]
     would_replace: Option<u64>,
+    /// The pending entries of streams that could not be copied, because their messages were deleted.
     pending_dropped: u64,
+    /// The hash fields that were copied without their TTL.
     field_ttls_dropped: u64,
     seconds: f64,
     failures: Vec<Failure>,
@@ -64,6 +66,7 @@ pub(super) struct Summary {
     /// Whether a key that the target has lost counts as deleted by a client, and not as a failure.
     #[serde(skip)]
     allows_deletes: bool,
+    /// The database that is being copied.
     #[serde(skip)]
     database: u32,
     #[serde(skip)]
@@ -129,6 +132,7 @@ impl Summary {
         self.bar.tick();
     }
 
+    /// Counts one key of the current database. A failure is also printed at once.
     pub(super) fn record(&mut self, name: &[u8], outcome: Result<Outcome, Error>) {
         self.bar.inc(1);
         match outcome {
@@ -137,6 +141,7 @@ impl Summary {
         }
     }
 
+    /// In a dry run, counts a key that would be replaced if it `exists` at the target.
     pub(super) fn record_replacement(&mut self, exists: bool) {
         self.would_replace = self.would_replace.map(|count| count + u64::from(exists));
     }
@@ -146,7 +151,8 @@ impl Summary {
         self.allows_deletes = true;
     }
 
-    /// Records the final verification of a key. If that failed, the key no longer counts as copied or skipped.
+    /// Records the final verification of a key, which was first counted under `earlier`. If the verification failed,
+    /// the key no longer counts as copied or skipped.
     pub(super) fn record_verified(
         &mut self,
         database: u32,
@@ -186,13 +192,14 @@ impl Summary {
         self.field_ttls_dropped += fields;
     }
 
-    /// Prints the summary. `error` is what stopped the import early.
+    /// Prints the summary, and returns the exit code. `error` is what stopped the import early.
     pub(super) fn finish(mut self, error: Option<Error>, json: bool) -> Exit {
         self.bar.finish_and_clear();
         self.seconds = self.started.elapsed().as_secs_f64();
         self.error = error.as_ref().map(Error::to_string);
         let is_partial = self.failed > 0 || self.pending_dropped > 0 || !self.gaps.is_empty();
         self.complete = error.is_none() && !is_partial;
+        // Only `begin` gives the bar a length.
         let has_begun = self.bar.length().is_some();
         let printed = if json {
             print(&json_text(&self))

@@ -13,17 +13,18 @@ use super::ttl::Ttl;
 use crate::protocol::model::slot::slot_of;
 use crate::protocol::operation::BATCH_MAX;
 
-/// Strong mode takes transactions of up to 16 MiB.
+/// The size limit of a key's transaction in strong mode, with a margin below the target's limit of 16 MiB.
 const STRONG_BYTES_MAX: usize = 15 << 20;
 
-/// One write holds 65 MiB. The margin covers the error of [`ARGUMENT_BYTES_EXTRA`].
+/// The size limit of a key that must fit into one write. The target's limit is 65 MiB; the margin covers the error of
+/// the estimate in `estimated_size`.
 pub(super) const WRITE_BYTES_MAX: usize = 48 << 20;
 
 /// The approximate overhead of an argument at the target, beyond its own bytes and its key's name.
 const ARGUMENT_BYTES_EXTRA: usize = 32;
 
-/// The size limit of a transaction with several keys. It allows fewer than 1,000 values, which eventual mode replicates
-/// atomically.
+/// The size limit of a transaction with several keys. It keeps the transaction below 1,000 values, which is as many as
+/// eventual mode replicates atomically.
 const COMBINED_BYTES_MAX: usize = 32 << 10;
 
 /// The commands that write one key with its TTL.
@@ -35,8 +36,9 @@ pub(super) struct Write<'a> {
     pub(super) expiring: u64,
 }
 
-/// Groups writes so that each group fits into one transaction. `shards` has the first slot of each shard.
+/// Groups writes so that each group fits into one transaction, and stays within one shard.
 pub(super) fn combine<'a>(writes: Vec<Write<'a>>, shards: &[u16]) -> Vec<Vec<Write<'a>>> {
+    // For each shard, `open_groups` holds the group that is being filled, and its size.
     let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, (Vec<_>, usize)>::new());
     for write in writes {
         let bytes: usize = write.commands.iter().map(|it| size(it, write.key.name.len())).sum();
@@ -79,7 +81,7 @@ impl Transaction {
         self.bytes
     }
 
-    /// Whether the target would refuse the transaction. From then on, further commands are counted but not stored.
+    /// Whether the target would refuse the transaction. Once it is, further commands are counted but not stored.
     pub(super) fn is_too_large(&self) -> bool {
         self.bytes > self.bytes_max || self.commands.len() >= BATCH_MAX
     }

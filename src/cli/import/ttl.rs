@@ -23,15 +23,19 @@ pub(super) struct BackupTime {
 /// A key's time to live.
 #[derive(Clone, Copy)]
 pub(super) enum Ttl {
+    /// The key never expires.
     None,
     Until(Instant),
+    /// The key does not exist.
     Gone,
 }
 
 /// A TTL to write, in milliseconds.
 #[derive(Clone, Copy)]
 pub(super) enum Expiry {
+    /// A duration.
     After(u128),
+    /// A Unix time.
     At(u128),
 }
 
@@ -71,6 +75,7 @@ impl Expiry {
         }
     }
 
+    /// Returns the command that sets this TTL on `key`.
     pub(super) fn command(self, key: &[u8]) -> Cmd {
         match self {
             Self::After(ms) => command("PEXPIRE", (key, ms)),

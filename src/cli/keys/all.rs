@@ -15,7 +15,7 @@ use crate::text::{counted, printable};
 /// How long a node waits for a linked member that does not respond.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A longer entry does not widen its column for the other lines.
+/// The widest that a column is padded. Longer entries overflow it.
 const COLUMN_CHARS_MAX: usize = 40;
 
 /// The response of `/inspect`.
@@ -25,14 +25,23 @@ struct Comparison {
     peers: Vec<Replica>,
 }
 
+/// One replica's copy of the key.
 #[derive(Deserialize)]
 struct Replica {
     name: String,
+    /// How this copy compares with the others:
+    ///
+    /// - `same` or `differs`;
+    /// - `trailing`: in strong mode, it has caught up with the first poll, but the key keeps changing;
+    /// - `unsure`: the previews are equal but truncated, and the wire level has no fingerprints;
+    /// - `silent`: the replica did not answer.
     state: String,
     error: Option<String>,
+    /// The key's Redis type, or `none`.
     kind: String,
     preview: String,
     truncated: bool,
+    /// The key's write with the greatest stamp.
     winner: Option<Winner>,
 }
 
@@ -97,6 +106,7 @@ fn lines(replicas: &[Replica]) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
+/// Counts the replicas that keep the comparison from succeeding, by cause.
 fn disagreement(replicas: &[Replica]) -> String {
     if replicas.is_empty() {
         return "no node serves the key's shard yet: see `quorumor shards`".to_owned();

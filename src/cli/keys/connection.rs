@@ -21,6 +21,7 @@ use crate::cli::resp::{REPLY_TIMEOUT, Transport, command, tls};
 use crate::cli::settings::parse;
 use crate::text;
 
+// The flags that select a node's Redis listener.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Target {
     #[command(flatten)]
@@ -93,6 +94,7 @@ impl Member {
 }
 
 impl Target {
+    /// Connects, authenticates, and checks that the listener belongs to the node that the user named.
     pub(in crate::cli) fn connect(&self) -> Result<Connection, Failure> {
         let password =
             self.endpoint.credentials.password().map_err(|it| Failure::new(it.exit(), it))?;
@@ -118,7 +120,7 @@ impl Target {
         };
         let mut connection = Connection { transport, address, advice, has_written: false };
         connection.query::<()>(&password.map_or(cmd("PING"), |it| command("AUTH", it)))?;
-        // Behind a tunnel or port mapping, the port may belong to another cluster.
+        // Behind a tunnel or port mapping, the port may belong to another node, so compare the ids.
         if let Some(node) = node {
             let is_expected_node =
                 |it: &Member| it.field("this") == "1" && it.field("node") == node;
@@ -147,6 +149,7 @@ impl Target {
         Err(Failure::new(Exit::Usage, reason))
     }
 
+    /// Asks the node's HTTP API for the address of its Redis listener.
     fn find(&self) -> Result<Listener, Failure> {
         let http = self.endpoint.without_password();
         let fail = |reason: &str| Failure::new(Exit::Unreachable, format!("{http}: {reason}"));
@@ -159,7 +162,8 @@ impl Target {
         let bound = status["resp"]["address"].as_str().and_then(|it| it.parse::<SocketAddr>().ok());
         let bound =
             bound.ok_or_else(|| fail("the node names no Redis address: pass it with --resp"))?;
-        // Keep a host name as it is, because the TLS certificate may be issued for it.
+        // Choose the host. On this machine, use the listener's own IP address. Keep a host name as it is, because the
+        // TLS certificate may be issued for it.
         let host = match http.address.host().parse::<IpAddr>() {
             Ok(ip) if ip.is_loopback() && !bound.ip().is_unspecified() => bound.ip().to_string(),
             Ok(_) if bound.ip().is_loopback() => {
@@ -209,6 +213,7 @@ impl Connection {
         })
     }
 
+    /// Converts a reply to `T`. An error reply becomes a failure.
     pub(super) fn parse<T: FromRedisValue>(&self, reply: Value) -> Result<T, Failure> {
         match reply {
             Value::ServerError(error) => {

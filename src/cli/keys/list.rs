@@ -1,4 +1,4 @@
-//! `quorumor keys`: prints one `SCAN` page at a time, and holds at most one value.
+//! `quorumor keys`: prints one `SCAN` page at a time, and keeps at most one value in memory.
 
 use redis::{Cmd, Value};
 use serde_json::json;
@@ -15,6 +15,7 @@ use crate::server::requests::listing;
 
 /// The size of a pipeline. It fits the socket's buffer, so sending never waits for replies to be read.
 const PIPELINE_BYTES: usize = 16 << 10;
+/// An upper bound of a read command's size, without its key.
 const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 pub(super) fn run(selection: &Selection, has_values: bool, options: &Options) -> Result<(), Exit> {
@@ -48,8 +49,8 @@ pub(super) fn run(selection: &Selection, has_values: bool, options: &Options) ->
     }
 }
 
-/// Prints the keys with their values. Tries `GET` first, and rereads the keys of other types with their own commands.
-/// Skips deleted keys.
+/// Prints the keys with their values. Most keys are strings, so it tries `GET` first. For each key that has another
+/// type, it asks for the type and reads the key again. Skips deleted keys.
 fn print_values(connection: &mut Connection, keys: &[Vec<u8>], is_json: bool) -> Result<(), Exit> {
     let mut unread = Vec::from_iter(keys.iter().map(|key| (key, Kind::Text)));
     while !unread.is_empty() {
@@ -77,7 +78,8 @@ fn print_values(connection: &mut Connection, keys: &[Vec<u8>], is_json: bool) ->
     Ok(())
 }
 
-/// [`listing::read_whole`] as a Redis command.
+/// Returns the command that reads a whole value of this type, like `listing::read_whole`. For `Kind::Other`, which has
+/// no value to show, it only asks for the type.
 fn read_whole(kind: Kind, key: &[u8]) -> Cmd {
     match kind {
         Kind::Text => command("GET", key),
@@ -89,6 +91,7 @@ fn read_whole(kind: Kind, key: &[u8]) -> Cmd {
     }
 }
 
+/// Converts a reply into the store's own form, which `embed::Value::of` decodes.
 fn answer(reply: Value) -> Answer {
     match reply {
         Value::BulkString(bytes) => Answer::Bulk(bytes),

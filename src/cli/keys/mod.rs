@@ -107,6 +107,7 @@ pub(super) enum KeyCommand {
     },
 }
 
+// The arguments with which `keys` and `watch` select keys.
 #[derive(Debug, Args)]
 pub(super) struct Selection {
     /// Only keys that start with this text. It is not a pattern.
@@ -131,6 +132,7 @@ impl Selection {
     }
 }
 
+// The flags that all these commands share.
 #[derive(Debug, Args)]
 pub(super) struct Options {
     #[command(flatten)]
@@ -142,6 +144,8 @@ pub(super) struct Options {
 }
 
 /// Runs a command. Blocks.
+///
+/// In this module an `Err(exit)` means "stop with this code", and its message has been printed already.
 pub(super) fn run(command: KeyCommand) -> Exit {
     let result = match command {
         KeyCommand::Set { key, value, wait, options } => {
@@ -184,6 +188,7 @@ fn time_limit(text: &str) -> Result<Duration, &'static str> {
     parse::duration(text).map_err(|_| "expected a time such as 5s; or put --wait after the value")
 }
 
+/// Reads the value of `set` from standard input.
 fn read_input() -> Result<Vec<u8>, Exit> {
     if io::stdin().is_terminal() {
         return Err(Exit::Usage.because("missing VALUE: give it after the key, or pipe it in"));
@@ -242,10 +247,11 @@ fn call(arguments: &[OsString], database: Option<u8>, options: &Options) -> Resu
     if let Some(database) = database {
         connection.query::<()>(&command("SELECT", database))?;
     }
-    // A blocking command has its own timeout.
+    // Wait without a limit, because a blocking command has its own timeout.
     connection.set_reply_timeout(None)?;
     let mut request = Cmd::new();
     request.arg(arguments.iter().map(|argument| argument.as_encoded_bytes()).collect::<Vec<_>>());
+    // Any command that is not known to be a read counts as a write, so a broken connection warns that it may have run.
     let only_reads =
         served(arguments[0].as_encoded_bytes()).is_some_and(|it| it.flags.has(Flags::READONLY));
     let is_read = only_reads

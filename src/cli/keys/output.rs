@@ -116,6 +116,7 @@ fn json_reply(reply: &Value) -> Json {
     }
 }
 
+/// Appends each element of a reply, however deeply nested, as a line. A nil element gives an empty line.
 fn flatten(reply: &Value, lines: &mut Vec<u8>) {
     match reply {
         Value::Array(all) => return all.iter().for_each(|it| flatten(it, lines)),

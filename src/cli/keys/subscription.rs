@@ -1,4 +1,9 @@
 //! Receives the events of a watch from a node's Redis listener (`api::resp::watch`).
+//!
+//! The watch travels over pub/sub. The client subscribes to a channel whose name encodes its query, and repeats that
+//! `SSUBSCRIBE` to request each *chunk* of a list of events. A slow client therefore slows down only its own watch.
+//!
+//! Release 0.5.0 has only a channel per prefix, on which the node pushes numbered updates. Later nodes serve it too.
 
 use std::time::Duration;
 
@@ -16,11 +21,12 @@ use crate::server::rpc::watch::{Event, Inbox, Query};
 /// A node that sends no heartbeat for this long is considered down.
 const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
+/// An open watch.
 pub(super) struct Subscription {
     connection: Connection,
     protocol: Protocol,
-    /// The fallback command, if the query allows one. It subscribes to the 0.5.0 channel, which all watches of a prefix
-    /// share.
+    /// The command that subscribes to the 0.5.0 channel, in case the node refuses our first request. `None` if the
+    /// query needs more than that channel offers.
     fallback: Option<Cmd>,
 }
 
@@ -32,6 +38,7 @@ enum Protocol {
 }
 
 impl Subscription {
+    /// Connects, and chooses the protocol by the node's version.
     pub(super) fn open(target: &Target, query: &Query) -> Result<Self, Failure> {
         let mut connection = target.connect()?;
         connection.advice = "the node has stopped, or cannot be reached";
@@ -54,6 +61,7 @@ impl Subscription {
                 ));
             }
             _ => {
+                // A random number makes the channel private to this client.
                 let channel_suffix = msgpack::encode(&(
                     getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)),
                     query,
@@ -64,11 +72,12 @@ impl Subscription {
         Ok(Self { connection, protocol, fallback })
     }
 
-    /// Waits for the next events; the list is empty after a heartbeat. [`Event::Gap`] and [`Event::Current`] may
-    /// repeat.
+    /// Waits for the next events; the list is empty after a heartbeat. `Event::Gap` (changes may be missing) and
+    /// `Event::Current` (none are) may repeat.
     pub(super) fn next(&mut self) -> Result<Vec<Event>, Failure> {
         match (self.receive(), self.fallback.take()) {
-            // The node is at its limit of watches, so fall back to the shared channel.
+            // The node is at its limit of watches, so fall back to the 0.5.0 channel, which all watches of a prefix
+            // share.
             (Err(Failure { exit: Exit::Refused, .. }), Some(subscribe)) => {
                 self.protocol = Protocol::Updates(None);
                 self.connection.query::<()>(&subscribe).map(|()| Vec::new())
@@ -80,6 +89,7 @@ impl Subscription {
     fn receive(&mut self) -> Result<Vec<Event>, Failure> {
         let (connection, mut inbox) = (&mut self.connection, Inbox::default());
         match &mut self.protocol {
+            // `inbox` joins the chunks, and returns the events after the last one.
             Protocol::Chunks(request) => loop {
                 connection.query::<()>(request)?;
                 if let Some(events) =
@@ -103,6 +113,7 @@ impl Subscription {
     }
 }
 
+/// Reads the next pub/sub message, and decodes its payload.
 fn message<T: DeserializeOwned>(connection: &mut Connection) -> Result<T, Failure> {
     let (_, _, message): (Value, Value, Vec<u8>) = connection.receive()?;
     msgpack::decode(&message).map_err(|_| connection.malformed())

@@ -1,5 +1,8 @@
 //! `quorumor set --wait`: polls the replicas with `QUORUMOR.TRACE` until each has the write or is known to be down.
 //!
+//! `QUORUMOR.TRACE` lists the replicas of the connection's last write, each with a state: it `holds` the write, `lacks`
+//! it, or is `silent`. A silent replica that is also not up is *away*.
+//!
 //! Each reported time runs from sending the write to its arrival at a replica. The node reports how long ago the write
 //! arrived, so no common clock is needed.
 
@@ -66,11 +69,13 @@ pub(super) fn report(
     }
 }
 
+/// Polls until each replica has the write or is away, or until `limit` has passed since `sent`.
 fn poll_replicas(
     connection: &mut Connection,
     sent: Instant,
     limit: Duration,
 ) -> Result<Vec<Replica>, Exit> {
+    // For each node that has confirmed the write: the times of its arrival and of the first confirmation.
     let mut times = HashMap::new();
     loop {
         let requested_at = sent.elapsed();
@@ -121,7 +126,7 @@ fn poll_replicas(
     }
 }
 
-/// Returns when the write arrived at `holder` and when it was confirmed, given the start and end of the poll.
+/// Returns when the write arrived at `member` and when that was confirmed, given the start and end of the poll.
 fn holder_times(
     holder: &Member,
     requested_at: Duration,
@@ -130,8 +135,8 @@ fn holder_times(
     let time = |name| holder.field(name).parse().ok().map(Duration::from_micros);
     let confirmed = requested_at + time("answered-after-us").unwrap_or_default();
     let arrived = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
-    // A replica that has not recorded the arrival, as below wire level 25, reports the time of a later query.
-    // The confirmation time is an upper bound.
+    // A replica that has not recorded the arrival, as below wire level 25, reports the time of a later query. The write
+    // cannot have arrived after its confirmation, so cap the time there.
     let arrived = arrived.unwrap_or(confirmed).min(confirmed);
     (arrived, confirmed)
 }

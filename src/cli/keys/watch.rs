@@ -1,4 +1,8 @@
-//! `quorumor watch`: prints the events of a subscription, and with `--initial` reconnects.
+//! `quorumor watch`: prints the events of a subscription.
+//!
+//! With `--initial` the watch is a *mirror*: it begins with the present values, and reconnects if the node goes away. A
+//! *gap* is a period in which changes may be missed. After a gap a mirror starts over with a `reset` event, and a plain
+//! watch just resumes.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,9 +48,9 @@ pub(in crate::cli) struct WatchArgs {
 /// Turns events into lines.
 struct Printer {
     args: WatchArgs,
-    /// `None` until the watch has begun.
+    /// Whether the watch is in a gap; `None` until the watch has begun.
     is_in_gap: Option<bool>,
-    /// Whether the output so far may lack changes.
+    /// Whether the output so far may lack changes. `run` then does not exit with success.
     is_partial: Arc<AtomicBool>,
 }
 
@@ -60,7 +64,8 @@ pub(super) fn run(args: WatchArgs) -> Exit {
         exit_sender.clone(),
         Printer { args, is_in_gap: None, is_partial: Arc::clone(&is_partial) },
     );
-    // Both threads block, and end with the process.
+    // One thread waits for the output to close, and one prints. The first to finish sends the exit code. Both threads
+    // block, and end with the process.
     thread::spawn(move || system::await_closed_output().then(|| closed.send(Exit::Ok)));
     thread::spawn(move || printer.follow().map_err(|exit| exit_sender.send(exit)));
     match exit_receiver.recv_timeout(limit) {
@@ -75,6 +80,7 @@ pub(super) fn run(args: WatchArgs) -> Exit {
 }
 
 impl Printer {
+    /// Prints events until it must stop, and returns the exit code as its error.
     fn follow(mut self) -> Result<Infallible, Exit> {
         let WatchArgs { selection, initial, options, .. } = &self.args;
         let detail = if *initial { Detail::Mirror } else { Detail::Changes };
@@ -91,7 +97,8 @@ impl Printer {
                     events.into_iter().try_for_each(|event| self.print(event))?;
                     Ok(subscription)
                 }
-                // A node that stops in the middle of an HTTP reply gives `Failed`.
+                // A mirror reconnects. That includes `Failed`, which a node causes by stopping in the middle of an HTTP
+                // reply.
                 Err(Failure { exit: Exit::Unreachable | Exit::Failed, reason })
                     if query.is_mirror() =>
                 {
@@ -114,12 +121,14 @@ impl Printer {
                         || output::entry(&key, kind, &value),
                         || output::json_entry(&key, kind, &value),
                     ),
+                    // The key does not exist. `--once` waits for one that does.
                     None if self.args.once => Ok(()),
                     None => {
                         self.print_change(&KeyChange { key, event: "del".to_owned(), value: None })
                     }
                 }
             }
+            // Report only the start of a gap. The guard also records it.
             Event::Gap(reason) if !self.set_in_gap(true) => {
                 let text = format!("changes may be missing: {}", printable(&reason));
                 if self.args.once {
@@ -137,6 +146,7 @@ impl Printer {
             Event::Current if self.args.initial => {
                 self.print_state("current", "changes follow", json!({}))
             }
+            // Report only the end of a gap.
             Event::Current if self.set_in_gap(false) => {
                 self.print_state("resumed", "all changes are shown again", json!({}))
             }
@@ -180,6 +190,7 @@ impl Printer {
         }
     }
 
+    /// Prints one event as text or JSON. With `--once` it then stops the watch, with `Err(Exit::Ok)`.
     fn print_line(
         &self,
         event: &str,

@@ -25,13 +25,14 @@ const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` o
 pub(super) struct StartContext {
     /// No node has run in the data directory before.
     pub(super) is_new: bool,
-    /// An invitation follows the banner.
+    /// The node prints a code for other machines after the banner.
     pub(super) invites: bool,
     /// A message on what `--create` kept, if the directory had been used before.
     pub(super) kept: Option<String>,
 }
 
-/// Explains `--create` on a used directory. Call it before the secret is stored.
+/// Tells the user that `--create` keeps the data and members of an existing directory. Returns `None` if the directory
+/// has neither. Call it before the secret is stored.
 pub(super) fn kept_by_create(data: &Path) -> Option<String> {
     if !stored::is_used(data) {
         return None;
@@ -54,6 +55,7 @@ pub(super) fn kept_by_create(data: &Path) -> Option<String> {
     ))
 }
 
+/// Formats the whole banner. `previous` is another data directory in which this user last ran a node.
 pub(super) fn text(
     opened: &ServingNode,
     settings: &Settings,
@@ -69,6 +71,7 @@ pub(super) fn text(
     });
     let next = match &previous {
         _ if context.invites => String::new(),
+        // The user probably meant the previous directory, so do not suggest starting a new cluster here.
         Some(it) if it.is_preferred && stored::missing_secret(settings).is_none() => {
             format!("\n{HOW_TO_JOIN}")
         }
@@ -81,6 +84,7 @@ pub(super) fn text(
     format!("{}{previous}{kept}{next}\n", summary(opened, settings, context.is_new))
 }
 
+/// Formats the node's identity, addresses and access rules, with a first command to try.
 fn summary(opened: &ServingNode, settings: &Settings, is_new: bool) -> String {
     let ServingNode { node, resp, http, .. } = opened;
     let config = node.config();
@@ -218,6 +222,7 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
     } else {
         format!("{command} --peer {peer}")
     };
+    // If the secret is stored in the data directory, suggest only `quorumor invite`, and not copying the file.
     if settings.secret_file.as_deref().and_then(Path::parent) == settings.data_directory() {
         "\nto add a machine, run `quorumor invite` here".to_owned()
     } else {

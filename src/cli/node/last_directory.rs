@@ -15,13 +15,13 @@ use crate::text::{self, SMALL_FILE_BYTES_MAX, printable};
 /// The previously used data directory, if it differs from the configured one.
 pub(in crate::cli) struct PreviousDirectory {
     path: String,
-    /// Whether the user probably meant this directory: it belongs to a cluster with a secret, while the settings have
-    /// none.
+    /// Whether the user probably meant this directory: it belongs to a cluster with a secret, while the current
+    /// settings have none.
     pub(in crate::cli) is_preferred: bool,
 }
 
 impl PreviousDirectory {
-    /// The recorded directory, if it still exists.
+    /// Returns the recorded directory if it still exists, and is not the one of `settings`. An in-memory node has none.
     pub(in crate::cli) fn find(settings: &Settings) -> Option<Self> {
         settings.data_directory()?;
         let own = settings.first_directory().canonicalize().ok();
@@ -44,7 +44,7 @@ pub(super) fn is_new(data: &Path) -> bool {
         || matches!(storage::has_journal(data), Ok(false))
 }
 
-/// Records the node's directory, unless the earlier one is preferred. Returns the earlier one.
+/// Records the node's directory in place of the previous one, unless that one `is_preferred`. Returns the previous one.
 pub(super) fn replace(settings: &Settings) -> Option<PreviousDirectory> {
     let previous = PreviousDirectory::find(settings);
     if !previous.as_ref().is_some_and(|it| it.is_preferred) {
@@ -53,9 +53,11 @@ pub(super) fn replace(settings: &Settings) -> Option<PreviousDirectory> {
     previous
 }
 
+/// Writes the record. Returns `None` if it is not written, which callers ignore.
 fn write(data: &Path) -> Option<()> {
     let (data, record_path) = (std::path::absolute(data).ok()?, record_path()?);
-    // An experiment in the temporary folder must not replace the record of a permanent directory.
+    // An experiment in the temporary folder must not replace the record of a permanent directory. Nor may the record be
+    // written inside the data directory.
     let folders = [env::temp_dir(), env::temp_dir().canonicalize().unwrap_or(env::temp_dir())];
     let is_temporary = |path: &Path| folders.iter().any(|it| path.starts_with(it));
     if (is_temporary(&data) && !is_temporary(&record_path)) || record_path.starts_with(&data) {

@@ -42,6 +42,8 @@ pub(super) async fn when_started(node: &Node) {
 async fn await_ready(node: &Node) -> Option<&'static str> {
     let (mut stuck_since, mut next_report) = (None, Instant::now() + REPORT_INTERVAL);
     loop {
+        // The cases, in order: the node is ready but its cluster needs more members to begin; only a quorum is missing;
+        // it is still catching up; it is ready.
         let unready = node.unready().await;
         if unready.is_none() && node.waits_to_begin().is_some() {
             return Some("it has no vote, because the cluster waits for more nodes");

@@ -15,14 +15,17 @@ use crate::system::{self, advice::quoted};
 /// How many alternative ports are tried before port 0 is suggested, which lets the system choose.
 const PORT_ATTEMPTS_MAX: u16 = 100;
 
-/// Returns an error message if the `data` directory or any of the (flag, address) pairs is in use.
+/// Returns an error message if the `data` directory or any of the (flag, address) pairs is in use. The message ends
+/// with this process's command line, changed so that it can run beside the other program.
 ///
-/// If `other` is given, the message suggests that instance and its addresses.
+/// For a directory in use, that command has `suggested_instance` and its addresses if one is given, and otherwise a new
+/// directory.
 pub(in crate::cli) fn report(
     data: Option<&Path>,
     addresses: &[(&str, SocketAddr)],
     other: Option<(Instance, &[(&str, SocketAddr)])>,
 ) -> Option<String> {
+    // `changes` holds the (flag, new value) pairs for the suggested command.
     let (mut text, mut changes) = (String::new(), Vec::new());
     if let Some(data) = data
         && let Some(holder) = lock_holder(data)
@@ -37,6 +40,7 @@ pub(in crate::cli) fn report(
     for (flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
         text += &format!("  {flag} {address} is in use\n");
     }
+    // Find a free port for each address that the suggested command would find in use.
     let addresses = other.map_or(addresses, |(_, theirs)| theirs);
     for &(flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
         let ports =
@@ -89,6 +93,7 @@ pub(in crate::cli) fn numbered(data: &Path) -> impl Iterator<Item = PathBuf> {
     (2..u32::MAX).map(|number| instance::numbered(data, number))
 }
 
+/// Whether another socket is bound to `address`. `--listen` is a UDP address, and the others are TCP.
 fn is_taken(flag: &str, address: SocketAddr) -> bool {
     let bound: io::Result<()> = match flag {
         "--listen" => system::bind_udp(address).map(drop),
@@ -106,6 +111,7 @@ fn command_with(changes: &[(&str, String)]) -> String {
         match argument.split_once('=') {
             Some((flag, _)) if is_changed(flag) => {}
             Some((flag, value)) => arguments.push(format!("{}={}", quoted(flag), quoted(value))),
+            // Drop the flag together with its value, which is the next argument.
             None if is_changed(&argument) => drop(given.next()),
             None => arguments.push(quoted(&argument)),
         }

@@ -5,8 +5,8 @@
 //! running. Of two that start together, the later one therefore finds the other. An instance also takes the secret and
 //! the shared settings from the lowest-numbered other one.
 //!
-//! All this applies only to *related* instances: two that have a member in common, or of which one is unused. Linking
-//! unrelated instances would let each overwrite the other's keys.
+//! All this applies only to *related* instances: two that have a member in common, or of which one is *unused*, meaning
+//! that it has no data and knows no members. Linking unrelated instances would let each overwrite the other's keys.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,9 +26,10 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::host::identity::examine_id;
 use crate::storage::{self, lock_holder};
 
+/// The name of `instance.blob`, without its extension.
 const BLOB: &str = "instance";
 
-/// The contents of the file, as MessagePack with field names.
+/// The contents of `instance.blob`, as MessagePack with field names.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Record {
     /// The instance number, which distinguishes `--instance 2` from a separate node with `--data quorumor-data-2`.
@@ -36,7 +37,7 @@ struct Record {
     listen: SocketAddr,
     /// An absolute path.
     secret_file: Option<PathBuf>,
-    /// The same file relative to the folder of the instances, if it is inside.
+    /// The same file relative to the folder of the instances, if it is inside that folder.
     #[serde(default)]
     secret_in_folder: Option<PathBuf>,
     /// The settings that all members must share, as TOML.
@@ -53,6 +54,7 @@ impl Record {
         let stored = JoinFiles::JOINED.secret_file(directory);
         let name = self.secret_file.as_deref().and_then(Path::file_name);
         let in_folder = self.secret_in_folder.as_ref().map(|it| directory.with_file_name(it));
+        // The file is either in the folder of the instances, or it is the one that is stored in `directory`.
         let candidates = [in_folder, Some(stored).filter(|it| it.file_name() == name)];
         let found = candidates.into_iter().flatten().find(|it| it.exists());
         Self { secret_file: found.or(self.secret_file), ..self }
@@ -74,11 +76,12 @@ fn members(data: &Path) -> Option<BTreeSet<NodeId>> {
     stored::is_used(data).then(|| others.chain(examine_id(data)).collect())
 }
 
+/// Takes the members of two instances. `None` stands for an unused one, which is related to any other.
 fn are_related(one: Option<&BTreeSet<NodeId>>, other: Option<&BTreeSet<NodeId>>) -> bool {
     one.zip(other).is_none_or(|(one, other)| !one.is_disjoint(other))
 }
 
-/// The other instances, lowest first.
+/// Returns the other instances that have run in this folder, lowest first.
 fn siblings(settings: &Settings) -> Vec<Sibling> {
     let sibling = |instance: Instance| {
         let directory = instance.directory(settings.first_directory());
@@ -112,7 +115,7 @@ pub(super) fn check_related(settings: &Settings) -> Result<(), Exit> {
     }
 }
 
-/// The lowest other instance that is not running, and has no other cluster's data.
+/// Returns an instance number to suggest: the lowest other one that is not running, and has no other cluster's data.
 pub(super) fn lowest_free(settings: &Settings) -> Option<Instance> {
     let own = settings.data_directory().and_then(members);
     let is_free = |it: &Instance| {
@@ -138,10 +141,10 @@ pub(in crate::cli) fn default_address(instance: Instance) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, instance.port(PEER_PORT, PEER_PORT)).into()
 }
 
-/// The secret and the shared settings of the lowest related instance.
+/// Returns the secret and the shared settings of the lowest related instance.
 fn shared(settings: &Settings) -> Option<Settings> {
     let data = settings.data_directory();
-    // An unused instance has no cluster that this one's data could belong to.
+    // If this instance has data, do not inherit from an unused one, which has no cluster that the data could belong to.
     let is_source =
         |it: &Sibling| it.is_related && (it.is_used || !data.is_some_and(stored::is_used));
     let Sibling { record, .. } = siblings(settings).into_iter().find(is_source)?;
@@ -199,9 +202,10 @@ fn warn_of_others(settings: &Settings) {
     }
 }
 
-/// Writes the node's file, and dials the instances that have started meanwhile.
+/// Writes this node's `instance.blob`, and dials the instances that have started since the settings were resolved.
 pub(super) fn announce(node: &Node, settings: &Settings) {
     warn_of_others(settings);
+    // An in-memory node has no directory to write to.
     let Some(durable) = &node.home().durable else { return };
     let (directory, mut listen) = (durable.journal.directory(), node.address());
     if listen.ip().is_unspecified() {

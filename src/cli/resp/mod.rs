@@ -1,6 +1,7 @@
 //! A blocking connection to a Redis listener, with or without TLS.
 //!
-//! The `redis` crate encodes and parses. Its own connections take no certificate verifier.
+//! The `redis` crate only encodes commands and parses replies. Its own connections are not used, because they do not
+//! accept the custom certificate verifier that `tls` needs.
 
 pub(super) mod tls;
 
@@ -13,7 +14,7 @@ use redis::{Cmd, Parser, RedisResult, Value, cmd};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, ClientConnection, StreamOwned};
 
-/// The timeout for connecting, and for each reply until [`Transport::set_reply_timeout`] is called.
+/// The timeout for connecting, and for each reply until `Transport::set_reply_timeout` is called.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Long enough for a failover, or for the largest value on a slow link.
@@ -21,7 +22,9 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends commands and reads replies.
 pub(super) struct Transport {
+    /// A second handle to the socket of `stream`, for setting timeouts.
     socket: TcpStream,
+    /// The socket, or a TLS session over it.
     stream: Box<dyn Stream>,
     parser: Parser,
 }
@@ -45,13 +48,14 @@ impl Read for Uninterrupted<'_> {
 }
 
 impl Transport {
-    /// Connects. The error for an untrusted certificate advises `ca_flag`.
+    /// Connects. If the server's certificate is not trusted, the error tells the user to pass it with `ca_flag`.
     pub(super) fn open(
         host: &str,
         port: u16,
         tls: Option<Arc<ClientConfig>>,
         ca_flag: &str,
     ) -> io::Result<Self> {
+        // Try each of the host's addresses until one connects.
         let mut socket = Err(io::Error::other("the host has no address"));
         for address in (host, port).to_socket_addrs()? {
             socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
@@ -95,6 +99,7 @@ pub(super) fn command(name: &str, arguments: impl redis::ToRedisArgs) -> Cmd {
     command
 }
 
+/// Performs the TLS handshake at once, so that its failure can be explained.
 fn encrypt(
     mut socket: TcpStream,
     host: &str,

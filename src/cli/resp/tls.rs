@@ -1,7 +1,8 @@
-//! A client's TLS settings.
+//! The TLS settings of the command line's Redis client.
 //!
-//! `openssl req -x509` marks its self-signed certificate as an authority, and webpki refuses an authority as a
-//! server's own certificate. OpenSSL's clients accept one that they were told to trust, and so does [`Verifier`].
+//! `openssl req -x509` marks its self-signed certificate as a certificate authority, and webpki refuses an authority's
+//! certificate as a server's own. OpenSSL's clients accept such a certificate if they were told to trust it, and so
+//! does `Verifier`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use rustls::{
 use crate::api::resp::tls::{read_certificates, read_key};
 use crate::text;
 
-/// Several times a system's whole trust store.
+/// The largest CA file: several times a system's whole trust store.
 const CA_FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The DER of the object identifiers `extKeyUsage` and `serverAuth` (RFC 5280, section 4.2.1.12).
@@ -86,7 +87,8 @@ impl ServerCertVerifier for Verifier {
         if !self.trusted.iter().any(|trusted| trusted == certificate) {
             return Err(CertificateError::UnknownIssuer.into());
         }
-        // A byte search is enough in place of parsing, since the user has chosen to trust this very certificate.
+        // If the certificate restricts its purposes, they must include server authentication. A byte search is enough
+        // in place of parsing, since the user has chosen to trust this very certificate.
         let has = |identifier| memchr::memmem::find(certificate, identifier).is_some();
         if has(EXTENDED_KEY_USAGE) && !has(SERVER_AUTHENTICATION) {
             return Err(CertificateError::InvalidPurpose.into());

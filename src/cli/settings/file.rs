@@ -1,4 +1,5 @@
-//! Deserializers that read a configuration value with the parser of its flag.
+//! Deserializers for the fields of `Settings`, which name them in `deserialize_with`. Each reads a TOML value with the
+//! parser of its flag, so the file accepts the same text as the command line.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -28,12 +29,14 @@ enum Peers {
     Many(Vec<Option<String>>),
 }
 
+/// Reads a setting whose type implements `FromStr`.
 pub(super) fn value<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
     scalar(from, str::parse)
 }
 
+/// Reads one of a flag's named values, ignoring case.
 pub(super) fn choice<'de, D: Deserializer<'de>, T: ValueEnum>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
@@ -66,6 +69,7 @@ pub(super) fn path<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>
     Ok(Option::<PathBuf>::deserialize(from)?.map(expand_home))
 }
 
+/// Reads a string or a list of strings, each of which may hold several peers separated by commas.
 pub(super) fn peers<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Vec<Option<PeerAddress>>, D::Error> {
@@ -77,6 +81,7 @@ pub(super) fn peers<'de, D: Deserializer<'de>>(
     peers.map(|peer| peer_or_none(peer).map_err(D::Error::custom)).collect()
 }
 
+/// Reads a string, number or boolean as text, and passes it to `parse`.
 fn scalar<'de, D: Deserializer<'de>, T, E: Display>(
     from: D,
     parse: impl FnOnce(&str) -> Result<T, E>,

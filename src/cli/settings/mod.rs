@@ -1,5 +1,8 @@
-//! The settings of a node: one struct, read from flags, from `QUORUMOR_*` variables and from the file
-//! that `--config` names, so that a name means the same everywhere.
+//! The settings of a node: one struct, read from flags, from `QUORUMOR_*` variables and from the file that `--config`
+//! names, so that a name means the same everywhere.
+//!
+//! An unset field means the default, and the accessors apply it. An *instance* is one of several nodes on a machine
+//! (`--instance N`), with its own directory and default ports.
 
 mod file;
 pub(super) mod parse;
@@ -466,6 +469,7 @@ impl Settings {
         self.first_data.as_deref().or(self.data.as_deref()).unwrap_or(Path::new(DATA_DIRECTORY))
     }
 
+    /// The node's name. The default is the host name, with this instance's suffix.
     pub(super) fn name(&self) -> String {
         self.name.clone().unwrap_or_else(|| machine_name() + &self.instance().suffix())
     }
@@ -490,6 +494,8 @@ impl Settings {
 
     pub(super) fn listen_with(&self, has_secret: bool) -> SocketAddr {
         let address = match self.listen.unwrap_or(Listen::Port(PEER_PORT)) {
+            // This machine's own name resolves to loopback here, but peers reach it at a LAN address. So listen on all
+            // addresses.
             Listen::OwnName(address) if has_secret => {
                 (Ipv4Addr::UNSPECIFIED, address.port()).into()
             }
@@ -544,7 +550,7 @@ impl Settings {
         toml::from_str(&text).map_err(|error| Exit::Usage.because(format!("{name}: {error}")))
     }
 
-    /// Fills each unset setting from `file`.
+    /// Fills each unset setting from `fallback`, such as the settings of a file.
     pub(super) fn or(self, file: Self) -> Self {
         Self {
             instance: self.instance.or(file.instance),

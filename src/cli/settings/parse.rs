@@ -22,8 +22,8 @@ use crate::server::Layout;
 pub(in crate::cli) enum Listen {
     Port(u16),
     Address(SocketAddr),
-    /// This machine's host name, if it resolves to loopback as on Debian. Other machines resolve that name to a LAN
-    /// address.
+    /// This machine's host name, if it resolves to loopback here, as on Debian. Other machines resolve that name to a
+    /// LAN address, so the user does not mean loopback.
     OwnName(SocketAddr),
 }
 
@@ -48,7 +48,7 @@ impl FromStr for Listen {
 }
 
 /// Whether `host` is this machine's name (`machine`), rather than a name meant for loopback. If only their first labels
-/// match, both must also resolve to the same address.
+/// match, `is_same_address` must also confirm that `machine` resolves to the same address as `host`.
 fn names_machine(host: &str, machine: &str, is_same_address: impl Fn(&str) -> bool) -> bool {
     let [host, machine] = [host, machine].map(|it| it.trim_end_matches('.').to_lowercase());
     let first = machine.split('.').next().unwrap_or_default();
@@ -73,7 +73,7 @@ pub(super) fn http(text: &str) -> Result<SocketAddr, String> {
     bind_address(without_url(text), HTTP_PORT)
 }
 
-/// The host and port of an `http://` URL, such as the banner prints. Any other text stays as it is.
+/// Returns the host and port of an `http://` URL, such as the banner prints. Any other text is returned as it is.
 pub(in crate::cli) fn without_url(text: &str) -> &str {
     let rest =
         text.trim().split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
@@ -85,7 +85,7 @@ pub(in crate::cli) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(expand_home)
 }
 
-/// A number in a comma-separated list.
+/// Parses a number of a comma-separated list, ignoring spaces around it.
 pub(in crate::cli) fn count(text: &str) -> Result<usize, ParseIntError> {
     text.trim().parse()
 }
