@@ -95,7 +95,7 @@ pub(super) fn bytes_bar(total: Option<u64>) -> ProgressBar {
 }
 
 /// Prints the warning that a backup carries if the node that made it may have lacked data.
-pub(super) fn warn(warning: Option<String>) {
+pub(super) fn print_warning(warning: Option<String>) {
     warning.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
 }
 
@@ -117,7 +117,7 @@ pub async fn run(mut args: BackupArgs) -> Exit {
         return Exit::Refused
             .because(format!("{shown} already exists: name another file, or use --overwrite"));
     }
-    let (summary, count) = match fetch(&args).await {
+    let (summary, count) = match download(&args).await {
         Ok(fetched) => fetched,
         Err(BackupFailure::Fetch(error)) => return error.report(&args.peer.http),
         Err(error) => return Exit::Failed.because(error),
@@ -138,7 +138,7 @@ pub async fn run(mut args: BackupArgs) -> Exit {
 
 /// Downloads, verifies and stores the backup. The key count is `None` if this release cannot decode a newer node's
 /// records; the backup is still valid.
-async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), BackupFailure> {
+async fn download(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), BackupFailure> {
     let route = if args.local { "/backup?local" } else { "/backup" };
     let (_connection, mut body) = open_stream(&args.peer.http, Method::GET, route).await?;
     let mut target = Target::open(&args.file)?;
@@ -164,7 +164,7 @@ async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), B
     reader.finish()?;
     target.finish()?;
     bar.finish_and_clear();
-    warn(warning);
+    print_warning(warning);
     Ok((summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?, count))
 }
 

@@ -141,16 +141,16 @@ impl Endpoint {
         flags
     }
 
-    /// Prints the node's response as JSON or formatted by `text`, or reports the error.
+    /// Prints the node's response as JSON or formatted by `format_text`, or reports the error.
     pub(super) fn show(
         &self,
         response: Result<Value, FetchError>,
         json: bool,
-        text: impl FnOnce(&Value) -> String,
+        format_text: impl FnOnce(&Value) -> String,
     ) -> Exit {
         match response {
             Ok(response) if json => print(&format!("{response:#}\n")),
-            Ok(response) => print(&text(&response)),
+            Ok(response) => print(&format_text(&response)),
             Err(error) => error.report(self),
         }
     }
@@ -409,7 +409,7 @@ async fn read_body_up_to(
 }
 
 /// Converts an error response into a `FetchError` with its text.
-async fn refusal(response: Response<Incoming>) -> FetchError {
+async fn error_from_response(response: Response<Incoming>) -> FetchError {
     let status = response.status();
     match read_body(response).await {
         Ok(body) => FetchError::Refused(status, String::from_utf8_lossy(&body).trim().to_owned()),
@@ -440,7 +440,7 @@ async fn send_request(
     let response = connection.send(method, path, body).await?;
     match response.status() {
         StatusCode::OK => Ok((connection, response)),
-        _ => Err(refusal(response).await),
+        _ => Err(error_from_response(response).await),
     }
 }
 

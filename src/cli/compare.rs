@@ -238,7 +238,7 @@ impl CompareArgs {
 
     /// Loads each network profile, and pairs it with the cluster sizes to run on it: those of `--nodes`, or else the
     /// profile's own size, or else the defaults.
-    fn links(&self) -> Result<Vec<Links>, CompareArgsError> {
+    fn profiles_with_sizes(&self) -> Result<Vec<Links>, CompareArgsError> {
         let defaults = if self.quick { NODES_QUICK } else { NODES_ASSUMED };
         let names = self.profiles.as_deref().unwrap_or_default();
         let names: Vec<&str> = match names {
@@ -262,8 +262,8 @@ impl CompareArgs {
     fn check_lists(&self, config: &CompareConfig) -> Result<(), CompareArgsError> {
         check_distinct("--consistency", &config.consistency)?;
         check_distinct("--strategies", &config.strategies)?;
-        let dash = |path: &Option<PathBuf>| path.as_deref().is_some_and(is_dash);
-        if dash(&self.json) && dash(&self.csv) {
+        let is_stdout = |path: &Option<PathBuf>| path.as_deref().is_some_and(is_dash);
+        if is_stdout(&self.json) && is_stdout(&self.csv) {
             return Err(CompareArgsError::Together(
                 "--json - and --csv - both write to standard output: give one of them a file",
             ));
@@ -429,7 +429,7 @@ pub(super) fn same_file(one: &Path, other: &Path) -> bool {
 }
 
 /// Returns the terminal's width, or `None` if `output` is not a terminal.
-pub(super) fn columns(output: impl IsTerminal) -> Option<usize> {
+pub(super) fn terminal_columns(output: impl IsTerminal) -> Option<usize> {
     let size = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
     output.is_terminal().then(|| size().unwrap_or(COLUMNS_DEFAULT))
 }
@@ -447,9 +447,9 @@ fn write_outputs(
     let stdout_taken = options.outputs().any(|path| is_dash(path));
     let mut printed = Exit::Ok;
     if stdout_taken {
-        eprint!("{}", text(columns(io::stderr())));
+        eprint!("{}", text(terminal_columns(io::stderr())));
     } else {
-        printed = print(&text(columns(io::stdout())));
+        printed = print(&text(terminal_columns(io::stdout())));
     }
     if let Some(path) = &args.json {
         write_to(path, |to| to.write_all(json().as_bytes()))?;

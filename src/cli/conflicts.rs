@@ -108,7 +108,7 @@ pub(super) async fn run(args: ConflictsArgs) -> Exit {
         (true, ..) => print(&String::from_utf8_lossy(&json)),
         (_, true, true) => print("The records are dropped.\n"),
         (_, true, false) => print("The records are dropped at the members that answer.\n"),
-        _ => print(&text(conflicts, dropped)),
+        _ => print(&format_conflicts(conflicts, dropped)),
     };
     let lines = unanswered.iter().map(|it| format!("\n  {}: {}", printable(&it.name), it.error));
     let effect = if args.clear { "keep their records" } else { "may have other records" };
@@ -133,7 +133,7 @@ async fn fetch_conflicts(
 }
 
 /// Formats the conflicts with the newest last, so that it appears right above the prompt.
-fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
+fn format_conflicts(conflicts: Vec<Conflict>, dropped: u64) -> String {
     let (mut text, count) = (String::new(), conflicts.len());
     for Conflict { database, key, winner, loser, ago_ms } in conflicts.into_iter().rev() {
         let database =
@@ -153,7 +153,7 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
             }
             _ => "",
         };
-        let (key, ago) = (shown(key), age(ago_ms));
+        let (key, ago) = (quote(key), format_age(ago_ms));
         let [by_winner, by_loser] = [winner, loser].map(|it| printable(&it.stamp_text));
         let _ = writeln!(
             text,
@@ -185,30 +185,30 @@ impl ConflictSide {
         match (self.omitted.as_deref(), self.change.as_str(), self.value.as_ref()) {
             (Some("expired"), ..) => return "(no longer known: its TTL has ended)".to_owned(),
             (_, "none", None) => return "(the key expired)".to_owned(),
-            (_, "expire", Some(value)) if let Some(at) = expiry_time(value) => {
-                return format!("EXPIRE at {at}");
+            (_, "expire", Some(value)) if let Some(time) = expiry_time(value) => {
+                return format!("EXPIRE at {time}");
             }
             (_, "incrby", Some(total)) => {
-                return format!("increments with a total of {}", shown(total.clone()));
+                return format!("increments with a total of {}", quote(total.clone()));
             }
             _ => {}
         }
         let arguments = [&self.field, &self.value]
             .into_iter()
             .flatten()
-            .map(|it| format!(" {}", shown(it.clone())));
+            .map(|it| format!(" {}", quote(it.clone())));
         let size =
             self.value_bytes.filter(|it| *it > SHOWN_BYTES_MAX).map(|it| format!(" ({it} bytes)"));
         String::from_iter([self.change.to_uppercase()].into_iter().chain(arguments).chain(size))
     }
 }
 
-fn shown(bytes: Exact) -> String {
+fn quote(bytes: Exact) -> String {
     quoted_start(&bytes.into_bytes().unwrap_or_default(), SHOWN_BYTES_MAX)
 }
 
 /// Formats an age in the largest unit of which at least two have passed.
-fn age(milliseconds: f64) -> String {
+fn format_age(milliseconds: f64) -> String {
     match (milliseconds / 1e3) as u64 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7_200 => format!("{} min", seconds / 60),

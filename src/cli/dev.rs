@@ -138,7 +138,7 @@ struct Peer {
 
 impl Peer {
     /// Closes the Redis listener if the peer has been stopped, and reopens it if the peer has been started again.
-    async fn sync_resp_listener(&mut self) {
+    async fn update_resp_listener(&mut self) {
         if let Some(resp) = self.resp.take_if(|_| self.node.net().is_offline()) {
             resp.close().await;
         } else if self.resp.is_none() && !self.node.net().is_offline() {
@@ -181,11 +181,11 @@ pub async fn run(args: DevArgs) -> Exit {
         Ok(shutdown) => shutdown,
         Err(error) => return Exit::Failed.because(error),
     };
-    let (cluster, mut peers) = match open(&args).await {
+    let (cluster, mut peers) = match start_cluster(&args).await {
         Ok(opened) => opened,
         Err(exit) => return exit,
     };
-    let mut requested = std::pin::pin!(async {
+    let mut shutdown_requested = std::pin::pin!(async {
         shutdown.requested().await;
         Wake::Shutdown
     });
@@ -198,25 +198,25 @@ pub async fn run(args: DevArgs) -> Exit {
         true
     };
     let interrupted = async {
-        (&mut requested).await;
+        (&mut shutdown_requested).await;
         false
     };
     // A signal before the banner skips the loop below, and only closes the peers.
     let is_announced = future::or(announce, interrupted).await;
     while is_announced && !peers.is_empty() {
         // Subscribe before updating the listeners, so that a stop or start in between is not missed.
-        let listener = cluster.toggled();
+        let next_toggle = cluster.toggled();
         for peer in &mut peers {
-            peer.sync_resp_listener().await;
+            peer.update_resp_listener().await;
         }
         let toggled = async {
-            listener.await;
+            next_toggle.await;
             Wake::Toggled
         };
         let left = async { Wake::Left(wait_for_leave(&peers).await) };
-        match future::or(&mut requested, future::or(left, toggled)).await {
+        match future::or(&mut shutdown_requested, future::or(left, toggled)).await {
             Wake::Shutdown => break,
-            Wake::Left(at) => peers.remove(at).close().await,
+            Wake::Left(index) => peers.remove(index).close().await,
             Wake::Toggled => {}
         }
     }
@@ -251,7 +251,7 @@ async fn wait_for_leave(peers: &[Peer]) -> usize {
 }
 
 /// Starts the cluster and opens each peer's listeners.
-async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
+async fn start_cluster(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     let failed = |error: &dyn std::fmt::Display| Exit::Failed.because(error);
     let profile = net::load_profile(&args.profile).map_err(|error| Exit::Usage.because(error))?;
     if !profile.faults.is_empty() {
@@ -280,10 +280,10 @@ async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
         .iter()
         .for_each(|node| node.requests().set_conditional_writes(args.conditional_writes));
     let mut peers = Vec::new();
-    for (number, node) in (0..).zip(cluster.nodes()) {
-        let port = RESP_PORT + number * PORT_STEP;
+    for (index, node) in (0..).zip(cluster.nodes()) {
+        let port = RESP_PORT + index * PORT_STEP;
         let resp = open_resp(node, port, tls.as_ref()).map_err(|error| failed(&error))?;
-        let http = match args.http.filter(|_| number == 0) {
+        let http = match args.http.filter(|_| index == 0) {
             Some(address) => open_http_at(&cluster, node, address).await.map_err(|error| {
                 failed(&format!(
                     "cannot listen on {address}: {error}; choose another address with --http"
@@ -336,11 +336,11 @@ async fn open_http_at(
 }
 
 /// Formats the peers' addresses and some first commands. `has_http_flag` says whether the user gave `--http`.
-fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
+fn banner(peers: &[Peer], redis_cli: &str, has_http_flag: bool) -> String {
     let is_shared = peers.iter().any(|peer| !peer.http.address().ip().is_loopback());
-    let reach = if is_shared { "other machines may watch" } else { "this machine only" };
+    let audience = if is_shared { "other machines may watch" } else { "this machine only" };
     let mut lines = vec![format!(
-        "quorumor {} · {} peers in memory, {reach}, until Ctrl-C\n",
+        "quorumor {} · {} peers in memory, {audience}, until Ctrl-C\n",
         env!("CARGO_PKG_VERSION"),
         peers.len()
     )];
@@ -351,7 +351,8 @@ fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
             reachable(http.address())
         ));
     }
-    if !has_address && peers.first().is_some_and(|peer| peer.http.address().port() != RESP_PORT + 1)
+    if !has_http_flag
+        && peers.first().is_some_and(|peer| peer.http.address().port() != RESP_PORT + 1)
     {
         lines.push(format!(
             "\nport {} is in use: pass one of the HTTP addresses above to `quorumor status` and other commands",
@@ -359,17 +360,17 @@ fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
         ));
     }
     if let (Some(first), Some(last)) = (peers.first(), peers.last()) {
-        let [at_first, at_last] = [first, last].map(|peer| http_flag(peer.http.address()));
+        let [first_flag, last_flag] = [first, last].map(|peer| http_flag(peer.http.address()));
         lines.push(format!("\ndashboard: http://{}/", reachable(first.http.address())));
         lines.push(if first.node.config().eager {
             format!(
-                "\nwrite at one, read at another:\n  quorumor set note hello --wait{at_first}\n  \
-                 quorumor get note{at_last}"
+                "\nwrite at one, read at another:\n  quorumor set note hello --wait{first_flag}\n  \
+                 quorumor get note{last_flag}"
             )
         } else {
             format!(
                 "\nwrite at one, and read at all until the rounds have carried it:\n  \
-                 quorumor set note hello{at_first}\n  quorumor get note --all{at_first}"
+                 quorumor set note hello{first_flag}\n  quorumor get note --all{first_flag}"
             )
         });
         lines.extend(

@@ -37,11 +37,11 @@ pub enum Exit {
 impl Exit {
     /// Prints the reason to standard error and returns this code.
     pub fn because(self, reason: impl fmt::Display) -> Self {
-        self.explain(&reason)
+        self.print_reason(&reason)
     }
 
     /// The body of `because`, which is not generic so that it is compiled only once.
-    fn explain(self, reason: &dyn fmt::Display) -> Self {
+    fn print_reason(self, reason: &dyn fmt::Display) -> Self {
         let lines: Vec<_> = without_passwords(reason.to_string()).lines().map(shortened).collect();
         eprintln!("quorumor: {}", lines.join("\n"));
         self

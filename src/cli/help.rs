@@ -109,15 +109,14 @@ const MAIN_FLAGS: [Group; 4] = [
 
 /// Groups the commands and flags under headings, and adds the alias `--mode` to every `--consistency`.
 pub(super) fn arrange(program: Command) -> Command {
-    let alias = |flag: Arg| {
+    let add_mode_alias = |flag: Arg| {
         if flag.get_long() == Some("consistency") { flag.visible_alias("mode") } else { flag }
     };
     let program = program.mut_subcommands(|command| match command.get_name() {
-        "node" | "doctor" => group_flags(command.mut_args(alias), &NODE_FLAGS),
-        "compare" => {
-            group_flags(command.mut_args(alias), &COMPARE_FLAGS).max_term_width(COLUMNS_DEFAULT)
-        }
-        _ => command.mut_args(alias),
+        "node" | "doctor" => group_flags(command.mut_args(add_mode_alias), &NODE_FLAGS),
+        "compare" => group_flags(command.mut_args(add_mode_alias), &COMPARE_FLAGS)
+            .max_term_width(COLUMNS_DEFAULT),
+        _ => command.mut_args(add_mode_alias),
     });
     let mut text = format!("{ABOUT}\nUsage: quorumor <COMMAND> [OPTIONS]\n");
     for (heading, names) in COMMANDS {
@@ -137,13 +136,14 @@ pub(super) fn arrange(program: Command) -> Command {
 pub(super) fn shorten(program: Command) -> Command {
     let groups = COMMANDS.map(|(heading, names)| format!("  {heading:<29}{}\n", names.join(", ")));
     let overview = format!("{ABOUT}\nCommands:\n{}\n{MORE}", groups.concat());
-    MAIN_FLAGS.iter().fold(program.override_help(overview), |program, (name, main)| {
-        let shorten = |flag: Arg| {
-            let is_hidden = flag.get_long().is_some_and(|long| !main.contains(&long));
+    MAIN_FLAGS.iter().fold(program.override_help(overview), |program, (name, main_flags)| {
+        let hide_unless_main = |flag: Arg| {
+            let is_hidden = flag.get_long().is_some_and(|long| !main_flags.contains(&long));
             flag.hide_env(true).hide(is_hidden).help_heading(None)
         };
-        program
-            .mut_subcommand(name, |it| it.mut_args(shorten).after_help("--help shows all options."))
+        program.mut_subcommand(name, |it| {
+            it.mut_args(hide_unless_main).after_help("--help shows all options.")
+        })
     })
 }
 

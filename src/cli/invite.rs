@@ -88,9 +88,9 @@ impl InvitingMember {
     fn of(node: &Node, settings: &Settings, guest: JoiningProgram) -> Option<Self> {
         let (config, file) = (node.config(), settings.secret_file.clone()?);
         // The secret of a `--join --merge` is renamed once the merge has succeeded, so name its final path.
-        let merged =
+        let merging_directory =
             settings.data_directory().filter(|data| file == JoinFiles::MERGING.secret_file(data));
-        let file = merged.map_or(file, |data| JoinFiles::JOINED.secret_file(data));
+        let file = merging_directory.map_or(file, |data| JoinFiles::JOINED.secret_file(data));
         let data = settings.data_directory().and_then(|it| std::path::absolute(it).ok());
         Some(Self {
             cluster: config.cluster.clone(),
@@ -113,7 +113,12 @@ impl InvitingMember {
 
 /// Makes the node's `/invitation` route describe this member, which `quorumor invite` needs. Does nothing for a node
 /// without a secret.
-pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest: JoiningProgram) {
+pub(super) fn register_route(
+    http: &HttpListener,
+    node: &Node,
+    settings: &Settings,
+    guest: JoiningProgram,
+) {
     match InvitingMember::of(node, settings, guest).map(serde_json::to_value) {
         Some(Ok(member)) => http.offer_invitation(member),
         Some(Err(error)) => log::warn!("`quorumor invite` will not work for this node: {error}"),
@@ -137,7 +142,7 @@ pub(super) async fn serve_initial(
     };
     let served = async {
         if let Ok((admitted, Some((_, reason)))) =
-            serve(&member, None, INITIAL_CODE_LIFETIME, None).await
+            serve_invitation(&member, None, INITIAL_CODE_LIFETIME, None).await
         {
             log::info!(
                 "{reason}; {} joined. `quorumor invite` prints another code",
@@ -164,7 +169,7 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
         .and_then(|it| serde_json::from_value::<InvitingMember>(it).map_err(FetchError::Json));
     let member = member.map_err(|error| error.report(endpoint))?;
     let (admitted, Some((exit, reason))) =
-        serve(&member, Some(machines), lifetime, Some(endpoint)).await?
+        serve_invitation(&member, Some(machines), lifetime, Some(endpoint)).await?
     else {
         return Ok(Exit::Ok);
     };
@@ -176,7 +181,7 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
 /// Prints a code and admits up to `machines` machines, or any number for `None`. Returns the number admitted and,
 /// unless the code was used up, the exit code and reason for its end. `endpoint` is the member's HTTP API, if this is a
 /// separate process.
-async fn serve(
+async fn serve_invitation(
     member: &InvitingMember,
     machines: Option<usize>,
     lifetime: Duration,
@@ -184,7 +189,7 @@ async fn serve(
 ) -> Result<(usize, Option<(Exit, String)>), Exit> {
     let terms = terms(member)?;
     let code = Code::generate().map_err(|error| Exit::Failed.because(error))?;
-    let invitation = open(member.listen, code, lifetime, endpoint).await.map_err(|error| {
+    let invitation = open_invitation(member.listen, code, lifetime, endpoint).await.map_err(|error| {
         Exit::Failed.because(format!(
             "cannot listen on TCP {}: {error}. Run this on the member's machine, and end any other `quorumor invite` \
              there. If another program has that port, restart the member with another --listen",
@@ -200,7 +205,7 @@ async fn serve(
     let (mut admitted, of_total) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
     // Each attempt is reported with the machine's name, or `None` if its code was wrong.
     let served =
-        invitation.serve(&terms, machines.unwrap_or(usize::MAX), |(name, address)| match name {
+        invitation.serve(&payload, machines.unwrap_or(usize::MAX), |(name, address)| match name {
             Some(name) => {
                 admitted += 1;
                 print(&format!(
@@ -223,7 +228,7 @@ async fn serve(
 
 /// Listens for joining machines. A member has one code at a time, so if the port is taken, this asks the member at
 /// `endpoint` to end the invitation of its `--create`.
-async fn open(
+async fn open_invitation(
     address: SocketAddr,
     code: Code,
     lifetime: Duration,
@@ -250,7 +255,7 @@ async fn open(
 }
 
 /// Encodes the payload that an admitted machine receives: the secret and the shared settings.
-fn terms(member: &InvitingMember) -> Result<Vec<u8>, Exit> {
+fn encode_payload(member: &InvitingMember) -> Result<Vec<u8>, Exit> {
     let secret = Secret::read(&member.secret_file).map_err(|error| {
         Exit::Refused.because(format!("{error}; run this as the node's account"))
     })?;
@@ -284,13 +289,13 @@ fn instructions(
     } else {
         format!("  {join} --peer {peer}\n")
     };
-    let reach = if member.listen.ip().is_loopback() {
+    let loopback_warning = if member.listen.ip().is_loopback() {
         "\nOnly this machine can reach the member, because of its --listen."
     } else {
         ""
     };
     format!(
-        "On each new machine, run:\n\n{command}{reach}\nThe code admits {} to cluster {cluster}, for {} or until this command ends.\n",
+        "On each new machine, run:\n\n{command}{loopback_warning}\nThe code admits {} to cluster {cluster}, for {} or until this command ends.\n",
         machines.map_or("any machine".to_owned(), |it| counted(it, "machine")),
         humantime::format_duration(lifetime)
     )

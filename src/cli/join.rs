@@ -45,7 +45,7 @@ pub(super) async fn resolve_settings(
         Some(code) => join(&settings, code, program).await?,
         None => JoinFiles::JOINED,
     };
-    stored.complete(settings)
+    stored.fill_settings(settings)
 }
 
 /// Whether the settings stored in `data` contain `line`.
@@ -65,9 +65,10 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     // expired.
     let heading = heading(code);
     // With `--merge`, an existing secret must stay until the merge has worked. So the new one goes into separate files.
-    let replaces = settings.merge && JoinFiles::JOINED.secret_file(data).exists();
-    let target = if replaces { JoinFiles::MERGING } else { JoinFiles::JOINED };
-    let has_code = |it: &JoinFiles| it.has_line(data, &heading) && it.secret_file(data).exists();
+    let replaces_secret = settings.merge && JoinFiles::JOINED.secret_file(data).exists();
+    let target = if replaces_secret { JoinFiles::MERGING } else { JoinFiles::JOINED };
+    let has_code =
+        |files: &JoinFiles| files.has_line(data, &heading) && files.secret_file(data).exists();
     if let Some(stored) = [JoinFiles::JOINED, target].into_iter().find(has_code) {
         return Ok(stored);
     }
@@ -82,7 +83,7 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     // Store only settings that this release can parse, or every later start would fail.
     toml::from_str::<Settings>(&text).map_err(|_| Exit::Failed.because(JoinError::Unreadable))?;
     target.write(&directory, &secret, &text).map_err(|error| Exit::Failed.because(error))?;
-    if replaces {
+    if replaces_secret {
         eprintln!("merging through {inviter}; the former secret stays until that has worked")
     } else {
         eprintln!(
@@ -117,21 +118,22 @@ async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit>
             Err(error) => eprintln!("warning: cannot resolve {peer}: {error}"),
         }
     }
-    let mut guesses = Vec::new();
+    let mut likely_addresses = Vec::new();
     if settings.peer.iter().flatten().next().is_none() {
-        addresses = siblings::running(settings);
-        guesses.extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
+        addresses = siblings::running_addresses(settings);
+        likely_addresses
+            .extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
     }
     let lan = browses.then(|| settings.listen_with(true));
-    let misses = match joined::redeem(code, &name, guesses, addresses, lan).await {
+    let failures = match joined::redeem(code, &name, likely_addresses, addresses, lan).await {
         Ok(admission) => return Ok(admission),
         Err(error @ JoinError::WrongCode) => return Err(Exit::Refused.because(error)),
         Err(error @ JoinError::Unreadable) => return Err(Exit::Failed.because(error)),
         Err(error @ JoinError::Denied) => return Err(Exit::Unreachable.because(error)),
-        Err(JoinError::NoInviter(misses)) => misses,
+        Err(JoinError::NoInviter(failures)) => failures,
     };
-    let mut text = misses.explain("`quorumor invite`", "--peer");
-    if browses && misses.0.keys().all(|it| it.ip().is_loopback()) {
+    let mut text = failures.explain("`quorumor invite`", "--peer");
+    if browses && failures.0.keys().all(|it| it.ip().is_loopback()) {
         text += "\nmDNS found no node on the LAN. Without multicast, pass the --peer that the inviter prints.";
     }
     Err(Exit::Unreachable.because(text))

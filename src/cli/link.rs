@@ -59,7 +59,7 @@ enum Action {
         #[arg(long, value_name = "TIME", value_parser = parse::duration, group = "fault")]
         latency: Option<Duration>,
         /// Share of packets lost in each direction, such as 10%.
-        #[arg(long, value_name = "PERCENT", value_parser = loss, group = "fault")]
+        #[arg(long, value_name = "PERCENT", value_parser = parse_loss, group = "fault")]
         loss: Option<f64>,
     },
     /// Stops a peer of `quorumor dev`. It keeps its data.
@@ -121,7 +121,7 @@ async fn send(node: &Endpoint, post: Option<(&str, Value)>) -> Result<Value, Fet
 }
 
 /// Parses a percentage into a fraction. The `%` sign is required, because a bare 0.5 could mean either.
-fn loss(text: &str) -> Result<f64, String> {
+fn parse_loss(text: &str) -> Result<f64, String> {
     let percent = text.trim().strip_suffix('%').or((text.trim() == "0").then_some("0"));
     match percent.and_then(|number| number.trim().parse::<f64>().ok()) {
         Some(percent) if (0.0..=100.0).contains(&percent) => Ok(percent / 100.0),

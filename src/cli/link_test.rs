@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use super::client::Endpoint;
-use super::compare::{COLUMNS_DEFAULT, attach, columns};
+use super::compare::{COLUMNS_DEFAULT, attach, terminal_columns};
 use super::exit::{Exit, json_text, print};
 use crate::lab::results::network::Network;
 use crate::lab::run::link_test;
@@ -23,7 +23,7 @@ pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) ->
     let printed = print(&if json {
         json_text(&network)
     } else {
-        network.text(columns(io::stdout()).unwrap_or(COLUMNS_DEFAULT))
+        network.text(terminal_columns(io::stdout()).unwrap_or(COLUMNS_DEFAULT))
     });
     if let Some(path) = save {
         let (name, nodes) =
@@ -49,5 +49,5 @@ pub(super) async fn measure(endpoint: &Endpoint, flag: &str) -> Result<Network, 
     let progress = |step: &str| eprintln!("Measuring: {step}");
     Box::pin(link_test::measure(endpoint, coordinator, &progress))
         .await
-        .map_err(|error| attach::failure(endpoint, &error))
+        .map_err(|error| attach::exit_and_message(endpoint, &error))
 }

@@ -83,7 +83,7 @@ pub struct RetireArgs {
 pub async fn list(mut args: MembersArgs) -> Exit {
     args.peer.select(args.address.take());
     let answer = fetch(&args.peer.http, Method::GET, "/members", Duration::ZERO).await;
-    args.peer.http.show(answer, args.json, table)
+    args.peer.http.show(answer, args.json, members_table)
 }
 
 /// Asks a node to leave the cluster, or cancels its leave.
@@ -97,7 +97,7 @@ pub async fn leave(mut args: LeaveArgs) -> Exit {
         (future::or(await_leave(node), follow_moves(node)).await, "has left")
     };
     node.show(answer, args.json, |answer| {
-        warn(answer);
+        print_warning(answer);
         outcome_line(answer, outcome)
     })
 }
@@ -116,22 +116,22 @@ async fn await_leave(node: &Endpoint) -> Result<Value, FetchError> {
 
 /// Retires each of the members, even if some are refused.
 pub async fn retire(mut args: RetireArgs) -> Exit {
-    let address = take_address(&mut args).await;
+    let address_argument = take_address(&mut args).await;
     let arguments =
         args.words.iter().flat_map(|argument| argument.split(',')).filter(|it| !it.is_empty());
-    let members =
-        arguments.map(|it| member(it).map_err(|reason| format!("cannot retire {it:?}: {reason}")));
+    let members = arguments
+        .map(|it| parse_member(it).map_err(|reason| format!("cannot retire {it:?}: {reason}")));
     let members = match members.collect::<Result<Vec<_>, _>>() {
         Ok(members) if members.is_empty() => return Exit::Usage.because("name a member to retire"),
         Ok(members) => members,
         Err(reason) => return Exit::Usage.because(reason),
     };
-    let (mut answers, mut failure, mut last) = (Vec::new(), None, Value::Null);
+    let (mut answers, mut failure, mut last_success) = (Vec::new(), None, Value::Null);
     for name_or_id in &members {
         let path = format!("/retire?node={name_or_id}");
         match fetch(&args.peer.http, Method::POST, &path, Duration::ZERO).await {
             Ok(answer) => {
-                last = answer.clone();
+                last_success = answer.clone();
                 answers.push(answer);
             }
             // A refusal concerns only this member, so go on. Any other error ends the command.
@@ -141,7 +141,9 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
             }
             Err(error) => {
                 failure = Some(error.report(&args.peer.http));
-                if let Some(argument) = address.filter(|argument| member(argument).is_ok()) {
+                if let Some(argument) =
+                    address_argument.filter(|argument| parse_member(argument).is_ok())
+                {
                     eprintln!(
                         "quorumor: {argument} was read as the node's address; if it is a member, \
                          separate the members with commas"
@@ -157,7 +159,7 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
     } else if args.json {
         retired.map(|answer| format!("{answer:#}\n")).collect()
     } else {
-        warn(&last);
+        print_warning(&last_success);
         // Search all responses, because the node stops reporting itself as a minority once enough others are
         // retired.
         if let Some(caution) = answers.iter().find_map(|it| it["caution"].as_str()) {
@@ -166,7 +168,7 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
         retired.map(|answer| outcome_line(answer, "is retired")).collect()
     };
     // `is_missed` says that strong mode still needs the votes of absent members, so retiring has not helped.
-    let lacks_quorum = last.get("is_missed").and_then(Value::as_bool) == Some(true);
+    let lacks_quorum = last_success.get("is_missed").and_then(Value::as_bool) == Some(true);
     match print(&output) {
         Exit::Ok => failure.unwrap_or(if lacks_quorum { Exit::WrongMode } else { Exit::Ok }),
         failed => failed,
@@ -178,7 +180,7 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
 async fn take_address(args: &mut RetireArgs) -> Option<String> {
     let [.., before, last] = &args.words[..] else { return None };
     let address = last.parse().ok().filter(|_| !before.ends_with(','))?;
-    if member(last).is_ok() && is_absent(&args.peer.http, last.trim()).await {
+    if parse_member(last).is_ok() && is_absent(&args.peer.http, last.trim()).await {
         return None;
     }
     args.peer.select(Some(address));
@@ -193,13 +195,15 @@ async fn is_absent(node: &Endpoint, argument: &str) -> bool {
     // Do not mistake a port number for the prefix of a member's id.
     let prefix = argument.parse::<u16>().is_err().then(|| argument.to_ascii_lowercase());
     members.as_array().into_iter().flatten().any(|member| {
-        let has_prefix = prefix.as_ref().is_some_and(|it| text(member, "node").starts_with(it));
-        text(member, "state") != "up" && (text(member, "name") == argument || has_prefix)
+        let has_prefix =
+            prefix.as_ref().is_some_and(|it| text_field(member, "node").starts_with(it));
+        text_field(member, "state") != "up"
+            && (text_field(member, "name") == argument || has_prefix)
     })
 }
 
 /// Prints the node's warning about the remaining members, if it has one.
-fn warn(answer: &Value) {
+fn print_warning(answer: &Value) {
     if let Some(warning) = answer.get("warning").and_then(Value::as_str) {
         eprintln!("quorumor: {warning}");
     }
@@ -207,11 +211,11 @@ fn warn(answer: &Value) {
 
 /// Formats the line that reports a member's new state.
 fn outcome_line(answer: &Value, outcome: &str) -> String {
-    format!("{} ({}) {outcome}\n", text(answer, "name"), short_id(text(answer, "node")))
+    format!("{} ({}) {outcome}\n", text_field(answer, "name"), short_id(text_field(answer, "node")))
 }
 
 /// Validates a member's name, id or id prefix for use in a URL query.
-pub(super) fn member(text: &str) -> Result<String, String> {
+pub(super) fn parse_member(text: &str) -> Result<String, String> {
     let text = text.trim();
     let is_url_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     if !text.is_empty() && text.bytes().all(is_url_safe) {
@@ -222,33 +226,33 @@ pub(super) fn member(text: &str) -> Result<String, String> {
 }
 
 /// Returns a string field of a JSON object, or `?`.
-fn text<'a>(value: &'a Value, name: &str) -> &'a str {
+fn text_field<'a>(value: &'a Value, name: &str) -> &'a str {
     value.get(name).and_then(Value::as_str).unwrap_or("?")
 }
 
-fn table(members: &Value) -> String {
+fn members_table(members: &Value) -> String {
     let members = members.as_array().map(Vec::as_slice).unwrap_or_default();
     let rows = members.iter().map(|member| {
         let number = |name: &str| member.get(name).and_then(Value::as_f64);
-        let node = text(member, "node");
+        let node = text_field(member, "node");
         let this = member.get("this").and_then(Value::as_bool) == Some(true);
         let since = number("since_seconds").map(|seconds| Duration::from_secs(seconds as u64));
         let since = since.map(|since| humantime::format_duration(since).to_string());
         let round_trip = number("round_trip_ms").map(|ms| format!("{ms:.2} ms"));
         [
             short_id(node),
-            format!("{}{}", text(member, "name"), if this { " (this)" } else { "" }),
-            text(member, "state").to_owned(),
+            format!("{}{}", text_field(member, "name"), if this { " (this)" } else { "" }),
+            text_field(member, "state").to_owned(),
             since.unwrap_or_else(|| "-".to_owned()),
             round_trip.unwrap_or_else(|| "-".to_owned()),
             member.get("address").and_then(Value::as_str).unwrap_or("-").to_owned(),
         ]
     });
-    columns(["NODE", "NAME", "STATE", "SINCE", "ROUND TRIP", "ADDRESS"], rows)
+    aligned_table(["NODE", "NAME", "STATE", "SINCE", "ROUND TRIP", "ADDRESS"], rows)
 }
 
 /// Aligns rows under a heading.
-pub(super) fn columns<const N: usize>(
+pub(super) fn aligned_table<const N: usize>(
     head: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
@@ -283,6 +287,6 @@ NODE      NAME        STATE  SINCE  ROUND TRIP  ADDRESS
 abababab  ada (this)  up     1m 1s  -           127.0.0.1:1
 cdcdcdcd  eve         down   -      0.25 ms     -
 ";
-        assert_eq!(table(&members), expected);
+        assert_eq!(members_table(&members), expected);
     }
 }

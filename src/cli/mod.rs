@@ -163,8 +163,8 @@ fn program() -> clap::Command {
 /// and for example stop it.
 fn parse_command() -> Command {
     let arguments = usage::arguments();
-    let is_short = arguments.iter().any(|argument| argument == "-h");
-    let parser = if is_short { help::shorten(program()) } else { program() };
+    let wants_short_help = arguments.iter().any(|argument| argument == "-h");
+    let parser = if wants_short_help { help::shorten(program()) } else { program() };
     let matches =
         parser.try_get_matches_from(arguments).unwrap_or_else(|error| usage::exit(&error));
     // Find another argument that names a node beside `--http`. `status` is exempt, because its ADDR has the id `http`.
@@ -173,8 +173,8 @@ fn parse_command() -> Command {
             given.ids().any(|it| it == id)
                 && given.value_source(id) == Some(ValueSource::CommandLine)
         };
-        let others = [("address", "ADDR"), ("redis", "--resp")];
-        others.into_iter().find(|(id, _)| name != "status" && is_typed("http") && is_typed(id))
+        let other_ways = [("address", "ADDR"), ("redis", "--resp")];
+        other_ways.into_iter().find(|(id, _)| name != "status" && is_typed("http") && is_typed(id))
     });
     if let Some((_, other)) = second_address {
         Cli::command()

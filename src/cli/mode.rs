@@ -39,7 +39,7 @@ pub struct ModeArgs {
     /// Excludes an unreachable member (name, id or id prefix); may be repeated. The member is
     /// retired. Its unreplicated writes merge when it returns, and lose any conflict with a strong write.
     /// A minority that excludes the others becomes a separate cluster.
-    #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = super::members::member, requires = "to")]
+    #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = super::members::parse_member, requires = "to")]
     without: Vec<String>,
 
     /// Sets the number of voters, also when already in strong mode [default: unchanged]. Not for a
@@ -76,7 +76,7 @@ pub(super) fn mode_or_address(text: &str) -> Result<ModeOrAddress, String> {
 }
 
 /// Resolves the arguments `[MODE] [ADDR]`: points `peer` at ADDR, and returns MODE.
-pub(super) fn select(
+pub(super) fn select_node(
     peer: &mut HttpArgs,
     first: Option<ModeOrAddress>,
     second: Option<HttpAddress>,
@@ -95,7 +95,7 @@ pub(super) fn select(
 
 /// Shows or switches the mode.
 pub async fn run(mut args: ModeArgs) -> Exit {
-    let to = match select(&mut args.peer, args.to.take(), args.address.take()) {
+    let to = match select_node(&mut args.peer, args.to.take(), args.address.take()) {
         Ok(to) => to,
         Err(exit) => return exit,
     };
@@ -127,13 +127,13 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     let answer = match future::or(switched, print_progress(&args)).await {
         Ok(answer) => answer,
         // A switch that fails has an error status, but its body is still a report.
-        Err(error) => match failed_switch(&error) {
+        Err(error) => match failed_switch_report(&error) {
             Some(report) => report,
             None => return error.report(&args.peer.http),
         },
     };
-    let text = |name: &str| answer.get(name).and_then(Value::as_str).unwrap_or("?");
-    let exit = match text("outcome") {
+    let field = |name: &str| answer.get(name).and_then(Value::as_str).unwrap_or("?");
+    let exit = match field("outcome") {
         "done" | "already" | "possible" => Exit::Ok,
         "unreachable" => Exit::Unreachable,
         "unsupported" => Exit::Usage,
@@ -148,11 +148,11 @@ pub async fn run(mut args: ModeArgs) -> Exit {
         return if printed == Exit::Ok { exit } else { printed };
     }
     match exit {
-        Exit::Ok => print(&format!("{}\n", text("text"))),
+        Exit::Ok => print(&format!("{}\n", field("text"))),
         exit => match command_without(&args, &answer) {
             Some(command) => exit
-                .because(format!("{}.\nTo switch without them, run:\n  {command}", text("text"))),
-            None => exit.because(text("text")),
+                .because(format!("{}.\nTo switch without them, run:\n  {command}", field("text"))),
+            None => exit.because(field("text")),
         },
     }
 }
@@ -170,7 +170,7 @@ fn command_without(args: &ModeArgs, report: &Value) -> Option<String> {
 }
 
 /// The report in the body of an error response, if the node attempted the switch.
-fn failed_switch(error: &FetchError) -> Option<Value> {
+fn failed_switch_report(error: &FetchError) -> Option<Value> {
     let FetchError::Refused(_, body) = error else { return None };
     serde_json::from_str(body).ok().filter(|report: &Value| report.get("outcome").is_some())
 }
@@ -182,7 +182,7 @@ async fn print_progress(args: &ModeArgs) -> Result<Value, FetchError> {
         task::sleep(POLL_INTERVAL).await;
         let status = fetch(&args.peer.http, Method::GET, "/status", Duration::ZERO).await;
         let Ok(status) = status else { continue };
-        let Some(message) = status.get("strong").and_then(progress) else { continue };
+        let Some(message) = status.get("strong").and_then(progress_message) else { continue };
         if message != last_printed {
             eprintln!("{message}");
             last_printed = message;
@@ -191,8 +191,8 @@ async fn print_progress(args: &ModeArgs) -> Result<Value, FetchError> {
 }
 
 /// Describes a switch's progress, from the `strong` object of `/status`.
-fn progress(strong: &Value) -> Option<String> {
-    let waits_for = names(strong.get("waiting_for"));
+fn progress_message(strong: &Value) -> Option<String> {
+    let waits_for = strings(strong.get("waiting_for"));
     if !waits_for.is_empty() {
         return Some(format!("waiting for {}", waits_for.join(", ")));
     }
@@ -208,7 +208,7 @@ async fn show(args: &ModeArgs) -> Exit {
 }
 
 /// Returns the strings in a JSON array.
-fn names(list: Option<&Value>) -> Vec<&str> {
+fn strings(list: Option<&Value>) -> Vec<&str> {
     let all = list.and_then(Value::as_array).into_iter().flatten();
     all.filter_map(Value::as_str).collect()
 }
@@ -226,7 +226,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     }
     let voters = strong.get("voters").and_then(Value::as_array).cloned().unwrap_or_default();
     if !voters.is_empty() && (text("mode") != "eventual" || is_set("switching")) {
-        let here = match strong.get("applied").and_then(Value::as_u64) {
+        let local_progress = match strong.get("applied").and_then(Value::as_u64) {
             Some(slots) => format!("{} applied here", counted(slots, "slot")),
             // This node does not apply the log itself. Show how many of the log's writes it holds.
             None => {
@@ -234,33 +234,33 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
             }
         };
         lines.push(format!(
-            "log          {} committed; {here}",
+            "log          {} committed; {local_progress}",
             counted(number("committed"), "slot")
         ));
         // In eventual mode the voters only decide switches, and no write goes through a primary.
         let primary = if text("mode") == "eventual" { "-" } else { text("primary") };
         lines.push(format!("voters       {}", voters.len()));
         for voter in &voters {
-            let text = |name: &str| voter.get(name).and_then(Value::as_str).unwrap_or("?");
+            let voter_field = |name: &str| voter.get(name).and_then(Value::as_str).unwrap_or("?");
             let up = voter.get("up").and_then(Value::as_bool) == Some(true);
             // A non-voter may not know which voter is the primary.
             let role = match primary {
                 "-" => "voter",
-                primary if text("node") == primary => "primary",
+                primary if voter_field("node") == primary => "primary",
                 _ => "backup",
             };
             let behind = match voter.get("behind").and_then(Value::as_u64) {
                 Some(behind) => format!("{} behind", counted(behind, "slot")),
                 None => "no report yet".to_owned(),
             };
-            let joins = voter.get("joins").and_then(Value::as_bool) == Some(true);
-            let state = match (up, joins) {
+            let is_joining = voter.get("joins").and_then(Value::as_bool) == Some(true);
+            let state = match (up, is_joining) {
                 (false, _) => "down".to_owned(),
                 (true, true) => "joining: it does not vote yet".to_owned(),
                 (true, false) => behind,
             };
-            let node = crate::text::short_id(text("node"));
-            lines.push(format!("  {:<12} {node}  {role:<7}  {state}", text("name")));
+            let node = crate::text::short_id(voter_field("node"));
+            lines.push(format!("  {:<12} {node}  {role:<7}  {state}", voter_field("name")));
         }
     }
     if let Some(warning) = strong.get("warning").and_then(Value::as_str) {
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn switch_progress_names_the_awaited_members() {
         let progress_text = |posture: &str, waits_for: &[&str]| {
-            progress(&serde_json::json!({"posture": posture, "waiting_for": waits_for}))
+            progress_message(&serde_json::json!({"posture": posture, "waiting_for": waits_for}))
         };
         let names = ["ada (aa)", "bob (bb)"];
         assert_eq!(

@@ -118,50 +118,51 @@ pub async fn run(args: NodeArgs) -> Exit {
         Ok(signals) => signals,
         Err(error) => return Exit::Failed.because(error),
     };
-    let opened = match open(&settings).await {
-        Ok(opened) => opened,
+    let serving = match start_serving(&settings).await {
+        Ok(serving) => serving,
         Err(exit) => return exit,
     };
-    disable_purge_delay_if_low_memory(opened.node.config().memory_bytes_max);
-    siblings::announce(&opened.node, &settings);
+    disable_purge_delay_if_low_memory(serving.node.config().memory_bytes_max);
+    siblings::announce(&serving.node, &settings);
     // Keep running even if the banner cannot be printed.
-    print(&banner::text(&opened, &settings, &start_context, last_directory::replace(&settings)));
+    print(&banner::text(&serving, &settings, &start_context, last_directory::replace(&settings)));
     // Flush first, because scripts read the banner as soon as the ready file exists.
     crate::task::spawn_blocking(super::terminal::flush).await;
     if let Some(path) = &settings.ready_file
-        && let Err(error) = write_ready(path, &opened)
+        && let Err(error) = write_ready(path, &serving)
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
     // These futures run beside the node and never complete, so that only a signal ends `stop`.
-    let notifies = Box::pin(async {
-        notify::when_started(&opened.node).await;
+    let notify_started = Box::pin(async {
+        notify::when_started(&serving.node).await;
         future::pending().await
     });
-    let joins = Box::pin(async {
-        if start_context.invites {
-            invite::serve_initial(&opened.http, &opened.node, &settings, JoiningProgram::Node).await
+    let invite_or_merge = Box::pin(async {
+        if start_context.prints_join_code {
+            invite::serve_initial(&serving.http, &serving.node, &settings, JoiningProgram::Node)
+                .await
         } else {
-            stored::finish_merge(&opened.node, &settings).await
+            stored::finish_merge(&serving.node, &settings).await
         }
         future::pending().await
     });
     let stop = future::or(
-        future::or(shutdown.requested(), notifies),
-        future::or(joins, reload_tls(reloads, &opened, &settings)),
+        future::or(shutdown.requested(), notify_started),
+        future::or(invite_or_merge, reload_tls(reloads, &serving, &settings)),
     );
-    let exit = wait_for_end(&opened.node, stop).await;
+    let exit = wait_for_end(&serving.node, stop).await;
     if let Some(path) = &settings.ready_file {
         // The node is no longer ready. Ignore errors, because the file may have been removed already.
         let _ = fs::remove_file(path);
     }
-    opened.resp.close().await;
-    opened.http.close().await;
+    serving.resp.close().await;
+    serving.http.close().await;
     // Only after a clean stop, give the peers time to receive this node's last writes.
     if exit == Exit::Ok {
-        opened.node.drain(DRAIN_TIME).await;
+        serving.node.drain(DRAIN_TIME).await;
     }
-    opened.node.close().await;
+    serving.node.close().await;
     exit
 }
 
@@ -183,37 +184,42 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     check_free(&settings, args.create, args.join.is_some())?;
     // Examine the directory for the banner before anything is stored in it.
     let is_new = settings.data_directory().is_some_and(last_directory::is_new);
-    let kept = settings.data_directory().filter(|_| args.create).and_then(banner::kept_by_create);
+    let existing_data_notice =
+        settings.data_directory().filter(|_| args.create).and_then(banner::describe_kept_data);
     if args.join.is_none() {
         siblings::copy_secret(&settings)?;
     }
-    let invites = args.create && stored::create(&settings, "")?;
+    let prints_join_code = args.create && stored::create(&settings, "")?;
     let settings = siblings::complete(
         join::resolve_settings(settings, args.join, JoiningProgram::Node).await?,
     );
     siblings::check_related(&settings)?;
     // A member that is started without its secret would run alone, so refuse that unless `--listen` names a host
     // explicitly. An in-memory node with any `--listen` is a throwaway node, which only gets a warning in its banner.
-    let is_member = settings.data_directory().is_some() || settings.listen.is_none();
-    match (stored::missing_secret(&settings).filter(|_| is_member), settings.listen) {
+    let requires_secret = settings.data_directory().is_some() || settings.listen.is_none();
+    match (stored::missing_secret(&settings).filter(|_| requires_secret), settings.listen) {
         (Some(reason), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
             Err(Exit::Refused
                 .because(format!("{reason}. To run it alone, pass --listen 127.0.0.1")))
         }
-        _ => Ok((settings, StartContext { is_new, invites, kept })),
+        _ => Ok((settings, StartContext { is_new, prints_join_code, existing_data_notice })),
     }
 }
 
 /// Refuses to start if the directory or the ports are in use. Reports nothing if the settings are invalid, so that the
 /// user sees that more important error first.
-fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exit> {
+fn check_free(settings: &Settings, has_create_flag: bool, has_join_flag: bool) -> Result<(), Exit> {
     let data = settings.data_directory();
-    let brings_secret = creates || joins || settings.secret_file.is_some();
+    let brings_secret = has_create_flag || has_join_flag || settings.secret_file.is_some();
     let is_locked = data.and_then(lock_holder).is_some();
     let has_secret =
         brings_secret || data.is_some_and(|it| JoinFiles::JOINED.secret_file(it).exists());
-    let addresses = |it: &Settings| {
-        [("--listen", it.listen_with(has_secret)), ("--resp", it.resp()), ("--http", it.http())]
+    let addresses = |settings: &Settings| {
+        [
+            ("--listen", settings.listen_with(has_secret)),
+            ("--resp", settings.resp()),
+            ("--http", settings.http()),
+        ]
     };
     let is_valid = || {
         (has_secret || settings.listen_with(has_secret).ip().is_loopback())
@@ -225,7 +231,7 @@ fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exi
     let other = instance.map(|it| (it, &instance_addresses[..]));
     match occupied::report(data, &addresses(settings), other).filter(|_| is_valid()) {
         None => Ok(()),
-        Some(report) if is_locked || (has_secret && !creates) || !settings.peer.is_empty() => Err(Exit::Failed.because(report)),
+        Some(report) if is_locked || (has_secret && !has_create_flag) || !settings.peer.is_empty() => Err(Exit::Failed.because(report)),
         Some(report) if data.is_none() => Err(Exit::Failed.because(format!(
             "{report}\nFor another member of that node's cluster, add --peer 127.0.0.1:{}",
             settings.listen().port()
@@ -237,9 +243,9 @@ fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exi
 }
 
 /// Reads the TLS files again on each signal. Never completes.
-async fn reload_tls(mut signals: Signals, opened: &ServingNode, settings: &Settings) {
+async fn reload_tls(mut signals: Signals, serving: &ServingNode, settings: &Settings) {
     while signals.next().await.is_some() {
-        match (&opened.tls, client_tls(settings)) {
+        match (&serving.tls, client_tls(settings)) {
             (Some(tls), Ok(Some(fresh))) => {
                 tls.replace(&fresh);
                 log::info!("SIGHUP: new connections use the reloaded TLS files");
@@ -271,7 +277,7 @@ pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
     let options = start_options(settings)?;
     settings.data_directory().map(occupied::check_owner).transpose()?;
     let node = Node::start_with(config, options).await.map_err(|error| {
-        if salvageable(&error) {
+        if is_salvageable(&error) {
             Exit::Failed.because(format!("{error} (--salvage starts with the readable data)"))
         } else {
             Exit::Failed.because(error)
@@ -284,7 +290,7 @@ pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
 }
 
 /// Starts the node and opens its Redis and HTTP listeners.
-async fn open(settings: &Settings) -> Result<ServingNode, Exit> {
+async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
     let access = http_access(settings)?;
     let tls = client_tls(settings)?;
     let node = start(settings).await?;
@@ -322,12 +328,12 @@ async fn open(settings: &Settings) -> Result<ServingNode, Exit> {
             bind_error("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
     http.offer_comparison(super::compare::dashboard::compare);
-    invite::offer(&http, &node, settings, JoiningProgram::Node);
+    invite::register_route(&http, &node, settings, JoiningProgram::Node);
     Ok(ServingNode { node, resp, http, tls })
 }
 
 /// Whether `--salvage` can get past this error, which is so only for damaged or missing files in the data directory.
-pub(super) fn salvageable(error: &StartError) -> bool {
+pub(super) fn is_salvageable(error: &StartError) -> bool {
     matches!(
         error,
         StartError::Identity { .. }
@@ -346,8 +352,8 @@ fn index_in_profile(profile: &Profile, settings: &Settings) -> Result<usize, Inv
     if addresses.is_empty() {
         return Ok(0);
     }
-    let number = addresses.get(&settings.listen());
-    number.copied().ok_or_else(|| {
+    let index = addresses.get(&settings.listen());
+    index.copied().ok_or_else(|| {
         let name = profile.name();
         InvalidSetting::usage(format!(
             "profile {name:?} has [addresses], but not this node's --listen"
@@ -379,12 +385,12 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
     config.fanout = settings.fanout.map_or(FANOUT_DEFAULT, |fanout| fanout.0);
     config.storage = storage_config(settings)?;
     // As with Redis' maxmemory, 0 is no limit.
-    config.memory_bytes_max = settings.max_memory.map(bytes).filter(|limit| *limit > 0);
-    config.value_bytes_max = value_limit(settings)?.map_or(config.value_bytes_max, bytes);
+    config.memory_bytes_max = settings.max_memory.map(byte_count).filter(|limit| *limit > 0);
+    config.value_bytes_max = value_limit(settings)?.map_or(config.value_bytes_max, byte_count);
     Ok(config)
 }
 
-fn bytes(size: ByteSize) -> usize {
+fn byte_count(size: ByteSize) -> usize {
     usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
 }
 
@@ -406,8 +412,8 @@ fn emulation(settings: &Settings) -> Result<Option<Emulation>, InvalidSetting> {
     if !profile.faults.is_empty() {
         log::warn!("only `compare` applies the profile's `down`; use `quorumor link` here");
     }
-    let number = index_in_profile(&profile, settings)?;
-    Ok(Some(Emulation::new(profile, number, fastrand::u64(..))))
+    let index = index_in_profile(&profile, settings)?;
+    Ok(Some(Emulation::new(profile, index, fastrand::u64(..))))
 }
 
 /// The settings that would stop a start, each with the name of its `doctor` check.
@@ -439,9 +445,9 @@ pub(super) fn name_problem(flag: &str, name: Option<&str>) -> Option<InvalidSett
 /// Checks that the directory of `--ready-file` exists, or will be created as a part of the data directory's path.
 fn ready_file_problem(settings: &Settings) -> Option<InvalidSetting> {
     let parent = settings.ready_file.as_ref()?.parent()?;
-    let is_created =
+    let will_be_created =
         settings.data.as_deref().unwrap_or(Path::new(DATA_DIRECTORY)).starts_with(parent);
-    (!is_created && !parent.is_dir()).then(|| {
+    (!will_be_created && !parent.is_dir()).then(|| {
         InvalidSetting::usage(format!("--ready-file: {} is not a directory", parent.display()))
     })
 }
@@ -457,7 +463,7 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
         merge: settings.merge,
         wire_level: settings.wire_level,
         layout: layout(settings)?,
-        backlog_size: settings.backlog_size.map(bytes),
+        backlog_size: settings.backlog_size.map(byte_count),
         ..StartOptions::default()
     })
 }
@@ -533,11 +539,11 @@ fn http_access(settings: &Settings) -> Result<HttpAccess, InvalidSetting> {
 }
 
 /// Writes the ready file atomically.
-fn write_ready(path: &Path, opened: &ServingNode) -> std::io::Result<()> {
+fn write_ready(path: &Path, serving: &ServingNode) -> std::io::Result<()> {
     let ready = ReadyFile {
-        listen: opened.node.address(),
-        resp: opened.resp.address(),
-        http: opened.http.address(),
+        listen: serving.node.address(),
+        resp: serving.resp.address(),
+        http: serving.http.address(),
     };
     let text = serde_json::to_string(&ready)?;
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));

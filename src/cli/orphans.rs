@@ -95,7 +95,7 @@ async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
         let text = match number("applied") {
             _ if args.json => format!("{line}\n"),
             Some(applied) => format!("{} applied\n", counted(applied, "orphan")),
-            None => skipped(&line),
+            None => skipped_line(&line),
         };
         written = written.and_then(|()| io::stdout().write_all(text.as_bytes()));
         let Some(remaining) = number("remaining") else {
@@ -103,21 +103,21 @@ async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
             has_conflicts |= line.get("reason").is_some_and(|reason| reason != "too-large");
             continue;
         };
-        let left = format!("{} not applied", counted(remaining, "orphan"));
+        let not_applied = format!("{} not applied", counted(remaining, "orphan"));
         return Ok(match line.get("error").and_then(Value::as_str) {
-            Some(error) => Exit::Failed.because(format!("{left}: {error}. It is safe to try again")),
+            Some(error) => Exit::Failed.because(format!("{not_applied}: {error}. It is safe to try again")),
             None if remaining == 0 => printed(written),
             None if has_conflicts => Exit::Refused.because(format!(
-                "{left}: `quorumor orphans` shows them, and `--apply --overwrite` applies them anyway"
+                "{not_applied}: `quorumor orphans` shows them, and `--apply --overwrite` applies them anyway"
             )),
-            None => Exit::Refused.because(format!("{left}: `quorumor orphans` shows them")),
+            None => Exit::Refused.because(format!("{not_applied}: `quorumor orphans` shows them")),
         });
     }
     Err(FetchError::Body("it ended early; it is safe to try again".into()))
 }
 
 /// Formats the line for a skipped key.
-fn skipped(line: &Value) -> String {
+fn skipped_line(line: &Value) -> String {
     let key = line.get("key").and_then(quoted).unwrap_or_default();
     let database = line.get("database").and_then(Value::as_u64).filter(|number| *number > 0);
     let database = database.map(|number| format!(" in database {number}")).unwrap_or_default();
@@ -178,7 +178,7 @@ async fn next_line(
 }
 
 /// Formats one line of the node's JSON array as text. Returns `None` for the lines with the array's brackets.
-fn line(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
+fn format_orphan(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let json = json.trim_ascii_end();
     let json = json.strip_suffix(b",").unwrap_or(json);
     if matches!(json, b"[" | b"]") {
@@ -226,7 +226,7 @@ mod tests {
                 "key": key, "change": "set", "field": null, "value": value, "stamp": "0.1@aa", "adopted": false,
                 "stamp_text": "Lamport 1 at bob",
             });
-            line(format!("{orphan},\n").as_bytes()).unwrap().unwrap()
+            format_orphan(format!("{orphan},\n").as_bytes()).unwrap().unwrap()
         };
         let prefix = "Lamport 1 at bob  not applied     set";
         assert_eq!(
@@ -241,7 +241,7 @@ mod tests {
             format!("{prefix} \"k\" \"{shown}\"… (600 bytes)\n")
         );
         for end in ["[\n", "]\n"] {
-            assert_eq!(line(end.as_bytes()).unwrap(), None);
+            assert_eq!(format_orphan(end.as_bytes()).unwrap(), None);
         }
     }
 }

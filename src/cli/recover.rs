@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::Exit;
 use super::client::{HttpAddress, HttpArgs, fetch};
 use super::exit::print;
-use super::mode::{ModeOrAddress, mode_or_address, select};
+use super::mode::{ModeOrAddress, mode_or_address, select_node};
 
 /// The request timeout, which exceeds the longest time that the node takes to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(240);
@@ -42,7 +42,7 @@ pub(super) struct RecoverArgs {
 }
 
 pub(super) async fn run(mut args: RecoverArgs) -> Exit {
-    let to = match select(&mut args.peer, args.to.take(), args.address.take()) {
+    let to = match select_node(&mut args.peer, args.to.take(), args.address.take()) {
         Ok(to) => to,
         Err(exit) => return exit,
     };

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::Exit;
-use super::compare::{COLUMNS_DEFAULT, columns, is_dash, same_file};
+use super::compare::{COLUMNS_DEFAULT, is_dash, same_file, terminal_columns};
 use super::exit::print;
 use super::settings::parse;
 use crate::lab::output::html::handout;
@@ -92,12 +92,12 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
             format!("{} is from --peak or lecture: give it as the only file", path.display())
         });
     }
-    let text = |it: &Comparison| {
+    let text = |comparison: &Comparison| {
         format!(
             "{}\n{}Repeat with: {}\n",
-            it.name,
-            brief::saved(it, columns),
-            printable(&it.command)
+            comparison.name,
+            brief::saved(comparison, columns),
+            printable(&comparison.command)
         )
     };
     let text = match &comparisons[..] {

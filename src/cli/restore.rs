@@ -48,7 +48,7 @@ const QUEUED_CHUNKS_MAX: usize = 4;
 ///
 /// In a partitioned cluster each key goes to its shard, whatever the shard count of the backup.
 #[derive(Debug, Args)]
-#[command(mut_args = for_redis_listener)]
+#[command(mut_args = hide_redis_flags)]
 pub struct RestoreArgs {
     #[command(flatten)]
     peer: Target,
@@ -94,7 +94,7 @@ pub struct RestoreArgs {
 }
 
 /// Hides the Redis listener's flags from the short help, because only `--as-new` uses them, and rarely.
-fn for_redis_listener(flag: clap::Arg) -> clap::Arg {
+fn hide_redis_flags(flag: clap::Arg) -> clap::Arg {
     match flag.get_id().as_str() {
         "redis" | "cert_file" | "key_file" => flag.hide_short_help(true).requires("as_new"),
         // This flag cannot require `--as-new`, because its environment variable may be set for other commands.
@@ -132,16 +132,16 @@ fn write_as_new(args: &RestoreArgs) -> Exit {
         is_dry_run: args.dry_run,
         json: args.json,
     };
-    match seekable(&args.file) {
+    match open_seekable(&args.file) {
         Ok(file) => import::backup::run(file, &args.peer, &plan),
-        Err(error) => unreadable(&args.file, &error),
+        Err(error) => report_unreadable(&args.file, &error),
     }
 }
 
 /// Opens a backup so that it can be read twice. A pipe is copied to an unnamed temporary file.
-fn seekable(path: &Path) -> io::Result<File> {
+fn open_seekable(path: &Path) -> io::Result<File> {
     // Only a regular file has a length.
-    let (mut pipe, None) = source(path)? else { return File::open(path) };
+    let (mut pipe, None) = open_backup(path)? else { return File::open(path) };
     let mut file = tempfile::tempfile()?;
     io::copy(&mut pipe, &mut file)?;
     file.rewind()?;
@@ -149,7 +149,7 @@ fn seekable(path: &Path) -> io::Result<File> {
 }
 
 /// Opens the backup, or standard input for `-`. Also returns its length if it is a regular file.
-fn source(path: &Path) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
+fn open_backup(path: &Path) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
     if path == Path::new("-") {
         return Ok((Box::new(io::stdin()), None));
     }
@@ -158,7 +158,7 @@ fn source(path: &Path) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
     Ok((Box::new(file), length))
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Exit {
+fn report_unreadable(path: &Path, error: &io::Error) -> Exit {
     let exit = match error.kind() {
         io::ErrorKind::NotFound => Exit::NotFound,
         _ => Exit::Failed,
@@ -173,7 +173,7 @@ fn create_directory(args: &RestoreArgs, data: &Path) -> Exit {
     }
     let (source, length) = match source(&args.file) {
         Ok(opened) => opened,
-        Err(error) => return unreadable(&args.file, &error),
+        Err(error) => return report_unreadable(&args.file, &error),
     };
     let bar = bytes_bar(length);
     let (source, count) = KeyCountingReader::new(source);
@@ -202,9 +202,9 @@ fn create_directory(args: &RestoreArgs, data: &Path) -> Exit {
 /// Posts the backup to a node, and prints the result.
 async fn send(args: RestoreArgs) -> Exit {
     let file = &args.file;
-    let (mut reader, length) = match source(file) {
+    let (mut reader, length) = match open_backup(file) {
         Ok(opened) => opened,
-        Err(error) => return unreadable(file, &error),
+        Err(error) => return report_unreadable(file, &error),
     };
     // Check a regular file first, and then open it again.
     if length.is_some() {
@@ -219,9 +219,9 @@ async fn send(args: RestoreArgs) -> Exit {
             let shown = file.display();
             return Exit::Failed.because(format!("{shown}: {error}; nothing was restored"));
         }
-        reader = match source(file) {
+        reader = match open_backup(file) {
             Ok((reader, _)) => reader,
-            Err(error) => return unreadable(file, &error),
+            Err(error) => return report_unreadable(file, &error),
         };
     }
     let (reader, count) = KeyCountingReader::new(reader);
@@ -282,9 +282,10 @@ async fn post(
     let mut connection = Connection::open(&args.peer.endpoint).await?;
     let bar = bytes_bar(length);
     let (sender, chunks) = channel::bounded(QUEUED_CHUNKS_MAX);
-    let reading = task::spawn_blocking(move || read(reader, &sender));
+    let reading = task::spawn_blocking(move || read_chunks(reader, &sender));
     let progress = bar.clone();
-    let response = connection.send(Method::POST, "/restore", Some(body(chunks, progress))).await;
+    let response =
+        connection.send(Method::POST, "/restore", Some(streamed_body(chunks, progress))).await;
     bar.finish_and_clear();
     drop(reading);
     let response = response?;
@@ -300,7 +301,7 @@ async fn post(
 }
 
 /// Turns the chunks into a request body, and advances `bar` as they are sent.
-fn body(chunks: Receiver<io::Result<Bytes>>, bar: indicatif::ProgressBar) -> Body {
+fn streamed_body(chunks: Receiver<io::Result<Bytes>>, bar: indicatif::ProgressBar) -> Body {
     let frames = chunks.map(move |chunk| {
         let chunk = chunk?;
         bar.inc(chunk.len() as u64);
@@ -310,7 +311,7 @@ fn body(chunks: Receiver<io::Result<Bytes>>, bar: indicatif::ProgressBar) -> Bod
 }
 
 /// Sends the input to the channel in chunks, until it ends or fails or the receiver is dropped.
-fn read(mut reader: Box<dyn Read + Send>, to: &Sender<io::Result<Bytes>>) {
+fn read_chunks(mut reader: Box<dyn Read + Send>, to: &Sender<io::Result<Bytes>>) {
     loop {
         let mut chunk = vec![0; CHUNK_BYTES];
         let read = match reader.read(&mut chunk) {

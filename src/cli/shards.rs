@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::Exit;
 use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, await_node, fetch};
 use super::exit::print;
-use super::members::columns;
+use super::members::aligned_table;
 use super::settings::parse;
 use crate::server::{NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
 use crate::text::{counted, printable, with_id};
@@ -56,8 +56,8 @@ pub(super) async fn run(mut args: ShardsArgs) -> Exit {
         return error.report(&args.peer.http);
     }
     let (answer, status) = loop {
-        let step = wait.saturating_sub(began.elapsed()).min(POLL_TIMEOUT);
-        match fetch_shards(&args.peer.http, step).await {
+        let node_wait = wait.saturating_sub(began.elapsed()).min(POLL_TIMEOUT);
+        match fetch_shards(&args.peer.http, node_wait).await {
             Ok((_, Some(status))) if !status.is_settled() && began.elapsed() < wait => {
                 print_progress(&status, &mut last_progress);
             }
@@ -67,7 +67,7 @@ pub(super) async fn run(mut args: ShardsArgs) -> Exit {
     };
     let printed = match &status {
         _ if args.json => print(&format!("{answer:#}\n")),
-        Some(status) => print(&page(status)),
+        Some(status) => print(&status_text(status)),
         None => print(NOT_PARTITIONED),
     };
     match status {
@@ -120,7 +120,7 @@ fn with_distinct_names(mut status: ShardsStatus) -> ShardsStatus {
 fn print_progress(status: &ShardsStatus, last_progress: &mut String) {
     let moves = status.shards.iter().flat_map(|shard| {
         let moving = shard.replicas.iter().filter(|it| it.role != ReplicaRole::Serving);
-        moving.map(|it| format!("shard {}: {}", shard.shard, replica(it, shard)))
+        moving.map(|it| format!("shard {}: {}", shard.shard, replica_text(it, shard)))
     });
     let moves = moves.reduce(|all, next| format!("{all}; {next}"));
     let notices = status.notices.iter().map(|notice| printable(&notice.text));
@@ -132,7 +132,7 @@ fn print_progress(status: &ShardsStatus, last_progress: &mut String) {
 }
 
 /// Formats a summary line, a table of shards, a table of nodes, and the notices.
-fn page(status: &ShardsStatus) -> String {
+fn status_text(status: &ShardsStatus) -> String {
     let is_moving =
         |shard: &&ShardStatus| shard.replicas.iter().any(|it| it.role != ReplicaRole::Serving);
     let is_forming = status.notices.iter().any(|it| it.kind == NoticeKind::Forming);
@@ -152,10 +152,10 @@ fn page(status: &ShardsStatus) -> String {
     if !status.shards.is_empty() {
         let head = ["SHARD", "SLOTS", "KEYS", "MODE", "REPLICAS (* PRIMARY)"];
         let rows = status.shards.iter().map(|shard| shard_row(shard, is_forming));
-        page += &format!("\n{}", columns(head, rows));
+        page += &format!("\n{}", aligned_table(head, rows));
     }
     let head = ["NODE", "NAME", "STATE", "REPLICAS", "PRIMARIES", "KEYS", "MEMORY"];
-    page += &format!("\n{}", columns(head, status.nodes.iter().map(node_row)));
+    page += &format!("\n{}", aligned_table(head, status.nodes.iter().map(node_row)));
     if !status.notices.is_empty() {
         page.push('\n');
         page.extend(status.notices.iter().map(|notice| printable(&notice.text) + "\n"));
@@ -164,7 +164,7 @@ fn page(status: &ShardsStatus) -> String {
 }
 
 fn shard_row(shard: &ShardStatus, is_forming: bool) -> [String; 5] {
-    let replicas: Vec<_> = shard.replicas.iter().map(|it| replica(it, shard)).collect();
+    let replicas: Vec<_> = shard.replicas.iter().map(|it| replica_text(it, shard)).collect();
     let outage = if shard.available {
         ""
     } else if is_forming && shard.replicas.iter().all(|it| it.up) {

@@ -75,7 +75,7 @@ struct Run {
 
 /// Runs the requested simulations and prints their results.
 pub fn run(args: &SimulateArgs) -> Exit {
-    match print(args, &mut io::stdout().lock()) {
+    match simulate_and_print(args, &mut io::stdout().lock()) {
         Ok(exit) => exit,
         // The reader, such as `head`, has closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
@@ -85,7 +85,7 @@ pub fn run(args: &SimulateArgs) -> Exit {
 
 /// Runs the seeds in parallel, and prints their results in order. Of several seeds, only the failed ones are described,
 /// unless `--trace` is set.
-fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
+fn simulate_and_print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     if args.list {
         for (name, description) in AnyScenario::list() {
             writeln!(out, "{name:<19} {description}")?;

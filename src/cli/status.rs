@@ -58,7 +58,7 @@ pub async fn run(args: StatusArgs) -> Exit {
     let within = args.wait_converged.unwrap_or_default();
     let path = match args.wait_converged {
         Some(within) => match await_node(&node, within).await {
-            Ok(left) => format!("/agreement?within={}ms", left.as_millis()),
+            Ok(remaining) => format!("/agreement?within={}ms", remaining.as_millis()),
             Err(error) => return error.report(&node),
         },
         None => "/status".to_owned(),

@@ -24,7 +24,7 @@ const MERGE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl JoinFiles {
     /// Fills unset `settings` from the stored secret and settings.
-    pub(super) fn complete(self, settings: Settings) -> Result<Settings, Exit> {
+    pub(super) fn fill_settings(self, settings: Settings) -> Result<Settings, Exit> {
         let Some(data) = settings.data_directory().filter(|it| self.secret_file(it).exists())
         else {
             return Ok(settings);
@@ -129,7 +129,7 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
 /// Refuses a `--create` whose secret or shared settings differ from the stored ones, which the next plain start would
 /// use.
 fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
-    let (secret, shared) =
+    let (secret_path, settings_path) =
         (JoinFiles::JOINED.secret_file(data), JoinFiles::JOINED.settings_file(data));
     let refuse = |flag: &str, file: &Path| {
         Err(Exit::Refused.because(format!(
@@ -142,13 +142,13 @@ fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
         Secret::read(file).map(|it| it.to_file_text()).map_err(|why| Exit::Refused.because(why))
     };
     if let Some(given) = &settings.secret_file
-        && read(given)? != read(&secret)?
+        && read(given)? != read(&secret_path)?
     {
-        return refuse("secret-file", &secret);
+        return refuse("secret-file", &secret_path);
     }
-    let stored = Settings::read(&shared)?.shared();
+    let stored = Settings::read(&settings_path)?.shared();
     let differing = settings.shared().into_iter().find(|given| !stored.contains(given));
-    differing.map_or(Ok(()), |(flag, _)| refuse(flag, &shared))
+    differing.map_or(Ok(()), |(flag, _)| refuse(flag, &settings_path))
 }
 
 /// Returns a warning if the data directory was used with a secret, and `settings` have none.
@@ -156,7 +156,7 @@ pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
     if settings.secret_file.is_some() {
         return None;
     }
-    let Some(data) = settings.data_directory() else { return ignored_member(settings) };
+    let Some(data) = settings.data_directory() else { return ignored_member_warning(settings) };
     ClusterRecord::read(data)?.had_secret().then(|| {
         format!(
             "{} belongs to a cluster with a secret, and without that this node runs alone. Start it with its former \
@@ -168,7 +168,7 @@ pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
 
 /// Returns a warning if `--durability none` ignores a stopped member's directory. Its secret is not used implicitly,
 /// because a scratch node could then retire that member and write to its cluster.
-fn ignored_member(settings: &Settings) -> Option<String> {
+fn ignored_member_warning(settings: &Settings) -> Option<String> {
     let data = settings.instance().directory(settings.first_directory());
     let secret = JoinFiles::JOINED.secret_file(&data);
     (secret.exists() && knows_members(&data) && lock_holder(&data).is_none()).then(|| {

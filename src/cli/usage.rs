@@ -11,13 +11,13 @@ use super::keys::WAIT_DEFAULT;
 /// Returns the program's arguments, with the digit groups after `--join` merged into one, and the default time added to
 /// a bare `set --wait`.
 pub(super) fn arguments() -> Vec<OsString> {
-    let mut all: Vec<OsString> = Vec::new();
+    let mut adjusted: Vec<OsString> = Vec::new();
     let mut after_separator = false;
     for argument in std::env::args_os() {
         after_separator |= argument == "--";
         let is_digit_group = !after_separator
             && argument.as_encoded_bytes().iter().all(|it| it.is_ascii_digit() || *it == b'-');
-        match &mut all[..] {
+        match &mut adjusted[..] {
             // Append a further group of digits to the join code.
             [.., flag, code]
                 if is_digit_group
@@ -33,12 +33,12 @@ pub(super) fn arguments() -> Vec<OsString> {
                     && !argument.as_encoded_bytes().first().is_some_and(u8::is_ascii_digit) =>
             {
                 flag.push(format!("={WAIT_DEFAULT}"));
-                all.push(argument);
+                adjusted.push(argument);
             }
-            _ => all.push(argument),
+            _ => adjusted.push(argument),
         }
     }
-    all
+    adjusted
 }
 
 /// Masks, in `text`, the user and password of every URL among the program's arguments.
@@ -46,13 +46,14 @@ pub(super) fn without_passwords(mut text: String) -> String {
     for argument in std::env::args_os() {
         let argument = argument.to_string_lossy();
         // Look for `USER:PASSWORD@`, after a URL's scheme, after `--flag=`, or at the argument's start.
-        let Some((before, _)) = argument.rsplit_once('@').filter(|(it, _)| it.contains(':')) else {
+        let Some((before_at, _)) = argument.rsplit_once('@').filter(|(text, _)| text.contains(':'))
+        else {
             continue;
         };
-        let start = before
+        let start = before_at
             .split_once("://")
-            .or(before.split_once('=').filter(|_| argument.starts_with('-')));
-        let secret = start.map_or(before, |(_, rest)| rest);
+            .or(before_at.split_once('=').filter(|_| argument.starts_with('-')));
+        let secret = start.map_or(before_at, |(_, rest)| rest);
         // The text may quote the argument as it is, or with the escapes of `Debug`.
         for form in [secret.to_owned(), secret.replace('\\', r"\\").replace('"', "\\\"")] {
             text = text.replace(&format!("{form}@"), "***@");

@@ -36,13 +36,13 @@ impl Relay for Endpoint {
                 Err(version_mismatch())
             }
             Err(FetchError::Refused(_, why)) => Err(AttachError::Refused(why)),
-            Err(error) => Err(AttachError::Unreachable(explain(self, "--attach", error))),
+            Err(error) => Err(AttachError::Unreachable(error_text(self, "--attach", error))),
         }
     }
 }
 
 /// Formats an error. Its advice names `flag` as the way to select another node.
-fn explain(endpoint: &Endpoint, flag: &str, error: FetchError) -> String {
+fn error_text(endpoint: &Endpoint, flag: &str, error: FetchError) -> String {
     match error {
         FetchError::NoNode(_) => FetchError::NoNode(endpoint.no_node_advice(flag)).to_string(),
         other => other.to_string(),
@@ -89,7 +89,7 @@ pub(super) fn check(options: &super::Options) -> Result<(), String> {
 }
 
 /// Converts a failed measurement into its exit code and message.
-pub(in crate::cli) fn failure(endpoint: &Endpoint, error: &AttachError) -> (Exit, String) {
+pub(in crate::cli) fn exit_and_message(endpoint: &Endpoint, error: &AttachError) -> (Exit, String) {
     let exit = match error {
         AttachError::TooLarge => Exit::Usage,
         AttachError::Unreachable(_) => Exit::Unreachable,
@@ -103,10 +103,11 @@ pub(in crate::cli) fn failure(endpoint: &Endpoint, error: &AttachError) -> (Exit
 }
 
 /// Fetches the node's `/status`. An error names `flag` as the way to select another node.
-pub(super) async fn status(endpoint: &Endpoint, flag: &str) -> Result<Value, (Exit, String)> {
+pub(super) async fn fetch_status(endpoint: &Endpoint, flag: &str) -> Result<Value, (Exit, String)> {
     let status = client::fetch(endpoint, Method::GET, "/status", Duration::ZERO).await;
-    status
-        .map_err(|error| (error.exit(), format!("{endpoint}: {}", explain(endpoint, flag, error))))
+    status.map_err(|error| {
+        (error.exit(), format!("{endpoint}: {}", error_text(endpoint, flag, error)))
+    })
 }
 
 /// Returns the id of the node at `endpoint`, which coordinates the measurement.
@@ -114,10 +115,10 @@ pub(in crate::cli) async fn coordinator(
     endpoint: &Endpoint,
     flag: &str,
 ) -> Result<NodeId, (Exit, String)> {
-    status(endpoint, flag).await?["node"]
+    fetch_status(endpoint, flag).await?["node"]
         .as_str()
         .and_then(|id| id.parse().ok())
-        .ok_or_else(|| failure(endpoint, &version_mismatch()))
+        .ok_or_else(|| exit_and_message(endpoint, &version_mismatch()))
 }
 
 /// Measures the cluster of the node at `endpoint`, and sets the interval in `config` to the cluster's.
@@ -146,7 +147,7 @@ pub(super) async fn measure(
     if let Some(run) = measurements.runs.first() {
         config.interval = Duration::from_secs_f64(run.result.interval_ms / 1e3);
     }
-    result.map_err(|error| failure(endpoint, &error))
+    result.map_err(|error| exit_and_message(endpoint, &error))
 }
 
 /// Returns the command that repeats the comparison, without the flags whose values come from the cluster. An empty axis

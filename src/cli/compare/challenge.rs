@@ -42,7 +42,7 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
     let skipped = programs[grades.len()..].iter();
     grades.extend(skipped.map(|name| Grade::of(&challenge, name, Err("interrupted".to_owned()))));
     let sheet = GradeSheet { challenge, topology, seed, grades };
-    match (write(options, &sheet), Grade::worst(&sheet.grades)) {
+    match (write_sheet(options, &sheet), Grade::worst(&sheet.grades)) {
         (Err(error), _) => Exit::Failed.because(error),
         (Ok(printed), GradeOutcome::Pass) => printed,
         (_, GradeOutcome::Fail) => Exit::NotConverged,
@@ -65,7 +65,7 @@ fn check(options: &Options) -> Result<Topology, String> {
 }
 
 /// Prints the grades, and writes the requested JSON and CSV. Returns the exit code of printing.
-fn write(options: &Options, sheet: &GradeSheet) -> Result<Exit, String> {
+fn write_sheet(options: &Options, sheet: &GradeSheet) -> Result<Exit, String> {
     let mut printed = Exit::Ok;
     if options.outputs().any(|path| is_dash(path)) {
         eprint!("{}", sheet.text());

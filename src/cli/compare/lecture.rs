@@ -35,9 +35,9 @@ pub(super) async fn run(options: &Options) -> Exit {
     let (mut lecture, mut errors, mut has_converged) = (Lecture::new(), Vec::new(), true);
     let endpoint = options.endpoint();
     let (mut questions, mut left_out): (Vec<_>, Vec<_>) =
-        LECTURE.into_iter().partition(|it| match endpoint {
-            Some(_) => matches!(it.attach, Attach::With { is_unattended: true, .. }),
-            None => !(it.is_peak() && options.args.simulate),
+        LECTURE.into_iter().partition(|question| match endpoint {
+            Some(_) => matches!(question.attach, Attach::With { is_unattended: true, .. }),
+            None => !(question.is_peak() && options.args.simulate),
         });
     if let Some(endpoint) = &endpoint {
         eprintln!(
@@ -54,7 +54,7 @@ pub(super) async fn run(options: &Options) -> Exit {
         let is_strong = attach::status(endpoint, "--attach")
             .await
             .is_ok_and(|it| it["consistency"] == "strong");
-        if is_strong && !options.lists.arguments.iter().any(|it| is_eventual(&it.1)) {
+        if is_strong && !options.lists.arguments.iter().any(|it| asks_for_eventual(&it.1)) {
             left_out.extend(questions.extract_if(.., |it| it.name == "gossip"));
             lecture.notes.push(format!("Left out: gossip, as {}.", AttachError::NoGossip));
         }
@@ -70,10 +70,11 @@ pub(super) async fn run(options: &Options) -> Exit {
     }
     for (index, question) in questions.iter().enumerate() {
         eprintln!("{}/{} {}: {}", index + 1, questions.len(), question.name, question.title());
-        let answered = Box::pin(run_question(question, options)).await.map(|(json, is_ok)| {
-            lecture.add(json);
-            has_converged &= is_ok;
-        });
+        let answered =
+            Box::pin(run_question(question, options)).await.map(|(json, question_converged)| {
+                lecture.add(json);
+                has_converged &= question_converged;
+            });
         // A signal that arrived during the question ends the lecture. An unanswered question counts as missing.
         let remaining = &questions[index + usize::from(answered.is_ok())..];
         if future::poll_once(signals.next()).await.is_some() && !remaining.is_empty() {
@@ -84,7 +85,7 @@ pub(super) async fn run(options: &Options) -> Exit {
             .extend(answered.err().map(|reason| format!("Missing: {}. {reason}.", question.name)));
     }
     lecture.notes.extend(errors.iter().cloned());
-    match write(options, &lecture) {
+    match write_reports(options, &lecture) {
         Err(error) => Exit::Failed.because(error),
         Ok(_) if !errors.is_empty() => Exit::Failed.because(errors.join("\n")),
         Ok(printed) if has_converged => printed,
@@ -113,7 +114,7 @@ async fn run_question(question: &Question, given: &Options) -> Result<(String, b
         given
             .lists
             .arguments
-            .retain(|(flag, argument)| flag != "consistency" || is_eventual(argument));
+            .retain(|(flag, argument)| flag != "consistency" || asks_for_eventual(argument));
     }
     let options = named::with_defaults(question, &given)?;
     if question.is_peak() {
@@ -126,12 +127,12 @@ async fn run_question(question: &Question, given: &Options) -> Result<(String, b
     }
 }
 
-fn is_eventual(argument: &OsStr) -> bool {
+fn asks_for_eventual(argument: &OsStr) -> bool {
     argument.eq_ignore_ascii_case("--consistency=eventual")
 }
 
 /// Writes the reports. If no question has finished, existing files are left untouched.
-fn write(options: &Options, lecture: &Lecture) -> Result<Exit, String> {
+fn write_reports(options: &Options, lecture: &Lecture) -> Result<Exit, String> {
     let reports = lecture.reports().map_err(|it| it.to_string())?;
     if reports.is_empty() {
         return Ok(Exit::Failed);

@@ -37,14 +37,14 @@ pub(super) async fn run(options: &Options) -> Exit {
 /// Runs the comparison. If at least one run finishes, returns the report and the failure, if any, that left it
 /// incomplete.
 pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure>), Failure> {
-    let (args, usage) = (&options.args, |error| (Exit::Usage, error));
+    let (args, usage_error) = (&options.args, |error| (Exit::Usage, error));
     let baseline = args.baseline.as_deref().map(Baseline::read).transpose();
-    let baseline = baseline.map_err(|it| usage(with_sources(&it)))?;
-    let mut plan =
-        Plan::of(options, baseline.as_ref()).map_err(|it| usage(options.explain(&it)))?;
-    check_outputs(options).map_err(usage)?;
+    let baseline = baseline.map_err(|it| usage_error(with_sources(&it)))?;
+    let mut plan = Plan::of(options, baseline.as_ref())
+        .map_err(|it| usage_error(options.with_defaults_note(&it)))?;
+    check_outputs(options).map_err(usage_error)?;
     let export = options.more.export.as_deref().map(Export::create).transpose();
-    let mut export = export.map_err(|it| usage(export_failed(it)))?;
+    let mut export = export.map_err(|it| usage_error(export_failed(it)))?;
 
     let (question, has_contrast) = (options.more.question.clone(), options.lists.has_contrast);
     let mut measured = Measurements { question, has_contrast, ..Measurements::default() };

@@ -8,7 +8,7 @@ use crate::lab::questions::{LECTURE, Question};
 use crate::lab::summary::lecture;
 
 /// Returns the parser of NAME, which accepts each question's name, and `lecture` for all of them.
-pub(super) fn names() -> PossibleValuesParser {
+pub(super) fn name_parser() -> PossibleValuesParser {
     let questions = LECTURE.map(|it| PossibleValue::new(it.name).help(it.title()));
     let all = PossibleValue::new(lecture::KIND).help("All of these, for a handout with --html");
     PossibleValuesParser::new(questions.into_iter().chain([all]))
@@ -32,7 +32,7 @@ pub(super) fn with_defaults(
         let text = error.to_string();
         // Keep only the first paragraph of clap's error, without its usage text.
         let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-        user_options.explain(cause)
+        user_options.with_defaults_note(cause)
     })?;
     options.more.question = Some(question.name.to_owned());
     // A *contrast* is a default strategy that is measured only for reference. The user's own strategies have none.
@@ -59,7 +59,7 @@ impl Options {
     }
 
     /// Appends the question's default flags to an error, because one of them may be its cause.
-    pub(super) fn explain(&self, error: &str) -> String {
+    pub(super) fn with_defaults_note(&self, error: &str) -> String {
         self.question().map_or(error.to_owned(), |question| {
             let (name, defaults) = (question.name, question.defaults(self.endpoint().is_some()));
             format!("{error}\nThe defaults of `{name}` are {}", defaults.replace('=', " "))

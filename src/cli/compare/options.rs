@@ -31,7 +31,7 @@ use crate::protocol::strong::VOTERS_MAX;
 #[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(Level)).help(CONSISTENCY_HELP)))]
 #[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(Method)).help(STRATEGIES_HELP)))]
 #[command(mut_arg("instance", |arg| arg.env(None).requires("attach")))]
-#[command(mut_args(with_lists))]
+#[command(mut_args(allow_list))]
 #[command(group(ArgGroup::new("scaling").args(["peak", "question"]).multiple(true)))]
 pub(crate) struct Options {
     // `lists` must come first, because it removes its values from the matches before `args` reads the rest.
@@ -54,7 +54,7 @@ const STRATEGIES_HELP: &str = "Gossip strategies: push, pull or push-pull, with 
     rumor:K, which loses interest with probability 1/K [default: eager+push-pull,push-pull]";
 
 /// Lets `--interval`, `--fanout` and `--rate` take a comma-separated list.
-fn with_lists(arg: Arg) -> Arg {
+fn allow_list(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
         "interval" | "fanout" | "rate" => {
             arg.value_delimiter(',').action(ArgAction::Append).value_name("LIST")
@@ -69,7 +69,7 @@ fn with_lists(arg: Arg) -> Arg {
 pub(super) struct Lists {
     pub(super) axes: Axes,
     /// A warning for each list that could be meant as one number with a thousands separator, such as `--rate 1,000`.
-    pub(super) ambiguous: Vec<String>,
+    pub(super) ambiguity_warnings: Vec<String>,
     /// The ids of the flags on the command line.
     pub(super) given_ids: Vec<String>,
     /// Each value on the command line, as the flag's name and a complete `--flag=value` argument.
@@ -85,24 +85,27 @@ impl FromArgMatches for Lists {
 
     fn from_arg_matches_mut(matches: &mut ArgMatches) -> Result<Self, clap::Error> {
         /// Returns a flag's values, or none if it has only its default.
-        fn given<T: Copy + Send + Sync + 'static>(matches: &ArgMatches, flag: &str) -> Vec<T> {
+        fn given_values<T: Copy + Send + Sync + 'static>(
+            matches: &ArgMatches,
+            flag: &str,
+        ) -> Vec<T> {
             let values = matches
                 .get_many(flag)
                 .filter(|_| matches.value_source(flag) != Some(ValueSource::DefaultValue));
             values.into_iter().flatten().copied().collect()
         }
         let ambiguity_warning = |flag: &str| {
-            let all: Vec<_> = matches.get_raw(flag)?.filter_map(|it| it.to_str()).collect();
+            let values: Vec<_> = matches.get_raw(flag)?.filter_map(|it| it.to_str()).collect();
             // A thousands separator would be followed by exactly three digits.
-            let is_ambiguous = all.len() > 1 && all[1..].iter().all(|it| it.len() == 3);
+            let is_ambiguous = values.len() > 1 && values[1..].iter().all(|it| it.len() == 3);
             is_ambiguous.then(|| {
                 format!(
                     "--{flag} is a list: comparing {}. For one number, leave out the comma.",
-                    all.join(" and ")
+                    values.join(" and ")
                 )
             })
         };
-        let ambiguous = ["rate", "nodes", "missed", "fanout"]
+        let ambiguity_warnings = ["rate", "nodes", "missed", "fanout"]
             .into_iter()
             .filter_map(ambiguity_warning)
             .collect();
@@ -114,12 +117,12 @@ impl FromArgMatches for Lists {
             // Remove these two from the matches, because `CompareArgs` would read them as its narrower types.
             levels: matches.remove_many("consistency").into_iter().flatten().collect(),
             methods: matches.remove_many("strategies").into_iter().flatten().collect(),
-            intervals: given(matches, "interval"),
-            fanouts: given(matches, "fanout"),
-            rates: given(matches, "rate"),
+            intervals: given_values(matches, "interval"),
+            fanouts: given_values(matches, "fanout"),
+            rates: given_values(matches, "rate"),
             ..Axes::default()
         };
-        Ok(Self { axes, ambiguous, given_ids, arguments, has_contrast: false })
+        Ok(Self { axes, ambiguity_warnings, given_ids, arguments, has_contrast: false })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -159,7 +162,7 @@ impl Args for Lists {
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct ExtraCompareFlags {
     /// A question to answer. Flags override its defaults.
-    #[arg(value_name = "NAME", value_parser = super::named::names())]
+    #[arg(value_name = "NAME", value_parser = super::named::name_parser())]
     #[arg(conflicts_with_all = ["program", "against"])]
     pub(super) question: Option<String>,
 
@@ -204,7 +207,7 @@ pub(super) struct ExtraCompareFlags {
     pub(super) clock: Vec<Clock>,
 
     /// Packet loss on every link, in place of the profile's, such as 0%,5%,20%.
-    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = loss)]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_loss)]
     pub(super) loss: Vec<f64>,
 
     /// Who fails: a number of random nodes as the load begins, or NODE@START[+LENGTH]. Each value is a row, as in
@@ -214,7 +217,7 @@ pub(super) struct ExtraCompareFlags {
 
     /// Numbers of voters in strong mode, such as 3,5,7. Without --nodes every node votes, and without --down more and
     /// more nodes fail [default: 5, or all nodes if there are fewer].
-    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = voters)]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_voters)]
     #[arg(conflicts_with_all = ["against", "missed"])]
     pub(super) voters: Vec<usize>,
 
@@ -274,13 +277,13 @@ pub(super) struct ExtraCompareFlags {
     credentials: Credentials,
 }
 
-fn down(text: &str) -> Result<Down, String> {
+fn parse_down(text: &str) -> Result<Down, String> {
     parse::count(text)
         .map(Down::Random)
         .or_else(|_| text.parse().map(Down::Chosen).map_err(|why| why + ", or a number of nodes"))
 }
 
-fn voters(text: &str) -> Result<usize, String> {
+fn parse_voters(text: &str) -> Result<usize, String> {
     let count = parse::count(text).ok().filter(|it| it % 2 == 1 && *it <= VOTERS_MAX);
     count.ok_or(format!(
         "expected an odd number up to {VOTERS_MAX}, since one more voter survives no more failures"
@@ -288,7 +291,7 @@ fn voters(text: &str) -> Result<usize, String> {
 }
 
 /// Parses a percentage. Only 0 may lack the `%` sign, because a bare 0.5 could also mean a fraction.
-fn loss(text: &str) -> Result<f64, String> {
+fn parse_loss(text: &str) -> Result<f64, String> {
     let number = text.trim().strip_suffix('%').or(Some(text.trim()).filter(|it| *it == "0"));
     let percent =
         number.and_then(|it| it.trim().parse::<f64>().ok()).filter(|it| (0.0..=50.0).contains(it));

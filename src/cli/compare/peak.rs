@@ -94,7 +94,7 @@ pub(super) async fn run(options: &Options) -> Exit {
 
 /// Runs the measurement. It fails only for invalid flags; other errors are recorded in the report.
 pub(super) async fn measure(options: &Options) -> Result<Report, String> {
-    let mut plan = Plan::of(options).map_err(|it| options.explain(&it))?;
+    let mut plan = Plan::of(options).map_err(|it| options.with_defaults_note(&it))?;
     check_outputs(options)?;
     options.insert_question_name(&mut plan.command);
     let mut report = Report::new(plan.command.clone(), options.more.question.clone());
@@ -170,9 +170,9 @@ impl Plan {
     async fn measure(&self, report: &mut Report) -> Result<(), String> {
         let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
         let progress = runs_bar((self.runs * self.setups.len()) as u64);
-        let all = async {
-            for number in 0..self.runs as u64 {
-                let load = Load { seed: self.load.seed.wrapping_add(number), ..self.load };
+        let all_runs = async {
+            for run_index in 0..self.runs as u64 {
+                let load = Load { seed: self.load.seed.wrapping_add(run_index), ..self.load };
                 for &setup in &self.setups {
                     progress.set_message(setup.to_string());
                     // This future owns the directory, so that an interruption deletes it.
@@ -191,21 +191,21 @@ impl Plan {
             signals.next().await;
             Err("interrupted".to_owned())
         };
-        let result = future::or(stop, all).await;
+        let result = future::or(stop, all_runs).await;
         progress.finish_and_clear();
         result
     }
 }
 
 /// Returns the caveats for the report. Its *projection* extrapolates the measured rate to cores that are not shared.
-fn notes(setups: &[Setup]) -> Vec<String> {
+fn report_notes(setups: &[Setup]) -> Vec<String> {
     let locks =
         |it: &Setup| it.workload.read_share() < 1.0 || it.consistency == Consistency::Strong;
     let serial = setups.iter().any(|it| it.threads > 1 && locks(it)).then_some(
         "Threads take turns at a shard for writes and in strong mode. The projection leaves out that wait, so it is an \
          upper bound.",
     );
-    serial
+    lock_note
         .into_iter()
         .chain(cfg!(debug_assertions).then_some(UNOPTIMISED))
         .map(str::to_owned)

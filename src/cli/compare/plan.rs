@@ -54,8 +54,8 @@ const READ_AT_WRITES: usize = 100;
 
 /// Above this cluster size the defaults run less, because the cost of strong mode's handshakes grows with the cube of
 /// the size.
-const SWEEP_NODES_MAX: usize = 256;
-const SWEEP_WRITES: usize = 100;
+const FULL_DEFAULTS_NODES_MAX: usize = 256;
+const LARGE_CLUSTER_WRITES: usize = 100;
 
 /// The `voters` question stops nodes until the majority is lost, so it waits only briefly for convergence: for
 /// `VOTERS_DEADLINE` plus `FAILOVER_HOPS` link latencies, which is enough for several failovers.
@@ -96,7 +96,7 @@ impl Plan {
         drop_total_failures(&mut points);
         notes.extend(limit_strong_mode(&options.args, &axes, &mut points));
         for point in &points {
-            check(point).map_err(|error| error.to_string())?;
+            check_point(point).map_err(|error| error.to_string())?;
             check_faults(point)?;
             if stores.is_empty() && !is_attached {
                 check_memory(point)?;
@@ -217,17 +217,20 @@ fn complete_load(
     if !options.is_given("writes") && axes.missed.is_empty() {
         config.writes = writes_through_faults(config, axes).clamp(config.writes, WRITES_MAX);
     }
-    let earlier = baseline.map_or(&[][..], Baseline::runs);
-    let flags = adopt_load(config, axes, earlier, |flag| options.is_given(flag)).join(" ");
+    let baseline_runs = baseline.map_or(&[][..], Baseline::runs);
+    let adopted_flags =
+        adopt_load(config, axes, baseline_runs, |flag| options.is_given(flag)).join(" ");
     check_numbers(config).map_err(|error| format!("the baseline's {error}"))?;
-    Ok((!flags.is_empty()).then(|| format!("The load is the baseline's: {flags}.")))
+    Ok((!adopted_flags.is_empty()).then(|| format!("The load is the baseline's: {adopted_flags}.")))
 }
 
 /// Drops the points that have no backup voter to read at. Fails if no point with `--read-at backup` remains.
 fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
-    let all = points.len();
+    let count_before = points.len();
     points.retain(|it| !it.lacks_backup());
-    if points.len() < all && points.iter().all(|it| it.conditions.read_at != Some(ReadAt::Backup)) {
+    if points.len() < count_before
+        && points.iter().all(|it| it.conditions.read_at != Some(ReadAt::Backup))
+    {
         return Err("--read-at backup needs 3 voters: raise --nodes or --voters".to_owned());
     }
     Ok(())
@@ -246,13 +249,13 @@ fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -
     // Those defaults have strong points only with `--fail-if`; otherwise `build_config` has left the mode out.
     let is_large =
         has_large_defaults(args, axes) && axes.voters.is_empty() && !axes.varies_gossip();
-    let all = points.len();
+    let count_before = points.len();
     points.retain(|it| !is_large || !it.is_strong() || check_memory(it).is_ok());
     let has_strong = points.iter().any(Point::is_strong);
-    let is_left_out = is_large && (points.len() < all || !has_strong);
+    let is_left_out = is_large && (points.len() < count_before || !has_strong);
     is_left_out.then(|| {
         format!(
-            "Strong mode is left out{}: above {SWEEP_NODES_MAX} nodes its cost grows too fast. To run it, pass \
+            "Strong mode is left out{}: above {FULL_DEFAULTS_NODES_MAX} nodes its cost grows too fast. To run it, pass \
              --consistency eventual,strong.",
             if has_strong { " of the largest sizes" } else { "" }
         )
@@ -262,21 +265,22 @@ fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -
 /// The points of `--against`: one for each store and rate.
 fn store_points(stores: &[Store], axes: &Axes, config: &CompareConfig) -> Vec<Point> {
     let rates = if axes.rates.is_empty() { vec![config.rate] } else { axes.rates.clone() };
-    let at =
+    let point_for =
         |store: &Store, rate: &f64| store.point(&CompareConfig { rate: *rate, ..config.clone() });
-    stores.iter().flat_map(|store| rates.iter().map(move |rate| at(store, rate))).collect()
+    stores.iter().flat_map(|store| rates.iter().map(move |rate| point_for(store, rate))).collect()
 }
 
-/// Whether the reduced defaults apply: a size exceeds [`SWEEP_NODES_MAX`], and `--consistency` is not given.
+/// Whether the reduced defaults apply: a size exceeds [`FULL_DEFAULTS_NODES_MAX`], and `--consistency` is not given.
 fn has_large_defaults(args: &CompareArgs, axes: &Axes) -> bool {
-    args.nodes.iter().flatten().any(|nodes| *nodes > SWEEP_NODES_MAX) && axes.levels.is_empty()
+    args.nodes.iter().flatten().any(|nodes| *nodes > FULL_DEFAULTS_NODES_MAX)
+        && axes.levels.is_empty()
 }
 
 /// Like `CompareArgs::config`, but with defaults that suit the axes.
 ///
 /// Large clusters get fewer modes, profiles and writes. A *focused* comparison, which varies more than modes and
 /// strategies, gets one profile, strategy and size by default, to limit the combinations.
-fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsError> {
+fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsError> {
     let mut args = CompareArgs {
         consistency: vec![Consistency::Eventual, Consistency::Strong],
         ..args.clone()
@@ -284,7 +288,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     if has_large_defaults(&args, axes) {
         args.consistency.truncate(if args.fail_if.is_empty() { 1 } else { 2 });
         args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
-        args.writes.get_or_insert(SWEEP_WRITES);
+        args.writes.get_or_insert(LARGE_CLUSTER_WRITES);
     }
     if !axes.is_focused() {
         return args.config();
@@ -312,7 +316,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     if !axes.voters.is_empty() {
         config.consistency = vec![Consistency::Strong];
     }
-    let size = match axes.layout {
+    let default_nodes = match axes.layout {
         // With twice as many nodes as replicas, each node holds half of the keys.
         Some(layout) => 6.max(2 * layout.replicas()),
         // Nine nodes make a square grid.
@@ -323,16 +327,16 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     for links in
         config.links.iter_mut().filter(|it| args.nodes.is_none() && it.profile.nodes().is_none())
     {
-        links.nodes = vec![size];
+        links.nodes = vec![default_nodes];
     }
     // Each replica needs its own node. With `--missed`, one more node is absent during the load.
-    let needed =
+    let nodes_min =
         axes.layout.map_or(0, |layout| layout.replicas() + usize::from(!axes.missed.is_empty()));
     if let Some(nodes) =
-        config.links.iter().flat_map(|links| &links.nodes).find(|nodes| **nodes < needed)
+        config.links.iter().flat_map(|links| &links.nodes).find(|nodes| **nodes < nodes_min)
     {
         let expected =
-            format!("at least {needed} for these replicas; raise --nodes or lower --replicas");
+            format!("at least {nodes_min} for these replicas; raise --nodes or lower --replicas");
         return Err(out_of_bounds("--nodes", nodes, &expected));
     }
     Ok(config)
@@ -468,7 +472,7 @@ fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArg
 }
 
 /// Checks the bounds of a point's numbers, some of which depend on its cluster's size.
-fn check(point: &Point) -> Result<(), CompareArgsError> {
+fn check_point(point: &Point) -> Result<(), CompareArgsError> {
     let nodes = point.configuration.nodes;
     check_numbers(&point.config)?;
     check_bounds("--down", point.conditions.down, 0, nodes - 1, "nodes, since one must stay up")?;

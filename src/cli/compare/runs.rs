@@ -62,14 +62,14 @@ pub(super) async fn measure(
     // Leave SIGHUP alone, so that `nohup` works.
     let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
 
-    let programs = plan.points.iter().filter(|it| it.conditions.program.is_some()).count();
-    results.notes.extend((programs > 0).then(|| PROGRAM_UNITS.to_owned()));
+    let program_points = plan.points.iter().filter(|it| it.conditions.program.is_some()).count();
+    results.notes.extend((program_points > 0).then(|| PROGRAM_UNITS.to_owned()));
     // The errors of failed programs, by index in `plan.points`.
     let mut failures = BTreeMap::new();
 
     let progress = runs_bar(runs as u64);
-    let all = async {
-        for number in 0..plan.config.runs {
+    let all_runs = async {
+        for run_index in 0..plan.config.runs {
             for (index, point) in plan.points.iter().enumerate() {
                 if failures.contains_key(&index) {
                     progress.inc(1);
@@ -79,7 +79,8 @@ pub(super) async fn measure(
                 // If an earlier release made the baseline, the same flags may have meant another experiment. Repeat
                 // that experiment, and note each adjustment once.
                 let mut aligned = point.clone();
-                for note in baseline.map(|it| it.align(&mut aligned, number)).unwrap_or_default() {
+                for note in baseline.map(|it| it.align(&mut aligned, run_index)).unwrap_or_default()
+                {
                     if !results.notes.iter().any(|it| it == note) {
                         results.notes.push(note.to_owned());
                     }
@@ -89,14 +90,14 @@ pub(super) async fn measure(
                     signals.next().await;
                     is_stopped = true;
                 };
-                let run = run_once(plan, aligned, number, stop).await;
+                let run = run_once(plan, aligned, run_index, stop).await;
                 let mut run = match run.map_err(|reason| format!("{point}: {reason}")) {
                     Err(reason) if point.conditions.program.is_some() && !is_stopped => {
                         results
                             .notes
                             .extend(reason.lines().next().map(|it| format!("Failed: {it}")));
                         failures.insert(index, reason);
-                        if failures.len() == programs {
+                        if failures.len() == program_points {
                             return Ok(());
                         }
                         progress.inc(1);
@@ -112,10 +113,10 @@ pub(super) async fn measure(
         }
         Ok(())
     };
-    let result = Box::pin(all).await;
+    let result = Box::pin(all_runs).await;
     progress.finish_and_clear();
     let errors = failures.into_values().chain(result.err());
-    errors.reduce(|all, next| format!("{all}\n{next}")).map_or(Ok(()), Err)
+    errors.reduce(|text, next| format!("{text}\n{next}")).map_or(Ok(()), Err)
 }
 
 /// Executes run number `run` of a point, and gives up when `stop` completes.

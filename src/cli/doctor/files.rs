@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use super::{Finding, format_size};
+use crate::cli::node::is_salvageable;
 use crate::cli::node::last_directory::PreviousDirectory;
-use crate::cli::node::salvageable;
 use crate::cli::settings::Settings;
 use crate::net::{IdentityError, Secret};
 use crate::server::replica::durable::layout::examine_layout;
@@ -18,7 +18,7 @@ use crate::system::{self, advice};
 /// Less free disk space than this causes a warning.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 /// Checks that the secret file is valid and private, or that the node needs none.
-pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
+pub(super) fn check_secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
     let Some(path) = path else {
         return if listen.ip().is_loopback() {
             Finding::ok("secret", "none: a node serves this machine only")
@@ -56,7 +56,7 @@ pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
 
 /// Checks the data directory as a starting node would. If the user did not choose the directory (`is_named` is false),
 /// being unable to create it is only a warning.
-pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
+pub(super) fn check_data_directory(path: &Path, is_named: bool) -> Vec<Finding> {
     let name = path.display();
     let examined = match examine(path) {
         Ok(examined) => examined,
@@ -68,10 +68,11 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
         }
     };
     // Test the directory itself or, if it is missing, the nearest ancestor that exists.
-    let existing = path.ancestors().find(|it| it.as_os_str().is_empty() || it.exists());
+    let existing_path =
+        path.ancestors().find(|ancestor| ancestor.as_os_str().is_empty() || ancestor.exists());
     // The empty ancestor of a relative path such as `data` is the current directory.
-    let existing = match existing {
-        Some(it) if !it.as_os_str().is_empty() => it,
+    let existing_path = match existing_path {
+        Some(ancestor) if !ancestor.as_os_str().is_empty() => ancestor,
         _ => Path::new("."),
     };
     let description = match examined {
@@ -79,14 +80,14 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
         Examined::New => format!("{name} is empty and can be written"),
         Examined::Begun => format!("{name} holds a node's data and can be written"),
     };
-    let mut findings = vec![match writable(existing) {
+    let mut findings = vec![match probe_writable(existing_path) {
         Ok(()) => Finding::ok("data", description),
         Err(error) => {
-            let description = format!("{} cannot be written: {error}", existing.display());
+            let description = format!("{} cannot be written: {error}", existing_path.display());
             let fix = match examined {
                 // Do not suggest taking over the existing ancestor, which may belong to another user.
                 Examined::Absent => format!("make {name} and give it to the node's account"),
-                _ => writability_fix(&error, existing),
+                _ => writability_fix(&error, existing_path),
             };
             let fix = format!("{fix}, or choose another one with --data");
             if is_named || examined != Examined::Absent {
@@ -100,25 +101,25 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
         findings.extend(check_permissions(path));
         findings.extend(check_lock(path));
     }
-    findings.extend(check_free_space(existing));
+    findings.extend(check_free_space(existing_path));
     findings
 }
 
 /// Warns if these settings have no cluster secret, but the directory that this account last ran a node in has one. The
 /// user is then probably in the wrong folder.
-pub(super) fn earlier(settings: &Settings) -> Option<Finding> {
-    let earlier = PreviousDirectory::find(settings).filter(|it| it.is_preferred)?;
+pub(super) fn check_previous_directory(settings: &Settings) -> Option<Finding> {
+    let previous = PreviousDirectory::find(settings).filter(|it| it.is_preferred)?;
     let description = "an earlier node of this account has a cluster's secret in another directory";
     Some(Finding::warn(
         "data",
         description,
-        format!("if you meant that one, run `{}`", earlier.command()),
+        format!("if you meant that one, run `{}`", previous.command()),
     ))
 }
 
 /// Checks that the data directory matches the `wanted` numbers of shards and replicas. Returns `None` if no node has
 /// initialized the directory, or if neither it nor `wanted` is partitioned.
-pub(super) fn layout(path: &Path, wanted: Option<Layout>) -> Option<Finding> {
+pub(super) fn check_layout(path: &Path, wanted: Option<Layout>) -> Option<Finding> {
     crate::storage::examine(path).ok().filter(|examined| *examined == Examined::Begun)?;
     match examine_layout(path, wanted) {
         Ok(layout) => Some(Finding::ok(
@@ -147,7 +148,7 @@ fn start_error_findings(path: &Path, error: &StartError) -> Vec<Finding> {
             "run the newer program that wrote it".to_owned()
         }
         StartError::Storage(StorageError::ReadOnly { source, .. }) => writability_fix(source, path),
-        error if salvageable(error) => {
+        error if is_salvageable(error) => {
             "restore a backup, or run `quorumor node --salvage` to keep the readable data"
                 .to_owned()
         }
@@ -167,7 +168,7 @@ fn writability_fix(error: &io::Error, path: &Path) -> String {
 }
 
 /// Checks that `folder` is writable by creating and removing a file.
-fn writable(folder: &Path) -> io::Result<()> {
+fn probe_writable(folder: &Path) -> io::Result<()> {
     let trial = folder.join(format!(".quorumor-doctor-{}", std::process::id()));
     OpenOptions::new().write(true).create_new(true).open(&trial)?;
     fs::remove_file(&trial)
@@ -213,8 +214,8 @@ mod tests {
 
     #[test]
     fn a_secret_is_required_beyond_loopback() {
-        assert_eq!(secret(None, LOOPBACK.parse().unwrap()).health, Health::Ok);
-        let finding = secret(None, EVERYWHERE.parse().unwrap());
+        assert_eq!(check_secret(None, LOOPBACK.parse().unwrap()).health, Health::Ok);
+        let finding = check_secret(None, EVERYWHERE.parse().unwrap());
         assert_eq!(finding.health, Health::Fail);
         assert!(finding.fix.unwrap().contains("keygen"));
     }
@@ -224,11 +225,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
         let listen = EVERYWHERE.parse().unwrap();
-        assert!(secret(Some(&path), listen).fix.unwrap().contains("keygen"));
+        assert!(check_secret(Some(&path), listen).fix.unwrap().contains("keygen"));
         Secret::generate().unwrap().write_new(&path).unwrap();
-        assert_eq!(secret(Some(&path), listen).health, Health::Ok);
+        assert_eq!(check_secret(Some(&path), listen).health, Health::Ok);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        let finding = secret(Some(&path), listen);
+        let finding = check_secret(Some(&path), listen);
         assert_eq!(finding.health, Health::Fail);
         assert!(finding.fix.unwrap().contains("chmod 600"));
     }
@@ -237,27 +238,27 @@ mod tests {
     fn the_data_directory_is_checked_without_changing_it() {
         let folder = tempfile::tempdir().unwrap();
         let missing = folder.path().join("a").join("b");
-        let findings = data(&missing, true);
+        let findings = check_data_directory(&missing, true);
         assert!(findings[0].what.contains("can be created"), "{findings:?}");
         assert!(!missing.exists() && !folder.path().join("a").exists());
 
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        let findings = data(folder.path(), true);
+        let findings = check_data_directory(folder.path(), true);
         assert!(
             findings.iter().any(|it| it.what.contains("open to other accounts")),
             "{findings:?}"
         );
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o700)).unwrap();
         assert!(
-            data(folder.path(), true).iter().all(|it| !it.what.contains("open to")),
+            check_data_directory(folder.path(), true).iter().all(|it| !it.what.contains("open to")),
             "{findings:?}"
         );
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left behind");
 
         let file = folder.path().join("file");
         fs::write(&file, "").unwrap();
-        assert_eq!(data(&file, true)[0].health, Health::Fail);
-        assert_eq!(data(&file.join("below"), true)[0].health, Health::Fail);
+        assert_eq!(check_data_directory(&file, true)[0].health, Health::Fail);
+        assert_eq!(check_data_directory(&file.join("below"), true)[0].health, Health::Fail);
     }
 
     /// Each directory that a starting node would refuse fails the check, with a specific fix.
@@ -266,7 +267,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
         let first_finding = || {
-            let finding = data(&path, true).remove(0);
+            let finding = check_data_directory(&path, true).remove(0);
             (finding.health, finding.what, finding.fix.unwrap_or_default())
         };
         std::os::unix::fs::symlink(folder.path().join("gone"), &path).unwrap();

@@ -15,12 +15,12 @@ use crate::system::advice::{ProgramFirewall, program_firewall};
 const JUMPS_MAX: usize = 8;
 
 /// Checks whether the firewall admits mDNS and the node's port: UDP for peers, and TCP for invitations.
-pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
+pub(super) fn check_firewall(listen: SocketAddr) -> Vec<Finding> {
     if listen.ip().is_loopback() {
         return Vec::new();
     }
     if let Some(firewall) = std::env::current_exe().ok().and_then(|it| program_firewall(&it)) {
-        return vec![by_program(firewall)];
+        return vec![check_program_firewall(firewall)];
     }
     let [nft, iptables] =
         match [program_output("nft", &["list", "ruleset"]), program_output("iptables", &["-S"])] {
@@ -36,7 +36,7 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
         return vec![Finding::ok("firewall", "no rules in this network namespace")];
     }
     // If a front end manages the rules, the fix must use it. `port_finding` fills in PORT and KIND.
-    let manager = if nft.contains("ufw-") || iptables.contains("ufw-") {
+    let manager_command = if nft.contains("ufw-") || iptables.contains("ufw-") {
         Some("ufw allow PORT/KIND")
     } else if Path::new("/run/firewalld").exists() {
         Some("firewall-cmd --permanent --add-port=PORT/KIND; firewall-cmd --reload")
@@ -50,13 +50,13 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
         let is_not_duplicate =
             |chain: &Chain| !(managed && chain.table == "ip filter" && chain.name == "INPUT");
         chains.extend(nft_chains(&nft, protocol).into_iter().filter(is_not_duplicate));
-        finding(&chains, protocol, port, manager)
+        port_finding(&chains, protocol, port, manager_command)
     };
     [("udp", listen.port()), ("udp", MDNS_PORT), ("tcp", listen.port())].map(check_port).into()
 }
 
 /// Checks the firewall of Windows or macOS, whose rules name programs instead of ports.
-fn by_program(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
+fn check_program_firewall(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
     let rules = program_output(query.0, query.1).unwrap_or_default();
     if admits(&rules, &admitted) {
         Finding::ok("firewall", "it admits this program")
@@ -83,7 +83,12 @@ fn admits(rules: &str, program: &str) -> bool {
 
 /// Reports whether `chains` block a port. The fix is `manager_command` if there is one, and otherwise a rule for the
 /// blocking chain.
-fn finding(chains: &[Chain], protocol: &str, port: u16, manager: Option<&str>) -> Finding {
+fn port_finding(
+    chains: &[Chain],
+    protocol: &str,
+    port: u16,
+    manager_command: Option<&str>,
+) -> Finding {
     let kind = protocol.to_uppercase();
     let Some((chain, reason)) = find_blocking_chain(chains, port) else {
         return Finding::ok("firewall", format!("no visible rule blocks {kind} port {port}"));
@@ -100,7 +105,7 @@ fn finding(chains: &[Chain], protocol: &str, port: u16, manager: Option<&str>) -
         IPTABLES => format!("iptables -I {} -p KIND --dport PORT -j ACCEPT", chain.name),
         table => format!("nft insert rule {table} {} KIND dport PORT accept", chain.name),
     };
-    let command = manager
+    let command = manager_command
         .unwrap_or(&direct_command)
         .replace("PORT", &port.to_string())
         .replace("KIND", protocol);
@@ -187,11 +192,11 @@ fn evaluate(
             }
             ports => ports.is_some(),
         };
-        let counts = names_port || !(rule.has_condition || is_conditional);
+        let can_decide = names_port || !(rule.has_condition || is_conditional);
         match &rule.verdict {
-            Verdict::Accept if counts => Some(Ok(())),
+            Verdict::Accept if can_decide => Some(Ok(())),
             Verdict::Drop if names_port => Some(Err(Closed::ByPortRule(rule.text.clone()))),
-            Verdict::Drop if counts => Some(Err(Closed::ByDefault)),
+            Verdict::Drop if can_decide => Some(Err(Closed::ByDefault)),
             Verdict::Jump(to) if depth < JUMPS_MAX => {
                 let mut others = chains.iter().filter(|it| it.table == chain.table);
                 let to = others.find(|it| it.name == *to)?;
@@ -256,11 +261,11 @@ fn nft_chains(text: &str, protocol: &str) -> Vec<Chain> {
 
 /// Parses one rule. Its ports count only if they are for `protocol`, or for any transport header (`th dport`).
 fn nft_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
-    let after = |token: &str| {
-        let at = tokens.iter().position(|it| *it == token)?;
-        tokens.get(at + 1).map(|next| (*next).to_owned())
+    let token_after = |token: &str| {
+        let index = tokens.iter().position(|it| *it == token)?;
+        tokens.get(index + 1).map(|next| (*next).to_owned())
     };
-    let jump = after("jump").or_else(|| after("goto"));
+    let jump = token_after("jump").or_else(|| token_after("goto"));
     let verdict = match jump {
         Some(chain) => Verdict::Jump(chain),
         None if tokens.contains(&"accept") => Verdict::Accept,
@@ -270,12 +275,12 @@ fn nft_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
     let dport_index = tokens
         .windows(2)
         .position(|pair| matches!(pair, [kind, "dport"] if [protocol, "th"].contains(kind)));
-    let ports = dport_index.and_then(|at| {
-        let rest = tokens.get(at + 2..)?;
+    let ports = dport_index.and_then(|index| {
+        let rest = tokens.get(index + 2..)?;
         // The value is one token, or a set in braces.
         let end =
             if rest.first() == Some(&"{") { rest.iter().position(|it| *it == "}")? } else { 1 };
-        ranges(rest.get(..end)?)
+        parse_port_ranges(rest.get(..end)?)
     });
     let first = tokens.first().copied().unwrap_or_default();
     // A rule lists its conditions first. So it is unconditional if it begins with a statement, a verdict, or a match of
@@ -289,7 +294,7 @@ fn nft_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
 }
 
 /// Parses ports and port ranges in the syntax of `nft` or `iptables`. Returns `None` if there are none.
-fn ranges(tokens: &[&str]) -> Option<Vec<(u16, u16)>> {
+fn parse_port_ranges(tokens: &[&str]) -> Option<Vec<(u16, u16)>> {
     let number = |token: &str| match token {
         "mdns" => Some(MDNS_PORT),
         token => token.parse().ok(),
@@ -330,19 +335,19 @@ fn iptables_chains(text: &str, protocol: &str) -> Vec<Chain> {
 }
 
 fn iptables_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
-    let after = |wanted: &[&str]| {
-        let at = tokens.iter().position(|token| wanted.contains(token))?;
-        tokens.get(at + 1).copied()
+    let token_after = |wanted: &[&str]| {
+        let index = tokens.iter().position(|token| wanted.contains(token))?;
+        tokens.get(index + 1).copied()
     };
-    let verdict = match after(&["-j", "-g"]) {
+    let verdict = match token_after(&["-j", "-g"]) {
         Some("ACCEPT") => Verdict::Accept,
         Some("DROP" | "REJECT") => Verdict::Drop,
         Some(chain) => Verdict::Jump(chain.to_owned()),
         None => Verdict::None,
     };
-    let matches_protocol = after(&["-p"]) == Some(protocol);
-    let ports = after(&["--dport", "--dports"]).filter(|_| matches_protocol);
-    let ports = ports.and_then(|ports| ranges(&[ports]));
+    let matches_protocol = token_after(&["-p"]) == Some(protocol);
+    let ports = token_after(&["--dport", "--dports"]).filter(|_| matches_protocol);
+    let ports = ports.and_then(|ports| parse_port_ranges(&[ports]));
     // Skip `-p PROTOCOL`. Any other option before the target is a condition.
     let rest = if matches_protocol { tokens.get(2..).unwrap_or_default() } else { tokens };
     let has_condition = !matches!(rest.first(), Some(&"-j" | &"-g"));
@@ -426,7 +431,8 @@ mod tests {
 
     #[test]
     fn the_join_port_is_checked_against_tcp_rules() {
-        let fix = |rule| finding(&nft_chains(&nft(rule, "drop"), "tcp"), "tcp", 7400, None).fix;
+        let fix =
+            |rule| port_finding(&nft_chains(&nft(rule, "drop"), "tcp"), "tcp", 7400, None).fix;
         assert!(fix("udp dport 7400 accept\n").unwrap().contains("tcp dport 7400 accept"));
         assert_eq!(fix("tcp dport 7400 accept\n"), None);
     }
@@ -447,15 +453,15 @@ mod tests {
     #[test]
     fn the_fix_fits_the_rules() {
         let dropped = nft_chains(&nft("\t\tudp dport 7400 drop\n", "accept"), "udp");
-        let found = finding(&dropped, "udp", 7400, None);
+        let found = port_finding(&dropped, "udp", 7400, None);
         assert!(found.what.contains("`udp dport 7400 drop`"), "{found:?}");
         let fix = found.fix.unwrap();
         assert!(fix.contains("nft insert rule inet guard entry udp dport 7400 accept"), "{fix}");
         let dropped = iptables_chains("-P INPUT DROP\n", "udp");
-        let fix = finding(&dropped, "udp", 7400, None).fix.unwrap();
+        let fix = port_finding(&dropped, "udp", 7400, None).fix.unwrap();
         assert!(fix.contains("iptables -I INPUT -p udp --dport 7400 -j ACCEPT"), "{fix}");
-        let fix = finding(&dropped, "udp", 7400, Some("ufw allow PORT/udp")).fix.unwrap();
+        let fix = port_finding(&dropped, "udp", 7400, Some("ufw allow PORT/udp")).fix.unwrap();
         assert!(fix.contains("ufw allow 7400/udp"), "{fix}");
-        assert_eq!(finding(&[], "udp", 7400, None).fix, None);
+        assert_eq!(port_finding(&[], "udp", 7400, None).fix, None);
     }
 }

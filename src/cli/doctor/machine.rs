@@ -17,11 +17,11 @@ const BUFFER_BYTES: u64 = 2 << 20;
 const BUFFER_BYTES_MIN: u64 = 208 << 10;
 
 /// Checks that the clock is plausible and synchronized.
-pub(super) fn clock() -> Vec<Finding> {
+pub(super) fn check_clock() -> Vec<Finding> {
     let now = SystemTime::now();
-    let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let shown = humantime::format_rfc3339_seconds(now);
-    if since < PLAUSIBLE_TIME_MIN {
+    if since_epoch < PLAUSIBLE_TIME_MIN {
         return vec![Finding::warn(
             "clock",
             format!("it shows {shown}, which predates this release; keys would expire wrongly"),
@@ -42,7 +42,7 @@ pub(super) fn clock() -> Vec<Finding> {
 }
 
 /// Checks the limit on open files.
-pub(super) fn open_files() -> Finding {
+pub(super) fn check_open_files() -> Finding {
     evaluate_open_files(system::open_files_max())
 }
 
@@ -59,7 +59,7 @@ fn evaluate_open_files(limit: Option<u64>) -> Finding {
 }
 
 /// Checks that the kernel's UDP buffers can hold a burst of packets.
-pub(super) fn buffers() -> Finding {
+pub(super) fn check_udp_buffers() -> Finding {
     evaluate_buffers(system::granted_buffer_bytes(BUFFER_BYTES as usize).ok().map(|it| it as u64))
 }
 
@@ -99,6 +99,6 @@ mod tests {
 
     #[test]
     fn the_current_time_is_plausible() {
-        assert!(clock().iter().all(|finding| !finding.what.contains("predates")));
+        assert!(check_clock().iter().all(|finding| !finding.what.contains("predates")));
     }
 }

@@ -140,12 +140,12 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Err(exit) => return exit,
     };
     let queried = RunningNode::query(given.http());
-    let service = running::service(&queried, &given);
+    let check_service = running::check_service(&queried, &given);
     let running = queried.ok();
     // Settings that were not given come from the running node, or else from what `--create` or `--join` has stored.
     let settings = match &running {
         Some(node) => node.resolve_settings(given),
-        None => JoinFiles::JOINED.complete(given),
+        None => JoinFiles::JOINED.fill_settings(given),
     };
     let settings = match settings {
         Ok(settings) => settings,
@@ -164,7 +164,7 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     let listen = settings.listen();
     let mut findings = vec![match stored::missing_secret(settings) {
         Some(fix) => Finding::fail("secret", "none, but the data directory was used with one", fix),
-        None => files::secret(settings.secret_file.as_deref(), listen),
+        None => files::check_secret(settings.secret_file.as_deref(), listen),
     }];
     findings.extend(running.and_then(|node| node.check_reachable(settings)));
     findings.extend(
@@ -174,11 +174,11 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     );
     let data = settings.data_directory();
     if let Some(path) = data {
-        findings.extend(files::data(path, settings.data.is_some()));
+        findings.extend(files::check_data_directory(path, settings.check_data_directory.is_some()));
         let wanted = parse::layout(settings.shards, settings.replicas);
-        findings.extend(wanted.ok().and_then(|wanted| files::layout(path, wanted)));
+        findings.extend(wanted.ok().and_then(|wanted| files::check_layout(path, wanted)));
     }
-    findings.extend(files::earlier(settings));
+    findings.extend(files::check_previous_directory(settings));
     findings.extend(check_ports(settings, running));
     // Check the LAN permission even before a join, while the node would still listen on loopback.
     let needs_links =
@@ -186,16 +186,16 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     findings.extend(network::permission(settings.listen_with(true), needs_links));
     findings.extend(network::check_interfaces(listen));
     findings.extend(firewall::firewall(listen));
-    findings.extend(peers::handshakes(settings, data, running));
+    findings.extend(peers::check_peers(settings, data, running));
     if !running.is_some_and(RunningNode::has_secret) {
-        findings.extend(peers::unjoined_lan_nodes(settings));
+        findings.extend(peers::check_unjoined_lan_nodes(settings));
     }
-    findings.extend(machine::clock());
-    findings.push(machine::open_files());
-    findings.push(machine::buffers());
-    findings.extend(running.into_iter().flat_map(RunningNode::consistency));
-    findings.extend(running.into_iter().flat_map(RunningNode::holding));
-    findings.extend(running.into_iter().flat_map(RunningNode::losses));
+    findings.extend(machine::check_clock());
+    findings.push(machine::check_open_files());
+    findings.push(machine::check_udp_buffers());
+    findings.extend(running.into_iter().flat_map(RunningNode::check_consistency));
+    findings.extend(running.into_iter().flat_map(RunningNode::check_held_requests));
+    findings.extend(running.into_iter().flat_map(RunningNode::check_packet_loss));
     findings
 }
 
@@ -205,16 +205,18 @@ fn check_ports(settings: &Settings, running: Option<&RunningNode>) -> Vec<Findin
     let listeners =
         [("redis port", "--resp", settings.resp()), ("http port", "--http", settings.http())];
     // Identify the node's process: by its HTTP port if it answers, and otherwise by the lock on its data directory.
-    let node = running
-        .map(|_| network::tcp_holder(settings.http().port()))
+    let node_process = running
+        .map(|_| network::tcp_holder_pid(settings.http().port()))
         .or_else(|| settings.data_directory().and_then(crate::storage::lock_holder));
-    let mut findings = vec![network::udp_port(listen, node)];
+    let mut findings = vec![network::check_udp_port(listen, node_process)];
     findings.extend(
-        listeners.map(|(check, flag, address)| network::tcp_port(check, flag, address, node)),
+        listeners.map(|(check, flag, address)| {
+            network::check_tcp_port(check, flag, address, node_process)
+        }),
     );
     if settings.secret_file.is_some() {
         // Only invitations need this port, so a problem with it is at most a warning.
-        let port = network::tcp_port("join port", "--listen", listen, node);
+        let port = network::check_tcp_port("join port", "--listen", listen, node_process);
         findings.push(Finding { health: port.health.min(Health::Warn), ..port });
     }
     findings

@@ -20,24 +20,24 @@ const MTU_MIN: u32 = 1280;
 type NodeProcess = Option<Option<u32>>;
 
 /// Checks that the UDP port for peers is free or held by a node.
-pub(super) fn udp_port(listen: SocketAddr, node: NodeProcess) -> Finding {
+pub(super) fn check_udp_port(listen: SocketAddr, node: NodeProcess) -> Finding {
     let bound = UdpSocket::bind(listen).map(drop);
-    port("peer port", "UDP", "--listen", listen, bound, node)
+    port_finding("peer port", "UDP", "--listen", listen, bound, node)
 }
 
 /// Checks that a TCP port is free or held by a node. `flag` is the setting that selects the port.
-pub(super) fn tcp_port(
+pub(super) fn check_tcp_port(
     check: &'static str,
     flag: &str,
     address: SocketAddr,
     node: NodeProcess,
 ) -> Finding {
     let bound = TcpListener::bind(address).map(drop);
-    port(check, "TCP", flag, address, bound, node)
+    port_finding(check, "TCP", flag, address, bound, node)
 }
 
 /// Turns the result of binding `address` into a finding. A port in use is no problem if a Quorumor process holds it.
-fn port(
+fn port_finding(
     check: &'static str,
     protocol: &str,
     flag: &str,
@@ -50,11 +50,13 @@ fn port(
         Err(error) => error,
     };
     match error.kind() {
-        io::ErrorKind::AddrInUse => match holder(protocol, address.port()) {
-            Some(it) if node == Some(Some(it.pid)) || is_this_program(&it) => Finding::ok(
-                check,
-                format!("{address} ({protocol}): in use by a node (process {})", it.pid),
-            ),
+        io::ErrorKind::AddrInUse => match port_holder(protocol, address.port()) {
+            Some(process) if node == Some(Some(process.pid)) || is_this_program(&process) => {
+                Finding::ok(
+                    check,
+                    format!("{address} ({protocol}): in use by a node (process {})", process.pid),
+                )
+            }
             Some(Process { pid, name, .. }) => Finding::fail(
                 check,
                 format!("{address} ({protocol}) is taken by {name} (process {pid})"),
@@ -93,8 +95,8 @@ fn port(
 }
 
 /// Returns the id of the process that listens on a TCP port, if it is visible.
-pub(super) fn tcp_holder(port: u16) -> Option<u32> {
-    holder("TCP", port).map(|it| it.pid)
+pub(super) fn tcp_holder_pid(port: u16) -> Option<u32> {
+    port_holder("TCP", port).map(|it| it.pid)
 }
 
 /// Whether `process` is another Quorumor process, such as a node or `quorumor invite`.
@@ -105,19 +107,19 @@ fn is_this_program(process: &Process) -> bool {
 }
 
 /// Returns the process that holds a port. Processes of other accounts may be hidden.
-fn holder(protocol: &str, port: u16) -> Option<Process> {
+fn port_holder(protocol: &str, port: u16) -> Option<Process> {
     let protocol = if protocol == "UDP" { Protocol::UDP } else { Protocol::TCP };
-    let holds = |it: &Listener| {
-        it.protocol == protocol
-            && it.socket.port() == port
-            && (protocol == Protocol::UDP || it.state == SocketState::Listen)
+    let holds = |listener: &Listener| {
+        listener.protocol == protocol
+            && listener.socket.port() == port
+            && (protocol == Protocol::UDP || listener.state == SocketState::Listen)
     };
     Some(listeners::get_all().ok()?.into_iter().find(holds)?.process)
 }
 
 /// Reports if the system denies LAN access to a node at `listen`. That is a failure if the node `needs_links`, and
 /// otherwise a warning.
-pub(super) fn permission(listen: SocketAddr, needs_links: bool) -> Option<Finding> {
+pub(super) fn check_lan_permission(listen: SocketAddr, needs_links: bool) -> Option<Finding> {
     let report = if needs_links { Finding::fail } else { Finding::warn };
     is_lan_denied(listen).then(|| report("permission", advice::DENIED, advice::PERMIT))
 }
@@ -151,17 +153,21 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
             advice::CONNECT,
         )];
     }
-    let probes = Vec::from_iter(found.iter().map(multicast));
+    let probes = Vec::from_iter(found.iter().map(check_multicast));
     // Every Mac has interfaces that refuse multicast. So if it works on one LAN interface, the warnings about the other
     // interfaces are downgraded.
     let lans = lan_indexes(&found);
     let on_lan = found.iter().zip(&probes).filter(|(interface, _)| lans.contains(&interface.index));
-    let works = on_lan.flat_map(|(_, probes)| probes).any(|it| it.health == Health::Ok);
-    let downgrade = |it: Finding| {
-        if works && it.health != Health::Ok {
-            Finding::ok(it.check, format!("{}; discovery uses another interface", it.what))
+    let multicast_works =
+        on_lan.flat_map(|(_, probes)| probes).any(|finding| finding.health == Health::Ok);
+    let downgrade = |finding: Finding| {
+        if multicast_works && finding.health != Health::Ok {
+            Finding::ok(
+                finding.check,
+                format!("{}; discovery uses another interface", finding.what),
+            )
         } else {
-            it
+            finding
         }
     };
     let findings = found.iter().zip(probes).flat_map(|(interface, probes)| {
@@ -190,7 +196,7 @@ fn check_mtu(interface: &Interface) -> Finding {
 }
 
 /// Checks that multicast discovery could work on this interface. One working IP version is enough.
-fn multicast(interface: &Interface) -> Vec<Finding> {
+fn check_multicast(interface: &Interface) -> Vec<Finding> {
     let name = &interface.name;
     let probes = interface.probe();
     let fix = |description: &str| {
@@ -226,30 +232,34 @@ fn multicast(interface: &Interface) -> Vec<Finding> {
 /// Checks that a UDP packet to this interface's own address arrives.
 fn check_self_delivery(interface: &Interface) -> Vec<Finding> {
     // Skip link-local IPv6 addresses, which would need a zone.
-    let own = interface.addresses.iter().filter(|address| match address {
+    let own_address = interface.addresses.iter().filter(|address| match address {
         IpAddr::V4(_) => true,
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     });
     // Prefer IPv4.
-    let Some(own) = own.min_by_key(|address| address.is_ipv6()) else { return Vec::new() };
-    vec![match arrives(*own) {
-        Ok(true) => Finding::ok("udp", format!("a packet to {own} arrives")),
+    let Some(own_address) = own_address.min_by_key(|address| address.is_ipv6()) else {
+        return Vec::new();
+    };
+    vec![match packet_arrives(*own_address) {
+        Ok(true) => Finding::ok("udp", format!("a packet to {own_address} arrives")),
         Ok(false) => Finding::warn(
             "udp",
-            format!("a packet to {own} does not arrive, although it is this machine's own address"),
+            format!(
+                "a packet to {own_address} does not arrive, although it is this machine's own address"
+            ),
             "let UDP through the firewall",
         ),
         Err(error) => Finding::warn(
             "udp",
-            format!("no packet can be sent to {own}: {error}"),
+            format!("no packet can be sent to {own_address}: {error}"),
             format!("{} shows the routes", advice::ROUTES),
         ),
     }]
 }
 
 /// Whether a UDP packet that a socket at `own_address` sends to itself is received.
-fn arrives(own: IpAddr) -> io::Result<bool> {
-    let socket = UdpSocket::bind((own, 0))?;
+fn packet_arrives(own_address: IpAddr) -> io::Result<bool> {
+    let socket = UdpSocket::bind((own_address, 0))?;
     let payload = fastrand::u64(..).to_be_bytes();
     socket.send_to(&payload, socket.local_addr()?)?;
     receives_own_packet(&socket, &payload)
@@ -265,18 +275,18 @@ mod tests {
     fn a_port_in_use_is_reported_with_its_process() {
         let taken = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = taken.local_addr().unwrap();
-        let finding = udp_port(address, Some(None));
+        let finding = check_udp_port(address, Some(None));
         assert_eq!(finding.health, Health::Fail, "{finding:?}");
         let process = std::process::id().to_string();
         assert!(finding.what.contains(&process), "{finding:?} does not name {process}");
-        let any = udp_port((Ipv4Addr::LOCALHOST, 0).into(), None);
+        let any = check_udp_port((Ipv4Addr::LOCALHOST, 0).into(), None);
         assert_eq!(any.health, Health::Ok, "{any:?}");
 
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let finding = tcp_port("redis port", "--resp", taken.local_addr().unwrap(), None);
+        let finding = check_tcp_port("redis port", "--resp", taken.local_addr().unwrap(), None);
         assert!(finding.what.contains(&process), "{finding:?}");
         assert!(finding.fix.unwrap().contains("--resp"));
-        let nowhere = udp_port("198.51.100.77:7400".parse().unwrap(), None);
+        let nowhere = check_udp_port("198.51.100.77:7400".parse().unwrap(), None);
         assert!(nowhere.what.contains("no network interface"), "{nowhere:?}");
     }
 }

@@ -25,7 +25,7 @@ use crate::text::counted;
 const CHECK: &str = "peer";
 
 /// Returns one finding per peer. `data` is the node's directory, unless it runs in memory.
-pub(super) fn handshakes(
+pub(super) fn check_peers(
     settings: &Settings,
     data: Option<&Path>,
     node: Option<&RunningNode>,
@@ -38,7 +38,7 @@ pub(super) fn handshakes(
     for peer in settings.peer.iter().flatten() {
         match trial.resolve(&peer.host, peer.port) {
             Ok(found) => addresses.extend(found),
-            Err(link_failure) => findings.push(failure(peer, link_failure)),
+            Err(link_failure) => findings.push(failure_finding(peer, link_failure)),
         }
     }
     if let Some(own) = &settings.advertise {
@@ -75,8 +75,11 @@ pub(super) fn handshakes(
     }
     // Other clusters may share the LAN, so their nodes indicate a mistake only if this node has no peer.
     if findings.iter().all(|finding| finding.health != Health::Ok) {
-        findings
-            .extend(foreign_nodes.into_iter().map(|(at, link_failure)| failure(at, link_failure)));
+        findings.extend(
+            foreign_nodes
+                .into_iter()
+                .map(|(address, link_failure)| failure_finding(address, link_failure)),
+        );
     } else if !foreign_nodes.is_empty() {
         let nodes = counted(foreign_nodes.len() as u64, "node");
         findings.push(Finding::ok(CHECK, format!("ignoring {nodes} of other clusters on the LAN")));
@@ -91,7 +94,7 @@ pub(super) fn handshakes(
 
 /// Warns of nodes on the LAN that this node cannot link with because it has no secret, unless it is configured to stay
 /// on loopback.
-pub(super) fn unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
+pub(super) fn check_unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
     let listen = settings.listen_with(true);
     if settings.secret_file.is_some()
         || settings.discovery == Some(LookOnLan::Off)
@@ -157,23 +160,23 @@ fn evaluate_probe(
                 link_failure.remedy,
             )
         }
-        (Err(link_failure), ..) => failure(address, link_failure),
+        (Err(link_failure), ..) => failure_finding(address, link_failure),
     }
 }
 
-fn failure(peer: impl std::fmt::Display, link_failure: LinkFailure) -> Finding {
+fn failure_finding(peer: impl std::fmt::Display, link_failure: LinkFailure) -> Finding {
     Finding::fail(CHECK, format!("{peer}: {}", link_failure.cause), link_failure.remedy)
 }
 
 /// Builds the handshake configuration that a node with these settings would use. Returns `None` if a setting is
 /// invalid.
-fn trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
+fn build_trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
     let read = |path: Option<&Path>| path.map(Secret::read).transpose().ok();
     let defaults = NodeConfig::new("this node", NodeIdentity::fresh().ok()?);
-    let wanted = parse::layout(settings.shards, settings.replicas).ok()?;
+    let wanted_layout = parse::layout(settings.shards, settings.replicas).ok()?;
     let id = data.and_then(examine_id);
     // Assume that a used directory without a cluster record holds data.
-    let unknown = Membership { has_data: id.is_some(), ..Membership::default() };
+    let assumed_membership = Membership { has_data: id.is_some(), ..Membership::default() };
     let max = settings.wire_level.unwrap_or(u8::MAX).min(Levels::BUILD.max);
     let is_remote = |it: &PeerAddress| {
         (&*it.host, it.port)
@@ -191,8 +194,12 @@ fn trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
         secret: read(settings.secret_file.as_deref())?.unwrap_or_else(Secret::public),
         second_secret: read(settings.second_secret_file.as_deref())?,
         levels: Levels { max, ..Levels::BUILD },
-        layout: data.and_then(|path| examine_layout(path, wanted).ok()).unwrap_or(wanted),
-        membership: data.and_then(ClusterRecord::read).map_or(unknown, |it| it.membership),
+        layout: data
+            .and_then(|path| examine_layout(path, wanted_layout).ok())
+            .unwrap_or(wanted_layout),
+        membership: data
+            .and_then(ClusterRecord::read)
+            .map_or(assumed_membership, |it| it.membership),
         merges: settings.merge,
     })
 }

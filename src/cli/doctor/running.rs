@@ -69,7 +69,7 @@ impl RunningNode {
     }
 
     /// Fills in the node's secret file, listen address and shared settings, unless `settings` name a secret already.
-    fn complete(&self, settings: Settings) -> Settings {
+    fn fill_from_node(&self, settings: Settings) -> Settings {
         let text =
             |name: &str| self.invitation[name].as_str().filter(|_| settings.secret_file.is_none());
         let from_node = Settings {
@@ -107,8 +107,8 @@ impl RunningNode {
 
     /// Returns the node's links that are up.
     pub(super) fn links(&self) -> Vec<Link<'_>> {
-        let links = self.list("peers").filter_map(|peer| {
-            let relayed = self.list("relayed").find(|it| it["node"] == peer["node"]);
+        let links = self.status_array("peers").filter_map(|peer| {
+            let relayed = self.status_array("relayed").find(|it| it["node"] == peer["node"]);
             Some(Link {
                 address: address_of(peer)?,
                 name: peer["name"].as_str()?,
@@ -120,7 +120,7 @@ impl RunningNode {
 
     /// Returns the cause and remedy that the node reports for having no link to `address`.
     pub(super) fn link_failure_at(&self, address: SocketAddr) -> Option<(&str, &str)> {
-        let peer = self.list("unlinked").find(|it| address_of(it) == Some(address))?;
+        let peer = self.status_array("unlinked").find(|it| address_of(it) == Some(address))?;
         peer["cause"].as_str().zip(peer["remedy"].as_str())
     }
 
@@ -130,13 +130,13 @@ impl RunningNode {
     }
 
     /// Iterates over the array `name` in `/status`.
-    fn list(&self, name: &str) -> impl Iterator<Item = &Value> {
+    fn status_array(&self, name: &str) -> impl Iterator<Item = &Value> {
         self.status[name].as_array().into_iter().flatten()
     }
 
     /// Warns if the node waits for something, such as members for strong mode, or has a warning about its voters.
     /// Otherwise reports its mode.
-    pub(super) fn consistency(&self) -> Vec<Finding> {
+    pub(super) fn check_consistency(&self) -> Vec<Finding> {
         const CHECK: &str = "consistency";
         let text = |name: &str| self.status["strong"][name].as_str();
         let waits =
@@ -152,8 +152,8 @@ impl RunningNode {
     }
 
     /// Names the peers whose links lose many packets.
-    pub(super) fn losses(&self) -> impl Iterator<Item = Finding> {
-        self.list("peers").filter_map(|peer| {
+    pub(super) fn check_packet_loss(&self) -> impl Iterator<Item = Finding> {
+        self.status_array("peers").filter_map(|peer| {
             let loss = self.status["packet_loss"][peer["node"].as_str()?]
                 .as_f64()
                 .filter(|it| *it >= LOSS_NOTABLE.into())?;
@@ -169,8 +169,8 @@ impl RunningNode {
     }
 
     /// Reports why the node holds requests.
-    pub(super) fn holding(&self) -> impl Iterator<Item = Finding> {
-        let texts = self.list("holding").filter_map(|it| it["text"].as_str());
+    pub(super) fn check_held_requests(&self) -> impl Iterator<Item = Finding> {
+        let texts = self.status_array("holding").filter_map(|it| it["text"].as_str());
         texts.map(|text| Finding::warn("requests", text, "`quorumor status` shows the progress"))
     }
 }
@@ -184,7 +184,10 @@ fn address_of(peer: &Value) -> Option<SocketAddr> {
 }
 
 /// Checks that a node is running with these settings, and reports the node's own diagnosis (`verdict` in `/status`).
-pub(super) fn service(queried: &Result<RunningNode, FetchError>, settings: &Settings) -> Finding {
+pub(super) fn check_service(
+    queried: &Result<RunningNode, FetchError>,
+    settings: &Settings,
+) -> Finding {
     const CHECK: &str = "service";
     // `holder` is `Some` if a process has locked the data directory, and contains its id if that is known.
     let (http, holder) = (settings.http(), settings.data_directory().and_then(lock_holder));

@@ -28,7 +28,7 @@ const SOCKETS_PER_ROOM: usize = 6;
 
 /// The file descriptors that are reserved for the process itself. As many again are reserved for the connections of the
 /// lobby and the teacher.
-const SPARE: usize = 64;
+const RESERVED_FILES: usize = 64;
 
 /// Runs until Ctrl-C or SIGTERM. The rooms are in memory, so nothing needs closing.
 pub(super) async fn run(args: &FaceTwitArgs) -> Result<Exit, Exit> {
@@ -40,14 +40,14 @@ pub(super) async fn run(args: &FaceTwitArgs) -> Result<Exit, Exit> {
     let url = url(address);
     let (class, token) =
         Class::new(limits, url.clone()).map_err(|error| Exit::Failed.because(error))?;
-    let reach = if address.ip().is_loopback() {
+    let audience = if address.ip().is_loopback() {
         "this machine only"
     } else {
         "anyone who can connect may open a room"
     };
     print(&format!(
         "quorumor {} · FaceTwit for a class · up to {}, until Ctrl-C\n\n{}\n  \
-         students   {url}  ({reach})\n  \
+         students   {url}  ({audience})\n  \
          teacher    {url}teacher#{token}\n\n\
          The teacher's address ends with its token. Project that page, not this terminal.\n",
         env!("CARGO_PKG_VERSION"),
@@ -56,13 +56,13 @@ pub(super) async fn run(args: &FaceTwitArgs) -> Result<Exit, Exit> {
     ));
     future::or(
         shutdown.requested(),
-        class.serve(socket, SPARE + limits.rooms * CONNECTIONS_PER_ROOM),
+        class.serve(socket, RESERVED_FILES + limits.rooms * CONNECTIONS_PER_ROOM),
     )
     .await;
     Ok(Exit::Ok)
 }
 
-pub(super) fn idle_time(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_idle_time(text: &str) -> Result<Duration, String> {
     let time = parse::duration(text).map_err(|error| error.to_string())?;
     (time >= Duration::from_secs(1)).then_some(time).ok_or_else(|| "give at least 1s".to_owned())
 }
@@ -72,12 +72,12 @@ fn rooms_within_file_limit(wanted: usize) -> usize {
     let per_room = CONNECTIONS_PER_ROOM + SOCKETS_PER_ROOM;
     let files =
         system::open_files_max().and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
-    let rooms = (files.saturating_sub(2 * SPARE) / per_room).clamp(1, wanted);
+    let rooms = (files.saturating_sub(2 * RESERVED_FILES) / per_room).clamp(1, wanted);
     if rooms < wanted {
         eprintln!(
             "warning: {files} open files allow only {}; for {wanted}, run `ulimit -n {}` first",
             counted(rooms, "room"),
-            2 * SPARE + wanted * per_room
+            2 * RESERVED_FILES + wanted * per_room
         );
     }
     rooms

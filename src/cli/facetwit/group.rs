@@ -20,22 +20,22 @@ use crate::server::config::CLUSTER_DEFAULT;
 const DIRECTORIES_MAX: usize = 999;
 
 /// The first line of the settings that `--create` stores. It marks the directories that a later `--create` may resume.
-const CREATED: &str = "# The settings of the group that was created here.\n";
+const CREATED_MARK: &str = "# The settings of the group that was created here.\n";
 
 /// Creates a group, or resumes the last one that was created here. Also returns whether to print an invitation code.
 pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
-    let first = stored::directory_for("--create", &settings)?;
+    let first_directory = stored::directory_for("--create", &settings)?;
     let is_taken = |it: &Path| is_used(it) || JoinFiles::JOINED.secret_file(it).exists();
-    let created = latest(first, |it| join::is_marked(it, CREATED));
-    let data = Some(created.unwrap_or_else(|| next_free(first, is_taken)));
+    let created = last_matching(first_directory, |it| join::is_marked(it, CREATED_MARK));
+    let data = Some(created.unwrap_or_else(|| next_free(first_directory, is_taken)));
     let settings = Settings { data, ..settings };
-    let invites = stored::create(&settings, &[CREATED, BY_FACETWIT].concat())?;
-    if !invites {
+    let prints_join_code = stored::create(&settings, &[CREATED_MARK, BY_FACETWIT].concat())?;
+    if !prints_join_code {
         eprintln!(
             "resuming this folder's group; `quorumor invite` adds a laptop. For a new group, use a new folder"
         );
     }
-    Ok((JoinFiles::JOINED.complete(settings)?, invites))
+    Ok((JoinFiles::JOINED.fill_settings(settings)?, prints_join_code))
 }
 
 /// Joins with `code` unless that was done before, and chooses the data directory that belongs to the resulting secret.
@@ -44,14 +44,17 @@ pub(super) async fn resolve_settings(
     mut settings: Settings,
     code: Option<Code>,
 ) -> Result<Settings, Exit> {
-    let Some(first) = settings.data_directory().map(Path::to_owned) else { return Ok(settings) };
-    let has_joined = settings.secret_file.is_none() || code.is_some();
-    if has_joined {
+    let Some(first_directory) = settings.data_directory().map(Path::to_owned) else {
+        return Ok(settings);
+    };
+    let uses_stored_secret = settings.secret_file.is_none() || code.is_some();
+    if uses_stored_secret {
         // Find the directory whose stored settings mention this code or, without a code, FaceTwit. A new code gets a
         // new directory.
         let mark = code.map_or(BY_FACETWIT.to_owned(), join::heading);
-        let joined = latest(&first, |directory| join::is_marked(directory, &mark));
-        let Some(directory) = joined.or_else(|| code.map(|_| next_free(&first, is_used))) else {
+        let joined = last_matching(&first_directory, |directory| join::is_marked(directory, &mark));
+        let Some(directory) = joined.or_else(|| code.map(|_| next_free(&first_directory, is_used)))
+        else {
             return Ok(settings);
         };
         settings = join::resolve_settings(
@@ -68,35 +71,45 @@ pub(super) async fn resolve_settings(
     let cluster = settings.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
     // A directory's cluster record says which secret it belongs to. A directory of 0.2.0 has no record. It can only
     // belong to a `--secret-file` group, because 0.2.0 had no `--join`.
-    let is_ours = |directory: &Path| match ClusterRecord::read(directory) {
+    let belongs_to_group = |directory: &Path| match ClusterRecord::read(directory) {
         Some(record) => record.membership.belongs_to(&secret, cluster),
-        None => !has_joined && is_used(directory),
+        None => !uses_stored_secret && is_used(directory),
     };
     let is_recorded = |directory: &Path| ClusterRecord::read(directory).is_some();
-    let own = settings.data.clone().filter(|it| has_joined && !(is_used(it) && is_recorded(it)));
-    let directory = latest(&first, is_ours).or(own).unwrap_or_else(|| next_free(&first, is_used));
-    if directory != first {
-        eprintln!("{} is not this group's; this one uses {}", first.display(), directory.display());
+    let own =
+        settings.data.clone().filter(|it| uses_stored_secret && !(is_used(it) && is_recorded(it)));
+    let directory = last_matching(&first_directory, belongs_to_group)
+        .or(own)
+        .unwrap_or_else(|| next_free(&first_directory, is_used));
+    if directory != first_directory {
+        eprintln!(
+            "{} is not this group's; this one uses {}",
+            first_directory.display(),
+            directory.display()
+        );
     }
     Ok(Settings { data: Some(directory), ..settings })
 }
 
-fn numbered_directories(first: &Path) -> impl Iterator<Item = PathBuf> {
-    [first.to_owned()].into_iter().chain(occupied::numbered(first)).take(DIRECTORIES_MAX)
+fn numbered_directories(first_directory: &Path) -> impl Iterator<Item = PathBuf> {
+    [first_directory.to_owned()]
+        .into_iter()
+        .chain(occupied::numbered(first_directory))
+        .take(DIRECTORIES_MAX)
 }
 
 /// Returns the existing directory with the highest number that satisfies `predicate`.
-fn latest(first: &Path, predicate: impl Fn(&Path) -> bool) -> Option<PathBuf> {
-    numbered_directories(first)
+fn last_matching(first_directory: &Path, predicate: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+    numbered_directories(first_directory)
         .filter(|directory| directory.exists() && predicate(directory))
         .last()
 }
 
 /// Returns the directory after the last taken one, so that a later group has a higher number. If the highest number is
 /// taken, returns that directory.
-fn next_free(first: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
-    let last = latest(first, is_taken);
-    let mut later =
-        numbered_directories(first).skip_while(|it| last.as_ref().is_some_and(|last| it != last));
+fn next_free(first_directory: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
+    let last = last_matching(first_directory, is_taken);
+    let mut later = numbered_directories(first_directory)
+        .skip_while(|it| last.as_ref().is_some_and(|last| it != last));
     later.nth(last.is_some().into()).or(last.clone()).unwrap_or_default()
 }

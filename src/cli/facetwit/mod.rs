@@ -59,7 +59,7 @@ pub(super) struct FaceTwitArgs {
 
     /// Closes a room after this time without an open page.
     #[arg(long, value_name = "TIME", default_value = "30m", requires = "class", help_heading = CLASS)]
-    #[arg(value_parser = class::idle_time)]
+    #[arg(value_parser = class::parse_idle_time)]
     idle: Duration,
 
     /// Runs the first peer of a group, and prints a code for the other laptops.
@@ -111,7 +111,7 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
     if args.class {
         return class::run(&args).await.unwrap_or_else(|exit| exit);
     }
-    let (settings, invites) = match Box::pin(resolve_settings(&args)).await {
+    let (settings, prints_join_code) = match Box::pin(resolve_settings(&args)).await {
         Ok(resolved) => resolved,
         Err(exit) => return exit,
     };
@@ -123,8 +123,9 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
         Ok(cluster) => cluster,
         Err(exit) => return exit,
     };
-    let exit =
-        serve(&args, &settings, &cluster, shutdown, invites).await.unwrap_or_else(|exit| exit);
+    let exit = serve(&args, &settings, &cluster, shutdown, prints_join_code)
+        .await
+        .unwrap_or_else(|exit| exit);
     cluster.close().await;
     exit
 }
@@ -137,7 +138,7 @@ async fn resolve_settings(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit>
     // Fail only if the port is taken. A directory in use is not an error by itself, because another group gets the next
     // directory.
     if (args.create || args.join.is_some() || args.secret_file.is_some())
-        && occupied::report(None, &listen, None).is_some()
+        && occupied::in_use_message(None, &listen, None).is_some()
         && let Some(report) = occupied::report(settings.data_directory(), &listen, None)
     {
         return Err(Exit::Failed.because(report));
@@ -149,7 +150,7 @@ async fn resolve_settings(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit>
     }
 }
 
-fn settings(args: &FaceTwitArgs) -> Settings {
+fn settings_from_flags(args: &FaceTwitArgs) -> Settings {
     Settings {
         secret_file: args.secret_file.clone(),
         name: args.name.clone(),
@@ -196,13 +197,13 @@ async fn serve(
     settings: &Settings,
     cluster: &Cluster,
     shutdown: Shutdown,
-    invites: bool,
+    prints_join_code: bool,
 ) -> Result<Exit, Exit> {
     let node = cluster.nodes().first().expect("both kinds of cluster have a node");
     let open =
         |address| HttpListener::open_in(cluster, node.clone(), address, HttpAccess::default());
     let http = bind("--http", args.http, Ipv4Addr::LOCALHOST, HTTP_PORT, open).await?;
-    invite::offer(&http, node, settings, JoiningProgram::FaceTwit);
+    invite::register_route(&http, node, settings, JoiningProgram::FaceTwit);
     let listener =
         bind("--page", args.page, Ipv4Addr::LOCALHOST, PAGE_PORT, TcpListener::bind).await?;
     let page = listener.local_addr().map_err(|error| Exit::Failed.because(error))?;
@@ -225,14 +226,14 @@ async fn serve(
         url(page),
     ));
 
-    let joins = Box::pin(async {
-        if invites {
+    let invitation = Box::pin(async {
+        if prints_join_code {
             print("\n");
             invite::serve_initial(&http, node, settings, JoiningProgram::FaceTwit).await;
         }
         future::pending().await
     });
-    let served = future::or(Site::serve(cluster.clone(), listener), joins);
+    let served = future::or(Site::serve(cluster.clone(), listener), invitation);
     let exit = Box::pin(node::wait_for_end(node, future::or(shutdown.requested(), served))).await;
     http.close().await;
     Ok(exit)

@@ -20,7 +20,7 @@ use super::partial;
 use super::summary::{Job, Summary};
 use super::ttl::BackupTime;
 use crate::cli::Exit;
-use crate::cli::backup::{bytes_bar, warn};
+use crate::cli::backup::{bytes_bar, print_warning};
 use crate::cli::keys::Target;
 use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::{Call, OwnedArguments};
@@ -49,7 +49,7 @@ pub(in crate::cli) struct Plan<'a> {
 /// Verifies the whole file, and then writes its keys. Blocks.
 pub(in crate::cli) fn run(mut file: File, target: &Target, plan: &Plan<'_>) -> Exit {
     let shown = plan.path.display();
-    let keys = match count(&mut file, plan.prefix) {
+    let keys = match count_keys(&mut file, plan.prefix) {
         Ok(0) if !plan.prefix.is_empty() => {
             let prefix = plan.prefix.escape_ascii();
             return Exit::NotFound.because(format!(
@@ -72,16 +72,16 @@ pub(in crate::cli) fn run(mut file: File, target: &Target, plan: &Plan<'_>) -> E
 }
 
 /// Counts the keys to restore, and rewinds the file.
-fn count(file: &mut File, prefix: &[u8]) -> Result<u64, MakeError> {
+fn count_keys(file: &mut File, prefix: &[u8]) -> Result<u64, MakeError> {
     let (bar, mut keys) = (bytes_bar(file.metadata().ok().map(|it| it.len())), 0);
     bar.set_prefix("checking ");
-    let count = |cells: &[BackedUp]| {
+    let count_piece = |cells: &[BackedUp]| {
         keys += names(cells, prefix).values().map(|names| names.len() as u64).sum::<u64>();
         Ok::<_, MakeError>(())
     };
-    let warning = each_piece(&mut *file, |bytes| bar.set_position(bytes), count);
+    let warning = each_piece(&mut *file, |bytes| bar.set_position(bytes), count_piece);
     bar.finish_and_clear();
-    warn(warning?);
+    print_warning(warning?);
     file.rewind().map_err(MakeError::Read)?;
     Ok(keys)
 }
@@ -103,8 +103,8 @@ fn restore(
     let (seconds, micros): (u64, u64) = target.query(&cmd("TIME"))?;
     let wall = WallTime(seconds.saturating_mul(1000).saturating_add(micros / 1000));
     let backup_time = BackupTime { instant: Instant::now(), wall };
-    let (mut expected_keys, mut visited) = (ExpectedKeys::new(), BTreeSet::new());
-    let copy = |cells: &[BackedUp]| {
+    let (mut expected_keys, mut cleaned_databases) = (ExpectedKeys::new(), BTreeSet::new());
+    let copy_piece = |cells: &[BackedUp]| {
         let names = names(cells, plan.prefix);
         if names.is_empty() {
             return Ok(());
@@ -129,7 +129,7 @@ fn restore(
                 summary,
             };
             // Once per database, delete the temporary keys that an interrupted restore has left.
-            if !plan.is_dry_run && visited.insert(database) {
+            if !plan.is_dry_run && cleaned_databases.insert(database) {
                 partial::discard_drafts(copier.target)?;
             }
             for names in names.chunks(BATCH_KEYS).map(<[_]>::to_vec) {
@@ -138,12 +138,12 @@ fn restore(
         }
         Ok::<_, Error>(())
     };
-    each_piece(file, |_| {}, copy)?;
+    each_piece(file, |_| {}, copy_piece)?;
     if plan.is_dry_run { Ok(()) } else { expected_keys.verify(&mut target, summary) }
 }
 
 /// Returns the non-internal keys that have a value and begin with `prefix`, by database. The input is sorted by key.
-fn names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> {
+fn key_names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> {
     let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
     for cell in cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0.cell) {
         let (database, name) = Database::split(&cell.key);
@@ -198,13 +198,13 @@ impl Piece {
 
 impl CommandExecutor for Piece {
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
-        let reply = |command| self.answer(command).map_or(Ok(Value::Nil), resp2);
+        let reply = |command| self.answer(command).map_or(Ok(Value::Nil), to_resp2);
         Ok(Replies::new(Side::Source, commands.iter().map(reply).collect::<Result<_, _>>()?))
     }
 }
 
 /// Converts an answer to the value that a RESP2 client would receive.
-fn resp2(answer: Answer) -> Result<Value, Error> {
+fn to_resp2(answer: Answer) -> Result<Value, Error> {
     Ok(match answer {
         Answer::Ok => Value::Okay,
         Answer::Nil | Answer::NilArray => Value::Nil,
@@ -214,7 +214,7 @@ fn resp2(answer: Answer) -> Result<Value, Error> {
         Answer::Status(text) => Value::SimpleString(text),
         Answer::Bulk(bytes) => Value::BulkString(bytes),
         Answer::Array(all) | Answer::Map(all) | Answer::Pairs(all) | Answer::Set(all) => {
-            Value::Array(all.into_iter().map(resp2).collect::<Result<_, _>>()?)
+            Value::Array(all.into_iter().map(to_resp2).collect::<Result<_, _>>()?)
         }
         Answer::Refused(reason) => return Err(Error::Backup(reason.to_string())),
         Answer::Misread(reason) => return Err(Error::Backup(reason.escape_ascii().to_string())),

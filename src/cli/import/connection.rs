@@ -177,7 +177,7 @@ impl Endpoint {
     }
 
     /// Returns the endpoint of another server with the same credentials. An empty `host` means the same host.
-    pub(super) fn at(&self, host: &str, port: u16) -> Self {
+    pub(super) fn with_address(&self, host: &str, port: u16) -> Self {
         let host = if host.is_empty() { &self.host } else { host };
         Self { host: host.to_owned(), port, ..self.clone() }
     }
@@ -284,10 +284,10 @@ impl Connection {
     /// Identifies this connection to a Quorumor node as an import. Returns whether the node then accepts conditional
     /// writes, which releases up to 0.6.0 refuse in eventual mode.
     pub(super) fn identify_as_import(&mut self) -> Result<bool, Error> {
-        let announce = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
+        let set_library_name = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
         let mut replies =
             // Probe with `WATCH`: the key does not matter, only whether the command is refused.
-            self.pipeline(&[announce, command("WATCH", UNFINISHED), cmd("UNWATCH")])?;
+            self.pipeline(&[set_library_name, command("WATCH", UNFINISHED), cmd("UNWATCH")])?;
         let refusal = replies.check(2).err();
         Ok(
             !matches!(refusal, Some(Error::Refused { reply, .. }) if reply.starts_with("NEEDSSTRONG")),
@@ -295,9 +295,9 @@ impl Connection {
     }
 
     /// Returns the first hash slot of each shard of a partitioned cluster.
-    pub(super) fn first_slots(&mut self) -> Vec<u16> {
-        let first = |range: Vec<Value>| parse::<u16>(range.into_iter().next()?).ok();
-        self.slot_ranges().into_iter().filter_map(first).collect()
+    pub(super) fn shard_first_slots(&mut self) -> Vec<u16> {
+        let first_slot = |range: Vec<Value>| parse::<u16>(range.into_iter().next()?).ok();
+        self.slot_ranges().into_iter().filter_map(first_slot).collect()
     }
 
     pub(super) fn info(&mut self) -> Result<Info, Error> {

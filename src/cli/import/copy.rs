@@ -62,7 +62,7 @@ pub(super) struct Copier<'a> {
     /// The fixed time at which the source is read, if it is a backup.
     pub(super) backup_time: Option<BackupTime>,
     /// The first hash slot of each of the target's shards.
-    pub(super) shards: &'a [u16],
+    pub(super) shard_first_slots: &'a [u16],
     pub(super) expected_keys: &'a mut ExpectedKeys,
     pub(super) summary: &'a mut Summary,
 }
@@ -71,13 +71,13 @@ pub(super) struct Copier<'a> {
 struct Page {
     items: Vec<Vec<u8>>,
     /// How many of the hash fields in `items` have a TTL.
-    expiring: u64,
+    expiring_fields: u64,
 }
 
 /// The result of a paged copy that did not fail.
 enum PagedOutcome {
     /// The key was copied completely. `expiring_fields` counts the hash fields that lost a TTL.
-    Whole { ttl: Ttl, expiring: u64 },
+    Whole { ttl: Ttl, expiring_fields: u64 },
     /// A client has written this key at the target, so it is kept.
     Kept,
     /// The key no longer exists at the source.
@@ -111,8 +111,8 @@ impl Copier<'_> {
         names.sort_unstable();
         names.dedup();
         // Resume the unfinished keys first. They exist at the target, so `--existing skip` would pass over them.
-        let marked = partial::marked(self.target)?;
-        let unfinished = names.extract_if(.., |name| marked.contains(name)).collect();
+        let marked_keys = partial::marked_keys(self.target)?;
+        let unfinished = names.extract_if(.., |name| marked_keys.contains(name)).collect();
         for key in self.inspect(unfinished)? {
             if key.kind == Kind::String {
                 // The source's key has become a string since, and strings are never paged. Treat it like any other key.
@@ -122,14 +122,14 @@ impl Copier<'_> {
                 self.copy_paged(&key, true)?;
             }
         }
-        let names = self.select(names)?;
+        let names = self.names_to_copy(names)?;
         let keys = self.inspect(names)?;
         self.copy_keys(&keys)
     }
 
     /// Records what [`Self::copy_named`] would do, and writes nothing.
     pub(super) fn dry_run(&mut self, names: Vec<Vec<u8>>) -> Result<(), Error> {
-        let names = self.select(names)?;
+        let names = self.names_to_copy(names)?;
         let keys = self.inspect(names)?;
         let checks: Vec<_> = keys.iter().map(|key| command("EXISTS", &key.name)).collect();
         let mut replies = self.target.pipeline(&checks)?;
@@ -147,7 +147,7 @@ impl Copier<'_> {
 
     /// Returns the names to copy. Drops those that the target cannot store and, with `--existing skip`, those that it
     /// already has.
-    fn select(&mut self, mut names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
+    fn names_to_copy(&mut self, mut names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
         names.retain(|name| {
             let reason = match name {
                 _ if name.len() > KEY_BYTES_MAX => "the key is longer than 64 KiB",
@@ -168,7 +168,7 @@ impl Copier<'_> {
         for name in names {
             match replies.take().map(|reply| Ttl::new(reply, requested_at)) {
                 Ok(Ttl::Gone) => absent.push(name),
-                Ok(ttl) => self.record_held(&name, Outcome::Skipped, ttl)?,
+                Ok(ttl) => self.record_present(&name, Outcome::Skipped, ttl)?,
                 Err(error) => self.summary.record(&name, Err(error)),
             }
         }
@@ -176,9 +176,9 @@ impl Copier<'_> {
     }
 
     /// Records the outcome of a key that the target now holds, and adds the key to the final verification.
-    fn record_held(&mut self, name: &[u8], outcome: Outcome, ttl: Ttl) -> Result<(), Error> {
+    fn record_present(&mut self, name: &[u8], outcome: Outcome, ttl: Ttl) -> Result<(), Error> {
         self.summary.record(name, Ok(outcome));
-        let expiry = if let Ttl::Until(at) = ttl { Some(at) } else { None };
+        let expiry = if let Ttl::Until(deadline) = ttl { Some(deadline) } else { None };
         self.expected_keys.add(self.database, name, outcome, expiry)
     }
 
@@ -190,7 +190,7 @@ impl Copier<'_> {
         for name in names {
             match replies.take::<String>().and_then(|kind| Kind::parse(&kind)) {
                 Ok(Some(kind)) => {
-                    queries.push(kind.length(&name));
+                    queries.push(kind.length_command(&name));
                     if kind != Kind::String {
                         let usage = ("USAGE", &name, "SAMPLES", PAGE_ELEMENTS_MAX);
                         queries.push(command("MEMORY", usage));
@@ -206,7 +206,7 @@ impl Copier<'_> {
             let length = replies.take();
             // The source may refuse `MEMORY USAGE`. `Key::new` then estimates the size.
             let memory = (kind != Kind::String).then(|| replies.take().ok()).flatten();
-            match length.and_then(|length| self.admit(kind, length)) {
+            match length.and_then(|length| self.check_storable(kind, length)) {
                 Ok(length) => keys.push(Key::new(name, kind, length, memory)),
                 Err(error) => self.summary.record(&name, Err(error)),
             }
@@ -215,7 +215,7 @@ impl Copier<'_> {
     }
 
     /// Refuses a key that the target cannot store, before its value is read or an existing key is deleted for it.
-    fn admit(&self, kind: Kind, length: usize) -> Result<usize, Error> {
+    fn check_storable(&self, kind: Kind, length: usize) -> Result<usize, Error> {
         match kind {
             Kind::Stream if !self.is_strong => Err(Error::Unsupported(
                 "streams need strong mode: run `quorumor mode strong` first".to_owned(),
@@ -228,25 +228,26 @@ impl Copier<'_> {
     /// Copies each key in the way that suits it, as the header describes. Keys that need no pages are written in
     /// batches.
     fn copy_keys(&mut self, keys: &[Key]) -> Result<(), Error> {
-        let (mut batch, mut reads, mut writes, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let (mut whole_keys, mut reads, mut transactions, mut bytes) =
+            (Vec::new(), Vec::new(), Vec::new(), 0);
         for key in keys {
             if self.backup_time.is_some() && key.kind != Kind::String {
-                bytes += self.add_transaction(key, &mut writes)?;
-            } else if let Some(read) = key.read_whole() {
-                batch.push(key);
+                bytes += self.add_transaction(key, &mut transactions)?;
+            } else if let Some(read) = key.read_whole_command() {
+                whole_keys.push(key);
                 reads.extend([read, command("PTTL", &key.name)]);
                 bytes += key.bytes;
             } else {
                 self.copy_paged(key, false)?;
             }
             if bytes >= BATCH_BYTES {
-                self.copy_batch(&std::mem::take(&mut batch), &std::mem::take(&mut reads))?;
-                self.write_combined(std::mem::take(&mut writes))?;
+                self.copy_batch(&std::mem::take(&mut whole_keys), &std::mem::take(&mut reads))?;
+                self.write_combined(std::mem::take(&mut transactions))?;
                 bytes = 0;
             }
         }
-        self.copy_batch(&batch, &reads)?;
-        self.write_combined(writes)
+        self.copy_batch(&whole_keys, &reads)?;
+        self.write_combined(transactions)
     }
 
     /// Whether a write must fail if its key exists.
@@ -255,13 +256,13 @@ impl Copier<'_> {
     }
 
     /// Returns the `DEL` that precedes a collection under `--existing replace`.
-    fn clear(&self, key: &Key) -> Option<Cmd> {
-        (self.existing == Existing::Replace).then(|| command("DEL", key.target()))
+    fn delete_if_replacing(&self, key: &Key) -> Option<Cmd> {
+        (self.existing == Existing::Replace).then(|| command("DEL", key.target_name()))
     }
 
     /// Executes the writes, with several small keys of one shard in each transaction.
     fn write_combined(&mut self, writes: Vec<Write<'_>>) -> Result<(), Error> {
-        combine(writes, self.shards).iter().try_for_each(|group| self.write_group(group))
+        combine(writes, self.shard_first_slots).iter().try_for_each(|group| self.write_group(group))
     }
 
     /// Writes a group of keys in one transaction. If that does not execute, retries each key alone. An outage of the
@@ -298,10 +299,10 @@ impl Copier<'_> {
             let names: Vec<_> = group.iter().map(|write| &write.key.name).collect();
             let checks = [command("WATCH", &names), command("EXISTS", &names)];
             let mut replies = self.target.pipeline(&checks)?;
-            let existing = replies.check(1).and_then(|()| replies.take::<usize>());
-            if !matches!(existing, Ok(0)) {
+            let existing_count = replies.check(1).and_then(|()| replies.take::<usize>());
+            if !matches!(existing_count, Ok(0)) {
                 self.target.execute(&[cmd("UNWATCH")])?;
-                return existing.map(|_| None);
+                return existing_count.map(|_| None);
             }
         }
         let commands: Vec<_> = group.iter().flat_map(|write| &write.commands).cloned().collect();
@@ -315,8 +316,8 @@ impl Copier<'_> {
         written: Result<bool, Error>,
     ) -> Result<(), Error> {
         if matches!(written, Ok(true)) {
-            self.summary.drop_field_ttls(write.expiring);
-            return self.record_held(&write.key.name, Outcome::Copied, write.ttl);
+            self.summary.record_dropped_field_ttls(write.expiring_fields);
+            return self.record_present(&write.key.name, Outcome::Copied, write.ttl);
         }
         self.summary.record(&write.key.name, written.map(|_| Outcome::Skipped));
         Ok(())
@@ -348,7 +349,7 @@ impl Copier<'_> {
             }
             Ok(Some(ttl)) => {
                 let commands = transaction.finish();
-                writes.push(Write { key, commands, ttl, expiring: 0 });
+                writes.push(Write { key, commands, ttl, expiring_fields: 0 });
             }
             other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
         }
@@ -359,25 +360,27 @@ impl Copier<'_> {
     fn copy_batch(&mut self, keys: &[&Key], reads: &[Cmd]) -> Result<(), Error> {
         let requested_at = self.source_time();
         let mut replies = self.source.pipeline(reads)?;
-        let (mut values, mut queries) = (Vec::new(), Vec::new());
+        let (mut values, mut field_ttl_queries) = (Vec::new(), Vec::new());
         for key in keys {
-            match read_whole(key, &mut replies, requested_at) {
+            match take_value_and_ttl(key, &mut replies, requested_at) {
                 Ok((items, ttl)) => {
-                    queries.extend(self.field_ttls_query(key, &items));
+                    field_ttl_queries.extend(self.field_ttls_query(key, &items));
                     values.push((key, items, ttl));
                 }
                 Err(error) => self.summary.record(&key.name, Err(error)),
             }
         }
-        let mut replies = self.source.pipeline(&queries)?;
+        let mut replies = self.source.pipeline(&field_ttl_queries)?;
         let (mut strings, mut collections) = (Vec::new(), Vec::new());
         for (key, items, ttl) in values {
             let page = self.take_field_ttls(key, items, &mut replies);
-            match page.and_then(|it| Ok((self.write_whole(key, &it.items, ttl)?, it.expiring))) {
-                Ok((Some(commands), expiring)) => {
+            match page.and_then(|it| {
+                Ok((self.whole_value_commands(key, &it.items, ttl)?, it.expiring_fields))
+            }) {
+                Ok((Some(commands), expiring_fields)) => {
                     let writes =
                         if key.kind == Kind::String { &mut strings } else { &mut collections };
-                    writes.push(Write { key, commands, ttl, expiring });
+                    writes.push(Write { key, commands, ttl, expiring_fields });
                 }
                 other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
             }
@@ -392,7 +395,7 @@ impl Copier<'_> {
     }
 
     /// Returns the commands that write a value and its TTL (a single `SET` for a string), or `None` if the key is gone.
-    fn write_whole(
+    fn whole_value_commands(
         &self,
         key: &Key,
         items: &[Vec<u8>],
@@ -406,8 +409,8 @@ impl Copier<'_> {
             let options = (self.is_conditional().then_some("NX"), expiry.map(Expiry::option));
             return Ok(Some(vec![command("SET", (&key.name, items, options))]));
         }
-        let mut commands = Vec::from_iter(self.clear(key));
-        commands.extend(key.add(items)?);
+        let mut commands = Vec::from_iter(self.delete_if_replacing(key));
+        commands.extend(key.add_commands(items)?);
         commands.extend(expiry.map(|it| it.command(&key.name)));
         Ok(Some(commands))
     }
@@ -432,11 +435,11 @@ impl Copier<'_> {
         replies: &mut Replies,
     ) -> Result<Page, Error> {
         if !self.may_have_field_ttls(key, &items) {
-            return Ok(Page { items, expiring: 0 });
+            return Ok(Page { items, expiring_fields: 0 });
         }
         let ttls: Vec<i64> = replies.take()?;
-        let expiring = ttls.iter().filter(|ttl| **ttl >= 0).count() as u64;
-        if expiring > 0 && self.field_ttls == FieldTtls::Refuse {
+        let expiring_fields = ttls.iter().filter(|ttl| **ttl >= 0).count() as u64;
+        if expiring_fields > 0 && self.field_ttls == FieldTtls::Refuse {
             return Err(Error::Unsupported(
                 "hash fields cannot have TTLs: pass --without field-ttls to keep them for ever"
                     .to_owned(),
@@ -445,11 +448,11 @@ impl Copier<'_> {
         // `items` alternates fields and values, so each TTL applies to two items.
         let live = items.into_iter().zip(ttls.iter().flat_map(|ttl| [*ttl != NO_SUCH_KEY; 2]));
         let items = live.filter_map(|(item, is_live)| is_live.then_some(item)).collect();
-        Ok(Page { items, expiring })
+        Ok(Page { items, expiring_fields })
     }
 
     /// Chooses how a paged copy detects a client's write to the key. That matters only if such a write must be kept.
-    fn guard(&self, key: &Key) -> Guard {
+    fn guard_for(&self, key: &Key) -> Guard {
         match self.existing {
             Existing::Skip if !key.is_draft() && self.accepts_conditional_writes => Guard::Watch,
             Existing::Skip if !key.is_draft() => Guard::Length,
@@ -462,15 +465,16 @@ impl Copier<'_> {
     fn roll_back(&mut self, key: &Key) -> Result<(), Error> {
         let (name, guard) = (&key.name, self.guard(key));
         self.target.execute((guard == Guard::Watch).then(|| command("WATCH", name)).as_slice())?;
-        let rolled_back = self.target.query(&key.kind.length(name)).and_then(|target_length| {
-            if guard == Guard::None
-                || partial::is_subset(key, target_length, self.source, self.target)?
-            {
-                PageWriter::new(&mut *self.target, key, guard, target_length).roll_back()
-            } else {
-                Err(Error::Changed)
-            }
-        });
+        let rolled_back =
+            self.target.query(&key.kind.length_command(name)).and_then(|target_length| {
+                if guard == Guard::None
+                    || partial::is_subset(key, target_length, self.source, self.target)?
+                {
+                    PageWriter::new(&mut *self.target, key, guard, target_length).roll_back()
+                } else {
+                    Err(Error::Changed)
+                }
+            });
         self.target.execute(&[cmd("UNWATCH")])?;
         match rolled_back {
             Err(error) if matches!(error, Error::Changed) || error.is_wrong_type() => {
@@ -495,9 +499,9 @@ impl Copier<'_> {
         }
         self.target.execute(&[cmd("UNWATCH")])?;
         match outcome {
-            Ok(PagedOutcome::Whole { ttl, expiring }) => {
-                self.summary.drop_field_ttls(expiring);
-                return self.record_held(&key.name, Outcome::Copied, ttl);
+            Ok(PagedOutcome::Whole { ttl, expiring_fields }) => {
+                self.summary.record_dropped_field_ttls(expiring_fields);
+                return self.record_present(&key.name, Outcome::Copied, ttl);
             }
             Ok(PagedOutcome::Kept) => self.summary.record(&key.name, Ok(Outcome::Skipped)),
             other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
@@ -513,7 +517,7 @@ impl Copier<'_> {
         guard: Guard,
         is_marked: bool,
     ) -> Result<Option<usize>, Error> {
-        let (name, mut target_length) = (key.target(), 0);
+        let (name, mut target_length) = (key.target_name(), 0);
         if guard == Guard::Watch {
             self.target.execute(&[command("WATCH", name)])?;
         }
@@ -524,7 +528,7 @@ impl Copier<'_> {
             if !is_marked || kind != key.kind {
                 return Ok(None);
             }
-            target_length = self.target.query(&kind.length(name))?;
+            target_length = self.target.query(&kind.length_command(name))?;
             if !partial::is_subset(key, target_length, self.source, self.target)? {
                 // The key has elements that the source lacks. If it is long enough, another run may have completed it
                 // without seeing its unfinished mark, so keep it. Otherwise the user must decide.
@@ -543,7 +547,7 @@ impl Copier<'_> {
         guard: Guard,
         target_length: usize,
     ) -> Result<Result<PagedOutcome, Error>, Error> {
-        let name = key.target();
+        let name = key.target_name();
         let mut pages = PageWriter::new(&mut *self.target, key, guard, target_length);
         // Write through `pages`, which stops with `Error::Changed` once a client has written to the key.
         let mut copier = Copier {
@@ -554,12 +558,12 @@ impl Copier<'_> {
             ..*self
         };
         let mut outcome = copier.write_pages(key, target_length);
-        let deleted = match &outcome {
+        let rolled_back = match &outcome {
             Err(error @ Error::Unreachable { .. }) => return Err(error.clone()),
             Ok(PagedOutcome::Whole { .. }) => Ok(()),
             _ => pages.roll_back(),
         };
-        match deleted {
+        match rolled_back {
             // A client created the key before our first page. It holds nothing of ours, so it counts as skipped.
             Err(Error::Changed)
                 if target_length == 0
@@ -582,7 +586,7 @@ impl Copier<'_> {
     /// Renames a draft to its real name; any other key has that name already. Returns `false` if a client has created
     /// the key meanwhile and it must be kept.
     fn rename_draft(&mut self, key: &Key) -> Result<bool, Error> {
-        let names = (key.target(), &key.name);
+        let names = (key.target_name(), &key.name);
         match self.existing {
             _ if !key.is_draft() => Ok(true),
             Existing::Replace => self.target.execute(&[command("RENAME", names)]).map(|()| true),
@@ -593,7 +597,7 @@ impl Copier<'_> {
     /// Writes the elements and the TTL of a key that has `target_length` elements so far, and renames it if it is a
     /// draft.
     fn write_pages(&mut self, key: &Key, target_length: usize) -> Result<PagedOutcome, Error> {
-        let expiring = self.write_elements(key, target_length)?;
+        let expiring_fields = self.write_elements(key, target_length)?;
         // Compare the lengths: if the key was evicted between two pages, the later pages have recreated only part of
         // it.
         let length = self.source.query(&key.kind.length(&key.name))?;
@@ -603,7 +607,7 @@ impl Copier<'_> {
         }
         let Some(ttl) = self.write_ttl(key)? else { return Ok(PagedOutcome::Gone) };
         Ok(if self.rename_draft(key)? {
-            PagedOutcome::Whole { ttl, expiring }
+            PagedOutcome::Whole { ttl, expiring_fields }
         } else {
             PagedOutcome::Kept
         })
@@ -613,8 +617,8 @@ impl Copier<'_> {
     fn write_elements(&mut self, key: &Key, target_length: usize) -> Result<u64, Error> {
         // A partial stream cannot be resumed, so start over. `DEL` is safe, because streams need strong mode, where the
         // target has seen every write.
-        let restart = (key.kind == Kind::Stream).then(|| command("DEL", key.target()));
-        self.target.execute(self.clear(key).or(restart).as_slice())?;
+        let restart = (key.kind == Kind::Stream).then(|| command("DEL", key.target_name()));
+        self.target.execute(self.delete_if_replacing(key).or(restart).as_slice())?;
         match key.kind {
             Kind::Stream => stream::copy(key, self.source, self.target, self.summary).map(|()| 0),
             Kind::List => self.copy_list(key, target_length).map(|()| 0),
@@ -635,18 +639,18 @@ impl Copier<'_> {
 
     /// Copies a collection with the given scan command. Returns the number of hash fields that had a TTL.
     fn copy_scanned(&mut self, key: &Key, scan: &str) -> Result<u64, Error> {
-        let (mut cursor, mut expiring) = (0_u64, 0);
+        let (mut cursor, mut expiring_fields) = (0_u64, 0);
         loop {
             let read = command(scan, (&key.name, cursor, "COUNT", key.page_elements()));
             let (next, items): (u64, Vec<Vec<u8>>) = self.source.query(&read)?;
             let query = self.field_ttls_query(key, &items);
             let mut replies = self.source.pipeline(query.as_slice())?;
             let page = self.take_field_ttls(key, items, &mut replies)?;
-            self.target.execute(&key.add(&page.items)?)?;
+            self.target.execute(&key.add_commands(&page.items)?)?;
             self.summary.tick();
-            (cursor, expiring) = (next, expiring + page.expiring);
+            (cursor, expiring_fields) = (next, expiring_fields + page.expiring_fields);
             if cursor == 0 {
-                return Ok(expiring);
+                return Ok(expiring_fields);
             }
         }
     }
@@ -657,7 +661,7 @@ impl Copier<'_> {
         for first in (target_length..key.length).step_by(page) {
             let read = command("LRANGE", (&key.name, first, first + page - 1));
             let items: Vec<Vec<u8>> = self.source.query(&read)?;
-            self.target.execute(&key.add(&items)?)?;
+            self.target.execute(&key.add_commands(&items)?)?;
             self.summary.tick();
         }
         // Fail if the length has changed: pushes and pops shift the indexes, so the pages may have missed or repeated
@@ -668,7 +672,7 @@ impl Copier<'_> {
 }
 
 /// Consumes the two replies with a key's value and TTL. Both are consumed even if the first is an error.
-fn read_whole(
+fn take_value_and_ttl(
     key: &Key,
     replies: &mut Replies,
     requested_at: Instant,

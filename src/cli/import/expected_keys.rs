@@ -62,7 +62,7 @@ impl ExpectedKeys {
         outcome: Outcome,
         expiry: Option<Instant>,
     ) -> Result<(), Error> {
-        let expiry = expiry.map(|at| at.saturating_duration_since(self.started));
+        let expiry = expiry.map(|deadline| deadline.saturating_duration_since(self.started));
         let entry = Entry { database, name: name.to_vec(), outcome, expiry };
         self.length += 1;
         self.file.write_all(&rmp_serde::to_vec(&entry).expect("plain data")).map_err(file_error)
@@ -87,10 +87,10 @@ impl ExpectedKeys {
                 target.query::<()>(&command("SELECT", entries[0].database))?;
                 let checks: Vec<_> = entries.iter().map(|it| command("EXISTS", &it.name)).collect();
                 let mut replies = target.pipeline(&checks)?;
-                let now = self.started.elapsed() + EXPIRY_TOLERANCE;
+                let expired_by = self.started.elapsed() + EXPIRY_TOLERANCE;
                 for entry in entries {
                     let found = replies.take().and_then(|exists: bool| {
-                        let has_expired = entry.expiry.is_some_and(|at| at <= now);
+                        let has_expired = entry.expiry.is_some_and(|expiry| expiry <= expired_by);
                         if exists || has_expired { Ok(()) } else { Err(Error::Evicted) }
                     });
                     summary.record_verified(entry.database, &entry.name, entry.outcome, found);
@@ -107,14 +107,14 @@ fn await_eviction(target: &mut Connection) -> Result<(), Error> {
     let peers = info.field("connected_slaves").and_then(|count| count.parse().ok()).unwrap_or(0);
     let ranges = target.slot_ranges();
     let copies = ranges.iter().map(|range| range.len().saturating_sub(3)).fold(peers, usize::min);
-    target.pipeline(&[command("WAIT", (copies, REPLICATION_MILLIS_MAX))])?;
+    target.pipeline(&[command("WAIT", (other_replicas, REPLICATION_MILLIS_MAX))])?;
 
     // Ignore errors here: if a shard is down, the check of its keys reports that.
-    let mut count = || target.database_sizes().map_or(0, |sizes| sizes.iter().sum::<u64>());
-    let mut keys = count();
+    let mut count_keys = || target.database_sizes().map_or(0, |sizes| sizes.iter().sum::<u64>());
+    let mut keys = count_keys();
     for _ in 0..QUIET_TRIES_MAX {
         thread::sleep(QUIET_TIME);
-        let before = std::mem::replace(&mut keys, count());
+        let before = std::mem::replace(&mut keys, count_keys());
         if keys >= before {
             break;
         }

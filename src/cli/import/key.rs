@@ -53,7 +53,7 @@ impl Kind {
     }
 
     /// The command that counts a string's bytes or a collection's elements.
-    pub(super) fn length(self, key: &[u8]) -> Cmd {
+    pub(super) fn length_command(self, key: &[u8]) -> Cmd {
         let name = match self {
             Self::String => "STRLEN",
             Self::Hash => "HLEN",
@@ -90,7 +90,7 @@ impl Key {
 
     /// Returns this key as a *draft*, which is built under a temporary name and then renamed. The name begins with
     /// `prefix` and hashes to the same slot, so that the rename stays within one shard.
-    pub(super) fn drafted(&self, prefix: &str) -> Self {
+    pub(super) fn with_draft_name(&self, prefix: &str) -> Self {
         let slot = slot_of(&self.name);
         let mut names = (0_u32..).map(|number| format!("{prefix}:{number}").into_bytes());
         Self { name: self.name.clone(), draft: names.find(|it| slot_of(it) == slot), ..*self }
@@ -101,7 +101,7 @@ impl Key {
     }
 
     /// Returns the name to write to at the target: the temporary name if there is one.
-    pub(super) fn target(&self) -> &[u8] {
+    pub(super) fn target_name(&self) -> &[u8] {
         self.draft.as_ref().unwrap_or(&self.name)
     }
 
@@ -112,7 +112,7 @@ impl Key {
     }
 
     /// The command that reads the whole value as a flat array, unless the key needs paging.
-    pub(super) fn read_whole(&self) -> Option<Cmd> {
+    pub(super) fn read_whole_command(&self) -> Option<Cmd> {
         let name = &self.name;
         match self.kind {
             Kind::String => Some(command("GET", name)),
@@ -127,17 +127,17 @@ impl Key {
 
     /// Returns the commands that add elements to a hash, list, set or sorted set, one per page. `items` is a flat array
     /// as Redis returns it, in which each field or member is followed by its value or score.
-    pub(super) fn add(&self, items: &[Vec<u8>]) -> Result<Vec<Cmd>, Error> {
-        let (name, width) = match self.kind {
+    pub(super) fn add_commands(&self, items: &[Vec<u8>]) -> Result<Vec<Cmd>, Error> {
+        let (name, items_per_element) = match self.kind {
             Kind::Hash => ("HSET", 2),
             Kind::SortedSet => ("ZADD", 2),
             Kind::Set => ("SADD", 1),
             _ => ("RPUSH", 1),
         };
         let mut commands = Vec::new();
-        let mut elements = items.chunks_exact(width).peekable();
+        let mut elements = items.chunks_exact(items_per_element).peekable();
         while elements.peek().is_some() {
-            let mut write = command(name, self.target());
+            let mut write = command(name, self.target_name());
             let mut bytes = 0;
             for element in elements.by_ref().take(PAGE_ELEMENTS_MAX) {
                 match (self.kind, element) {

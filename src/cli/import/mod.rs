@@ -245,7 +245,7 @@ fn import(
     }
     expected_keys.verify(&mut target, summary)?;
     for server in &servers {
-        server.gaps()?.into_iter().for_each(|gap| summary.record_gap(gap));
+        server.find_gaps()?.into_iter().for_each(|gap| summary.record_gap(gap));
     }
     Ok(())
 }

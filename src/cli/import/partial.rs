@@ -14,7 +14,7 @@ use super::stream;
 pub(super) const UNFINISHED: &str = "quorumor:import:unfinished";
 
 /// The names of the partly written keys.
-pub(super) fn marked(target: &mut dyn CommandExecutor) -> Result<Vec<Vec<u8>>, Error> {
+pub(super) fn marked_keys(target: &mut dyn CommandExecutor) -> Result<Vec<Vec<u8>>, Error> {
     target.query(&command("HKEYS", UNFINISHED))
 }
 
@@ -34,7 +34,7 @@ pub(super) fn discard_drafts(target: &mut dyn CommandExecutor) -> Result<(), Err
         let convert = [command("DEL", UNFINISHED), command("HSET", (UNFINISHED, name, ""))];
         target.transact(&convert)?;
     }
-    for draft in marked(target)?.iter().filter(|it| it.starts_with(UNFINISHED.as_bytes())) {
+    for draft in marked_keys(target)?.iter().filter(|it| it.starts_with(UNFINISHED.as_bytes())) {
         target.execute(&[command("DEL", draft)])?;
         unmark(target, draft)?;
     }
@@ -49,7 +49,7 @@ pub(super) fn is_subset(
     target: &mut dyn CommandExecutor,
 ) -> Result<bool, Error> {
     let (name, page) = (&key.name, key.page_elements());
-    let (scan, lookup, width) = match key.kind {
+    let (scan, lookup, items_per_element) = match key.kind {
         Kind::String => return Ok(false),
         Kind::Stream => return stream::is_subset(name, source, target),
         Kind::List => {
@@ -70,7 +70,7 @@ pub(super) fn is_subset(
     loop {
         let (next, items): (u64, Vec<Vec<u8>>) =
             target.query(&command(scan, (name, cursor, "COUNT", page)))?;
-        let elements = items.chunks_exact(width);
+        let elements = items.chunks_exact(items_per_element);
         let lookups: Vec<_> = elements.clone().map(|it| command(lookup, (name, &it[0]))).collect();
         let mut replies = source.pipeline(&lookups)?;
         for element in elements {
@@ -137,7 +137,7 @@ impl<'a> PageWriter<'a> {
     /// Deletes the key. Under [`Guard::Watch`] it removes only the elements that the target holds, a page at a time,
     /// because in eventual mode `DEL` would also remove what clients have written across a network partition.
     pub(super) fn roll_back(&mut self) -> Result<(), Error> {
-        let (name, kind, page) = (self.key.target(), self.key.kind, self.key.page_elements());
+        let (name, kind, page) = (self.key.target_name(), self.key.kind, self.key.page_elements());
         let delete = |pages: &mut dyn CommandExecutor| pages.execute(&[command("DEL", name)]);
         if self.guard != Guard::Watch {
             return delete(self);
@@ -154,7 +154,7 @@ impl<'a> PageWriter<'a> {
                     command("HDEL", (name, self.target.query::<Vec<Vec<u8>>>(&pick)?))
                 }
             };
-            let results = self.transact(&[remove, kind.length(name)])?;
+            let results = self.transact(&[remove, kind.length_command(name)])?;
             Replies::new(Side::Target, results).check(2)?;
         }
         Ok(())
@@ -169,12 +169,12 @@ impl<'a> PageWriter<'a> {
         // is derived from the writes' replies.
         let recount = (self.key.kind == Kind::Stream).then(|| read_length.clone());
         let queued = [commands, recount.as_slice()].concat();
-        let mut all = [&[cmd("MULTI")], &queued[..], &[cmd("EXEC")]].concat();
-        let watch = (self.guard == Guard::Watch).then(|| command("WATCH", self.key.target()));
-        let watches = usize::from(watch.is_some());
-        all.extend(watch.into_iter().chain([read_length]));
+        let mut pipeline = [&[cmd("MULTI")], &queued[..], &[cmd("EXEC")]].concat();
+        let watch = (self.guard == Guard::Watch).then(|| command("WATCH", self.key.target_name()));
+        let watch_replies = usize::from(watch.is_some());
+        pipeline.extend(watch.into_iter().chain([read_length]));
 
-        let mut replies = self.target.pipeline(&all)?;
+        let mut replies = self.target.pipeline(&pipeline)?;
         let executed = replies.take_transaction(queued.len()).and_then(|results| {
             let mut results = results.ok_or(Error::Changed)?;
             self.has_written = true;
@@ -182,7 +182,7 @@ impl<'a> PageWriter<'a> {
             results.truncate(commands.len());
             Ok(results)
         });
-        let reported_length = replies.check(watches).and_then(|()| replies.take());
+        let reported_length = replies.check(watch_replies).and_then(|()| replies.take());
         // An unexpected length or type means that another client has changed the key, so the next transaction fails.
         self.target_length = match (&executed, reported_length) {
             _ if self.guard == Guard::None => Ok(target_length),

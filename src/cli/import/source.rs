@@ -44,7 +44,7 @@ impl Source {
             ));
         }
         for ((host, port), slots) in masters {
-            match Server::inspect(endpoint.at(&host, port), Some(slots)) {
+            match Server::inspect(endpoint.with_address(&host, port), Some(slots)) {
                 Ok(server) => servers.push(server),
                 Err(error) => gaps.push(format!("the keys in {}: {error}", counted(slots, "slot"))),
             }
@@ -111,7 +111,7 @@ impl Server {
     }
 
     /// Describes the keys that the scans may have missed. Call it after the last server is copied.
-    pub(super) fn gaps(&self) -> Result<Vec<String>, Error> {
+    pub(super) fn find_gaps(&self) -> Result<Vec<String>, Error> {
         let current =
             Self::inspect(self.endpoint.clone(), self.slots.as_ref().map(|(slots, _)| *slots))?;
         let (address, mut gaps) = (self.endpoint.address(), Vec::new());
@@ -149,14 +149,15 @@ struct SlotOwnership {
 impl SlotOwnership {
     fn read(master: &mut Connection) -> Result<Self, Error> {
         let nodes: String = master.query(&command("CLUSTER", "NODES"))?;
-        let own = nodes.lines().find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
-            [_, _, flags, _, _, _, epoch, _, ref ranges @ ..] if flags.contains("myself") => {
-                let ranges = ranges.iter().map(|range| (*range).to_owned()).collect();
-                Some(Self { epoch: epoch.to_owned(), ranges })
-            }
-            _ => None,
-        });
-        own.ok_or(Error::Malformed(Side::Source))
+        let own_line =
+            nodes.lines().find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+                [_, _, flags, _, _, _, epoch, _, ref ranges @ ..] if flags.contains("myself") => {
+                    let ranges = ranges.iter().map(|range| (*range).to_owned()).collect();
+                    Some(Self { epoch: epoch.to_owned(), ranges })
+                }
+                _ => None,
+            });
+        own_line.ok_or(Error::Malformed(Side::Source))
     }
 
     /// Returns the number of slots, or `None` during a migration, which appears as `[SLOT->-NODE]` or `[SLOT-<-NODE]`.
@@ -219,12 +220,12 @@ fn follow_sentinel(
     };
     let (host, port): (String, u16) =
         connection.query(&command("SENTINEL", ("GET-MASTER-ADDR-BY-NAME", name)))?;
-    let master = named.at(&host, port);
+    let master = named.with_address(&host, port);
     master.open().map(|connection| (master, connection))
 }
 
 /// The host and port of each master of a Redis Cluster, and its number of slots.
-fn masters(node: &mut Connection) -> Result<BTreeMap<(String, u16), u64>, Error> {
+fn cluster_masters(node: &mut Connection) -> Result<BTreeMap<(String, u16), u64>, Error> {
     let mut masters = BTreeMap::new();
     for range in node.query::<Vec<Vec<Value>>>(&command("CLUSTER", "SLOTS"))? {
         let [first, last, Value::Array(master), ..] = &range[..] else {

@@ -43,27 +43,27 @@ pub(super) fn copy(
     target: &mut dyn CommandExecutor,
     summary: &mut Summary,
 ) -> Result<(), Error> {
-    let (name, target_name) = (&key.name, key.target());
+    let (name, target_name) = (&key.name, key.target_name());
     // Read the groups first, so that no group has been delivered an entry beyond those that are copied.
     let groups: Vec<Info> = source.query(&command("XINFO", ("GROUPS", name)))?;
     let info: Info = source.query(&command("XINFO", ("STREAM", name)))?;
-    let last: String = field(&info, "last-generated-id")?;
+    let last_id: String = field(&info, "last-generated-id")?;
 
     // Create the empty stream through a temporary group, because no other command does so without using up an id.
     target.execute(&[
         command("XGROUP", ("CREATE", target_name, "import", 0, "MKSTREAM")),
         command("XGROUP", ("DESTROY", target_name, "import")),
     ])?;
-    let entries = copy_entries(key, &groups, &last, source, target, summary)?;
+    let entries = copy_entries(key, &groups, &last_id, source, target, summary)?;
     // Redis 6 has neither counter, so both options may be absent.
     let added = field::<Option<u64>>(&info, "entries-added")?.map(|it| ("ENTRIESADDED", it));
     let deleted =
         field::<Option<String>>(&info, "max-deleted-entry-id")?.map(|it| ("MAXDELETEDID", it));
-    let set_counters = command("XSETID", (target_name, &last, added, deleted));
+    let set_counters = command("XSETID", (target_name, &last_id, added, deleted));
     target.execute(std::slice::from_ref(&set_counters))?;
 
     for group in &groups {
-        summary.drop_pending(copy_group(key, group, source, target)?);
+        summary.record_dropped_pending(copy_group(key, group, source, target)?);
     }
     remove_placeholders(key, entries, set_counters, target)
 }
@@ -79,8 +79,8 @@ pub(super) fn is_subset(
         let groups: Vec<Info> = server.query(&command("XINFO", ("GROUPS", name)))?;
         groups.iter().map(|it| Ok((field(it, "name")?, field(it, "last-delivered-id")?))).collect()
     };
-    let known = groups(source)?;
-    if !groups(target)?.iter().all(|group| known.contains(group)) {
+    let source_groups = groups(source)?;
+    if !groups(target)?.iter().all(|group| source_groups.contains(group)) {
         return Ok(false);
     }
     let last: Vec<Value> = target.query(&command("XREVRANGE", (name, "+", "-", "COUNT", 1)))?;
@@ -94,18 +94,18 @@ pub(super) fn is_subset(
 fn copy_entries(
     key: &Key,
     groups: &[Info],
-    last: &str,
+    last_id: &str,
     source: &mut dyn CommandExecutor,
     target: &mut dyn CommandExecutor,
     summary: &mut Summary,
 ) -> Result<CopiedEntries, Error> {
-    let (name, target_name) = (&key.name, key.target());
+    let (name, target_name) = (&key.name, key.target_name());
     let (mut start, mut length) = ("-".to_owned(), 0);
     let (mut first, mut placeholders) = (None, Vec::new());
     loop {
-        let read = command("XRANGE", (name, &start, last, "COUNT", key.page_elements()));
+        let read = command("XRANGE", (name, &start, last_id, "COUNT", key.page_elements()));
         // `page` sorts the writes by id, because `XADD` needs ascending ids and placeholders fall between the messages.
-        let (mut page, mut end) = (BTreeMap::new(), last.to_owned());
+        let (mut page, mut end) = (BTreeMap::new(), last_id.to_owned());
         for entry in source.query::<Vec<Value>>(&read)? {
             let (id, fields): (String, Vec<Vec<u8>>) = parse(entry)?;
             check_size(fields.iter().map(Vec::len).sum())?;
@@ -129,7 +129,7 @@ fn copy_entries(
         let writes: Vec<_> = page.into_values().collect();
         writes.chunks(PAGE_ELEMENTS_MAX).try_for_each(|writes| target.execute(writes))?;
         summary.tick();
-        if end == last {
+        if end == last_id {
             break;
         }
         // A `(` makes the start of a range exclusive.
@@ -146,7 +146,7 @@ fn remove_placeholders(
     target: &mut dyn CommandExecutor,
 ) -> Result<(), Error> {
     let CopiedEntries { length, first, mut placeholders } = entries;
-    let target_name = key.target();
+    let target_name = key.target_name();
     if placeholders.is_empty() {
         return Ok(());
     }
@@ -169,7 +169,7 @@ fn copy_group(
     source: &mut dyn CommandExecutor,
     target: &mut dyn CommandExecutor,
 ) -> Result<u64, Error> {
-    let (stream, target_name) = (&key.name, key.target());
+    let (stream, target_name) = (&key.name, key.target_name());
     let group: Vec<u8> = field(info, "name")?;
     let delivered: String = field(info, "last-delivered-id")?;
     let read = field::<Option<u64>>(info, "entries-read")?.map(|it| ("ENTRIESREAD", it));

@@ -184,11 +184,11 @@ impl Summary {
         self.fail(keys, Failure { database, key: None, reason });
     }
 
-    pub(super) fn drop_pending(&mut self, entries: u64) {
+    pub(super) fn record_dropped_pending(&mut self, entries: u64) {
         self.pending_dropped += entries;
     }
 
-    pub(super) fn drop_field_ttls(&mut self, fields: u64) {
+    pub(super) fn record_dropped_field_ttls(&mut self, fields: u64) {
         self.field_ttls_dropped += fields;
     }
 

@@ -33,31 +33,35 @@ pub(super) struct Write<'a> {
     pub(super) commands: Vec<Cmd>,
     pub(super) ttl: Ttl,
     /// How many of its hash fields lose a TTL.
-    pub(super) expiring: u64,
+    pub(super) expiring_fields: u64,
 }
 
 /// Groups writes so that each group fits into one transaction, and stays within one shard.
-pub(super) fn combine<'a>(writes: Vec<Write<'a>>, shards: &[u16]) -> Vec<Vec<Write<'a>>> {
+pub(super) fn combine<'a>(
+    writes: Vec<Write<'a>>,
+    shard_first_slots: &[u16],
+) -> Vec<Vec<Write<'a>>> {
     // For each shard, `open_groups` holds the group that is being filled, and its size.
-    let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, (Vec<_>, usize)>::new());
+    let (mut groups, mut open_groups) = (Vec::new(), BTreeMap::<_, (Vec<_>, usize)>::new());
     for write in writes {
-        let bytes: usize = write.commands.iter().map(|it| size(it, write.key.name.len())).sum();
+        let bytes: usize =
+            write.commands.iter().map(|it| estimated_size(it, write.key.name.len())).sum();
         let slot = slot_of(&write.key.name);
-        let shard = shards.iter().filter(|first| **first <= slot).max();
-        let (group, size) = open.entry(shard).or_default();
-        if *size + bytes > COMBINED_BYTES_MAX && !group.is_empty() {
+        let shard = shard_first_slots.iter().filter(|first| **first <= slot).max();
+        let (group, group_bytes) = open_groups.entry(shard).or_default();
+        if *group_bytes + bytes > COMBINED_BYTES_MAX && !group.is_empty() {
             groups.push(std::mem::take(group));
-            *size = 0;
+            *group_bytes = 0;
         }
         group.push(write);
-        *size += bytes;
+        *group_bytes += bytes;
     }
-    groups.extend(open.into_values().map(|(group, _)| group));
+    groups.extend(open_groups.into_values().map(|(group, _)| group));
     groups
 }
 
 /// Estimates a command's size at the target, for a key whose name has `name_bytes` bytes.
-fn size(command: &Cmd, name_bytes: usize) -> usize {
+fn estimated_size(command: &Cmd, name_bytes: usize) -> usize {
     let extra = command.args_iter().len() * (name_bytes + ARGUMENT_BYTES_EXTRA);
     command.get_packed_command().len() + extra
 }
@@ -95,7 +99,7 @@ impl Transaction {
 impl CommandExecutor for Transaction {
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
         for command in commands {
-            self.bytes += size(command, self.name_bytes);
+            self.bytes += estimated_size(command, self.name_bytes);
             if !self.is_too_large() {
                 self.commands.push(command.clone());
             }

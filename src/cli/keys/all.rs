@@ -82,8 +82,8 @@ pub(super) fn run(key: &[u8], options: &Options) -> Result<(), Exit> {
 /// One line per replica, in columns.
 fn lines(replicas: &[Replica]) -> Vec<String> {
     let looks_same = |replica: &Replica| {
-        let mut leading = replicas.iter().filter(|it| it.state == "same");
-        leading.any(|it| it.value() == replica.value() && it.stamp() == replica.stamp())
+        let mut agreeing = replicas.iter().filter(|it| it.state == "same");
+        agreeing.any(|it| it.value() == replica.value() && it.stamp() == replica.stamp())
     };
     let row = |replica: &Replica| {
         let remark = match replica.state.as_str() {
@@ -96,12 +96,14 @@ fn lines(replicas: &[Replica]) -> Vec<String> {
         [replica.name.as_str(), &replica.value(), replica.stamp(), remark].map(printable)
     };
     let rows: Vec<_> = replicas.iter().map(row).collect();
-    let [names, values, stamps] = [0, 1, 2].map(|column: usize| {
+    let [name_width, value_width, stamp_width] = [0, 1, 2].map(|column: usize| {
         let widths = rows.iter().map(|row| row[column].chars().count());
         widths.filter(|width| *width <= COLUMN_CHARS_MAX).max().unwrap_or_default()
     });
     let line = |[name, value, stamp, remark]: &[String; 4]| {
-        format!("{name:names$}  {value:values$}  {stamp:stamps$}  {remark}").trim_end().to_owned()
+        format!("{name:name_width$}  {value:value_width$}  {stamp:stamp_width$}  {remark}")
+            .trim_end()
+            .to_owned()
     };
     rows.iter().map(line).collect()
 }

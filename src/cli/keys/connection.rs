@@ -100,7 +100,7 @@ impl Target {
             self.endpoint.credentials.password().map_err(|it| Failure::new(it.exit(), it))?;
         let Listener { host, port, has_tls, node } = match self.resp.clone() {
             Some((host, port)) => Listener { host, port, has_tls: false, node: None },
-            None => self.find()?,
+            None => self.find_listener()?,
         };
         let identity = self.cert_file.as_deref().zip(self.key_file.as_deref());
         let has_tls = has_tls || self.ca_file.is_some() || identity.is_some();
@@ -150,7 +150,7 @@ impl Target {
     }
 
     /// Asks the node's HTTP API for the address of its Redis listener.
-    fn find(&self) -> Result<Listener, Failure> {
+    fn find_listener(&self) -> Result<Listener, Failure> {
         let http = self.endpoint.without_password();
         let fail = |reason: &str| Failure::new(Exit::Unreachable, format!("{http}: {reason}"));
         let status = match future::block_on(fetch(&http, Method::GET, "/status", Duration::ZERO)) {
@@ -207,9 +207,9 @@ impl Connection {
     /// The next reply, which may be an error.
     pub(super) fn reply(&mut self) -> Result<Value, Failure> {
         self.transport.receive().map_err(|reason| match reason {
-            reason if reason.is_timeout() => self.lost("timed out"),
-            reason if reason.is_io_error() => self.lost(reason),
-            _ => self.lost("not the Redis protocol"),
+            reason if reason.is_timeout() => self.connection_failed("timed out"),
+            reason if reason.is_io_error() => self.connection_failed(reason),
+            _ => self.connection_failed("not the Redis protocol"),
         })
     }
 
@@ -217,7 +217,7 @@ impl Connection {
     pub(super) fn parse<T: FromRedisValue>(&self, reply: Value) -> Result<T, Failure> {
         match reply {
             Value::ServerError(error) => {
-                Err(refused(error.code(), error.details().unwrap_or_default()))
+                Err(failure_from_reply(error.code(), error.details().unwrap_or_default()))
             }
             value => T::from_redis_value(value).map_err(|_| self.malformed()),
         }
@@ -229,14 +229,14 @@ impl Connection {
     }
 
     pub(super) fn set_reply_timeout(&self, timeout: Option<Duration>) -> Result<(), Failure> {
-        self.transport.set_reply_timeout(timeout).map_err(|reason| self.lost(reason))
+        self.transport.set_reply_timeout(timeout).map_err(|reason| self.connection_failed(reason))
     }
 
     pub(super) fn malformed(&self) -> Failure {
         self.fail(Exit::Failed, "unexpected reply; use the same release as the node")
     }
 
-    fn lost(&self, reason: impl Display) -> Failure {
+    fn connection_failed(&self, reason: impl Display) -> Failure {
         let exit = if self.has_written { Exit::Failed } else { Exit::Unreachable };
         self.fail(exit, &format!("the connection failed ({reason}); {}", self.advice))
     }
@@ -247,7 +247,7 @@ impl Connection {
 }
 
 /// Converts an error reply into a failure with an exit code and advice.
-fn refused(code: &str, details: &str) -> Failure {
+fn failure_from_reply(code: &str, details: &str) -> Failure {
     let (exit, advice) = match code {
         "NOAUTH" | "WRONGPASS" => {
             (Exit::Refused, " Pass the node's password with --password-file.")

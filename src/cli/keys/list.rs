@@ -29,8 +29,9 @@ pub(super) fn run(selection: &Selection, has_values: bool, options: &Options) ->
         (cursor, keys) = connection
             .query(&command("SCAN", (cursor, "MATCH", &pattern, "COUNT", SCANNED_MAX)))?;
         if has_values {
-            let longest = COMMAND_OVERHEAD_BYTES + keys.iter().map(Vec::len).max().unwrap_or(0);
-            for keys in keys.chunks(PIPELINE_BYTES.div_ceil(longest)) {
+            let longest_command =
+                COMMAND_OVERHEAD_BYTES + keys.iter().map(Vec::len).max().unwrap_or(0);
+            for keys in keys.chunks(PIPELINE_BYTES.div_ceil(longest_command)) {
                 print_values(&mut connection, keys, options.json)?;
             }
         } else if !keys.is_empty() {
@@ -59,7 +60,7 @@ fn print_values(connection: &mut Connection, keys: &[Vec<u8>], is_json: bool) ->
         for (key, kind) in std::mem::take(&mut unread) {
             match connection.reply()? {
                 Value::ServerError(error) if error.code() == "WRONGTYPE" => mistyped.push(key),
-                reply => match embed::Value::of(kind, answer(connection.parse(reply)?)) {
+                reply => match embed::Value::of(kind, to_answer(connection.parse(reply)?)) {
                     Some(value) if is_json => {
                         output::json_line(&output::json_entry(key, kind, &value))?
                     }
@@ -92,11 +93,11 @@ fn read_whole(kind: Kind, key: &[u8]) -> Cmd {
 }
 
 /// Converts a reply into the store's own form, which `embed::Value::of` decodes.
-fn answer(reply: Value) -> Answer {
+fn to_answer(reply: Value) -> Answer {
     match reply {
         Value::BulkString(bytes) => Answer::Bulk(bytes),
         Value::SimpleString(text) => Answer::Status(text),
-        Value::Array(all) => Answer::Array(all.into_iter().map(answer).collect()),
+        Value::Array(all) => Answer::Array(all.into_iter().map(to_answer).collect()),
         _ => Answer::Nil,
     }
 }

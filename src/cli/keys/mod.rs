@@ -34,10 +34,10 @@ use crate::text::counted;
 pub(super) const WAIT_DEFAULT: &str = "10s";
 
 /// Commands that only prepare later ones on the same connection.
-const PREPARING: [&str; 5] = ["multi", "watch", "select", "readonly", "auth"];
+const PREPARING_COMMANDS: [&str; 5] = ["multi", "watch", "select", "readonly", "auth"];
 
 /// Commands after which the node keeps sending.
-const STREAMING: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
+const STREAMING_COMMANDS: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {
@@ -49,7 +49,7 @@ pub(super) enum KeyCommand {
         /// The value. Without it, standard input is stored byte for byte.
         value: Option<OsString>,
         /// Prints when each replica had the write. Exits with code 5 if one is away or takes over TIME (10s).
-        #[arg(long, value_name = "TIME", value_parser = time_limit)]
+        #[arg(long, value_name = "TIME", value_parser = parse_time_limit)]
         #[arg(num_args = 0..=1, default_missing_value = WAIT_DEFAULT)]
         wait: Option<Duration>,
         #[command(flatten)]
@@ -180,11 +180,11 @@ fn set(
     }
 }
 
-fn database(text: &str) -> Result<Database, &'static str> {
+fn parse_database(text: &str) -> Result<Database, &'static str> {
     text.parse::<i64>().ok().and_then(|number| number.try_into().ok()).ok_or("expected 0 to 15")
 }
 
-fn time_limit(text: &str) -> Result<Duration, &'static str> {
+fn parse_time_limit(text: &str) -> Result<Duration, &'static str> {
     parse::duration(text).map_err(|_| "expected a time such as 5s; or put --wait after the value")
 }
 
@@ -237,7 +237,9 @@ fn call(arguments: &[OsString], database: Option<u8>, options: &Options) -> Resu
             .get(index)
             .is_some_and(|argument| names.iter().any(|it| argument.eq_ignore_ascii_case(it)))
     };
-    if argument_is(0, &PREPARING) || argument_is(0, &["client"]) && argument_is(1, &["reply"]) {
+    if argument_is(0, &PREPARING_COMMANDS)
+        || argument_is(0, &["client"]) && argument_is(1, &["reply"])
+    {
         return Err(Exit::Usage.because(
             "this command would have no effect, because each call has its own connection: \
              use --database, --password-file, or EVAL for a transaction",
@@ -252,10 +254,10 @@ fn call(arguments: &[OsString], database: Option<u8>, options: &Options) -> Resu
     let mut request = Cmd::new();
     request.arg(arguments.iter().map(|argument| argument.as_encoded_bytes()).collect::<Vec<_>>());
     // Any command that is not known to be a read counts as a write, so a broken connection warns that it may have run.
-    let only_reads =
+    let has_readonly_flag =
         served(arguments[0].as_encoded_bytes()).is_some_and(|it| it.flags.has(Flags::READONLY));
-    let is_read = only_reads
-        || argument_is(0, &STREAMING)
+    let is_read = has_readonly_flag
+        || argument_is(0, &STREAMING_COMMANDS)
         || argument_is(0, &["ping", "info", "time", "echo"]);
     let mut reply: Value =
         if is_read { connection.query(&request) } else { connection.execute_write(&request) }?;
@@ -263,7 +265,7 @@ fn call(arguments: &[OsString], database: Option<u8>, options: &Options) -> Resu
         output::reply(&reply, options.json)?;
         reply = match reply {
             Value::Nil => return Err(Exit::NotFound.because("the reply is nil")),
-            _ if argument_is(0, &STREAMING) => connection.receive()?,
+            _ if argument_is(0, &STREAMING_COMMANDS) => connection.receive()?,
             _ => return Ok(()),
         };
     }

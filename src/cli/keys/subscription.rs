@@ -44,12 +44,12 @@ impl Subscription {
         connection.advice = "the node has stopped, or cannot be reached";
         connection.set_reply_timeout(Some(SILENCE_MAX))?;
         let info: String = connection.query(&command("INFO", "server"))?;
-        let minor = info
+        let minor_version = info
             .split_once("quorumor_version:0.")
-            .and_then(|(_, it)| it.split('.').next()?.parse::<u32>().ok());
+            .and_then(|(_, rest)| rest.split('.').next()?.parse::<u32>().ok());
         let mut fallback =
             query.suits_0_5().then(|| command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()));
-        let protocol = match (minor, fallback.take_if(|_| minor == Some(5))) {
+        let protocol = match (minor_version, fallback.take_if(|_| minor_version == Some(5))) {
             (_, Some(subscribe)) => {
                 connection.query::<()>(&subscribe)?;
                 Protocol::Updates(None)
@@ -93,13 +93,13 @@ impl Subscription {
             Protocol::Chunks(request) => loop {
                 connection.query::<()>(request)?;
                 if let Some(events) =
-                    inbox.add(message(connection)?).map_err(|_| connection.malformed())?
+                    inbox.add(receive_message(connection)?).map_err(|_| connection.malformed())?
                 {
                     return Ok(events);
                 }
             },
             Protocol::Updates(expected) => {
-                let (number, update): (u64, Update) = message(connection)?;
+                let (number, update): (u64, Update) = receive_message(connection)?;
                 let missed_update =
                     expected.replace(number.wrapping_add(1)).is_some_and(|it| it != number);
                 let state = if update.has_gap || missed_update {
@@ -114,7 +114,7 @@ impl Subscription {
 }
 
 /// Reads the next pub/sub message, and decodes its payload.
-fn message<T: DeserializeOwned>(connection: &mut Connection) -> Result<T, Failure> {
+fn receive_message<T: DeserializeOwned>(connection: &mut Connection) -> Result<T, Failure> {
     let (_, _, message): (Value, Value, Vec<u8>) = connection.receive()?;
     msgpack::decode(&message).map_err(|_| connection.malformed())
 }

@@ -45,19 +45,19 @@ pub(super) fn report(
 ) -> Result<(), Exit> {
     connection.advice = "the key was written, but may not have reached other nodes";
     let mut replicas = poll_replicas(connection, sent, limit)?;
-    let time = |it: &Replica| it.arrived_ms.unwrap_or(f64::INFINITY);
-    replicas.sort_by(|one, other| time(one).total_cmp(&time(other)));
-    let (all, holding) = (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
-    let is_everywhere = holding == all && all > 0;
+    let arrival_ms = |it: &Replica| it.arrived_ms.unwrap_or(f64::INFINITY);
+    replicas.sort_by(|one, other| arrival_ms(one).total_cmp(&arrival_ms(other)));
+    let (total, confirmed) = (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
+    let is_everywhere = confirmed == total && total > 0;
     // Check the arrival times, because one poll can outlast the limit. A limit of 0 means a single poll.
-    let is_in_time = |it: &Replica| limit.is_zero() || time(it) <= limit.as_secs_f64() * 1e3;
+    let is_in_time = |it: &Replica| limit.is_zero() || arrival_ms(it) <= limit.as_secs_f64() * 1e3;
     let converged = is_everywhere && replicas.iter().all(is_in_time);
     let printed = if is_json {
         output::json_line(&json!({ "written": true, "converged": converged, "replicas": replicas }))
     } else {
         distinguish(replicas.iter_mut().map(|it| (&it.node, &mut it.name)));
         let each: Vec<_> = replicas.iter().map(describe).collect();
-        output::line(&printable(&format!("OK on {holding} of {all}: {}", each.join(", "))))
+        output::line(&printable(&format!("OK on {confirmed} of {total}: {}", each.join(", "))))
     };
     if converged {
         printed
@@ -79,11 +79,11 @@ fn poll_replicas(
     let mut times = HashMap::new();
     loop {
         let requested_at = sent.elapsed();
-        let holders = connection.members("QUORUMOR.TRACE")?;
+        let traced = connection.members("QUORUMOR.TRACE")?;
         let answered_at = sent.elapsed();
-        for holder in holders.iter().filter(|it| it.field("state") == "holds") {
-            times.entry(holder.field("node").to_owned()).or_insert(holder_times(
-                holder,
+        for member in traced.iter().filter(|it| it.field("state") == "holds") {
+            times.entry(member.field("node").to_owned()).or_insert(arrival_and_confirmation(
+                member,
                 requested_at,
                 answered_at,
             ));
@@ -95,19 +95,19 @@ fn poll_replicas(
         let is_away = |it: &Member| is_silent(it) && !up.contains(it.field("node"));
         let timeout_ms =
             limit.saturating_sub(sent.elapsed()).min(SLOW_LINK_TIME).as_millis() as u64;
-        let peers = holders.len().saturating_sub(1);
+        let peers = traced.len().saturating_sub(1);
         // A 0.5.0 node reports no arrival times. If its only unconfirmed peers are up but slow, fall back to `WAIT`.
-        let lacks_arrival_times = holders.iter().all(|it| it.field("arrived-us-ago").is_empty());
-        let only_slow_peers_remain = holders.iter().any(is_silent)
-            && !holders.iter().any(|it| is_away(it) || it.field("state") == "lacks");
+        let lacks_arrival_times = traced.iter().all(|it| it.field("arrived-us-ago").is_empty());
+        let only_slow_peers_remain = traced.iter().any(is_silent)
+            && !traced.iter().any(|it| is_away(it) || it.field("state") == "lacks");
         let needs_wait = lacks_arrival_times && only_slow_peers_remain && peers > 0;
         if needs_wait
             && timeout_ms > 0
             && connection.query::<usize>(&command("WAIT", (peers, timeout_ms)))? >= peers
         {
             let now = sent.elapsed();
-            for holder in &holders {
-                times.entry(holder.field("node").to_owned()).or_insert((now, now));
+            for member in &traced {
+                times.entry(member.field("node").to_owned()).or_insert((now, now));
             }
         }
         let millis = |time: Duration| time.as_micros() as f64 / 1e3;
@@ -118,7 +118,7 @@ fn poll_replicas(
             after_ms: times.get(it.field("node")).map(|(_, confirmed)| millis(*confirmed)),
             away: is_away(it),
         };
-        let replicas: Vec<_> = holders.iter().map(replica).collect();
+        let replicas: Vec<_> = traced.iter().map(replica).collect();
         if sent.elapsed() >= limit || replicas.iter().all(|it| it.away || it.after_ms.is_some()) {
             return Ok(replicas);
         }
@@ -127,12 +127,12 @@ fn poll_replicas(
 }
 
 /// Returns when the write arrived at `member` and when that was confirmed, given the start and end of the poll.
-fn holder_times(
-    holder: &Member,
+fn arrival_and_confirmation(
+    member: &Member,
     requested_at: Duration,
     answered_at: Duration,
 ) -> (Duration, Duration) {
-    let time = |name| holder.field(name).parse().ok().map(Duration::from_micros);
+    let time = |name| member.field(name).parse().ok().map(Duration::from_micros);
     let confirmed = requested_at + time("answered-after-us").unwrap_or_default();
     let arrived = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
     // A replica that has not recorded the arrival, as below wire level 25, reports the time of a later query. The write

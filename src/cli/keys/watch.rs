@@ -66,8 +66,8 @@ pub(super) fn run(args: WatchArgs) -> Exit {
     );
     // One thread waits for the output to close, and one prints. The first to finish sends the exit code. Both threads
     // block, and end with the process.
-    thread::spawn(move || system::await_closed_output().then(|| closed.send(Exit::Ok)));
-    thread::spawn(move || printer.follow().map_err(|exit| exit_sender.send(exit)));
+    thread::spawn(move || system::await_closed_output().then(|| closed_sender.send(Exit::Ok)));
+    thread::spawn(move || printer.print_events().map_err(|exit| exit_sender.send(exit)));
     match exit_receiver.recv_timeout(limit) {
         Ok(Exit::Ok) if is_partial.load(Ordering::Relaxed) => Exit::Failed,
         Ok(exit) => exit,
@@ -81,7 +81,7 @@ pub(super) fn run(args: WatchArgs) -> Exit {
 
 impl Printer {
     /// Prints events until it must stop, and returns the exit code as its error.
-    fn follow(mut self) -> Result<Infallible, Exit> {
+    fn print_events(mut self) -> Result<Infallible, Exit> {
         let WatchArgs { selection, initial, options, .. } = &self.args;
         let detail = if *initial { Detail::Mirror } else { Detail::Changes };
         let query =
@@ -92,7 +92,9 @@ impl Printer {
             opened = Ok(opened?);
         }
         loop {
-            opened = match opened.and_then(|mut it| Ok((it.next()?, it))) {
+            opened = match opened
+                .and_then(|mut subscription| Ok((subscription.next()?, subscription)))
+            {
                 Ok((events, subscription)) => {
                     events.into_iter().try_for_each(|event| self.print(event))?;
                     Ok(subscription)
@@ -115,7 +117,7 @@ impl Printer {
         match event {
             Event::Change { change, .. } => self.print_change(&change),
             Event::Value(key, value) => {
-                match value.and_then(|(kind, it)| Some((kind, Value::of(kind, it)?))) {
+                match value.and_then(|(kind, answer)| Some((kind, Value::of(kind, answer)?))) {
                     Some((kind, value)) => self.print_line(
                         "set",
                         || output::entry(&key, kind, &value),
@@ -129,7 +131,7 @@ impl Printer {
                 }
             }
             // Report only the start of a gap. The guard also records it.
-            Event::Gap(reason) if !self.set_in_gap(true) => {
+            Event::Gap(reason) if !self.replace_in_gap(true) => {
                 let text = format!("changes may be missing: {}", printable(&reason));
                 if self.args.once {
                     eprintln!("warning: {text}")
@@ -139,7 +141,7 @@ impl Printer {
                 self.print_state("gap", &text, json!({ "reason": reason }))
             }
             Event::Reset => {
-                self.set_in_gap(false);
+                self.replace_in_gap(false);
                 self.is_partial.store(false, Ordering::Relaxed);
                 self.print_state("reset", "the present keys follow", json!({}))
             }
@@ -147,7 +149,7 @@ impl Printer {
                 self.print_state("current", "changes follow", json!({}))
             }
             // Report only the end of a gap.
-            Event::Current if self.set_in_gap(false) => {
+            Event::Current if self.replace_in_gap(false) => {
                 self.print_state("resumed", "all changes are shown again", json!({}))
             }
             Event::Gap(_) | Event::Current | Event::Lost => Ok(()),
@@ -155,7 +157,7 @@ impl Printer {
     }
 
     /// Records whether the watch is in a gap, and returns whether it was. The first call prints the heading.
-    fn set_in_gap(&mut self, is_in_gap: bool) -> bool {
+    fn replace_in_gap(&mut self, is_in_gap: bool) -> bool {
         self.is_in_gap.replace(is_in_gap).unwrap_or_else(|| {
             let keys = match self.args.selection.prefix() {
                 [] => "all keys".to_owned(),

@@ -26,14 +26,14 @@ pub(super) struct StartContext {
     /// No node has run in the data directory before.
     pub(super) is_new: bool,
     /// The node prints a code for other machines after the banner.
-    pub(super) invites: bool,
+    pub(super) prints_join_code: bool,
     /// A message on what `--create` kept, if the directory had been used before.
-    pub(super) kept: Option<String>,
+    pub(super) existing_data_notice: Option<String>,
 }
 
 /// Tells the user that `--create` keeps the data and members of an existing directory. Returns `None` if the directory
 /// has neither. Call it before the secret is stored.
-pub(super) fn kept_by_create(data: &Path) -> Option<String> {
+pub(super) fn describe_kept_data(data: &Path) -> Option<String> {
     if !stored::is_used(data) {
         return None;
     }
@@ -57,36 +57,39 @@ pub(super) fn kept_by_create(data: &Path) -> Option<String> {
 
 /// Formats the whole banner. `previous` is another data directory in which this user last ran a node.
 pub(super) fn text(
-    opened: &ServingNode,
+    serving: &ServingNode,
     settings: &Settings,
     context: &StartContext,
     previous: Option<PreviousDirectory>,
 ) -> String {
     // Suggest the previous data directory only if this start may be a mistake. A node with explicit peers is meant to
     // be a separate one.
-    let previous = previous.filter(|it| {
-        (context.is_new || it.is_preferred || settings.data.is_none())
+    let previous = previous.filter(|previous| {
+        (context.is_new || previous.is_preferred || settings.data.is_none())
             && settings.peer.is_empty()
             && settings.instance() == Instance::FIRST
     });
-    let next = match &previous {
-        _ if context.invites => String::new(),
+    let next_step = match &previous {
+        _ if context.prints_join_code => String::new(),
         // The user probably meant the previous directory, so do not suggest starting a new cluster here.
-        Some(it) if it.is_preferred && stored::missing_secret(settings).is_none() => {
+        Some(previous) if previous.is_preferred && stored::missing_secret(settings).is_none() => {
             format!("\n{HOW_TO_JOIN}")
         }
-        _ => next_peer(&opened.node, settings),
+        _ => next_peer_advice(&serving.node, settings),
     };
-    let previous = previous.map_or_else(String::new, |it| {
-        format!("\nan earlier node used another directory; if you meant that one, stop this node and run:\n  {}\n", it.command())
+    let previous = previous.map_or_else(String::new, |previous| {
+        format!("\nan earlier node used another directory; if you meant that one, stop this node and run:\n  {}\n", previous.command())
     });
-    let kept = context.kept.as_deref().unwrap_or_default();
-    format!("{}{previous}{kept}{next}\n", summary(opened, settings, context.is_new))
+    let existing_data_notice = context.existing_data_notice.as_deref().unwrap_or_default();
+    format!(
+        "{}{previous}{existing_data_notice}{next_step}\n",
+        summary(serving, settings, context.is_new)
+    )
 }
 
 /// Formats the node's identity, addresses and access rules, with a first command to try.
-fn summary(opened: &ServingNode, settings: &Settings, is_new: bool) -> String {
-    let ServingNode { node, resp, http, .. } = opened;
+fn summary(serving: &ServingNode, settings: &Settings, is_new: bool) -> String {
+    let ServingNode { node, resp, http, .. } = serving;
     let config = node.config();
     let security = match config.secret {
         Some(_) if settings.second_secret_file.is_some() => {
@@ -127,7 +130,7 @@ fn summary(opened: &ServingNode, settings: &Settings, is_new: bool) -> String {
         config.name,
         short_id(node.id()),
         config.cluster,
-        data(node, is_new),
+        describe_data(node, is_new),
         node.address(),
         resp.address(),
         resp.address().port(),
@@ -169,7 +172,7 @@ fn http_access(settings: &Settings, is_loopback: bool) -> &'static str {
 }
 
 /// Describes the data directory and its durability.
-fn data(node: &Node, is_new: bool) -> String {
+fn describe_data(node: &Node, is_new: bool) -> String {
     let Some(storage) = node.status().storage else {
         return "in memory only: unreplicated data is lost when this node stops".to_owned();
     };
@@ -187,7 +190,7 @@ fn data(node: &Node, is_new: bool) -> String {
 }
 
 /// Returns advice on how to add another peer.
-fn next_peer(node: &Node, settings: &Settings) -> String {
+fn next_peer_advice(node: &Node, settings: &Settings) -> String {
     if let Some(why) = stored::missing_secret(settings) {
         return format!("\n{why}");
     }
@@ -206,7 +209,7 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
             Some(first) if first == Path::new(DATA_DIRECTORY) => String::new(),
             Some(first) => format!(" --data {}", printable(&quoted(&first.to_string_lossy()))),
         };
-        let instance = siblings::lowest_free(settings).unwrap_or_default();
+        let instance = siblings::lowest_free_instance(settings).unwrap_or_default();
         let peer = if settings.data_directory().is_some() {
             String::new()
         } else {

@@ -24,11 +24,12 @@ impl PreviousDirectory {
     /// Returns the recorded directory if it still exists, and is not the one of `settings`. An in-memory node has none.
     pub(in crate::cli) fn find(settings: &Settings) -> Option<Self> {
         settings.data_directory()?;
-        let own = settings.first_directory().canonicalize().ok();
+        let current = settings.first_directory().canonicalize().ok();
         let path = text::read(&record_path()?, SMALL_FILE_BYTES_MAX).ok()?;
-        let other = Path::new(&path).canonicalize().ok().filter(|it| Some(it) != own.as_ref())?;
-        let has_secret = JoinFiles::JOINED.secret_file(&other).exists()
-            || ClusterRecord::read(&other).is_some_and(|it| it.had_secret());
+        let recorded =
+            Path::new(&path).canonicalize().ok().filter(|it| Some(it) != current.as_ref())?;
+        let has_secret = JoinFiles::JOINED.secret_file(&recorded).exists()
+            || ClusterRecord::read(&recorded).is_some_and(|it| it.had_secret());
         Some(Self { path, is_preferred: has_secret && settings.secret_file.is_none() })
     }
 
@@ -45,7 +46,7 @@ pub(super) fn is_new(data: &Path) -> bool {
 }
 
 /// Records the node's directory in place of the previous one, unless that one `is_preferred`. Returns the previous one.
-pub(super) fn replace(settings: &Settings) -> Option<PreviousDirectory> {
+pub(super) fn replace_record(settings: &Settings) -> Option<PreviousDirectory> {
     let previous = PreviousDirectory::find(settings);
     if !previous.as_ref().is_some_and(|it| it.is_preferred) {
         write(settings.data_directory().and(Some(settings.first_directory()))?);
@@ -54,12 +55,13 @@ pub(super) fn replace(settings: &Settings) -> Option<PreviousDirectory> {
 }
 
 /// Writes the record. Returns `None` if it is not written, which callers ignore.
-fn write(data: &Path) -> Option<()> {
+fn write_record(data: &Path) -> Option<()> {
     let (data, record_path) = (std::path::absolute(data).ok()?, record_path()?);
     // An experiment in the temporary folder must not replace the record of a permanent directory. Nor may the record be
     // written inside the data directory.
-    let folders = [env::temp_dir(), env::temp_dir().canonicalize().unwrap_or(env::temp_dir())];
-    let is_temporary = |path: &Path| folders.iter().any(|it| path.starts_with(it));
+    let temporary_folders =
+        [env::temp_dir(), env::temp_dir().canonicalize().unwrap_or(env::temp_dir())];
+    let is_temporary = |path: &Path| temporary_folders.iter().any(|it| path.starts_with(it));
     if (is_temporary(&data) && !is_temporary(&record_path)) || record_path.starts_with(&data) {
         return None;
     }

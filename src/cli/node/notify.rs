@@ -40,19 +40,19 @@ pub(super) async fn when_started(node: &Node) {
 /// Waits until the node is ready, or until only the start of another node can make it ready. In the latter case,
 /// returns what is missing.
 async fn await_ready(node: &Node) -> Option<&'static str> {
-    let (mut stuck_since, mut next_report) = (None, Instant::now() + REPORT_INTERVAL);
+    let (mut no_quorum_since, mut next_report) = (None, Instant::now() + REPORT_INTERVAL);
     loop {
         // The cases, in order: the node is ready but its cluster needs more members to begin; only a quorum is missing;
         // it is still catching up; it is ready.
-        let unready = node.unready().await;
-        if unready.is_none() && node.waits_to_begin().is_some() {
+        let not_ready_reason = node.unready().await;
+        if not_ready_reason.is_none() && node.waits_to_begin().is_some() {
             return Some("it has no vote, because the cluster waits for more nodes");
         } else if ready::lacks_quorum(node.admin()) {
-            if stuck_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_TIMEOUT {
+            if no_quorum_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_TIMEOUT {
                 return Some("a quorum is missing");
             }
-        } else if let Some(why) = unready {
-            stuck_since = None;
+        } else if let Some(why) = not_ready_reason {
+            no_quorum_since = None;
             if Instant::now() >= next_report {
                 log::warn!("the service manager waits until this node is ready; {why}");
                 next_report = Instant::now() + REPORT_INTERVAL;

@@ -20,10 +20,10 @@ const PORT_ATTEMPTS_MAX: u16 = 100;
 ///
 /// For a directory in use, that command has `suggested_instance` and its addresses if one is given, and otherwise a new
 /// directory.
-pub(in crate::cli) fn report(
+pub(in crate::cli) fn in_use_message(
     data: Option<&Path>,
     addresses: &[(&str, SocketAddr)],
-    other: Option<(Instance, &[(&str, SocketAddr)])>,
+    suggested_instance: Option<(Instance, &[(&str, SocketAddr)])>,
 ) -> Option<String> {
     // `changes` holds the (flag, new value) pairs for the suggested command.
     let (mut text, mut changes) = (String::new(), Vec::new());
@@ -32,17 +32,18 @@ pub(in crate::cli) fn report(
     {
         let holder = holder.map_or("another process".to_owned(), |id| format!("process {id}"));
         text += &format!("  --data {} is in use by {holder}\n", data.display());
-        changes.push(match other {
+        changes.push(match suggested_instance {
             Some((instance, _)) => ("--instance", instance.to_string()),
             None => ("--data", free_directory(data).display().to_string()),
         });
     }
-    for (flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
+    for (flag, address) in addresses.iter().filter(|(flag, address)| is_taken(flag, *address)) {
         text += &format!("  {flag} {address} is in use\n");
     }
     // Find a free port for each address that the suggested command would find in use.
-    let addresses = other.map_or(addresses, |(_, theirs)| theirs);
-    for &(flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
+    let addresses =
+        suggested_instance.map_or(addresses, |(_, instance_addresses)| instance_addresses);
+    for &(flag, address) in addresses.iter().filter(|(flag, address)| is_taken(flag, *address)) {
         let ports =
             (1..=PORT_ATTEMPTS_MAX).filter_map(|step| address.port().checked_add(step * PORT_STEP));
         let mut others = ports.map(|port| SocketAddr::new(address.ip(), port));

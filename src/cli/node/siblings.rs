@@ -71,7 +71,7 @@ struct Sibling {
 }
 
 /// Returns the members recorded in a directory, including its own node, or `None` if it is unused.
-fn members(data: &Path) -> Option<BTreeSet<NodeId>> {
+fn recorded_members(data: &Path) -> Option<BTreeSet<NodeId>> {
     let others = ClusterRecord::read(data).into_iter().flat_map(|it| it.membership.members);
     stored::is_used(data).then(|| others.chain(examine_id(data)).collect())
 }
@@ -86,9 +86,11 @@ fn siblings(settings: &Settings) -> Vec<Sibling> {
     let sibling = |instance: Instance| {
         let directory = instance.directory(settings.first_directory());
         let record = Record::read(&directory).filter(|it| it.instance == instance.to_string())?;
-        let (own, theirs) = (settings.data_directory().and_then(members), members(&directory));
-        let is_related = settings.merge || are_related(own.as_ref(), theirs.as_ref());
-        let (is_running, is_used) = (lock_holder(&directory).is_some(), theirs.is_some());
+        let (own_members, their_members) =
+            (settings.data_directory().and_then(recorded_members), recorded_members(&directory));
+        let is_related =
+            settings.merge || are_related(own_members.as_ref(), their_members.as_ref());
+        let (is_running, is_used) = (lock_holder(&directory).is_some(), their_members.is_some());
         Some(Sibling {
             instance,
             record: record.relocated(&directory),
@@ -116,13 +118,13 @@ pub(super) fn check_related(settings: &Settings) -> Result<(), Exit> {
 }
 
 /// Returns an instance number to suggest: the lowest other one that is not running, and has no other cluster's data.
-pub(super) fn lowest_free(settings: &Settings) -> Option<Instance> {
-    let own = settings.data_directory().and_then(members);
-    let is_free = |it: &Instance| {
-        let directory = it.directory(settings.first_directory());
+pub(super) fn lowest_free_instance(settings: &Settings) -> Option<Instance> {
+    let own_members = settings.data_directory().and_then(recorded_members);
+    let is_free = |instance: &Instance| {
+        let directory = instance.directory(settings.first_directory());
         lock_holder(&directory).is_none()
-            && are_related(own.as_ref(), members(&directory).as_ref())
-            && default_address(*it).port() != settings.listen().port()
+            && are_related(own_members.as_ref(), recorded_members(&directory).as_ref())
+            && default_address(*instance).port() != settings.listen().port()
     };
     // In-memory instances write no files, so assume that the lower-numbered ones are running.
     let first =
@@ -131,7 +133,7 @@ pub(super) fn lowest_free(settings: &Settings) -> Option<Instance> {
 }
 
 /// The addresses of the related instances that are running.
-pub(in crate::cli) fn running(settings: &Settings) -> Vec<SocketAddr> {
+pub(in crate::cli) fn running_addresses(settings: &Settings) -> Vec<SocketAddr> {
     let running = siblings(settings).into_iter().filter(|it| it.is_running && it.is_related);
     running.map(|it| it.record.listen).collect()
 }
@@ -142,7 +144,7 @@ pub(in crate::cli) fn default_address(instance: Instance) -> SocketAddr {
 }
 
 /// Returns the secret and the shared settings of the lowest related instance.
-fn shared(settings: &Settings) -> Option<Settings> {
+fn settings_to_inherit(settings: &Settings) -> Option<Settings> {
     let data = settings.data_directory();
     // If this instance has data, do not inherit from an unused one, which has no cluster that the data could belong to.
     let is_source =
@@ -172,29 +174,31 @@ pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
 }
 
 /// Adds the running related instances as peers, and fills unset settings from theirs.
-pub(super) fn complete(settings: Settings) -> Settings {
+pub(super) fn add_peers_and_shared_settings(settings: Settings) -> Settings {
     let shared = shared(&settings).unwrap_or_default();
     // A node with a secret of its own may have joined another cluster.
     let mut settings = if settings.secret_file.is_none() { settings.or(shared) } else { settings };
-    let peer = |at: SocketAddr| Some(PeerAddress { host: at.ip().to_string(), port: at.port() });
-    settings.peer.extend(running(&settings).into_iter().map(peer));
+    let peer = |address: SocketAddr| {
+        Some(PeerAddress { host: address.ip().to_string(), port: address.port() })
+    };
+    settings.peer.extend(running_addresses(&settings).into_iter().map(peer));
     settings
 }
 
 /// Warns if a related instance runs without this node's secret, or has data but is stopped while this node is empty.
 fn warn_of_others(settings: &Settings) {
-    let all = Vec::from_iter(siblings(settings).into_iter().filter(|it| it.is_related));
+    let related = Vec::from_iter(siblings(settings).into_iter().filter(|it| it.is_related));
     let lacks_secret = |it: &&Sibling| it.is_running && it.record.secret_file.is_none();
     for Sibling { instance, .. } in
-        all.iter().filter(lacks_secret).filter(|_| settings.secret_file.is_some())
+        related.iter().filter(lacks_secret).filter(|_| settings.secret_file.is_some())
     {
         log::warn!(
             "instance {instance} runs without this node's secret: restart it, and it takes the secret"
         );
     }
     let is_empty = settings.data_directory().is_none_or(|it| !stored::is_used(it));
-    if let Some(Sibling { instance, .. }) = all.iter().find(|it| it.is_used && is_empty)
-        && all.iter().all(|it| !it.is_running)
+    if let Some(Sibling { instance, .. }) = related.iter().find(|it| it.is_used && is_empty)
+        && related.iter().all(|it| !it.is_running)
     {
         log::warn!(
             "this node is empty, and instance {instance} has data: start that one before you write here"
@@ -231,9 +235,10 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
             log::warn!("other instances in this folder may not find this node: {error}");
         }
     }
-    let is_dialled =
-        |at: &SocketAddr| settings.peer.iter().flatten().any(|it| it.to_string() == at.to_string());
-    for address in running(settings).iter().filter(|at| !is_dialled(at)) {
+    let is_dialled = |address: &SocketAddr| {
+        settings.peer.iter().flatten().any(|it| it.to_string() == address.to_string())
+    };
+    for address in running_addresses(settings).iter().filter(|address| !is_dialled(address)) {
         node.dial_host(&address.ip().to_string(), address.port());
     }
 }

@@ -32,8 +32,8 @@ pub(in crate::cli) fn client_config(
     ca_file: Option<&Path>,
     identity: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let origin = ca_file.map_or("the system's trust store".into(), Path::to_string_lossy);
-    let unusable = |why: &dyn std::fmt::Display| format!("{origin}: {why}");
+    let trust_source = ca_file.map_or("the system's trust store".into(), Path::to_string_lossy);
+    let unusable = |why: &dyn std::fmt::Display| format!("{trust_source}: {why}");
     let trusted = match ca_file {
         None => rustls_native_certs::load_native_certs().certs,
         Some(path) => {
@@ -46,14 +46,15 @@ pub(in crate::cli) fn client_config(
     roots.add_parsable_certificates(trusted.iter().cloned());
     #[allow(deprecated, reason = "the only constructor of the ring provider")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
-        .build()
-        .map_err(|_| unusable(&"found no PEM certificate to trust"))?;
+    let webpki_verifier =
+        WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+            .build()
+            .map_err(|_| unusable(&"found no PEM certificate to trust"))?;
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { chains, trusted }));
+        .with_custom_certificate_verifier(Arc::new(Verifier { webpki_verifier, trusted }));
     let Some((certificate, key)) = identity else { return Ok(config.with_no_client_auth().into()) };
     let chain = read_certificates("certificate", certificate).map_err(|why| why.to_string())?;
     let private = read_key(key).map_err(|why| why.to_string())?;
@@ -65,7 +66,7 @@ pub(in crate::cli) fn client_config(
 /// Accepts what webpki accepts, and an authority's certificate that is itself one of the trusted ones.
 #[derive(Debug)]
 struct Verifier {
-    chains: Arc<WebPkiServerVerifier>,
+    webpki_verifier: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
 }
 
@@ -78,7 +79,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.chains.verify_server_cert(certificate, intermediates, name, ocsp, now) {
+        match self.webpki_verifier.verify_server_cert(certificate, intermediates, name, ocsp, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(cause)))
                 if matches!(cause.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) => {}
             result => return result,
@@ -103,7 +104,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
+        self.webpki_verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -112,10 +113,10 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
+        self.webpki_verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.webpki_verifier.supported_verify_schemes()
     }
 }

@@ -449,14 +449,14 @@ deserialize_as_text!(PeerAddress);
 impl Settings {
     /// Fills unset flags from the `--config` file, and points `data` at this instance's directory.
     pub(super) fn with_config_file(self, config: Option<&Path>) -> Result<Self, Exit> {
-        let all = self.or(config.map(Self::read).transpose()?.unwrap_or_default());
-        Ok(match all.data_directory().filter(|_| all.instance() != Instance::FIRST) {
+        let merged = self.or(config.map(Self::read).transpose()?.unwrap_or_default());
+        Ok(match merged.data_directory().filter(|_| merged.instance() != Instance::FIRST) {
             Some(first) => {
                 let (data, first_data) =
-                    (Some(all.instance().directory(first)), Some(first.to_owned()));
-                Self { data, first_data, ..all }
+                    (Some(merged.instance().directory(first)), Some(first.to_owned()));
+                Self { data, first_data, ..merged }
             }
-            None => all,
+            None => merged,
         })
     }
 
@@ -551,51 +551,51 @@ impl Settings {
     }
 
     /// Fills each unset setting from `fallback`, such as the settings of a file.
-    pub(super) fn or(self, file: Self) -> Self {
+    pub(super) fn or(self, fallback: Self) -> Self {
         Self {
-            instance: self.instance.or(file.instance),
+            instance: self.instance.or(fallback.instance),
             first_data: self.first_data,
-            name: self.name.or(file.name),
-            cluster: self.cluster.or(file.cluster),
-            listen: self.listen.or(file.listen),
-            advertise: self.advertise.or(file.advertise),
-            resp: self.resp.or(file.resp),
-            http: self.http.or(file.http),
-            peer: if self.peer.is_empty() { file.peer } else { self.peer },
-            secret_file: self.secret_file.or(file.secret_file),
-            second_secret_file: self.second_secret_file.or(file.second_secret_file),
-            discovery: self.discovery.or(file.discovery),
-            data: self.data.or(file.data),
-            durability: self.durability.or(file.durability),
-            sync_interval: self.sync_interval.or(file.sync_interval),
-            salvage: self.salvage || file.salvage,
-            merge: self.merge || file.merge,
-            allow_faults: self.allow_faults || file.allow_faults,
-            max_memory: self.max_memory.or(file.max_memory),
-            backlog_size: self.backlog_size.or(file.backlog_size),
-            maxmemory_policy: self.maxmemory_policy.or(file.maxmemory_policy),
-            conditional_writes: self.conditional_writes.or(file.conditional_writes),
-            max_value: self.max_value.or(file.max_value),
-            max_clients: self.max_clients.or(file.max_clients),
-            threads: self.threads.or(file.threads),
-            consistency: self.consistency.or(file.consistency),
-            shards: self.shards.or(file.shards),
-            replicas: self.replicas.or(file.replicas),
-            voters: self.voters.or(file.voters),
-            clock: self.clock.or(file.clock),
-            wire_level: self.wire_level.or(file.wire_level),
-            strategy: self.strategy.or(file.strategy),
-            eager: self.eager.or(file.eager),
-            interval: self.interval.or(file.interval),
-            fanout: self.fanout.or(file.fanout),
-            requirepass_file: self.requirepass_file.or(file.requirepass_file),
-            tls_cert_file: self.tls_cert_file.or(file.tls_cert_file),
-            tls_key_file: self.tls_key_file.or(file.tls_key_file),
-            tls_ca_cert_file: self.tls_ca_cert_file.or(file.tls_ca_cert_file),
-            http_auth: self.http_auth.or(file.http_auth),
-            protected_mode: self.protected_mode.or(file.protected_mode),
-            profile: self.profile.or(file.profile),
-            ready_file: self.ready_file.or(file.ready_file),
+            name: self.name.or(fallback.name),
+            cluster: self.cluster.or(fallback.cluster),
+            listen: self.listen.or(fallback.listen),
+            advertise: self.advertise.or(fallback.advertise),
+            resp: self.resp.or(fallback.resp),
+            http: self.http.or(fallback.http),
+            peer: if self.peer.is_empty() { fallback.peer } else { self.peer },
+            secret_file: self.secret_file.or(fallback.secret_file),
+            second_secret_file: self.second_secret_file.or(fallback.second_secret_file),
+            discovery: self.discovery.or(fallback.discovery),
+            data: self.data.or(fallback.data),
+            durability: self.durability.or(fallback.durability),
+            sync_interval: self.sync_interval.or(fallback.sync_interval),
+            salvage: self.salvage || fallback.salvage,
+            merge: self.merge || fallback.merge,
+            allow_faults: self.allow_faults || fallback.allow_faults,
+            max_memory: self.max_memory.or(fallback.max_memory),
+            backlog_size: self.backlog_size.or(fallback.backlog_size),
+            maxmemory_policy: self.maxmemory_policy.or(fallback.maxmemory_policy),
+            conditional_writes: self.conditional_writes.or(fallback.conditional_writes),
+            max_value: self.max_value.or(fallback.max_value),
+            max_clients: self.max_clients.or(fallback.max_clients),
+            threads: self.threads.or(fallback.threads),
+            consistency: self.consistency.or(fallback.consistency),
+            shards: self.shards.or(fallback.shards),
+            replicas: self.replicas.or(fallback.replicas),
+            voters: self.voters.or(fallback.voters),
+            clock: self.clock.or(fallback.clock),
+            wire_level: self.wire_level.or(fallback.wire_level),
+            strategy: self.strategy.or(fallback.strategy),
+            eager: self.eager.or(fallback.eager),
+            interval: self.interval.or(fallback.interval),
+            fanout: self.fanout.or(fallback.fanout),
+            requirepass_file: self.requirepass_file.or(fallback.requirepass_file),
+            tls_cert_file: self.tls_cert_file.or(fallback.tls_cert_file),
+            tls_key_file: self.tls_key_file.or(fallback.tls_key_file),
+            tls_ca_cert_file: self.tls_ca_cert_file.or(fallback.tls_ca_cert_file),
+            http_auth: self.http_auth.or(fallback.http_auth),
+            protected_mode: self.protected_mode.or(fallback.protected_mode),
+            profile: self.profile.or(fallback.profile),
+            ready_file: self.ready_file.or(fallback.ready_file),
         }
     }
 }

@@ -36,10 +36,10 @@ impl FromStr for Listen {
         }
         let address = bind_address(text, PEER_PORT)?;
         let resolve = |name: &str| Some(bind_address(name, PEER_PORT).ok()?.ip());
-        let is_own = |(host, _): (String, u16)| {
+        let is_own_name = |(host, _): (String, u16)| {
             names_machine(&host, &machine_name(), |it| resolve(it) == Some(address.ip()))
         };
-        Ok(if address.ip().is_loopback() && host_and_port(text, PEER_PORT).is_ok_and(is_own) {
+        Ok(if address.ip().is_loopback() && host_and_port(text, PEER_PORT).is_ok_and(is_own_name) {
             Self::OwnName(address)
         } else {
             Self::Address(address)
@@ -51,12 +51,12 @@ impl FromStr for Listen {
 /// match, `is_same_address` must also confirm that `machine` resolves to the same address as `host`.
 fn names_machine(host: &str, machine: &str, is_same_address: impl Fn(&str) -> bool) -> bool {
     let [host, machine] = [host, machine].map(|it| it.trim_end_matches('.').to_lowercase());
-    let first = machine.split('.').next().unwrap_or_default();
+    let first_label = machine.split('.').next().unwrap_or_default();
     if host.split('.').any(|it| it == "localhost") || host.parse::<IpAddr>().is_ok() {
         return false;
     }
     host == machine
-        || host == first
+        || host == first_label
         || host.split('.').next() == Some(first) && is_same_address(&machine)
 }
 
@@ -104,12 +104,12 @@ pub(in crate::cli) fn duration(text: &str) -> Result<Duration, humantime::Durati
 }
 
 /// Resolves an address to listen on. IPv4 is preferred, because clients default to 127.0.0.1.
-pub(in crate::cli) fn bind_address(text: &str, default: u16) -> Result<SocketAddr, String> {
+pub(in crate::cli) fn bind_address(text: &str, default_port: u16) -> Result<SocketAddr, String> {
     // Parsing the whole address first keeps an IPv6 scope id.
     if let Ok(address) = text.trim().parse() {
         return Ok(address);
     }
-    let (host, port) = host_and_port(text, default)?;
+    let (host, port) = host_and_port(text, default_port)?;
     let found = (host.as_str(), port).to_socket_addrs().into_iter().flatten();
     found
         .min_by_key(SocketAddr::is_ipv6)
