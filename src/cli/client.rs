@@ -105,7 +105,7 @@ impl Endpoint {
     }
 
     fn port(&self) -> u16 {
-        self.address.port.unwrap_or(self.instance.get().port(HTTP_PORT, HTTP_PORT))
+        self.address.port.unwrap_or(self.instance.get().default_port(HTTP_PORT))
     }
 
     /// Returns the advice to print if nothing listens at the address. `flag` is the command's flag for that address.
@@ -128,11 +128,11 @@ impl Endpoint {
     pub(super) fn flags(&self) -> Vec<String> {
         let (mut flags, address) = (Vec::new(), self.to_string());
         let is_default = address == text::address(DEFAULT_ADDRESS, HTTP_PORT);
-        if !is_default
-            || [ADDRESS_VARIABLE, "QUORUMOR_INSTANCE"]
-                .iter()
-                .any(|it| std::env::var_os(it).is_some())
-        {
+        // A variable in the environment could select another node, so even the default address is then spelled out.
+        let has_variable = [ADDRESS_VARIABLE, "QUORUMOR_INSTANCE"]
+            .iter()
+            .any(|variable| std::env::var_os(variable).is_some());
+        if !is_default || has_variable {
             flags.push(format!("--http {}", quoted(&address)));
         }
         if let Some(file) = &self.credentials.password_file {
@@ -240,9 +240,12 @@ impl FromStr for HttpAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parse = |default| parse::host_and_port(parse::without_url(text), default);
-        let (host, port) = parse(HTTP_PORT)?;
-        Ok(Self { host, port: (parse(0)?.1 == port).then_some(port) })
+        let parse_with =
+            |default_port| parse::host_and_port(parse::without_url(text), default_port);
+        let (host, port) = parse_with(HTTP_PORT)?;
+        // The text names a port if a different default gives the same result.
+        let (_, port_with_other_default) = parse_with(0)?;
+        Ok(Self { host, port: (port_with_other_default == port).then_some(port) })
     }
 }
 

@@ -218,7 +218,7 @@ impl CompareArgs {
         let config = CompareConfig {
             consistency: self.consistency.clone(),
             strategies: self.strategies.clone().unwrap_or_else(default_strategies),
-            links: self.links()?,
+            links: self.profiles_with_sizes()?,
             writes: self.writes.unwrap_or(defaults.writes),
             rate: self.rate.unwrap_or(defaults.rate),
             arrivals: if self.even { Arrivals::Even } else { Arrivals::Poisson },
@@ -369,12 +369,10 @@ pub async fn run(args: CompareArgs) -> Exit {
 /// Like `run`, but with all flags, including those that the released `CompareArgs` lacks (`Options::more`). Dispatches
 /// to the kind of comparison that the flags ask for.
 pub(super) async fn run_with(given: Options) -> Exit {
-    given
-        .lists
-        .ambiguous
-        .iter()
-        .chain(&named::argument_order_hint(&given))
-        .for_each(|it| eprintln!("{it}"));
+    let order_hint = named::argument_order_hint(&given);
+    for warning in given.lists.ambiguity_warnings.iter().chain(&order_hint) {
+        eprintln!("{warning}");
+    }
     if let Err(reason) = attach::check(&given) {
         return Exit::Usage.because(reason);
     }
@@ -400,20 +398,25 @@ fn check_outputs(options: &Options) -> Result<(), String> {
     export.map_or(Ok(()), std::fs::create_dir_all).map_err(export_failed)?;
     let mut files = options.outputs().filter(|path| !is_dash(path));
     let writable = files.try_for_each(|path| {
-        created.extend(path.symlink_metadata().is_err().then_some(path));
+        let is_new = path.symlink_metadata().is_err();
+        created.extend(is_new.then_some(path));
         let opened = File::options().append(true).create(true).open(path);
         opened.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))
     });
-    let others = || [&args.json, &args.csv, &args.baseline].into_iter().flatten();
-    let shared = options.more.html.as_ref().filter(|html| others().any(|it| same_file(it, html)));
-    let tables = || export.iter().flat_map(|it| Export::TABLES.map(|name| it.join(name)));
-    let exported = options.outputs().find(|path| tables().any(|it| same_file(&it, path)));
+    // Look for clashes before the new files are removed, because `same_file` can resolve only existing paths.
+    let other_files = || [&args.json, &args.csv, &args.baseline].into_iter().flatten();
+    let clashing_html =
+        options.more.html.as_ref().filter(|html| other_files().any(|file| same_file(file, html)));
+    let export_tables =
+        || export.iter().flat_map(|directory| Export::TABLES.map(|name| directory.join(name)));
+    let clashing_with_export =
+        options.outputs().find(|path| export_tables().any(|table| same_file(&table, path)));
     // Ignore errors, because a file may not have been created.
     created.into_iter().for_each(|path| drop(std::fs::remove_file(path)));
-    if let Some(path) = exported {
+    if let Some(path) = clashing_with_export {
         return Err(format!("--export also writes {}: choose another file", path.display()));
     }
-    writable.and(shared.map_or(Ok(()), |html| {
+    writable.and(clashing_html.map_or(Ok(()), |html| {
         Err(format!("--html {} is also used by another flag: choose another file", html.display()))
     }))
 }

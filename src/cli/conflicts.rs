@@ -18,6 +18,12 @@ use crate::text::{counted, printable, quoted_start};
 /// How much of a key, field or value is shown without `--json`.
 const SHOWN_BYTES_MAX: usize = 100;
 
+/// The widest that the column of commands is padded. Longer commands overflow it.
+const COMMAND_COLUMN_CHARS_MAX: usize = 40;
+
+/// Expiry times from this Unix time on are not shown as dates, because `humantime` cannot format a year after 9999.
+const DATE_MILLIS_MAX: u64 = 250_000_000_000_000;
+
 /// The time and size limits of the response: enough for the complete values of many members over a slow link.
 const TIME_MAX: Duration = Duration::from_secs(600);
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
@@ -104,11 +110,14 @@ pub(super) async fn run(args: ConflictsArgs) -> Exit {
         Err(error) => return error.report(&args.peer.http),
     };
     let ConflictsResponse { conflicts, dropped, unanswered } = response;
-    let printed = match (args.json, args.clear, unanswered.is_empty()) {
-        (true, ..) => print(&String::from_utf8_lossy(&json)),
-        (_, true, true) => print("The records are dropped.\n"),
-        (_, true, false) => print("The records are dropped at the members that answer.\n"),
-        _ => print(&format_conflicts(conflicts, dropped)),
+    let printed = if args.json {
+        print(&String::from_utf8_lossy(&json))
+    } else if !args.clear {
+        print(&format_conflicts(conflicts, dropped))
+    } else if unanswered.is_empty() {
+        print("The records are dropped.\n")
+    } else {
+        print("The records are dropped at the members that answer.\n")
     };
     let lines = unanswered.iter().map(|it| format!("\n  {}: {}", printable(&it.name), it.error));
     let effect = if args.clear { "keep their records" } else { "may have other records" };
@@ -146,7 +155,7 @@ fn format_conflicts(conflicts: Vec<Conflict>, dropped: u64) -> String {
             _ => "",
         };
         let [won, lost] = [&winner, &loser].map(ConflictSide::command);
-        let width = won.chars().count().max(lost.chars().count()).min(40);
+        let width = won.chars().count().max(lost.chars().count()).min(COMMAND_COLUMN_CHARS_MAX);
         let note = match loser.change.as_str() {
             "incrby" => {
                 "\n        That is all that this node had added, also before the conflict: do not add it again."
@@ -176,8 +185,8 @@ impl ConflictSide {
     fn command(&self) -> String {
         let expiry_time = |value: &Exact| {
             let Exact::Text(milliseconds) = value else { return None };
-            // `humantime` cannot format a time after the year 9999.
-            let milliseconds = milliseconds.parse().ok().filter(|it| *it < 250_000_000_000_000)?;
+            let milliseconds =
+                milliseconds.parse().ok().filter(|millis| *millis < DATE_MILLIS_MAX)?;
             Some(humantime::format_rfc3339_seconds(
                 UNIX_EPOCH + Duration::from_millis(milliseconds),
             ))

@@ -307,7 +307,14 @@ async fn start_cluster(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
 fn open_resp(node: &Node, port: u16, tls: Option<&Tls>) -> Result<RespListener, OpenError> {
     let open = |port| {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        RespListener::open_with(node.clone(), address, RespSettings::default(), tls.cloned(), 1)
+        let threads = 1;
+        RespListener::open_with(
+            node.clone(),
+            address,
+            RespSettings::default(),
+            tls.cloned(),
+            threads,
+        )
     };
     open(port).or_else(|_| open(0))
 }

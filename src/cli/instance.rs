@@ -39,6 +39,11 @@ impl Instance {
         (1..=INSTANCES_MAX).map(Self)
     }
 
+    /// Returns this instance's default port, given that of the first instance.
+    pub(super) fn default_port(self, first_port: u16) -> u16 {
+        self.port(first_port, first_port)
+    }
+
     /// Offsets `port` for this instance if it is the `default`. Any other port was chosen by the user and is kept.
     pub(super) fn port(self, port: u16, default: u16) -> u16 {
         if port == default { port + PORT_STEP * u16::from(self.0 - 1) } else { port }

@@ -187,7 +187,7 @@ async fn serve_invitation(
     lifetime: Duration,
     endpoint: Option<&Endpoint>,
 ) -> Result<(usize, Option<(Exit, String)>), Exit> {
-    let terms = terms(member)?;
+    let payload = encode_payload(member)?;
     let code = Code::generate().map_err(|error| Exit::Failed.because(error))?;
     let invitation = open_invitation(member.listen, code, lifetime, endpoint).await.map_err(|error| {
         Exit::Failed.because(format!(
@@ -234,8 +234,9 @@ async fn open_invitation(
     lifetime: Duration,
     endpoint: Option<&Endpoint>,
 ) -> io::Result<Invitation> {
-    let is_taken =
-        |it: &io::Result<_>| it.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::AddrInUse);
+    let is_taken = |result: &io::Result<_>| {
+        result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+    };
     let mut opened = Invitation::open(address, code, lifetime).await;
     if let Some(endpoint) = endpoint.filter(|_| is_taken(&opened))
         && fetch(endpoint, Method::POST, "/invitation", Duration::ZERO)

@@ -124,7 +124,7 @@ async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit>
         likely_addresses
             .extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
     }
-    let lan = browses.then(|| settings.listen_with(true));
+    let lan = browses.then(|| settings.listen_with_secret());
     let failures = match joined::redeem(code, &name, likely_addresses, addresses, lan).await {
         Ok(admission) => return Ok(admission),
         Err(error @ JoinError::WrongCode) => return Err(Exit::Refused.because(error)),
@@ -133,7 +133,8 @@ async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit>
         Err(JoinError::NoInviter(failures)) => failures,
     };
     let mut text = failures.explain("`quorumor invite`", "--peer");
-    if browses && failures.0.keys().all(|it| it.ip().is_loopback()) {
+    let has_only_local_attempts = failures.0.keys().all(|address| address.ip().is_loopback());
+    if browses && has_only_local_attempts {
         text += "\nmDNS found no node on the LAN. Without multicast, pass the --peer that the inviter prints.";
     }
     Err(Exit::Unreachable.because(text))

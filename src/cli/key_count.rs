@@ -26,10 +26,12 @@ impl KeyCount {
     /// block.
     pub(super) fn with_records(mut self, records: &[u8]) -> Option<Self> {
         let (mut cells, now) = (restore::cells(records).ok()?, moment().wall);
-        cells.retain(|it| !it.0.cell.key.is_internal());
-        for key in cells.chunk_by(|a, b| a.0.cell.key == b.0.cell.key) {
+        cells.retain(|BackedUp(kept)| !kept.cell.key.is_internal());
+        for key_cells in
+            cells.chunk_by(|BackedUp(one), BackedUp(next)| one.cell.key == next.cell.key)
+        {
             let (mut has_value, mut has_expired) = (false, false);
-            for BackedUp(kept) in key {
+            for BackedUp(kept) in key_cells {
                 let Some(value) = kept.cell.content.value() else { continue };
                 self.values += 1;
                 match Role::of(&kept.cell.field) {

@@ -13,7 +13,10 @@ use crate::system::advice::quoted;
 use crate::text::printable;
 
 pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) -> Exit {
-    if save.is_some_and(|it| !it.extension().is_some_and(|it| it.eq_ignore_ascii_case("toml"))) {
+    let is_toml = |path: &Path| {
+        path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
+    };
+    if save.is_some_and(|path| !is_toml(path)) {
         return Exit::Usage.because("the name of a profile ends in .toml: pass --save ours.toml");
     }
     let network = match measure(endpoint, "--http").await {

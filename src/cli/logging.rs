@@ -52,7 +52,10 @@ impl Log for DedupLogger {
     fn log(&self, record: &Record<'_>) {
         if record.level() <= Level::Info && self.logger.matches(record) {
             let (line, mut last) = (record.args().to_string(), self.last.lock());
-            if last.as_ref().is_some_and(|(at, last)| *last == line && at.elapsed() < REPEAT_TIME) {
+            let is_repeat = last.as_ref().is_some_and(|(printed_at, previous)| {
+                *previous == line && printed_at.elapsed() < REPEAT_TIME
+            });
+            if is_repeat {
                 return;
             }
             *last = Some((Instant::now(), line));

@@ -236,7 +236,8 @@ pub fn main() -> ExitCode {
     if matches!(command, Command::Dev(_) | Command::Facetwit(_) | Command::Node(_)) {
         terminal::detach();
     }
-    logging::start(default_log_filter, matches!(command, Command::Dev(_) | Command::Facetwit(_)));
+    let has_many_peers = matches!(command, Command::Dev(_) | Command::Facetwit(_));
+    logging::start(default_log_filter, has_many_peers);
     // One thread runs all tasks: handing work from one thread to another costs more than the work.
     let one_thread = async_global_executor::GlobalExecutorConfig::default()
         .with_min_threads(1)

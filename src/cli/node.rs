@@ -125,7 +125,8 @@ pub async fn run(args: NodeArgs) -> Exit {
     disable_purge_delay_if_low_memory(serving.node.config().memory_bytes_max);
     siblings::announce(&serving.node, &settings);
     // Keep running even if the banner cannot be printed.
-    print(&banner::text(&serving, &settings, &start_context, last_directory::replace(&settings)));
+    let previous_directory = last_directory::replace_record(&settings);
+    print(&banner::text(&serving, &settings, &start_context, previous_directory));
     // Flush first, because scripts read the banner as soon as the ready file exists.
     crate::task::spawn_blocking(super::terminal::flush).await;
     if let Some(path) = &settings.ready_file
@@ -189,10 +190,9 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     if args.join.is_none() {
         siblings::copy_secret(&settings)?;
     }
-    let prints_join_code = args.create && stored::create(&settings, "")?;
-    let settings = siblings::complete(
-        join::resolve_settings(settings, args.join, JoiningProgram::Node).await?,
-    );
+    let prints_join_code = args.create && stored::create(&settings, stored::NO_HEADING)?;
+    let settings = join::resolve_settings(settings, args.join, JoiningProgram::Node).await?;
+    let settings = siblings::add_peers_and_shared_settings(settings);
     siblings::check_related(&settings)?;
     // A member that is started without its secret would run alone, so refuse that unless `--listen` names a host
     // explicitly. An in-memory node with any `--listen` is a throwaway node, which only gets a warning in its banner.
@@ -226,12 +226,16 @@ fn check_free(settings: &Settings, has_create_flag: bool, has_join_flag: bool) -
             && settings.secret_file.as_deref().is_none_or(|file| Secret::read(file).is_ok())
             && problems(settings).next().is_none()
     };
-    let instance = siblings::lowest_free(settings).filter(|_| is_locked);
+    // If a running node has the directory, suggest the lowest free `--instance`.
+    let instance = siblings::lowest_free_instance(settings).filter(|_| is_locked);
     let instance_addresses = addresses(&Settings { instance, ..settings.clone() });
-    let other = instance.map(|it| (it, &instance_addresses[..]));
-    match occupied::report(data, &addresses(settings), other).filter(|_| is_valid()) {
-        None => Ok(()),
-        Some(report) if is_locked || (has_secret && !has_create_flag) || !settings.peer.is_empty() => Err(Exit::Failed.because(report)),
+    let suggested_instance = instance.map(|instance| (instance, &instance_addresses[..]));
+    // A node that has neither a cluster nor peers is probably meant to join the node that holds its ports. It then gets
+    // a further hint, unless the report suggests an instance already.
+    let has_cluster_or_peers = (has_secret && !has_create_flag) || !settings.peer.is_empty();
+    match occupied::in_use_message(data, &addresses(settings), suggested_instance).filter(|_| is_valid()) {
+    None => Ok(()),
+    Some(report) if is_locked || has_cluster_or_peers => Err(Exit::Failed.because(report)),
         Some(report) if data.is_none() => Err(Exit::Failed.because(format!(
             "{report}\nFor another member of that node's cluster, add --peer 127.0.0.1:{}",
             settings.listen().port()

@@ -140,7 +140,7 @@ async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
     let mut stdout = BufWriter::new(io::stdout());
     let (mut buffer, mut count) = (BytesMut::new(), 0);
     while let Some(json) = next_line(&mut body, &mut buffer).await? {
-        let line = if args.json { Some(json) } else { line(&json)?.map(Bytes::from) };
+        let line = if args.json { Some(json) } else { format_orphan(&json)?.map(Bytes::from) };
         let Some(line) = line else { continue };
         count += 1;
         if let Err(error) = stdout.write_all(&line) {
@@ -186,9 +186,10 @@ fn format_orphan(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
     }
     let orphan: Value = serde_json::from_slice(json)?;
     let text = |name: &str| orphan.get(name).and_then(Value::as_str).unwrap_or("?");
-    let quoted = |name: &str| orphan.get(name).and_then(quoted).map(|text| format!(" {text}"));
+    let argument = |name: &str| orphan.get(name).and_then(quoted).map(|text| format!(" {text}"));
     let [key, field, value] =
-        ["key", "field", "value"].map(|name| quoted(name).unwrap_or_default());
+        ["key", "field", "value"].map(|name| argument(name).unwrap_or_default());
+    // `adopted` says that the log has applied the write since it was set aside.
     let adopted = orphan.get("adopted").and_then(Value::as_bool) == Some(true);
     let state = if adopted { "reapplied" } else { "not applied" };
     // A node of 0.6.0 sends only the exact stamp.
@@ -199,19 +200,18 @@ fn format_orphan(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
 
 /// Quotes a key or value. A long one is truncated and followed by its full size.
 fn quoted(value: &Value) -> Option<String> {
-    let (text, bytes) = match value {
+    let (text, shown_bytes, total_bytes) = match value {
         Value::String(text) => {
             let shown: String = text.chars().take(SHOWN_CHARS_MAX).collect();
-            (format!("{shown:?}"), (shown.len(), text.len()))
+            (format!("{shown:?}"), shown.len(), text.len())
         }
         _ => {
             let bytes = BASE64.decode(value.get("base64")?.as_str()?.as_bytes()).ok()?;
             let shown = bytes.get(..SHOWN_CHARS_MAX).unwrap_or(&bytes);
-            (format!("\"{}\"", shown.escape_ascii()), (shown.len(), bytes.len()))
+            (format!("\"{}\"", shown.escape_ascii()), shown.len(), bytes.len())
         }
     };
-    let (shown, all) = bytes;
-    Some(if shown < all { format!("{text}… ({all} bytes)") } else { text })
+    Some(if shown_bytes < total_bytes { format!("{text}… ({total_bytes} bytes)") } else { text })
 }
 
 #[cfg(test)]

@@ -72,7 +72,7 @@ pub(super) fn run(args: &ReportArgs) -> Exit {
 
 /// Returns the HTML page and the text for the terminal.
 fn render(args: &ReportArgs) -> Result<(String, String), String> {
-    let columns = columns(std::io::stdout()).unwrap_or(COLUMNS_DEFAULT);
+    let columns = terminal_columns(std::io::stdout()).unwrap_or(COLUMNS_DEFAULT);
     let mut comparisons = Vec::new();
     for path in args.inputs() {
         let unreadable = |error| format!("cannot read {}: {error}", path.display());
@@ -104,7 +104,7 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
         [a, b] => {
             format!("{}\nA: {}\nB: {}", Ratios::new(&a.rows, &b.rows).text(), text(a), text(b))
         }
-        one => one.iter().map(text).collect(),
+        single => single.iter().map(text).collect(),
     };
     Ok((html::render(&comparisons), text))
 }

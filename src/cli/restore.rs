@@ -171,7 +171,7 @@ fn create_directory(args: &RestoreArgs, data: &Path) -> Exit {
     if let Err(exit) = occupied::check_owner(data) {
         return exit;
     }
-    let (source, length) = match source(&args.file) {
+    let (source, length) = match open_backup(&args.file) {
         Ok(opened) => opened,
         Err(error) => return report_unreadable(&args.file, &error),
     };

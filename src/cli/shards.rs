@@ -182,7 +182,7 @@ fn shard_row(shard: &ShardStatus, is_forming: bool) -> [String; 5] {
 }
 
 /// Formats a replica's name, with a `*` for the primary, and its state unless it is simply serving.
-fn replica(replica: &ReplicaStatus, shard: &ShardStatus) -> String {
+fn replica_text(replica: &ReplicaStatus, shard: &ShardStatus) -> String {
     let primary = if shard.primary.as_ref() == Some(&replica.node) { "*" } else { "" };
     let state = match (replica.role, replica.percent) {
         (ReplicaRole::Serving, _) if !replica.up => " (down)".to_owned(),

@@ -21,6 +21,9 @@ use crate::api::http::WITHIN_MAX;
 use crate::lab::format::wrapped;
 use crate::text::{counted, printable, short_id};
 
+/// A link's packet loss is shown from this fraction on.
+const LOSS_SHOWN_MIN: f64 = 0.01;
+
 /// Shows the status of a running node.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
@@ -215,7 +218,7 @@ fn peer_text(status: &Value, peer: &Value) -> String {
     let relay = relayed.find(|it| it["node"] == peer["node"]).and_then(|it| it["through"].as_str());
     let via = relay.map(|name| format!(" through {}", printable(name))).unwrap_or_default();
     let label = format!("  {:<12} {:<21} ", text("name"), text("address"));
-    let loss = status["packet_loss"][text("node")].as_f64().filter(|it| *it >= 0.01);
+    let loss = status["packet_loss"][text("node")].as_f64().filter(|loss| *loss >= LOSS_SHOWN_MIN);
     let loss = loss.map(|it| format!(", {:.0}% of packets lost", 100.0 * it)).unwrap_or_default();
     let state = format!("round trip {round_trip:.2} ms{via}{loss}{behind}{resyncing}");
     match label.chars().count() + state.chars().count() {

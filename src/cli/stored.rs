@@ -19,6 +19,9 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::storage::{Directory, lock_holder};
 use crate::{system, task};
 
+/// For `create`, if the stored settings need no comment at their start.
+pub(super) const NO_HEADING: &str = "";
+
 /// How often a merging node checks whether it has linked with its new cluster.
 const MERGE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 

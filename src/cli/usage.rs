@@ -6,6 +6,7 @@
 
 use std::ffi::OsString;
 
+use super::Exit;
 use super::keys::WAIT_DEFAULT;
 
 /// Returns the program's arguments, with the digit groups after `--join` merged into one, and the default time added to
@@ -68,7 +69,11 @@ pub(super) fn exit(error: &clap::Error) -> ! {
     // keys and values, exit with an error instead, so that this is not mistaken for a successful write.
     let args = arguments();
     let takes_data = ["set", "get", "del", "keys", "watch", "call"].map(OsString::from);
-    let is_plain_help = matches!(&args[..], [_, _, argument] if ["-h", "--help", "-V", "--version"].iter().any(|it| argument == it));
+    let is_help_flag = |argument: &OsString| {
+        ["-h", "--help", "-V", "--version"].iter().any(|flag| argument == flag)
+    };
+    let is_plain_help =
+        matches!(&args[..], [_program, _command, argument] if is_help_flag(argument));
     if error.exit_code() == 0
         && !is_plain_help
         && args.get(1).is_some_and(|it| takes_data.contains(it))
@@ -76,7 +81,7 @@ pub(super) fn exit(error: &clap::Error) -> ! {
         eprintln!(
             "{error}\nquorumor: nothing was sent; put -- before a key or value that starts with -"
         );
-        std::process::exit(2);
+        std::process::exit(Exit::Usage as i32);
     }
     let text = without_passwords(error.to_string());
     if text == error.to_string() {

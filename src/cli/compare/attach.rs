@@ -24,7 +24,8 @@ use crate::server::rpc::{Request, Responses};
 /// Sends the lab's requests through the coordinator's HTTP API.
 impl Relay for Endpoint {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
-        let within = requests.iter().map(|it| it.1.time_limit()).max().unwrap_or_default();
+        let within =
+            requests.iter().map(|(_, request)| request.time_limit()).max().unwrap_or_default();
         let body = msgpack::encode(&requests);
         match client::post(self, "/probe", body.into(), within).await {
             Ok(bytes) => msgpack::decode(&bytes)

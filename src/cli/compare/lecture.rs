@@ -51,10 +51,14 @@ pub(super) async fn run(options: &Options) -> Exit {
             Ok(network) => lecture.network = Some(network),
             Err((exit, error)) => return exit.because(error),
         }
-        let is_strong = attach::status(endpoint, "--attach")
+        let is_strong = attach::fetch_status(endpoint, "--attach")
             .await
-            .is_ok_and(|it| it["consistency"] == "strong");
-        if is_strong && !options.lists.arguments.iter().any(|it| asks_for_eventual(&it.1)) {
+            .is_ok_and(|status| status["consistency"] == "strong");
+        // Strong mode does not gossip its writes, so `gossip` runs only if the user has allowed a switch to eventual
+        // mode.
+        if is_strong
+            && !options.lists.arguments.iter().any(|(_, argument)| asks_for_eventual(argument))
+        {
             left_out.extend(questions.extract_if(.., |it| it.name == "gossip"));
             lecture.notes.push(format!("Left out: gossip, as {}.", AttachError::NoGossip));
         }
@@ -95,9 +99,9 @@ pub(super) async fn run(options: &Options) -> Exit {
 
 /// Rejects the flags that do not apply to all questions, and invalid values and outputs, before any question runs.
 fn check(options: &Options) -> Result<(), String> {
-    let known =
-        [&FLAGS[..], &ATTACHED_FLAGS[..options.endpoint().map_or(1, |_| ATTACHED_FLAGS.len())]]
-            .concat();
+    let attached_flags =
+        if options.endpoint().is_some() { &ATTACHED_FLAGS[..] } else { &ATTACHED_FLAGS[..1] };
+    let known = [&FLAGS[..], attached_flags].concat();
     if let Some(flag) = options.flags().find(|it| !known.contains(it)) {
         let flags = known.join(", --");
         return Err(format!("lecture takes only --{flags}. Use --{flag} with a single question"));
@@ -119,7 +123,10 @@ async fn run_question(question: &Question, given: &Options) -> Result<(String, b
     let options = named::with_defaults(question, &given)?;
     if question.is_peak() {
         let report = peak::measure(&options).await?;
-        return report.error.clone().map_or(Ok((json_text(&report), report.has_converged())), Err);
+        return match report.error.clone() {
+            Some(error) => Err(error),
+            None => Ok((json_text(&report), report.has_converged())),
+        };
     }
     match load::measure(&options).await {
         Ok((report, None)) => Ok((report.json(), report.outcome() == Outcome::Ok)),

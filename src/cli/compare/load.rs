@@ -69,8 +69,10 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
     // Move the runs' remaining per-write traces into `--export`, or drop them without it.
     let exported = measured.runs.iter_mut().try_for_each(|run| Export::take(export.as_mut(), run));
     let report = Report::of(&plan.config, measured, &args.fail_if, baseline.as_ref());
-    let exported = exported.and(export.map_or(Ok(()), |it| it.finish(&Comparison::of(&report))));
-    Ok((report, failed.or(exported.err().map(|it| (Exit::Failed, export_failed(it))))))
+    let exported =
+        exported.and(export.map_or(Ok(()), |export| export.finish(&Comparison::of(&report))));
+    let export_failure = exported.err().map(|error| (Exit::Failed, export_failed(error)));
+    Ok((report, failed.or(export_failure)))
 }
 
 fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {

@@ -21,10 +21,13 @@ pub(super) fn with_defaults(
     user_options: &Options,
 ) -> Result<Options, String> {
     let given = Vec::from_iter(user_options.flags());
-    let is_unset = |flag: &&str| flag[2..].split('=').next().is_none_or(|it| !given.contains(&it));
+    // A default has the form `--name` or `--name=value`.
+    let is_unset = |default: &&str| {
+        default["--".len()..].split('=').next().is_none_or(|name| !given.contains(&name))
+    };
     let defaults = question.defaults(user_options.endpoint().is_some()).split(' ').filter(is_unset);
-    let arguments =
-        user_options.lists.arguments.iter().map(|it| it.1.clone()).chain(defaults.map(Into::into));
+    let user_arguments = user_options.lists.arguments.iter().map(|(_, argument)| argument.clone());
+    let arguments = user_arguments.chain(defaults.map(Into::into));
     let parser = Options::augment_args(Command::new("compare").no_binary_name(true));
     let parsed =
         parser.try_get_matches_from(arguments).and_then(|it| Options::from_arg_matches(&it));
@@ -46,7 +49,9 @@ pub(super) fn with_defaults(
 pub(super) fn argument_order_hint(options: &Options) -> Option<String> {
     let mut names = LECTURE.iter().map(|it| it.name).chain([lecture::KIND]);
     let arguments = &options.lists.arguments;
-    let name = names.find(|name| arguments.iter().any(|it| it.1 == *format!("--attach={name}")))?;
+    let name = names.find(|name| {
+        arguments.iter().any(|(_, argument)| *argument == *format!("--attach={name}"))
+    })?;
     Some(format!(
         "--attach takes {name} as a host. A question comes first: quorumor compare {name} --attach"
     ))

@@ -212,7 +212,7 @@ pub(super) struct ExtraCompareFlags {
 
     /// Who fails: a number of random nodes as the load begins, or NODE@START[+LENGTH]. Each value is a row, as in
     /// 0,2,primary@1s,n3@500ms+2s.
-    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = down)]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_down)]
     pub(super) down: Vec<Down>,
 
     /// Numbers of voters in strong mode, such as 3,5,7. Without --nodes every node votes, and without --down more and
@@ -331,7 +331,7 @@ impl Options {
 
     /// The names of the flags on the command line.
     pub(super) fn flags(&self) -> impl Iterator<Item = &str> {
-        self.lists.arguments.iter().map(|it| it.0.as_str())
+        self.lists.arguments.iter().map(|(name, _)| name.as_str())
     }
 
     /// The node to attach to, if any.

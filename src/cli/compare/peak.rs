@@ -52,6 +52,7 @@ const NODES_MAX: usize = 32;
 const DATA_BYTES_MAX: u64 = 1_000_000_000;
 
 /// Clients repeat a prepared sequence of requests. Its length is this many per key, within the two bounds.
+const SEQUENCE_REQUESTS_PER_KEY: usize = 100;
 const SEQUENCE_REQUESTS_MIN: usize = 5_000;
 const SEQUENCE_REQUESTS_MAX: usize = 100_000;
 
@@ -125,7 +126,8 @@ impl Plan {
             more.shards,
             more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT)),
         )?;
-        if let Some(replicas) = more.replicas.filter(|copies| sizes.iter().all(|it| it < copies)) {
+        let exceeds_all_sizes = |replicas: &usize| sizes.iter().all(|nodes| nodes < replicas);
+        if let Some(replicas) = more.replicas.filter(exceeds_all_sizes) {
             return Err(format!("--replicas {replicas} needs as many nodes: raise --nodes"));
         }
 
@@ -161,9 +163,10 @@ impl Plan {
             layout.map(|it| format!(" --shards {} --replicas {}", it.shards(), it.replicas())),
         );
         command.extend(args.quick.then_some(" --quick"));
-        let requests = (100 * keys).clamp(SEQUENCE_REQUESTS_MIN, SEQUENCE_REQUESTS_MAX);
+        let requests =
+            (SEQUENCE_REQUESTS_PER_KEY * keys).clamp(SEQUENCE_REQUESTS_MIN, SEQUENCE_REQUESTS_MAX);
         let load = Load { keys, value_bytes, requests, seed, duration, deadline };
-        Ok(Self { notes: notes(&setups), setups, load, runs, command })
+        Ok(Self { notes: report_notes(&setups), setups, load, runs, command })
     }
 
     /// Executes the first run of every setup before any second run. After an error, `report` has the finished runs.
@@ -199,9 +202,10 @@ impl Plan {
 
 /// Returns the caveats for the report. Its *projection* extrapolates the measured rate to cores that are not shared.
 fn report_notes(setups: &[Setup]) -> Vec<String> {
-    let locks =
-        |it: &Setup| it.workload.read_share() < 1.0 || it.consistency == Consistency::Strong;
-    let serial = setups.iter().any(|it| it.threads > 1 && locks(it)).then_some(
+    let takes_shard_lock = |setup: &Setup| {
+        setup.workload.read_share() < 1.0 || setup.consistency == Consistency::Strong
+    };
+    let lock_note = setups.iter().any(|setup| setup.threads > 1 && takes_shard_lock(setup)).then_some(
         "Threads take turns at a shard for writes and in strong mode. The projection leaves out that wait, so it is an \
          upper bound.",
     );

@@ -83,7 +83,7 @@ impl Plan {
         let mut axes = requested_axes(options)?;
         let stores = more.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
         check_lists(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
-        let mut config = config(&options.args, &axes).map_err(|error| error.to_string())?;
+        let mut config = build_config(&options.args, &axes).map_err(|error| error.to_string())?;
         apply_profile_defaults(options, &mut config);
         let mut notes = Vec::from_iter(complete_load(options, &axes, baseline, &mut config)?);
         check_programs(options, &axes, &config)?;
@@ -119,7 +119,9 @@ impl Plan {
         if !stores.is_empty() {
             points = store_points(&stores, &axes, &config);
         }
-        points.retain(|_| !is_attached);
+        if is_attached {
+            points.clear();
+        }
         Ok(Self { config, axes, points, stores, notes })
     }
 
@@ -191,17 +193,16 @@ fn apply_profile_defaults(options: &Options, config: &mut CompareConfig) {
             let latencies = config
                 .links
                 .iter()
-                .flat_map(|it| pairs().map(|(from, to)| it.profile.link(from, to).latency));
+                .flat_map(|links| pairs().map(|(from, to)| links.profile.link(from, to).latency));
             let extra = latencies.max().unwrap_or_default() * FAILOVER_HOPS;
             config.deadline =
                 (VOTERS_DEADLINE + Duration::from_secs(extra.as_secs())).min(super::DURATION_MAX);
         }
         Some("partition") => {
             let split = Profile::builtin("split").expect("a built-in profile");
-            config
-                .links
-                .iter_mut()
-                .for_each(|it| it.profile = it.profile.or_partitions_of(&split).into());
+            for links in &mut config.links {
+                links.profile = links.profile.or_partitions_of(&split).into();
+            }
         }
         _ => {}
     }
@@ -240,7 +241,7 @@ fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
 /// stop even the largest cluster stays, so that `check_point` reports the mistake.
 fn drop_total_failures(points: &mut Vec<Point>) {
     let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
-    points.retain(|it| !(it.configuration.nodes..largest).contains(&it.conditions.down));
+    points.retain(|point| !(point.configuration.nodes..largest).contains(&point.conditions.down));
 }
 
 /// Under the reduced defaults for large clusters, drops the points of strong mode that do not fit into memory. Returns
@@ -286,7 +287,10 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
         ..args.clone()
     };
     if has_large_defaults(&args, axes) {
-        args.consistency.truncate(if args.fail_if.is_empty() { 1 } else { 2 });
+        // Keep strong mode if `--fail-if` has conditions to check it against.
+        if args.fail_if.is_empty() {
+            args.consistency = vec![Consistency::Eventual];
+        }
         args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
         args.writes.get_or_insert(LARGE_CLUSTER_WRITES);
     }
@@ -307,12 +311,13 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
     args.writes = args.writes.or(axes.read_at.first().map(|_| READ_AT_WRITES));
     args.nodes = args.nodes.or(axes.voters.iter().max().map(|voters_max| vec![*voters_max]));
     let mut config = args.config()?;
-    config.strategies.truncate(if args.strategies.is_none() { 1 } else { usize::MAX });
-    config.consistency.truncate(if axes.varies_gossip() || !axes.programs.is_empty() {
-        1
-    } else {
-        2
-    });
+    if args.strategies.is_none() {
+        config.strategies.truncate(1);
+    }
+    // Strong mode neither gossips nor runs programs, so only the first mode, eventual, remains.
+    if axes.varies_gossip() || !axes.programs.is_empty() {
+        config.consistency.truncate(1);
+    }
     if !axes.voters.is_empty() {
         config.consistency = vec![Consistency::Strong];
     }
@@ -350,7 +355,9 @@ fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
         && axes.downs.len() + axes.read_at.len() + axes.mixes.len() == 0
         && profiles().all(|it| it.faults.is_empty())
     {
-        axes.downs = (0..=voters_max.div_ceil(2).min(voters_max - 1)).map(Down::Random).collect();
+        // At least one node stays up.
+        let down_max = voters_max.div_ceil(2).min(voters_max - 1);
+        axes.downs = (0..=down_max).map(Down::Random).collect();
     }
     if !axes.programs.is_empty()
         && axes.topologies.is_empty()
@@ -425,8 +432,8 @@ fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArg
     // Without `--consistency`, `--voters` selects strong mode alone, and an axis of gossip selects eventual mode alone.
     let is_only_strong = axes.levels.len() + axes.voters.len() > 0
         && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
-    let has_strong = axes.levels.is_empty() && !axes.varies_gossip()
-        || axes.levels.iter().any(|it| it.mode == Consistency::Strong);
+    let has_strong = (axes.levels.is_empty() && !axes.varies_gossip())
+        || axes.levels.iter().any(|level| level.mode == Consistency::Strong);
     let has_session = axes.levels.iter().any(|level| level.guarantee == Some(Guarantee::Session));
     Err(CompareArgsError::Together(match () {
         () if is_only_strong && axes.varies_gossip() => {
@@ -492,7 +499,7 @@ fn check_point(point: &Point) -> Result<(), CompareArgsError> {
 fn check_faults(point: &Point) -> Result<(), String> {
     let (faults, nodes) = (point.conditions.chosen_faults(), point.configuration.nodes);
     let failing: BTreeSet<_> =
-        victims(faults.clone(), &Vec::from_iter(0..nodes)).iter().map(|it| it.0).collect();
+        victims(faults.clone(), &Vec::from_iter(0..nodes)).iter().map(|(node, _)| *node).collect();
     for fault in faults {
         let reason = if point.conditions.joiner.is_some() {
             "cannot be combined with --missed: use another profile".to_owned()

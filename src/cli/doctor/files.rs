@@ -17,6 +17,7 @@ use crate::system::{self, advice};
 
 /// Less free disk space than this causes a warning.
 const FREE_BYTES_MIN: u64 = 1 << 30;
+
 /// Checks that the secret file is valid and private, or that the node needs none.
 pub(super) fn check_secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
     let Some(path) = path else {
@@ -176,8 +177,8 @@ fn probe_writable(folder: &Path) -> io::Result<()> {
 
 /// Warns if other accounts can access the directory.
 fn check_permissions(path: &Path) -> Option<Finding> {
-    let check_permissions = system::exposed_mode(&system::open_any(path).ok()?).ok()??;
-    let description = format!("{} is {}", path.display(), advice::exposure(check_permissions));
+    let mode = system::exposed_mode(&system::open_any(path).ok()?).ok()??;
+    let description = format!("{} is {}", path.display(), advice::exposure(mode));
     Some(Finding::warn("data", description, advice::make_private(path)))
 }
 

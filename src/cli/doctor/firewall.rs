@@ -45,10 +45,12 @@ pub(super) fn check_firewall(listen: SocketAddr) -> Vec<Finding> {
     };
     let check_port = |(protocol, port)| {
         let mut chains = iptables_chains(&iptables, protocol);
-        let managed = !chains.is_empty();
-        // Both tools list the rules that `iptables` created. Keep only its copy, so that the fix uses its syntax.
-        let is_not_duplicate =
-            |chain: &Chain| !(managed && chain.table == "ip filter" && chain.name == "INPUT");
+        let has_iptables_rules = !chains.is_empty();
+        // Both tools list the rules that `iptables` created. Keep only the copy from `iptables`, so that the fix uses
+        // its syntax.
+        let is_not_duplicate = |chain: &Chain| {
+            !(has_iptables_rules && chain.table == "ip filter" && chain.name == "INPUT")
+        };
         chains.extend(nft_chains(&nft, protocol).into_iter().filter(is_not_duplicate));
         port_finding(&chains, protocol, port, manager_command)
     };
@@ -57,7 +59,8 @@ pub(super) fn check_firewall(listen: SocketAddr) -> Vec<Finding> {
 
 /// Checks the firewall of Windows or macOS, whose rules name programs instead of ports.
 fn check_program_firewall(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
-    let rules = program_output(query.0, query.1).unwrap_or_default();
+    let (tool, arguments) = query;
+    let rules = program_output(tool, arguments).unwrap_or_default();
     if admits(&rules, &admitted) {
         Finding::ok("firewall", "it admits this program")
     } else {
@@ -166,9 +169,9 @@ enum Closed {
 /// Returns the first input chain that blocks a port, and the reason.
 fn find_blocking_chain(chains: &[Chain], port: u16) -> Option<(&Chain, Closed)> {
     chains.iter().filter(|chain| chain.is_input).find_map(|chain| {
-        let decided = evaluate(chains, chain, port, false, 0);
-        let decided =
-            decided.unwrap_or(if chain.drops_by_default { Err(Closed::ByDefault) } else { Ok(()) });
+        let (is_conditional, depth) = (false, 0);
+        let by_policy = if chain.drops_by_default { Err(Closed::ByDefault) } else { Ok(()) };
+        let decided = evaluate(chains, chain, port, is_conditional, depth).unwrap_or(by_policy);
         decided.err().map(|reason| (chain, reason))
     })
 }

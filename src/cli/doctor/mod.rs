@@ -140,7 +140,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Err(exit) => return exit,
     };
     let queried = RunningNode::query(given.http());
-    let check_service = running::check_service(&queried, &given);
+    let service = running::check_service(&queried, &given);
     let running = queried.ok();
     // Settings that were not given come from the running node, or else from what `--create` or `--join` has stored.
     let settings = match &running {
@@ -174,18 +174,20 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     );
     let data = settings.data_directory();
     if let Some(path) = data {
-        findings.extend(files::check_data_directory(path, settings.check_data_directory.is_some()));
+        let is_named = settings.data.is_some();
+        findings.extend(files::check_data_directory(path, is_named));
         let wanted = parse::layout(settings.shards, settings.replicas);
         findings.extend(wanted.ok().and_then(|wanted| files::check_layout(path, wanted)));
     }
     findings.extend(files::check_previous_directory(settings));
     findings.extend(check_ports(settings, running));
-    // Check the LAN permission even before a join, while the node would still listen on loopback.
+    // Check the LAN permission even before a join, while the node would still listen on loopback. So use the address
+    // that it would have with a secret.
     let needs_links =
         !listen.ip().is_loopback() && !running.is_some_and(RunningNode::has_all_links);
-    findings.extend(network::permission(settings.listen_with(true), needs_links));
+    findings.extend(network::check_lan_permission(settings.listen_with_secret(), needs_links));
     findings.extend(network::check_interfaces(listen));
-    findings.extend(firewall::firewall(listen));
+    findings.extend(firewall::check_firewall(listen));
     findings.extend(peers::check_peers(settings, data, running));
     if !running.is_some_and(RunningNode::has_secret) {
         findings.extend(peers::check_unjoined_lan_nodes(settings));
@@ -290,9 +292,11 @@ fn program_output(program: &str, arguments: &[&str]) -> Option<String> {
 
 /// Formats a byte count with a binary unit.
 fn format_size(bytes: u64) -> String {
+    const MIB: u64 = 1 << 20;
+    const GIB: u64 = 1 << 30;
     match bytes {
-        0..1_048_576 => format!("{} KiB", bytes >> 10),
-        1_048_576..1_073_741_824 => format!("{} MiB", bytes >> 20),
+        0..MIB => format!("{} KiB", bytes >> 10),
+        MIB..GIB => format!("{} MiB", bytes >> 20),
         _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
     }
 }

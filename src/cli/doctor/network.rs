@@ -103,7 +103,7 @@ pub(super) fn tcp_holder_pid(port: u16) -> Option<u32> {
 fn is_this_program(process: &Process) -> bool {
     let is_own_file = std::env::current_exe().is_ok_and(|it| it.as_os_str() == &*process.path);
     process.name.trim_end_matches(".exe") == "quorumor"
-        || is_own_file && process.pid != std::process::id()
+        || (is_own_file && process.pid != std::process::id())
 }
 
 /// Returns the process that holds a port. Processes of other accounts may be hidden.

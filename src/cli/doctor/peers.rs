@@ -31,7 +31,7 @@ pub(super) fn check_peers(
     node: Option<&RunningNode>,
 ) -> Vec<Finding> {
     // Other checks report the settings that cannot be used.
-    let Some(trial) = trial(settings, data).map(Arc::new) else { return Vec::new() };
+    let Some(trial) = build_trial(settings, data).map(Arc::new) else { return Vec::new() };
     // `addresses` are those to probe. `foreign_nodes` are the nodes of other clusters that mDNS finds.
     let (mut findings, mut addresses, mut foreign_nodes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
@@ -41,9 +41,10 @@ pub(super) fn check_peers(
             Err(link_failure) => findings.push(failure_finding(peer, link_failure)),
         }
     }
-    if let Some(own) = &settings.advertise {
-        let own = trial.resolve(&own.host, own.port).unwrap_or_default();
-        addresses.retain(|address| !own.contains(address));
+    // The list of peers may include this node. Do not probe its own advertised address.
+    if let Some(advertised) = &settings.advertise {
+        let own_addresses = trial.resolve(&advertised.host, advertised.port).unwrap_or_default();
+        addresses.retain(|address| !own_addresses.contains(address));
     }
     let named = addresses.clone();
     let discovers = settings.discovers();
@@ -95,7 +96,7 @@ pub(super) fn check_peers(
 /// Warns of nodes on the LAN that this node cannot link with because it has no secret, unless it is configured to stay
 /// on loopback.
 pub(super) fn check_unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
-    let listen = settings.listen_with(true);
+    let listen = settings.listen_with_secret();
     if settings.secret_file.is_some()
         || settings.discovery == Some(LookOnLan::Off)
         || listen.ip().is_loopback()
@@ -178,10 +179,10 @@ fn build_trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
     // Assume that a used directory without a cluster record holds data.
     let assumed_membership = Membership { has_data: id.is_some(), ..Membership::default() };
     let max = settings.wire_level.unwrap_or(u8::MAX).min(Levels::BUILD.max);
-    let is_remote = |it: &PeerAddress| {
-        (&*it.host, it.port)
+    let is_remote = |peer: &PeerAddress| {
+        (&*peer.host, peer.port)
             .to_socket_addrs()
-            .is_ok_and(|mut all| all.any(|at| !at.ip().is_loopback()))
+            .is_ok_and(|mut addresses| addresses.any(|address| !address.ip().is_loopback()))
     };
     // Linking with another machine requires a secret, and with a secret the node would listen beyond loopback.
     let needs_secret =

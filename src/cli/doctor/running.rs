@@ -50,7 +50,9 @@ impl RunningNode {
     /// in the data directory. The node takes precedence, unless the user has named a directory.
     pub(super) fn resolve_settings(&self, mut given: Settings) -> Result<Settings, Exit> {
         if given.data.is_some() || given.data_directory().is_none() {
-            return JoinFiles::JOINED.complete(given).map(|it| self.complete(it));
+            return JoinFiles::JOINED
+                .fill_settings(given)
+                .map(|settings| self.fill_from_node(settings));
         }
         // Use the node's own directory. Prefer the absolute path from `/invitation`, because the one in `/status` may
         // be relative to another working directory.
@@ -61,7 +63,7 @@ impl RunningNode {
             // The node runs in memory, or this account cannot read its directory.
             (given.durability, given.salvage) = (Some(Durability::None), false);
         }
-        JoinFiles::JOINED.complete(self.complete(given))
+        JoinFiles::JOINED.fill_settings(self.fill_from_node(given))
     }
 
     pub(super) fn has_secret(&self) -> bool {

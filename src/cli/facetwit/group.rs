@@ -76,10 +76,14 @@ pub(super) async fn resolve_settings(
         None => !uses_stored_secret && is_used(directory),
     };
     let is_recorded = |directory: &Path| ClusterRecord::read(directory).is_some();
-    let own =
-        settings.data.clone().filter(|it| uses_stored_secret && !(is_used(it) && is_recorded(it)));
+    // Prefer a directory that the group has used before. Next comes the one in which the secret was just found or
+    // stored, unless its record shows another group's data.
+    let secret_directory = settings
+        .data
+        .clone()
+        .filter(|data| uses_stored_secret && !(is_used(data) && is_recorded(data)));
     let directory = last_matching(&first_directory, belongs_to_group)
-        .or(own)
+        .or(secret_directory)
         .unwrap_or_else(|| next_free(&first_directory, is_used));
     if directory != first_directory {
         eprintln!(
@@ -108,8 +112,10 @@ fn last_matching(first_directory: &Path, predicate: impl Fn(&Path) -> bool) -> O
 /// Returns the directory after the last taken one, so that a later group has a higher number. If the highest number is
 /// taken, returns that directory.
 fn next_free(first_directory: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
-    let last = last_matching(first_directory, is_taken);
-    let mut later = numbered_directories(first_directory)
-        .skip_while(|it| last.as_ref().is_some_and(|last| it != last));
-    later.nth(last.is_some().into()).or(last.clone()).unwrap_or_default()
+    let Some(last_taken) = last_matching(first_directory, is_taken) else {
+        return first_directory.to_owned();
+    };
+    let mut from_last_taken =
+        numbered_directories(first_directory).skip_while(|directory| *directory != last_taken);
+    from_last_taken.nth(1).unwrap_or_else(|| last_taken.clone())
 }

@@ -133,13 +133,13 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
 /// Resolves the settings by creating, joining or resuming a group (a cluster of students' laptops), if there is one.
 /// Also returns whether to print an invitation code.
 async fn resolve_settings(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
-    let settings = settings(args);
-    let listen = [("--listen", settings.listen_with(true))];
-    // Fail only if the port is taken. A directory in use is not an error by itself, because another group gets the next
-    // directory.
+    let settings = settings_from_flags(args);
+    let listen = [("--listen", settings.listen_with_secret())];
+    // Fail only if the port is taken, which the first report checks. A directory in use is not an error by itself,
+    // because another group gets the next directory. The second report adds the directory to the message.
     if (args.create || args.join.is_some() || args.secret_file.is_some())
         && occupied::in_use_message(None, &listen, None).is_some()
-        && let Some(report) = occupied::report(settings.data_directory(), &listen, None)
+        && let Some(report) = occupied::in_use_message(settings.data_directory(), &listen, None)
     {
         return Err(Exit::Failed.because(report));
     }

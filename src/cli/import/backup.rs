@@ -76,7 +76,7 @@ fn count_keys(file: &mut File, prefix: &[u8]) -> Result<u64, MakeError> {
     let (bar, mut keys) = (bytes_bar(file.metadata().ok().map(|it| it.len())), 0);
     bar.set_prefix("checking ");
     let count_piece = |cells: &[BackedUp]| {
-        keys += names(cells, prefix).values().map(|names| names.len() as u64).sum::<u64>();
+        keys += key_names(cells, prefix).values().map(|names| names.len() as u64).sum::<u64>();
         Ok::<_, MakeError>(())
     };
     let warning = each_piece(&mut *file, |bytes| bar.set_position(bytes), count_piece);
@@ -98,14 +98,15 @@ fn restore(
     if target.info()?.field("maxmemory_policy") == Some("noeviction") {
         summary.allow_deletes();
     }
-    let (has_conditions, shards) = (target.identify_as_import()?, target.first_slots());
+    let accepts_conditional_writes = target.identify_as_import()?;
+    let shard_first_slots = target.shard_first_slots();
     // A backup has absolute expiry times, so evaluate them by the target's clock.
     let (seconds, micros): (u64, u64) = target.query(&cmd("TIME"))?;
     let wall = WallTime(seconds.saturating_mul(1000).saturating_add(micros / 1000));
     let backup_time = BackupTime { instant: Instant::now(), wall };
     let (mut expected_keys, mut cleaned_databases) = (ExpectedKeys::new(), BTreeSet::new());
     let copy_piece = |cells: &[BackedUp]| {
-        let names = names(cells, plan.prefix);
+        let names = key_names(cells, plan.prefix);
         if names.is_empty() {
             return Ok(());
         }
@@ -122,9 +123,9 @@ fn restore(
                 existing: plan.existing,
                 field_ttls: FieldTtls::Absent,
                 is_strong,
-                accepts_conditional_writes: has_conditions,
+                accepts_conditional_writes,
                 backup_time: Some(backup_time),
-                shards: &shards,
+                shard_first_slots: &shard_first_slots,
                 expected_keys: &mut expected_keys,
                 summary,
             };
@@ -145,7 +146,7 @@ fn restore(
 /// Returns the non-internal keys that have a value and begin with `prefix`, by database. The input is sorted by key.
 fn key_names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> {
     let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
-    for cell in cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0.cell) {
+    for cell in cells.iter().filter(|it| !it.is_deletion()).map(|BackedUp(kept)| &kept.cell) {
         let (database, name) = Database::split(&cell.key);
         // A deadline is a key's TTL, which is not a value.
         let is_value = !cell.key.is_internal() && Role::of(&cell.field) != Role::Deadline;
@@ -176,7 +177,7 @@ struct Piece {
 impl Piece {
     fn new(cells: &[BackedUp], now: WallTime) -> Self {
         let mut store = Store::new(fastrand::u64(..));
-        for BackedUp(kept) in cells.iter().filter(|it| !it.0.cell.key.is_internal()) {
+        for BackedUp(kept) in cells.iter().filter(|BackedUp(kept)| !kept.cell.key.is_internal()) {
             store.merge(kept.stamp, kept.seq, kept.cell.clone());
         }
         Self { store, database: Database::DEFAULT, now }
@@ -188,8 +189,9 @@ impl Piece {
             Arg::Simple(bytes) => Some(bytes),
             _ => None,
         });
-        let kept: OwnedArguments = arguments.collect();
-        let step = Call::new(kept.arguments()).ok()?.step(self.now, None)?.ok()?;
+        let owned: OwnedArguments = arguments.collect();
+        let call = Call::new(owned.arguments()).ok()?;
+        let step = call.step(self.now, None)?.ok()?;
         let task = Task::new(Context { database: self.database, ..Context::default() }, step);
         // `dice` is the seed for random choices, which these reads do not make.
         Some(task.read_store(&self.store, Moment { wall: self.now, dice: 0 }).answer)

@@ -74,6 +74,14 @@ struct Page {
     expiring_fields: u64,
 }
 
+/// Whether a paged copy continues the work of an earlier run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    /// An earlier run has left the key marked as unfinished.
+    Resumed,
+}
+
 /// The result of a paged copy that did not fail.
 enum PagedOutcome {
     /// The key was copied completely. `expiring_fields` counts the hash fields that lost a TTL.
@@ -119,7 +127,7 @@ impl Copier<'_> {
                 partial::unmark(self.target, &key.name)?;
                 names.push(key.name);
             } else {
-                self.copy_paged(&key, true)?;
+                self.copy_paged(&key, Attempt::Resumed)?;
             }
         }
         let names = self.names_to_copy(names)?;
@@ -238,7 +246,7 @@ impl Copier<'_> {
                 reads.extend([read, command("PTTL", &key.name)]);
                 bytes += key.bytes;
             } else {
-                self.copy_paged(key, false)?;
+                self.copy_paged(key, Attempt::First)?;
             }
             if bytes >= BATCH_BYTES {
                 self.copy_batch(&std::mem::take(&mut whole_keys), &std::mem::take(&mut reads))?;
@@ -343,9 +351,9 @@ impl Copier<'_> {
         let bytes = transaction.bytes();
         match written {
             Ok(Some(_)) if transaction.is_too_large() => {
-                let is_renamed = self.is_strong && bytes <= WRITE_BYTES_MAX;
-                let drafted = is_renamed.then(|| key.drafted(UNFINISHED));
-                self.copy_paged(drafted.as_ref().unwrap_or(key), false)?;
+                let uses_draft = self.is_strong && bytes <= WRITE_BYTES_MAX;
+                let draft = uses_draft.then(|| key.with_draft_name(UNFINISHED));
+                self.copy_paged(draft.as_ref().unwrap_or(key), Attempt::First)?;
             }
             Ok(Some(ttl)) => {
                 let commands = transaction.finish();
@@ -374,9 +382,10 @@ impl Copier<'_> {
         let (mut strings, mut collections) = (Vec::new(), Vec::new());
         for (key, items, ttl) in values {
             let page = self.take_field_ttls(key, items, &mut replies);
-            match page.and_then(|it| {
-                Ok((self.whole_value_commands(key, &it.items, ttl)?, it.expiring_fields))
-            }) {
+            let prepared = page.and_then(|page| {
+                Ok((self.whole_value_commands(key, &page.items, ttl)?, page.expiring_fields))
+            });
+            match prepared {
                 Ok((Some(commands), expiring_fields)) => {
                     let writes =
                         if key.kind == Kind::String { &mut strings } else { &mut collections };
@@ -463,7 +472,7 @@ impl Copier<'_> {
     /// Removes the partial key that a failed transaction has left. If a client has written to it since, keeps it and
     /// marks it as unfinished.
     fn roll_back(&mut self, key: &Key) -> Result<(), Error> {
-        let (name, guard) = (&key.name, self.guard(key));
+        let (name, guard) = (&key.name, self.guard_for(key));
         self.target.execute((guard == Guard::Watch).then(|| command("WATCH", name)).as_slice())?;
         let rolled_back =
             self.target.query(&key.kind.length_command(name)).and_then(|target_length| {
@@ -484,9 +493,9 @@ impl Copier<'_> {
         }
     }
 
-    /// Copies a key in pages and records the outcome. `is_marked` says whether an earlier run left it unfinished.
-    fn copy_paged(&mut self, key: &Key, is_marked: bool) -> Result<(), Error> {
-        let guard = self.guard(key);
+    /// Copies a key in pages and records the outcome.
+    fn copy_paged(&mut self, key: &Key, attempt: Attempt) -> Result<(), Error> {
+        let (guard, is_marked) = (self.guard_for(key), attempt == Attempt::Resumed);
         let outcome = match self.begin_paged(key, guard, is_marked) {
             Ok(Some(target_length)) => self.finish_paged(key, guard, target_length)?,
             Ok(None) if is_marked => {
@@ -600,8 +609,8 @@ impl Copier<'_> {
         let expiring_fields = self.write_elements(key, target_length)?;
         // Compare the lengths: if the key was evicted between two pages, the later pages have recreated only part of
         // it.
-        let length = self.source.query(&key.kind.length(&key.name))?;
-        let target_length = self.target.query(&key.kind.length(key.target()))?;
+        let length = self.source.query(&key.kind.length_command(&key.name))?;
+        let target_length = self.target.query(&key.kind.length_command(key.target_name()))?;
         if target_length < length {
             return Err(Error::Incomplete { held: target_length, length });
         }
@@ -633,7 +642,7 @@ impl Copier<'_> {
         let requested_at = self.source_time();
         let ttl = Ttl::new(self.source.query(&command("PTTL", &key.name))?, requested_at);
         let Some(expiry) = ttl.expiry(self.backup_time) else { return Ok(None) };
-        self.target.execute(expiry.map(|it| it.command(key.target())).as_slice())?;
+        self.target.execute(expiry.map(|it| it.command(key.target_name())).as_slice())?;
         Ok(Some(ttl))
     }
 
@@ -666,7 +675,7 @@ impl Copier<'_> {
         }
         // Fail if the length has changed: pushes and pops shift the indexes, so the pages may have missed or repeated
         // elements. A length of 0 means that the key is gone, which is no failure.
-        let length: usize = self.source.query(&key.kind.length(&key.name))?;
+        let length: usize = self.source.query(&key.kind.length_command(&key.name))?;
         if length == key.length || length == 0 { Ok(()) } else { Err(Error::ListChanged) }
     }
 }

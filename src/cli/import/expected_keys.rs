@@ -106,7 +106,9 @@ fn await_eviction(target: &mut Connection) -> Result<(), Error> {
     let info = target.info()?;
     let peers = info.field("connected_slaves").and_then(|count| count.parse().ok()).unwrap_or(0);
     let ranges = target.slot_ranges();
-    let copies = ranges.iter().map(|range| range.len().saturating_sub(3)).fold(peers, usize::min);
+    // Wait for as many other replicas as the smallest shard has. A range lists two slots, and then all replicas.
+    let other_replicas =
+        ranges.iter().map(|range| range.len().saturating_sub(2 + 1)).fold(peers, usize::min);
     target.pipeline(&[command("WAIT", (other_replicas, REPLICATION_MILLIS_MAX))])?;
 
     // Ignore errors here: if a shard is down, the check of its keys reports that.

@@ -158,7 +158,7 @@ fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
     let url = if args.target.contains("://") || args.target.contains('@') {
         args.target.clone()
     } else {
-        let default = args.instance.get().port(RESP_PORT, RESP_PORT);
+        let default = args.instance.get().default_port(RESP_PORT);
         let (host, port) = text::host_and_port(&args.target, default).map_err(usage)?;
         format!("redis://{}", text::address(&host, port))
     };
@@ -211,7 +211,8 @@ fn import(
         );
     }
 
-    let (has_conditions, shards) = (target.identify_as_import()?, target.first_slots());
+    let accepts_conditional_writes = target.identify_as_import()?;
+    let shard_first_slots = target.shard_first_slots();
     let mut expected_keys = ExpectedKeys::new();
     for server in &mut servers {
         let field_ttls = if !server.has_field_ttls {
@@ -234,9 +235,9 @@ fn import(
                 existing: args.existing,
                 field_ttls,
                 is_strong,
-                accepts_conditional_writes: has_conditions,
+                accepts_conditional_writes,
                 backup_time: None,
-                shards: &shards,
+                shard_first_slots: &shard_first_slots,
                 expected_keys: &mut expected_keys,
                 summary,
             };

@@ -164,7 +164,7 @@ impl<'a> PageWriter<'a> {
     /// reads its length, which must be the length that the commands have produced.
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
         let mut target_length = self.target_length.clone()?;
-        let read_length = self.key.kind.length(self.key.target());
+        let read_length = self.key.kind.length_command(self.key.target_name());
         // A read after a write doubles a transaction's cost, so only streams are recounted. For other types, the length
         // is derived from the writes' replies.
         let recount = (self.key.kind == Kind::Stream).then(|| read_length.clone());

@@ -34,7 +34,7 @@ impl Source {
         if info.field("cluster_enabled") != Some("1") || is_quorumor(&info) {
             return Ok(Self { servers: vec![Server::inspect(endpoint, None)?], gaps: Vec::new() });
         }
-        let masters = masters(&mut connection)?;
+        let masters = cluster_masters(&mut connection)?;
         let (mut servers, mut gaps) = (Vec::new(), Vec::new());
         let unassigned = u64::from(SLOTS).saturating_sub(masters.values().sum());
         if unassigned > 0 {
@@ -106,8 +106,10 @@ impl Server {
     /// Records how many keys the scan of a database returned. `find_gaps` reports any keys beyond that number.
     pub(super) fn record_scan(&mut self, database: u32, scanned: u64) {
         let keys = self.databases.entry(database).or_default();
-        // Redis counts expired keys that it has not deleted yet, which no scan returns.
-        *keys = if self.members.is_empty() { scanned.max(*keys) } else { scanned };
+        // Redis counts expired keys that it has not deleted yet, which no scan returns. So keep its own count if that
+        // is higher, or those keys would later look new.
+        let is_redis = self.members.is_empty();
+        *keys = if is_redis { scanned.max(*keys) } else { scanned };
     }
 
     /// Describes the keys that the scans may have missed. Call it after the last server is copied.
@@ -176,7 +178,7 @@ fn follow_sentinel(
     options: &SentinelOptions,
 ) -> Result<(Endpoint, Connection), Error> {
     let opened = match &options.password {
-        // The URL's user may exist only at the master.
+        // Try with the URL's user first, and then as the default user, because that user may exist only at the master.
         Some(password) => {
             let open = |keeps_user| named.with_password(Some(password.clone()), keeps_user).open();
             open(true).or_else(|error| match error {

@@ -55,11 +55,14 @@ impl Ttl {
     pub(super) fn expiry(self, backup_time: Option<BackupTime>) -> Option<Option<Expiry>> {
         match self {
             Self::None => Some(None),
-            Self::Until(at) => {
-                let since = |instant| at.saturating_duration_since(instant).as_millis();
-                let remaining = since(Instant::now());
-                let exact = |it: BackupTime| Expiry::At(u128::from(it.wall.0) + since(it.instant));
-                (remaining > 0).then(|| Some(backup_time.map_or(Expiry::After(remaining), exact)))
+            Self::Until(deadline) => {
+                let millis_from = |instant| deadline.saturating_duration_since(instant).as_millis();
+                let remaining = millis_from(Instant::now());
+                let absolute = |time: BackupTime| {
+                    Expiry::At(u128::from(time.wall.0) + millis_from(time.instant))
+                };
+                (remaining > 0)
+                    .then(|| Some(backup_time.map_or(Expiry::After(remaining), absolute)))
             }
             Self::Gone => None,
         }

@@ -113,7 +113,7 @@ pub(super) struct Selection {
     /// Only keys that start with this text. It is not a pattern.
     prefix: Option<OsString>,
     /// The database, 0 to 15.
-    #[arg(long, value_name = "N", default_value = "0", value_parser = database)]
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_database)]
     database: Database,
 }
 
@@ -237,9 +237,8 @@ fn call(arguments: &[OsString], database: Option<u8>, options: &Options) -> Resu
             .get(index)
             .is_some_and(|argument| names.iter().any(|it| argument.eq_ignore_ascii_case(it)))
     };
-    if argument_is(0, &PREPARING_COMMANDS)
-        || argument_is(0, &["client"]) && argument_is(1, &["reply"])
-    {
+    let is_client_reply = argument_is(0, &["client"]) && argument_is(1, &["reply"]);
+    if argument_is(0, &PREPARING_COMMANDS) || is_client_reply {
         return Err(Exit::Usage.because(
             "this command would have no effect, because each call has its own connection: \
              use --database, --password-file, or EVAL for a transaction",

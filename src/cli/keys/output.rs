@@ -58,14 +58,16 @@ fn json_value(value: &embed::Value) -> Json {
     use embed::Value::{Hash, List, Oversized, Set, SortedSet, Stream, String};
     match value {
         String(bytes) => json_bytes(bytes),
-        Hash(all) => {
-            all.iter().map(|(field, it)| json!([json_bytes(field), json_bytes(it)])).collect()
-        }
+        Hash(fields) => fields
+            .iter()
+            .map(|(field, value)| json!([json_bytes(field), json_bytes(value)]))
+            .collect(),
         List(all) => all.iter().map(|it| json_bytes(it)).collect(),
         Set(all) => all.iter().map(|it| json_bytes(it)).collect(),
-        SortedSet(all) => {
-            all.iter().map(|(it, score)| json!([json_bytes(it), score.to_string()])).collect()
-        }
+        SortedSet(members) => members
+            .iter()
+            .map(|(member, score)| json!([json_bytes(member), score.to_string()]))
+            .collect(),
         Stream | Oversized => Json::Null,
     }
 }

@@ -115,6 +115,6 @@ impl Subscription {
 
 /// Reads the next pub/sub message, and decodes its payload.
 fn receive_message<T: DeserializeOwned>(connection: &mut Connection) -> Result<T, Failure> {
-    let (_, _, message): (Value, Value, Vec<u8>) = connection.receive()?;
-    msgpack::decode(&message).map_err(|_| connection.malformed())
+    let (_kind, _channel, payload): (Value, Value, Vec<u8>) = connection.receive()?;
+    msgpack::decode(&payload).map_err(|_| connection.malformed())
 }

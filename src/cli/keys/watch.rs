@@ -58,12 +58,10 @@ struct Printer {
 pub(super) fn run(args: WatchArgs) -> Exit {
     args.selection.warn_of_pattern();
     let (limit, initial) = (args.timeout.unwrap_or(Duration::MAX), args.initial);
-    let ((exit_sender, exit_receiver), is_partial) =
-        (mpsc::channel(), Arc::<AtomicBool>::default());
-    let (closed, printer) = (
-        exit_sender.clone(),
-        Printer { args, is_in_gap: None, is_partial: Arc::clone(&is_partial) },
-    );
+    let (exit_sender, exit_receiver) = mpsc::channel();
+    let is_partial = Arc::<AtomicBool>::default();
+    let closed_sender = exit_sender.clone();
+    let printer = Printer { args, is_in_gap: None, is_partial: Arc::clone(&is_partial) };
     // One thread waits for the output to close, and one prints. The first to finish sends the exit code. Both threads
     // block, and end with the process.
     thread::spawn(move || system::await_closed_output().then(|| closed_sender.send(Exit::Ok)));

@@ -109,16 +109,16 @@ fn summary(serving: &ServingNode, settings: &Settings, is_new: bool) -> String {
         tls::redis_cli(settings.tls_cert_file.as_deref(), settings.tls_ca_cert_file.as_deref());
     let password = settings.requirepass_file.as_ref().map(|file| quoted(&file.to_string_lossy()));
     let password = password.map(|file| format!(" --password-file {}", printable(&file)));
-    let target = match settings.instance() {
-        Instance::FIRST => http_flag(http.address()),
-        own if http.address().port() == own.port(HTTP_PORT, HTTP_PORT)
-            && settings.http.is_none() =>
-        {
-            format!(" --instance {own}")
-        }
-        _ => http_flag(http.address()),
+    // The flag with which other commands reach this node.
+    let instance = settings.instance();
+    let has_default_http =
+        settings.http.is_none() && http.address().port() == instance.default_port(HTTP_PORT);
+    let node_flag = if instance != Instance::FIRST && has_default_http {
+        format!(" --instance {instance}")
+    } else {
+        http_flag(http.address())
     };
-    let flags = target + &password.unwrap_or_default();
+    let flags = node_flag + &password.unwrap_or_default();
     let faults = if settings.allow_faults { "; link faults are allowed" } else { "" };
     format!(
         "quorumor {} · {} ({}) in cluster {}\n  data   {}\n{shards}  \

@@ -49,7 +49,9 @@ pub(super) fn is_new(data: &Path) -> bool {
 pub(super) fn replace_record(settings: &Settings) -> Option<PreviousDirectory> {
     let previous = PreviousDirectory::find(settings);
     if !previous.as_ref().is_some_and(|it| it.is_preferred) {
-        write(settings.data_directory().and(Some(settings.first_directory()))?);
+        // An in-memory node records nothing.
+        settings.data_directory()?;
+        write_record(settings.first_directory());
     }
     previous
 }

@@ -46,12 +46,14 @@ pub(in crate::cli) fn in_use_message(
     for &(flag, address) in addresses.iter().filter(|(flag, address)| is_taken(flag, *address)) {
         let ports =
             (1..=PORT_ATTEMPTS_MAX).filter_map(|step| address.port().checked_add(step * PORT_STEP));
-        let mut others = ports.map(|port| SocketAddr::new(address.ip(), port));
-        let is_wanted = |at: &SocketAddr| {
-            addresses.iter().any(|(_, it)| it.port() == at.port())
-                || changes.iter().any(|(_, it)| *it == at.to_string())
+        let mut candidates = ports.map(|port| SocketAddr::new(address.ip(), port));
+        // Skip the ports that the node's other listeners use, or that were already suggested for them.
+        let is_reserved = |candidate: &SocketAddr| {
+            addresses.iter().any(|(_, other)| other.port() == candidate.port())
+                || changes.iter().any(|(_, value)| *value == candidate.to_string())
         };
-        let free = others.find(|at| !is_wanted(at) && !is_taken(flag, *at));
+        let free =
+            candidates.find(|candidate| !is_reserved(candidate) && !is_taken(flag, *candidate));
         changes.push((flag, free.unwrap_or(SocketAddr::new(address.ip(), 0)).to_string()));
     }
     if let Some((flag, value)) =

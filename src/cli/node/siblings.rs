@@ -140,7 +140,7 @@ pub(in crate::cli) fn running_addresses(settings: &Settings) -> Vec<SocketAddr> 
 
 /// Returns an instance's default peer address on this machine.
 pub(in crate::cli) fn default_address(instance: Instance) -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, instance.port(PEER_PORT, PEER_PORT)).into()
+    (Ipv4Addr::LOCALHOST, instance.default_port(PEER_PORT)).into()
 }
 
 /// Returns the secret and the shared settings of the lowest related instance.
@@ -166,17 +166,17 @@ pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
     let lacks_secret =
         |data| settings.secret_file.is_none() && !JoinFiles::JOINED.secret_file(data).exists();
     if settings.data_directory().is_some_and(lacks_secret)
-        && let Some(shared) = shared(settings).filter(|it| it.secret_file.is_some())
+        && let Some(shared) = settings_to_inherit(settings).filter(|it| it.secret_file.is_some())
     {
-        stored::create(&settings.clone().or(shared), "")?;
+        stored::create(&settings.clone().or(shared), stored::NO_HEADING)?;
     }
     Ok(())
 }
 
 /// Adds the running related instances as peers, and fills unset settings from theirs.
 pub(super) fn add_peers_and_shared_settings(settings: Settings) -> Settings {
-    let shared = shared(&settings).unwrap_or_default();
-    // A node with a secret of its own may have joined another cluster.
+    let shared = settings_to_inherit(&settings).unwrap_or_default();
+    // A node with a secret of its own may have joined another cluster, so it inherits nothing.
     let mut settings = if settings.secret_file.is_none() { settings.or(shared) } else { settings };
     let peer = |address: SocketAddr| {
         Some(PeerAddress { host: address.ip().to_string(), port: address.port() })

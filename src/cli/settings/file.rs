@@ -41,7 +41,8 @@ pub(super) fn choice<'de, D: Deserializer<'de>, T: ValueEnum>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
     scalar(from, |text| {
-        T::from_str(text.trim(), true).map_err(|_| {
+        let ignore_case = true;
+        T::from_str(text.trim(), ignore_case).map_err(|_| {
             let values = T::value_variants().iter().filter_map(T::to_possible_value);
             let names: Vec<_> = values.map(|value| format!("{:?}", value.get_name())).collect();
             format!("invalid value {text:?}: expected {}", names.join(" or "))

@@ -492,6 +492,12 @@ impl Settings {
         self.listen_with(self.secret_file.is_some())
     }
 
+    /// The QUIC address that the node would use if it had a secret, as it will after a join.
+    pub(super) fn listen_with_secret(&self) -> SocketAddr {
+        self.listen_with(true)
+    }
+
+    /// The QUIC address that the node would use with or without a secret.
     pub(super) fn listen_with(&self, has_secret: bool) -> SocketAddr {
         let address = match self.listen.unwrap_or(Listen::Port(PEER_PORT)) {
             // This machine's own name resolves to loopback here, but peers reach it at a LAN address. So listen on all

@@ -57,7 +57,7 @@ fn names_machine(host: &str, machine: &str, is_same_address: impl Fn(&str) -> bo
     }
     host == machine
         || host == first_label
-        || host.split('.').next() == Some(first) && is_same_address(&machine)
+        || (host.split('.').next() == Some(first_label) && is_same_address(&machine))
 }
 
 pub(super) fn resp(text: &str) -> Result<SocketAddr, String> {
