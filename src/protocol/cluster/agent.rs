@@ -1,8 +1,12 @@
-//! One node's edits of the placement table.
+//! Reads the placement table for one node, and proposes that node's edits of the table.
 //!
-//! A *pass* reads the table ([`NodeAgent::begin`]), lets every replica edit a [`Draft`]
-//! ([`follow_table`](super::host::follow_table)), and ends with [`NodeAgent::propose`]. A proposal that loses its
-//! compare-and-set is not retried: the next pass derives a new one from the newer table.
+//! The node works in periodic *passes*. A pass reads the table ([`NodeAgent::begin`]), lets every replica edit a
+//! [`Draft`] ([`follow_table`](super::host::follow_table)), and ends with [`NodeAgent::propose`]. A proposal that loses
+//! its compare-and-set is not retried: the next pass derives a new one from the newer table.
+//!
+//! The node's copy of the table may be out of date. A committed proposal is a *proof* that the copy was the latest at
+//! that moment. So before an action that a newer table might contradict, the node proposes the table even if nothing in
+//! it has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -32,11 +36,11 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// planned together.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
-/// How long a node that shut down cleanly keeps its replicas: long enough for a reboot.
+/// How long a *resting* node, one that shut down cleanly, keeps its replicas: long enough for a reboot.
 const REPLACE_RESTING_AFTER: Duration = Duration::from_secs(60);
 
-/// How long a node that joins a formed cluster counts as a newcomer, which may be only temporary and so gets no shard's
-/// majority.
+/// How long a node that joins a formed cluster counts as new. A new node may be only temporary, so the planner gives
+/// new nodes no shard's majority.
 const NEWCOMER_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a committed proposal proves that the table is current.
@@ -50,7 +54,7 @@ const BACKOFF_MILLISECONDS_MAX: u64 = 60;
 pub(crate) struct Pass {
     /// The shards for which the node must create an empty replica, unless it already holds one.
     pub(super) wanted: BTreeSet<ShardId>,
-    /// The table, if it is new.
+    /// The table, if it has changed since the last pass.
     pub(super) changed: Option<Arc<StoredTable>>,
     pub(super) draft: Draft,
 }
@@ -63,14 +67,16 @@ pub(crate) struct Draft {
     pub(super) level: u8,
     /// The incarnation of the node's control replica.
     pub(super) incarnation: u64,
-    /// How many nodes a shard may require as voters: the number that are up, but at least a majority of its replicas,
-    /// and at most the cluster's size.
+    /// The most voters that a shard may require: the number of nodes that are up, but at least half the replica count
+    /// (rounded up), and at most the cluster's size.
     pub(super) voter_candidates: usize,
     /// The shards that lack a replica and have a live node that could take it.
     pub(super) repairable: BTreeSet<ShardId>,
     /// The state of the replica that was reconciled last, for that shard's route.
     pub(super) own_replica: Option<OwnReplica>,
+    /// Whether a recent commit has proved that the table is the latest.
     is_current: bool,
+    /// Whether a replica needs that proof, so that this pass proposes even an unchanged table.
     wants_proof: bool,
 }
 
@@ -80,7 +86,9 @@ pub(crate) struct NodeAgent {
     me: NodeId,
     layout: Layout,
     consistency_flag: Option<Mode>,
+    /// Whether this node has no data directory.
     is_volatile: bool,
+    /// The control replica's wire level, incarnation and wall time, as of the last pass.
     level: u8,
     incarnation: u64,
     wall: WallTime,
@@ -96,7 +104,9 @@ pub(crate) struct NodeAgent {
     /// The unreachable members that shut down cleanly.
     resting: BTreeSet<NodeId>,
     nodes_changed_at: Time,
+    /// Whether a proposal awaits its result.
     is_proposing: bool,
+    /// The earliest time of the next proposal. While `is_proposing`, the time at which that proposal was made.
     propose_at: Time,
     /// The last version that this node committed, and when it proposed it.
     committed: Option<(u64, Time)>,
@@ -104,18 +114,20 @@ pub(crate) struct NodeAgent {
 }
 
 impl Draft {
-    /// The incarnation for the tickets of routes, and the wire level; `None` below level 24.
+    /// Returns the incarnation and wire level with which routes issue tickets. Returns `None` below level 24, which has
+    /// no tickets.
     pub(crate) fn tickets(&self) -> Option<(u64, u8)> {
         (self.level >= LEVEL_24).then_some((self.incarnation, self.level))
     }
 
-    /// The placement of `shard`, which the table must have.
+    /// Returns the placement of `shard` for editing. Panics if the table lacks that shard.
     pub(super) fn placement(&mut self, shard: &Shard) -> &mut Placement {
         &mut self.table.shards[usize::from(shard.config().shard.0)]
     }
 
     /// Whether a recent commit has proved that the table is the latest. If not, makes this pass propose even an
-    /// unchanged table, to obtain that proof. Call it before any action on a shard that a newer table might contradict.
+    /// unchanged table, to obtain that proof. Call this before any action on a shard that a newer table might
+    /// contradict.
     pub(super) fn is_current(&mut self) -> bool {
         self.wants_proof |= !self.is_current;
         self.is_current
@@ -199,6 +211,8 @@ impl NodeAgent {
         true
     }
 
+    /// Returns the shards in which this node may start with an empty replica: it is joining, or the shard is new and
+    /// has no data yet.
     fn wanted(&self) -> BTreeSet<ShardId> {
         let wanted =
             self.stored.table.placements().filter(|(_, placement)| match placement.role(self.me) {
@@ -234,8 +248,8 @@ impl NodeAgent {
         }
     }
 
-    /// Adds this node's own edits to the draft, and returns a proposal if one is due. The caller reports its outcome
-    /// with [`Self::on_proposal_result`].
+    /// Adds this node's own edits to the draft, and returns a proposal if one is due. `held` lists the shards of which
+    /// the node has a replica. The caller reports the proposal's outcome with [`Self::on_proposal_result`].
     pub(crate) fn propose(
         &mut self,
         now: Time,
@@ -243,6 +257,7 @@ impl NodeAgent {
         held: &BTreeSet<ShardId>,
     ) -> Option<Proposal> {
         let Draft { mut table, wants_proof, .. } = draft;
+        // The local copy does not show this node's last commit yet, so a proposal based on it would lose.
         let awaits_own = self
             .committed
             .is_some_and(|(version, at)| version > table.version && now.since(at) < PROOF_LIFETIME);
@@ -269,6 +284,7 @@ impl NodeAgent {
         self.is_proposing.then(|| self.stored.replace(table))
     }
 
+    /// Records a committed proposal as a proof, or backs off after a lost one.
     pub(crate) fn on_proposal_result(
         &mut self,
         now: Time,
@@ -283,7 +299,7 @@ impl NodeAgent {
         }
     }
 
-    /// How long until the next pass. `is_searching`: whether a request waits for a replica.
+    /// Returns the time until the next pass. `is_searching` says whether a request is waiting for a replica.
     pub(crate) fn interval(&self, is_searching: bool) -> Duration {
         match (is_searching, self.stored.table.is_at_rest()) {
             (true, _) => PASS_INTERVAL_MIN,
@@ -292,6 +308,7 @@ impl NodeAgent {
         }
     }
 
+    /// Returns the table's nodes that have been unreachable for at least `duration`.
     fn away_for(&self, now: Time, time: Duration) -> BTreeSet<NodeId> {
         let away = self.away.iter().filter(|(_, since)| now.since(**since) >= time);
         away.map(|(node, _)| *node).collect()
@@ -300,6 +317,7 @@ impl NodeAgent {
     /// Registers this node in the table, and corrects the roles of replicas that it is assigned but does not hold.
     fn register(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
         planner::record_flag(table, self.me, self.consistency_flag, &self.resting);
+        // Below wire level 23 the table cannot record that a node is new.
         let joins_formed_cluster = !table.shards.is_empty() && self.level >= LEVEL_23;
         let new_until = joins_formed_cluster
             .then(|| WallTime(self.wall.0.saturating_add(NEWCOMER_TIME.as_millis() as u64)));
@@ -310,6 +328,7 @@ impl NodeAgent {
             (self.redis, self.consistency_flag, self.is_volatile);
         for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
             match placement.role(self.me).filter(|_| !held.contains(&shard)) {
+                // The replica is deleted already, so the move is complete.
                 Some(Role::Leaving) => placement.remove(self.me),
                 // The replica's data is lost. An empty replica must catch up before it serves.
                 Some(Role::Serving) if placement.is_open => {

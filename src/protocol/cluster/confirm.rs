@@ -20,9 +20,10 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often an unconfirmed check is sent again.
 const RESEND_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Tracks a replica's check. At most one is in flight.
+/// Tracks a replica's check. At most one check is in flight.
 #[derive(Debug)]
 pub(super) struct Confirmation {
+    /// The id of the latest check. Answers with any other id are ignored.
     last_id: u64,
     check: Option<Check>,
 }
@@ -31,6 +32,7 @@ pub(super) struct Confirmation {
 struct Check {
     /// The placement version that the check applies to, and the nodes that must confirm.
     subject: (u64, BTreeSet<NodeId>),
+    /// This replica's epoch and version vector when the check began.
     epoch: Epoch,
     vector: VersionVector,
     waiting: BTreeSet<NodeId>,
@@ -39,13 +41,14 @@ struct Check {
 }
 
 impl Confirmation {
-    /// `seed` is random, so that a late answer to an earlier run matches no check.
+    /// `seed` must be random, so that a late answer from before a restart matches no check.
     pub(super) fn new(seed: u64) -> Self {
+        // Halve the seed, so that counting up cannot overflow.
         Self { last_id: seed >> 1, check: None }
     }
 
-    /// Returns whether `nodes` is not empty and all of them have confirmed. The first call for a placement version
-    /// captures the version vector to confirm. Later calls resend the request.
+    /// Returns whether `nodes` is not empty and all of them have confirmed. The first call for a placement `version`
+    /// and set of `nodes` begins a check, which captures the version vector to confirm. Later calls resend the request.
     pub(super) fn poll(
         &mut self,
         step: &Step<'_>,
@@ -87,7 +90,8 @@ impl Confirmation {
     }
 }
 
-/// Whether `shard` may confirm a check, once its journal is synced.
+/// Whether `shard` may confirm a check: it is undamaged, has reached the check's epoch and holds all dots of `vector`.
+/// The confirmation must still wait until the journal is synced.
 pub(super) fn can_confirm(shard: &Shard, epoch: Epoch, vector: &VersionVector) -> bool {
     shard.state().may(Duty::Vouch)
         && shard.state().epoch() >= epoch

@@ -3,8 +3,9 @@
 //! The node marks itself as draining in the table, and the planner moves its replicas away. Once it holds none, it
 //! leaves the control shard. The mark is the only state, so a restart resumes the drain.
 //!
-//! An in-memory node that stops *evacuates*: it waits only until it has handed over the last copies and the votes that
-//! its shards need.
+//! A node without a data directory loses its replicas when it stops, so it *evacuates* first. Unlike a full drain, an
+//! evacuation only waits until the node has handed over any shard's last copy, and the votes without which a shard
+//! would lose its quorum.
 
 use super::overview::Overview;
 use super::table::{Placement, Role, Table};
@@ -15,7 +16,9 @@ use crate::protocol::shard::Shard;
 /// A drain would leave fewer nodes than a shard has replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TooFewNodes {
+    /// The other nodes that are up and can take replicas.
     pub(crate) remaining: usize,
+    /// The configured number of replicas per shard.
     pub(crate) wanted: usize,
 }
 
@@ -46,8 +49,8 @@ pub(crate) fn is_drained(table: &Table, node: NodeId) -> bool {
         && table.shards.iter().all(|placement| placement.role(node).is_none())
 }
 
-/// Whether a stopping in-memory node holds a last copy or a needed vote, and the cluster is able to take it over.
-/// `voting` lists the shards that have no quorum without this node.
+/// Whether a stopping in-memory node holds a last copy or a needed vote, and the cluster is able to take over from it.
+/// `shards_needing_vote` lists the shards that have no quorum without this node.
 pub(crate) fn must_evacuate(overview: &Overview, voting: &[ShardId]) -> bool {
     let has_last_copy = overview.table().shards.iter().any(|it| is_last_copy(overview, it));
     (!voting.is_empty() || has_last_copy) && overview.has_quorum && overview.up.len() > 1
@@ -60,6 +63,7 @@ pub(crate) fn evacuate(table: &mut Table, overview: &Overview, voting: &[ShardId
         return false;
     }
     mark_draining(table, me);
+    // To free a vote, leave at once without waiting for a replacement. A last copy must wait for the planner's move.
     for shard in voting {
         if let Some(placement) = table.shards.get_mut(usize::from(shard.0))
             && placement.role(me) == Some(Role::Serving)
@@ -77,8 +81,9 @@ pub(crate) fn is_evacuating(overview: &Overview, placement: &Placement) -> bool 
     is_last_copy(overview, placement) || placement.role(overview.me) == Some(Role::Leaving)
 }
 
-/// Whether a shard needs this node to serve now, but will stop needing it once a new replica or voter is in place.
-/// `is_vote_needed` returns [`is_needed_for_voter_change`] for this node's replica.
+/// Whether this node should delay its stop for a shard: the shard cannot serve without the node, but will be able to
+/// once a new replica or voter is in place. `is_vote_needed` returns [`is_needed_for_voter_change`] for this node's
+/// replica.
 pub(crate) fn is_temporarily_needed(
     overview: &Overview,
     placement: &Placement,
@@ -90,6 +95,7 @@ pub(crate) fn is_temporarily_needed(
     if placement.is_served_by(&others, table.mode, layout) {
         return is_vote_needed();
     }
+    // The planner adds a replica if the shard lacks one, or to replace that of a *resting* (cleanly stopped) node.
     let has_room = placement.lacks_copies(layout)
         || placement.nodes().any(|node| overview.resting.contains(&node));
     let gets_copy = placement.joining().any(|(node, _)| others.contains(&node))
@@ -97,7 +103,9 @@ pub(crate) fn is_temporarily_needed(
     gets_copy && placement.is_served_by(&overview.up, table.mode, layout)
 }
 
-/// Whether a shard's log needs this replica until a change of its voters is complete.
+/// Whether a shard's log needs this replica until a change of its voters is complete. That is so if the replica votes
+/// while the shard has too few voters, if the quorum depends on it because other voters are down, or if a change is
+/// running.
 pub(crate) fn is_needed_for_voter_change(replica: &Shard, now: Time) -> bool {
     replica.is_short_of_voters() && replica.has_vote()
         || !replica.voters_missed().is_empty()

@@ -28,7 +28,8 @@ pub(crate) trait Host {
     /// Starts an empty replica. If that fails, the next pass asks again.
     fn create(&mut self, shard: ShardId);
 
-    /// Runs [`ReplicaAgent::reconcile`](super::replica::ReplicaAgent::reconcile); `None` if the replica is busy.
+    /// Runs [`ReplicaAgent::reconcile`](super::replica::ReplicaAgent::reconcile). Returns `None` if the replica is
+    /// busy.
     fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition>;
 
     fn delete(&mut self, shard: ShardId);
@@ -36,7 +37,7 @@ pub(crate) trait Host {
     /// Passes an event to a replica. Returns the event if the node has no such replica.
     fn deliver(&mut self, shard: ShardId, event: Event) -> Option<Event>;
 
-    /// Makes a new table the one that routes follow, and calls [`update_routes`].
+    /// Stores a new table as the one that routes follow, and calls [`update_routes`].
     fn publish(&mut self, stored: Arc<StoredTable>);
 
     /// The shards to which the node has a route.
@@ -86,7 +87,8 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
     draft
 }
 
-/// Notifies replicas and routes that the link to `peer` has gone up or down. `links` must already reflect the change.
+/// Notifies replicas and routes that the link to `peer` has gone up or down. `links` has the round trip of each link
+/// that is up, and must already reflect the change.
 pub(crate) fn on_link_change(
     host: &mut impl Host,
     table: &Table,
@@ -147,6 +149,7 @@ pub(crate) fn receive(host: &mut impl Host, from: NodeId, shard: ShardId, messag
         }
         message => {
             let undelivered = host.deliver(shard, Event::Message(from, message));
+            // This node has no such replica. Decline the batch, so that its sender tries another node.
             if let Some(Event::Message(_, Message::Batch(batch))) = undelivered {
                 host.send(from, shard, Message::Declined { batch: batch.id, why: Decline::Moved });
             }

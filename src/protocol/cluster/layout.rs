@@ -19,6 +19,7 @@ pub struct Layout {
     replicas: u16,
 }
 
+/// A decoded layout whose limits have yet to be checked.
 #[derive(Deserialize)]
 struct Unchecked {
     shards: usize,

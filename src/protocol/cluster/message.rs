@@ -1,5 +1,7 @@
 //! The messages that nodes of a partitioned cluster exchange besides replication: routed requests, their replies, and
 //! the confirmations of a move.
+//!
+//! A *call* is one encoded task. A node's route sends calls to a replica in *batches*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +19,8 @@ use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
 
-/// The prefix that distinguishes these frames from replication messages. Those have a 4-byte checksum and then
-/// MessagePack, in which no value starts with `0xc1`.
+/// The prefix that distinguishes these frames from replication messages. A replication message has a 4-byte checksum
+/// and then MessagePack, in which no value starts with `0xc1`.
 const FRAME_MARK: [u8; 5] = [0, 0, 0, 0, 0xc1];
 
 /// A message about one shard. It may be lost when a link breaks, and the network layer never resends it.
@@ -30,7 +32,7 @@ pub(crate) enum Message {
     Replies { batch: u64, replies: Vec<(u32, Reply)> },
     /// Nothing of the batch was or will be executed here.
     Declined { batch: u64, why: Decline },
-    /// Asks whether the receiver holds these writes. Repeated until it is confirmed.
+    /// Asks the receiver to confirm that it durably holds these writes. Repeated until it is confirmed.
     Check { id: u64, epoch: Epoch, vector: VersionVector },
     /// Answers a `Check`: the sender holds those writes durably.
     Confirmed { id: u64 },
@@ -53,16 +55,17 @@ pub(crate) struct Batch {
     pub(crate) age: Option<Duration>,
 }
 
-/// One operation of a batch.
+/// One task of a batch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
+    /// The encoded `Task`.
     #[serde(with = "serde_bytes")]
     pub(crate) operation: Vec<u8>,
     pub(crate) kind: CallKind,
     /// In strong mode, an id that makes it safe to retry the call at another replica. From wire level 24.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ticket: Option<Box<Ticket>>,
-    /// Groups the calls of one client. Used only at the sender.
+    /// Identifies the calls of one client, by the index of that client's first call. Used only at the sender.
     #[serde(skip)]
     pub(crate) run: u32,
 }
@@ -87,7 +90,7 @@ pub(crate) enum Decline {
     Loading,
     /// It lacks the writes in [`Batch::after`].
     Behind,
-    /// The batch writes, and its node cannot store writes, for this reason. From level 22.
+    /// The batch contains writes, and the replica's node cannot store them, for this reason. From wire level 22.
     Unwritable(String),
 }
 
@@ -106,8 +109,8 @@ impl Message {
         bytes
     }
 
-    /// Splits `frame`, this message's encoding, into parts for a large-value transfer. Returns `None` if it is sent
-    /// whole.
+    /// Splits `frame`, this message's encoding, into parts for a large-value transfer. Returns `None` if the message is
+    /// sent whole.
     pub(crate) fn cut<'a>(&self, shard: ShardId, frame: &'a Bytes) -> Option<MessageSplitter<'a>> {
         let (kind, id, choose): (_, _, fn(&mut MessageSplitter<'a>, &[u8])) = match self {
             Self::Batch(batch) => (Kind::Request, batch.id, MessageSplitter::split_requests),
@@ -135,8 +138,8 @@ impl Message {
         }
     }
 
-    /// Whether the message may be sent only once all of the replica's data is durable. Other messages wait as long as
-    /// the replies of the same output do.
+    /// Whether the message may be sent only once all of the replica's data is durable. Other messages are released
+    /// together with the client replies of the same `Output`.
     pub(crate) fn needs_sync(&self) -> bool {
         matches!(self, Self::Confirmed { .. })
     }
@@ -155,6 +158,7 @@ impl Message {
 }
 
 impl Call {
+    /// Returns the approximate encoded size.
     pub(crate) fn bytes(&self) -> usize {
         self.operation.len() + 16
     }

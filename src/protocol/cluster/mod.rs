@@ -4,16 +4,17 @@
 //! catch-up and leave within one shard, and its stamps, tombstones and counters stay valid.
 //!
 //! The placement table is one key of the *control shard*, which every node holds and which is always in strong mode.
-//! Each change is a compare-and-set on the whole table, so a node with an old copy changes nothing. The table states
-//! intent. A shard's own roster and log decide what is safe.
+//! Each change is a compare-and-set on the whole table, so a node with an old copy changes nothing. The table only says
+//! where replicas should be. A shard's own roster and log decide when a step towards that is safe.
 //!
 //! - `layout`: slots and shards. `table`: the placement. `planner`: which moves to begin.
 //! - `host`: applies table changes, link changes and routed messages to a node. `template`: how a node starts replicas.
 //! - `agent`: one node's edits of the table. `replica`: one replica's links and inputs.
 //! - `mover`: the steps of a move and of a mode switch. `confirm`: proof that peers hold writes durably.
-//! - `split`: commands on several shards. `outbound`: batches. `route`: sending them. `service`: executing them.
-//! - `overview`: a node's local view of the cluster. `report`: its status report to others. `trouble`: shard problems,
-//!   derived from both.
+//! - `split`: commands on several shards. `outbound`: gathers tasks into batches. `route`: sends the batches to a
+//!   replica. `service`: executes them there.
+//! - `overview`: a node's local view of the cluster. `report`: its status report to other nodes. `trouble`: the shards'
+//!   problems, derived from the overview and the reports.
 //! - `readiness`, `departure`, `switching`: whether a node is ready, may leave, or may switch the mode.
 //! - `recovery`: the plan for each shard after nodes are permanently lost.
 //! - `message`: the messages between nodes for routing and moves. `reply`: the reply to one routed call.

@@ -20,7 +20,8 @@ use crate::protocol::wire::member::State;
 use crate::protocol::wire::switch::SwitchOrder;
 
 /// How long a replica that has left the roster waits for confirmations before it rejoins and starts over. Peers accept
-/// no more writes from it, so a write that they have lost meanwhile would otherwise never arrive.
+/// no writes from a former member. So if a peer has lost one of this replica's writes meanwhile, only rejoining can
+/// deliver that write again.
 const LEAVE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between attempts to switch the mode, since each attempt may block the shard's clients.
@@ -40,10 +41,12 @@ enum Stage {
     Done,
 }
 
+/// A replica's progress in its own hand-over, and its state as the shard's driver.
 #[derive(Debug)]
 pub(super) struct Mover {
     stage: Stage,
     pub(super) confirmation: Confirmation,
+    /// The earliest time of the next attempt to switch the mode.
     switch_at: Time,
 }
 
@@ -73,14 +76,16 @@ impl Mover {
         placement: &Placement,
         outbox: &mut Vec<Outgoing>,
     ) {
-        // A pending resync may still create orphans, which would exist only on this replica.
+        // A pending resync may still create orphans, which would exist only on this replica. So ask for no confirmation
+        // until the resync is over.
         let mut is_copied = |step: &Step<'_>| {
             !step.shard.is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {
-            // Wait for the handshakes, because one may start a resync that changes this replica's data. Hand over the
-            // vote first too: peers accept no writes from a former member, so a successor could not catch up.
+            // Wait for the handshakes, because a handshake may start a resync that changes this replica's data. Also
+            // hand over the vote first: peers accept no writes from a former member, so the next voter could not catch
+            // up.
             Stage::Member
                 if !step.shard.has_vote()
                     && placement.serving().all(|node| step.shard.is_open_to(node))
@@ -118,6 +123,8 @@ impl Mover {
         let version = placement.changed_in;
         let has_handshake = |node| step.shard.is_open_to(node);
         let joining = placement.joining().find(|(node, _)| has_handshake(*node));
+        // A new shard opens once it is in the table's mode and all its replicas have confirmed. In an open shard, a
+        // joining replica serves once it has confirmed, and the replica that it replaces begins to leave.
         if !placement.is_open {
             placement.is_open = placement.is_settled
                 && placement.nodes().all(has_handshake)
@@ -132,6 +139,7 @@ impl Mover {
         }
     }
 
+    /// Switches the shard to the table's mode, and marks its placement as settled once it is in that mode.
     fn follow_mode(&mut self, step: &mut Step<'_>, draft: &mut Draft) {
         let (mode, is_switching) = (draft.table.mode, step.shard.is_switching());
         let awaits_copy = draft.repairable.contains(&step.shard.config().shard);
@@ -142,7 +150,8 @@ impl Mover {
             }
             return;
         }
-        // A switch to strong mode needs all of the shard's members, and a move would change that set.
+        // A switch to strong mode needs all of the shard's members. So wait until all are linked, and no move or repair
+        // is about to change that set.
         let is_possible = mode == Mode::Eventual
             || !awaits_copy
                 && !placement.is_moving()
@@ -164,8 +173,8 @@ pub(super) fn abstaining(placement: &Placement, voters: usize) -> BTreeSet<NodeI
     placement.members.iter().filter(abstains).map(|(node, _)| *node).collect()
 }
 
-/// Retires replicas that were dropped from the table without a hand-over. They would otherwise block tombstone
-/// collection and keep their votes.
+/// Retires the roster's members that were dropped from the table without a hand-over. They would otherwise block
+/// tombstone collection and keep their votes.
 fn retire_former_members(step: &mut Step<'_>, draft: &mut Draft) {
     let placement = draft.placement(step.shard);
     let active = step.shard.members().filter(|(_, member)| member.state == State::Active);

@@ -1,4 +1,5 @@
-//! Gathers the tasks of many clients into one batch per shard, and joins the outcomes of their parts.
+//! Gathers the tasks of many clients into one batch per shard. A task on several shards is sent as one *part* per
+//! shard, and the outcomes of its parts are merged.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,10 +11,12 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::id::ShardId;
 use crate::protocol::wire::outcome::{Outcome, Token};
 
-/// Tasks on their way to shards. Each shard executes its own in the order in which they were added.
+/// Tasks on their way to shards. Each shard executes its tasks in the order in which they were added.
 #[derive(Default)]
 pub(crate) struct Outbound {
+    /// The batch that is being filled for each shard.
     open: BTreeMap<ShardId, Calls<CallWaiter>>,
+    /// The earlier batches, which have reached their size limit.
     full: Vec<(ShardId, Calls<CallWaiter>)>,
 }
 
@@ -26,8 +29,8 @@ pub(crate) struct CallWaiter {
 }
 
 impl Outbound {
-    /// Adds a client's task. Its outcome is returned at once, or delivered later under `token`. `execute` may answer
-    /// parts of a multi-shard task locally, without a route.
+    /// Adds a client's task. Its outcome is returned at once, or delivered later under `token`. `execute_locally` may
+    /// answer parts of a multi-shard task on this node, without a route.
     #[inline]
     pub(crate) fn add(
         &mut self,
@@ -66,7 +69,7 @@ impl Outbound {
         None
     }
 
-    /// The batches, in the order in which they have to be submitted to their routes.
+    /// Returns the batches, in the order in which they must be submitted to their routes.
     pub(crate) fn into_batches(self) -> impl Iterator<Item = (ShardId, Calls<CallWaiter>)> {
         self.full.into_iter().chain(self.open)
     }

@@ -24,7 +24,7 @@ pub(crate) struct Overview {
     names: BTreeMap<NodeId, String>,
     /// Whether the control shard can change the table.
     pub(crate) has_quorum: bool,
-    /// How many more nodes must start before the cluster forms.
+    /// How many more nodes must start before the cluster *forms*, that is, assigns and opens its shards.
     pub(crate) missing: usize,
     /// The absent members that shut down cleanly.
     pub(crate) resting: BTreeSet<NodeId>,
@@ -51,7 +51,7 @@ impl Overview {
         } else {
             0
         };
-        // A node that is becoming a voter reports no working majority although the others have one. So links to a
+        // A node that is becoming a voter reports no working majority although the other voters have one. So links to a
         // majority of the voters also count as a quorum.
         let voters = strong.voters;
         let reaches_majority =
@@ -72,7 +72,7 @@ impl Overview {
         }
     }
 
-    /// The members that moves wait for: those that are up, and those that hold a replica.
+    /// Returns the members that the planner counts on: those that are up, and those that are down but hold a replica.
     pub(crate) fn awaited(&self) -> BTreeSet<NodeId> {
         let mut members = self.members();
         members.retain(|node| self.up.contains(node) || !self.shards_of(*node).is_empty());
@@ -88,7 +88,7 @@ impl Overview {
         self.table().is_formed()
     }
 
-    /// The mode of all shards; `None` during a switch.
+    /// The mode of all shards; `None` during a switch. Before any shard exists, a `--consistency strong` flag decides.
     pub(crate) fn mode(&self) -> Option<Mode> {
         if self.table().shards.is_empty() && self.consistency_flag == Mode::Strong {
             Some(Mode::Strong)
@@ -128,6 +128,7 @@ impl Overview {
         self.shards_where(|_, placement| placement.role(node).is_some())
     }
 
+    /// Whether all nodes with a replica in `placement` are up.
     pub(crate) fn are_up(&self, placement: &Placement) -> bool {
         placement.nodes().all(|node| self.up.contains(&node))
     }

@@ -7,7 +7,8 @@
 //! ([`remove_resting`]).
 //!
 //! A *visitor* is a node that joined recently and may be temporary. The planner avoids giving visitors a shard's
-//! majority.
+//! majority. A node's *load* is its number of replicas. A shard is *at rest* if it is open, in the table's mode and not
+//! moving.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -23,8 +24,9 @@ use crate::protocol::model::majority::Tally;
 /// How many replicas a node catches up at once, so that its clients are still served.
 const JOINS_PER_NODE_MAX: usize = 2;
 
-/// Removes nodes that have left or were retired. A shard's last serving replicas stay if they are on disk, as they
-/// may return. A shard that is left without any replica starts empty, from wire `level` 22.
+/// Removes the nodes that have left or were retired. If they held all serving replicas of a shard, those that are on
+/// disk stay in the placement, because their nodes may return. From wire `level` 22, a shard that is left without any
+/// replica restarts empty.
 pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
     let can_empty = level >= LEVEL_22;
     let is_volatile =
@@ -37,6 +39,7 @@ pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level:
         if can_empty && is_lost && placement.members.is_empty() {
             *placement = Placement { emptied_in: Some(table.version + 1), ..Placement::default() };
         } else if is_lost && placement.serving().next().is_none() {
+            // No serving replica is left, so the replicas that were handing over serve again.
             let leaving = placement.members.iter_mut().filter(|(_, role)| *role == Role::Leaving);
             leaving.for_each(|(_, role)| *role = Role::Serving);
         }
@@ -44,7 +47,8 @@ pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level:
     table.nodes.retain(|node, _| !gone.contains(node));
 }
 
-/// Removes `absent` nodes from the shards whose switch to strong mode is waiting for them.
+/// Removes `absent` nodes from the shards whose switch to strong mode is waiting for them. A shard with no serving
+/// replica that is `up` keeps its members.
 pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTreeSet<NodeId>) {
     for placement in table.shards.iter_mut().filter(|it| it.is_open && !it.is_settled) {
         if table.mode == Mode::Strong && placement.serving().any(|node| up.contains(&node)) {
@@ -53,8 +57,11 @@ pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTree
     }
 }
 
-/// Removes `resting` nodes from the shards that can create a replacement replica on a node that is `up`. If `stopping`
-/// is given, this applies only to shards that cannot serve without that node, so that it gets no new replica itself.
+/// Removes one `resting` node from each shard that can serve meanwhile and can get a replacement replica on a node that
+/// is `up`.
+///
+/// A node that is about to stop passes itself as `stopping`. Then only the shards that cannot serve without that node
+/// are changed, so that the stopping node gets no new replica itself.
 pub(crate) fn remove_resting(
     table: &mut Table,
     layout: Layout,
@@ -77,7 +84,7 @@ pub(crate) fn remove_resting(
 }
 
 /// Revises the moves that would delete a replica from a shard that has meanwhile lost another, so that the replica
-/// stays.
+/// stays. A joining replica becomes an additional copy instead of a replacement, and a leaving replica joins again.
 pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
     let staying: BTreeSet<_> =
         table.nodes.keys().copied().filter(|it| table.takes_replicas(*it)).collect();
@@ -98,7 +105,7 @@ pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
 }
 
 /// Switches the table's mode once a majority of the nodes run with a `--consistency` flag other than the last one
-/// applied. Before the cluster has formed, one node's `strong` is enough. `resting` nodes need not be counted.
+/// applied. Before the cluster has formed, one node's `strong` is enough. `resting` nodes may be left out of the count.
 pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     for mode in [Mode::Eventual, Mode::Strong] {
         let requests_mode = |node: &NodeId| table.nodes[node].flag == Some(mode);
@@ -115,8 +122,11 @@ pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     }
 }
 
-/// Records a registered node's `--consistency` flag. A restart can bring back the flag that the cluster applied last.
-/// If most nodes have run without that flag since, it counts as a new request.
+/// Records a registered node's `--consistency` flag.
+///
+/// `follow_flags` ignores the flag that the cluster applied last, so that a later `quorumor mode` command wins. If a
+/// node restarts with that flag while most nodes run without it, the table forgets the applied flag, so that the flag
+/// counts as a new request.
 pub(crate) fn record_flag(
     table: &mut Table,
     node: NodeId,
@@ -135,7 +145,7 @@ pub(crate) fn record_flag(
     table.nodes.entry(node).and_modify(|entry| entry.flag = flag);
 }
 
-/// Begins the moves that are due, using only the nodes that are `up`.
+/// Assigns new shards, begins the moves that are due and spreads the primaries, using only the nodes that are `up`.
 pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
     table.is_durable |=
         table.nodes.values().filter(|it| !it.is_volatile).count() >= layout.replicas();
@@ -151,15 +161,19 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
             has_waiting_repairs |= !planner.repair(at, placement);
         }
     }
+    // Repairs come first: a balancing move would take the join slot that a waiting repair needs.
     while !has_waiting_repairs && planner.balance(&mut table.shards) {}
     if table.shards.iter().all(|placement| !placement.is_moving()) {
         while spread_primaries(&mut table.shards) {}
     }
 }
 
+/// The nodes' loads during one call of `plan`.
 struct Planner<'a> {
+    /// The configured number of replicas per shard.
     replicas: usize,
     up: &'a BTreeSet<NodeId>,
+    /// The nodes that must not hold replicas: they are leaving, or are in-memory nodes of a durable cluster.
     draining: BTreeSet<NodeId>,
     visitors: BTreeSet<NodeId>,
     /// The nodes that may take replicas.
@@ -170,6 +184,7 @@ struct Planner<'a> {
 struct Load {
     /// The replicas that the node will hold when the running moves have ended.
     replicas: usize,
+    /// How many of those replicas are still catching up.
     joins: usize,
 }
 
@@ -208,7 +223,8 @@ impl<'a> Planner<'a> {
         self.count_join(node, replaces);
     }
 
-    /// Whether a shard would depend on visitors if `node` got a replica, in place of the one on `replaces`.
+    /// Whether a shard would lose its majority with the visitors, if `node` got a replica in place of the one on
+    /// `replaces`.
     fn would_depend_on_visitors(
         &self,
         placement: &Placement,
@@ -221,8 +237,8 @@ impl<'a> Planner<'a> {
         self.visitors.contains(&node) && others.count() >= ((self.replicas - 1) / 2).max(1)
     }
 
-    /// Returns the least loaded node without a replica of the shard, avoiding any that would make it depend on
-    /// visitors. A hash breaks ties, so that the replicas of a lost node are copied from many others.
+    /// Returns the least loaded node without a replica of the shard, avoiding any node that would make the shard depend
+    /// on visitors. A hash breaks ties, so that the replicas of a lost node are copied from many other nodes.
     fn least_loaded(
         &self,
         shard: usize,
@@ -247,8 +263,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Restores a shard's replica count, or moves its replica off a draining node. Returns false if the move must wait
-    /// because the target node has too many joins.
+    /// Corrects a shard's replica count, whether too high or too low, or moves its replica off a draining node. Returns
+    /// false if the move must wait because the target node has too many joins.
     fn repair(&mut self, shard: usize, placement: &mut Placement) -> bool {
         let draining = placement.serving().find(|node| self.draining.contains(node));
         let copies = placement.members.len();
@@ -262,6 +278,7 @@ impl<'a> Planner<'a> {
             }
             return true;
         }
+        // Add a missing copy if a serving replica is up to copy from. Otherwise replace the draining node's replica.
         let replaces = match draining {
             _ if copies < self.replicas && placement.serving().any(|it| self.up.contains(&it)) => {
                 None
@@ -302,7 +319,7 @@ impl<'a> Planner<'a> {
         found.map(|(placement, to, from)| self.join(placement, to, Some(from))).is_some()
     }
 
-    /// Finds a move of shard `at` to a node with `load_min` replicas from one with `load_max`. Returns `(to, from)`.
+    /// Finds a move of shard `index` from a node with `load_max` replicas to one with `load_min`. Returns `(to, from)`.
     fn balancing_move(
         &self,
         at: usize,
@@ -333,8 +350,11 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Moves one primary role from a node to another that has at least two fewer, along a chain of shared shards found by
-/// breadth-first search. Returns whether there was such a chain.
+/// Evens out the preferred primaries by one step: a node leads one shard fewer, and a node that led at least two fewer
+/// leads one more. Returns whether that was possible.
+///
+/// The two nodes may share no shard, so a breadth-first search finds a chain. For example, A hands one shard to B, and
+/// B hands another to C.
 fn spread_primaries(shards: &mut [Placement]) -> bool {
     let mut shards_by_primary: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (at, placement) in shards.iter().enumerate() {
@@ -345,11 +365,13 @@ fn spread_primaries(shards: &mut [Placement]) -> bool {
     }
     let led_by = |node: NodeId| shards_by_primary.get(&node).map_or(&[][..], Vec::as_slice);
     for start in shards_by_primary.keys().copied().filter(|node| led_by(*node).len() > 1) {
+        // `reached_by` maps a node to the shard that it would take over, and that shard's current primary.
         let (mut queue, mut reached_by) = (VecDeque::from([start]), BTreeMap::new());
         while let Some(mut node) = queue.pop_front() {
             if led_by(node).len() + 2 <= led_by(start).len() {
                 while let Some(&(at, from)) = reached_by.get(&node) {
                     let placement: &mut Placement = &mut shards[at];
+                    // Move `node` to the front, which makes it the preferred primary.
                     placement.members.sort_by_key(|(member, _)| *member != node);
                     node = from;
                 }

@@ -1,12 +1,16 @@
-//! Readiness checks for a [`replica`], and for a node of a partitioned cluster.
+//! Decides whether a replica, and a node of a partitioned cluster, is ready for client traffic.
 //!
-//! A node's start-up ends once the cluster can tolerate losing the next node. It never begins again, so a rebalance or
-//! a failure elsewhere does not take healthy nodes out of a load balancer.
+//! A node is not ready during its *start-up*, which ends once the cluster can tolerate losing the next node. That makes
+//! a rolling restart safe. The start-up never begins again, so a rebalance or a failure elsewhere does not take healthy
+//! nodes out of a load balancer.
 //!
-//! The caller first calls [`node`]. Until start-up has ended once with a quorum, it then calls [`replica_starting`] for
-//! each serving replica, and [`cluster_starting`] and [`voters_starting`] if [`expects_quorum`]. Last it calls
-//! [`replica`] for each serving replica. The steps are separate because each needs a different lock, or the answers of
-//! other nodes.
+//! The caller runs these steps in order. They are separate because each needs a different lock, or the answers of other
+//! nodes.
+//!
+//! 1. [`node`].
+//! 2. Only until the start-up has ended once with a quorum: [`replica_starting`] for each serving replica, and then, if
+//!    [`expects_quorum`], [`cluster_starting`] and [`voters_starting`].
+//! 3. [`replica`] for each serving replica.
 
 use super::overview::Overview;
 use super::report::Reports;
@@ -28,7 +32,8 @@ pub(crate) enum Readiness {
     Undecided,
 }
 
-/// Checks a node's readiness by its control shard. A node that only waits for more nodes to start is ready.
+/// Checks a node's readiness by its control shard. A node that only waits for more nodes to start is ready, so that an
+/// orchestrator goes on to start them.
 pub(crate) fn node(overview: &Overview, control: &Shard, now: Time) -> Readiness {
     let is_relevant = |reason: &Unready| expects_quorum(overview) || *reason != Unready::NotVoting;
     if overview.is_draining(overview.me) {
@@ -50,7 +55,8 @@ pub(crate) fn expects_quorum(overview: &Overview) -> bool {
     overview.has_quorum || overview.members().is_subset(&overview.up)
 }
 
-/// Returns why a serving replica has not finished its own start-up, if it has not.
+/// Returns why a serving replica has not finished its own start-up. Returns `None` if it has, or if it is its shard's
+/// only replica.
 pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) -> Option<String> {
     let shard = replica.config().shard;
     overview.table().placement(shard).filter(|it| it.members.len() > 1)?;
@@ -60,22 +66,23 @@ pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) 
 
 /// Describes the control shard vote or the table change that a starting node is waiting for, if any.
 pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<String> {
-    // The control shard's own start-up may have ended before it had a log.
+    // The control shard's own start-up may have ended before that shard had a log, so check the vote here too.
     if owes_control_vote(control, overview) {
         return Some("not yet an up-to-date voter of the control shard".to_owned());
     }
     awaited_change(overview)
 }
 
-/// Names a shard with a replica that does not vote yet, if any. Replicas on other nodes count too, because those that
-/// this node's predecessor held may have been replaced there.
+/// Names a shard with a replica that does not vote yet, if any. Replicas on other nodes count too: if this node
+/// replaces another, the old node's replicas may have been recreated there.
 pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<String> {
     let waiting = reports.awaiting_voters(overview);
     waiting.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
 }
 
-/// Whether a serving replica can answer requests now. If it is undecided, a linearizable read decides.
+/// Whether a serving replica can answer requests now. On `Undecided`, the caller finds out with a linearizable read.
 pub(crate) fn replica(replica: &Shard) -> Readiness {
+    // `is_placed` holds for the data replicas of a partitioned cluster, whose members the placement table decides.
     let is_placed = replica.launched().is_some_and(|launch| launch.is_placed);
     let reason = match replica.halted() {
         Some(reason) => reason,
@@ -89,14 +96,16 @@ pub(crate) fn replica(replica: &Shard) -> Readiness {
 
 /// Whether the control shard needs this node's vote to survive a failure, and lacks it.
 ///
-/// After its start-up, a non-voter is not notified that a voter change is complete, so it goes by the number of voters.
+/// After its start-up, a non-voter is not notified that a voter change is complete. So for a non-voter, this checks
+/// whether the shard has enough voters.
 fn owes_control_vote(control: &Shard, overview: &Overview) -> bool {
     let is_short = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
         && control.strong_status().voters.len() < VOTERS_TOLERANT_MIN;
     control.owes_vote() && (control.has_vote() || is_short)
 }
 
-/// The first change of the table that a starting node waits for. Changes that need an absent node do not count.
+/// Describes the first change of the table that a starting node waits for. Changes that need an absent node do not
+/// count.
 fn awaited_change(overview: &Overview) -> Option<String> {
     if !overview.table().nodes.contains_key(&overview.me) {
         return Some("registering with the cluster".to_owned());

@@ -1,4 +1,5 @@
-//! Decides what `quorumor recover` does with each data shard, given the replicas that have survived.
+//! Decides what `quorumor recover` does with each data shard after nodes are permanently lost. The input is a *survey*,
+//! in which every surviving node reports its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ enum Majority {
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     pub(crate) nodes: BTreeMap<NodeId, BTreeMap<ShardId, ReplicaState>>,
-    /// A version of the table from before the nodes were asked.
+    /// The table's version before the nodes were asked. A placement that has changed since may not match their answers.
     pub(crate) version: u64,
 }
 
@@ -47,12 +48,13 @@ pub(crate) enum Action {
     Reset,
 }
 
+/// How one shard is recovered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ShardPlan {
     pub(crate) action: Action,
     /// The replicas that serve afterwards. The first coordinates the shard's recovery.
     pub(crate) nodes: Vec<NodeId>,
-    /// The most keys that one of them holds.
+    /// The highest key count among those replicas.
     pub(crate) keys: usize,
 }
 
@@ -73,7 +75,7 @@ impl ReplicaState {
 }
 
 impl Action {
-    /// Whether keys are lost that every replica had applied, which the operator must accept.
+    /// Whether the action loses keys that every serving replica had applied. The operator must accept such a loss.
     pub(crate) fn loses_keys(self) -> bool {
         matches!(self, Self::KeepPartial | Self::Reset)
     }
@@ -109,6 +111,8 @@ impl Survey {
         }
     }
 
+    /// Returns the plan for one shard, `None` if the shard needs no recovery, or the reason why that cannot be decided
+    /// now.
     fn plan_shard(
         &self,
         shard: ShardId,
@@ -120,6 +124,7 @@ impl Survey {
             all.filter(|(node, _)| has_role(placement.role(*node))).collect()
         };
         let plan = |action, mut replicas: Vec<(NodeId, &ReplicaState)>| {
+            // Put the replicas that know of the lost majority first, so that one of them coordinates.
             replicas.sort_by_key(|(_, replica)| replica.majority != Majority::Lost);
             let keys = replicas.iter().map(|(_, replica)| replica.keys).max().unwrap_or(0);
             let nodes = replicas.iter().map(|(node, _)| *node).collect();
@@ -140,7 +145,8 @@ impl Survey {
             }
             None => {}
         }
-        // A replica has no role if its node has a new identity, or if it is kept only for its orphans.
+        // No serving replica has survived, so take the most complete of the others. A replica has no role if its node
+        // has a new identity, or if it is kept only for its orphans.
         let choices = [
             (Action::Promote, holders(|role| role == Some(Role::Leaving))),
             (Action::Promote, holders(|role| role.is_none())),
@@ -171,7 +177,7 @@ mod tests {
         (survey, Table { shards: vec![placement], ..Table::default() })
     }
 
-    /// The action, and the replicas that serve after it.
+    /// Plans and applies the recovery. Returns the action, and the nodes that serve afterwards.
     fn outcome(replicas: &[(Option<Role>, Majority)]) -> Option<(Action, Vec<u128>)> {
         let (survey, mut table) = cluster(replicas);
         let plans = survey.plan(&table, &BTreeSet::new()).unwrap();

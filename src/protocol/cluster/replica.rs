@@ -3,6 +3,8 @@
 //!
 //! The caller keeps a [`ReplicaAgent`] beside the shard. It passes links and messages to the agent, calls
 //! [`ReplicaAgent::reconcile`] regularly, and ends each output with [`ReplicaAgent::finish`].
+//!
+//! A shard's *driver* is its first reachable serving replica, which carries out moves and mode switches (see `mover`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,7 +39,7 @@ pub(crate) struct Step<'a> {
     pub(crate) unwritable: Option<&'a str>,
     /// Whether `unwritable` is set because the node is shutting down.
     pub(crate) is_stopping: bool,
-    /// Why the node refuses writes that add data.
+    /// Why the node refuses writes that add data, while it still accepts others, such as deletes.
     pub(crate) shortage: Option<&'a str>,
 }
 
@@ -54,7 +56,7 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReplicaDisposition {
     Keep,
-    /// It has handed everything over, or holds nothing that can be used.
+    /// The replica has handed everything over, or holds nothing that can be used.
     Delete,
 }
 
@@ -63,10 +65,11 @@ pub(crate) enum ReplicaDisposition {
 pub(crate) struct ReplicaAgent {
     /// All of the node's links, with their round trips. Only the links to `members` become peers of the shard.
     links: BTreeMap<NodeId, Duration>,
+    /// The other nodes that this replica replicates with; see `wanted_peers`.
     members: BTreeSet<NodeId>,
     service: Service,
     mover: Mover,
-    /// The version of the first table that this replica followed.
+    /// The version of the first table that this replica followed. It shows whether the shard was emptied later.
     created_in: Option<u64>,
     outbox: Vec<Outgoing>,
 }
@@ -78,9 +81,11 @@ pub(crate) fn configure(config: &mut Config, layout: Layout, shard: ShardId) {
     // itself.
     config.starts_strong = shard == CONTROL;
     if shard != CONTROL {
-        // Keep the voter count odd. Otherwise a move could leave two voters, which tolerate no failure.
+        // Use the largest odd number of voters up to the replica count. Otherwise a move could leave two voters, which
+        // tolerate no failure.
         config.voters = config.voters.min((layout.replicas() - 1) | 1);
         config.alone_after = None;
+        // After a start, hold requests briefly until a peer has reported the mode.
         config.hesitates = (layout.replicas() > 1).then_some(HESITATION);
         config.seed = config.seed.wrapping_add(u64::from(shard.0) + 1);
     }
@@ -117,13 +122,15 @@ impl ReplicaAgent {
         self.service.is_serving
     }
 
-    /// Whether the node's clients may use the shard without a batch, if their [route](super::route::Route::is_local)
-    /// agrees.
+    /// Whether the node's clients may use the shard directly, without a batch. Their
+    /// [route](super::route::Route::is_local) must allow that too.
     #[inline]
     pub(crate) fn serves_directly(&self, shard: &Shard) -> bool {
         shard.is_local() && self.service.decline_reason(shard, shard.config().node, None).is_none()
     }
 
+    /// Handles a link change or a routed message. A linked node that is not a peer of this replica can still route
+    /// requests to it, so the shard learns of that link through `on_router_link`.
     pub(crate) fn handle(&mut self, step: &mut Step<'_>, event: Event) {
         match event {
             Event::LinkUp(peer, round_trip) => {
@@ -186,24 +193,26 @@ impl ReplicaAgent {
         self.follow_placement(step, placement, role, driver);
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {
-                // Orphans exist nowhere else: the replica stays, unlinked, until they are dismissed.
+                // Orphans exist nowhere else. So the replica only leaves the table, and is kept without links until its
+                // orphans are dismissed.
                 if step.shard.orphans().next().is_none() {
                     return ReplicaDisposition::Delete;
                 }
                 draft.placement(step.shard).remove(me);
             }
-            // The node was retired and has returned. Hand the replica over, since it may hold writes that no other has.
+            // The node was retired and has returned. Hand the replica over, since it may hold writes that no other
+            // replica has.
             None if placement.is_open => draft.placement(step.shard).set_role(me, Role::Leaving),
             Some(Role::Leaving) if self.service.is_idle() => {
                 self.mover.leave(step, placement, &mut self.outbox)
             }
             None | Some(Role::Leaving) => {}
-            // The shard was recovered without this replica. It holds only copied data, and an empty replacement can
-            // join the new generation.
+            // The shard was recovered without this replica, which holds only copied data. Delete it, so that an empty
+            // replacement can join the new generation.
             Some(Role::Joining { .. }) if step.shard.is_superseded() => {
                 return ReplicaDisposition::Delete;
             }
-            // No serving replica is left to copy from, so the shard starts empty.
+            // No serving replica is left to copy from, so leave the placement and let the shard restart empty.
             Some(Role::Joining { .. }) if is_volatile && placement.serving().next().is_none() => {
                 draft.placement(step.shard).remove(me);
                 return ReplicaDisposition::Delete;
@@ -246,6 +255,7 @@ impl ReplicaAgent {
         std::mem::take(&mut self.outbox)
     }
 
+    /// Makes `members` the shard's peers: reports linked new members to the shard as up, and former ones as down.
     fn set_peers(&mut self, step: &mut Step<'_>, members: BTreeSet<NodeId>) {
         for peer in members.symmetric_difference(&self.members) {
             match self.links.get(peer) {
@@ -260,9 +270,11 @@ impl ReplicaAgent {
     }
 }
 
-/// Returns the state that the node's route needs about its local replica, or `None` if that holds no usable writes.
+/// Returns the state that the node's route needs about its local replica, or `None` if the replica holds no usable
+/// writes.
 fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
-    // The table may be stale too, so only a handshake proves that the replica has missed no mode switch.
+    // The node's table may be stale too. So a replica that does not serve knows that it has missed no mode switch only
+    // after a handshake with a serving one.
     let has_handshake = |node| {
         shard
             .gossip()
@@ -283,10 +295,11 @@ fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
     })
 }
 
-/// The other members that a replica replicates with.
+/// Returns the other members that a replica should replicate with.
 fn peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
     let me = shard.config().node;
     let is_damaged = !shard.state().may(Duty::Vouch);
+    // A delta is arriving, or one has arrived completely.
     let has_source = shard.progress().is_some() || shard.counters().deltas_filled > 0;
     let others = placement.members.iter().filter(|(node, _)| *node != me);
     match placement.role(me) {
@@ -298,7 +311,8 @@ fn peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeS
         {
             driver.into_iter().collect()
         }
-        // A joining replica may be empty, and must not be the source of a resync while a serving one exists.
+        // A damaged replica resyncs from a peer. A joining replica may be empty, so do not link to one while a serving
+        // replica exists.
         Some(_) if is_damaged && placement.serving().any(|node| node != me) => others
             .filter(|(_, role)| !matches!(role, Role::Joining { .. }))
             .map(|(node, _)| *node)

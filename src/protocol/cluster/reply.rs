@@ -1,4 +1,7 @@
-//! A replica's reply to one routed call in a partitioned cluster. The `route` module explains calls and tickets.
+//! A replica's reply to one *call*, a task that was routed to it in a partitioned cluster.
+//!
+//! In strong mode a routed write has a *ticket*: an id that the log applies at most once, and only in the ticket's
+//! epoch.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +25,7 @@ pub(crate) enum Reply {
     Refused(Refusal),
     /// A refusal, with the reason why the replica is waiting.
     Waited(Refusal, Wait),
-    /// The replica cannot propose the write in its ticket's epoch.
+    /// The replica cannot propose the write in its ticket's epoch, and so has not used the ticket.
     TicketUnused,
     /// The ticket's epoch has ended, and no replica has applied the write. Wire level 25.
     TicketExpired,
@@ -31,6 +34,7 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// Converts an outcome to the most specific reply that nodes at wire `level` can decode.
     pub(crate) fn new(outcome: Outcome, level: u8) -> Self {
         match outcome.answer {
             Err(Failure::Waited(refusal, wait)) if level >= LEVEL_24 => Self::Waited(refusal, wait),
@@ -54,6 +58,7 @@ impl Reply {
         if let Self::Executed { answer, .. } = self { 64 + answer.bytes() } else { 16 }
     }
 
+    /// Converts the reply to the client's outcome. A call that came back unexecuted and is not retried fails as `Busy`.
     pub(super) fn into_outcome(self, shard: ShardId) -> Outcome {
         match self {
             Self::Executed { answer, written } => {

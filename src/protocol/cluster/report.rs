@@ -45,6 +45,7 @@ pub(crate) struct ReplicaReport {
     /// Not a `usize`, because a 32-bit node must be able to decode values above 4 GiB.
     pub(crate) memory_bytes: u64,
     pub(crate) orphans: usize,
+    /// The hashes of the replica's version vector and of its data, for comparing replicas.
     pub(crate) summary: (DigestHash, Fingerprint),
     /// The progress of a large incoming delta.
     pub(crate) percent: Option<u8>,
@@ -52,11 +53,12 @@ pub(crate) struct ReplicaReport {
     pub(crate) is_primary: bool,
     /// Whether the replica reaches a majority of the shard's voters, or the shard has no voters.
     pub(crate) has_quorum: bool,
-    /// Whether the replica has started and has yet to become an up-to-date voter.
+    /// Whether the replica has yet to become an up-to-date voter after its start, or its shard has fewer voters than it
+    /// could have.
     pub(crate) owes_vote: bool,
     /// The other replicas that this replica has a link to.
     pub(crate) peers: Vec<NodeId>,
-    /// Serialized as part of [`Condition::loading`].
+    /// Whether the replica is catching up or has halted. Serialized as part of [`Condition::loading`].
     #[serde(skip)]
     is_loading: bool,
 }
@@ -108,6 +110,7 @@ impl Reports {
         })
     }
 
+    /// Returns a node's `Condition`, or `None` if the node has not answered or the wire level is below 22.
     pub(crate) fn condition(&self, node: NodeId) -> Option<&Condition> {
         self.0.get(&node)?.condition.as_ref()
     }

@@ -5,10 +5,22 @@
 //! clients read their own writes across a move.
 //!
 //! A *call* is one encoded task, and calls are sent in batches. Order is kept within a batch. A caller that needs order
-//! between batches waits for the first to finish.
+//! between batches waits for the first to finish. A *run* is the calls of one client in a batch. The caller attaches a
+//! *requester* to each call, and gets it back with the call's outcome.
 //!
-//! In strong mode a forwarded write gets a *ticket*: an id that the log applies at most once, so that the write can be
-//! retried. A write is *in doubt* if a replica may have proposed it without reporting the outcome.
+//! # Retries
+//! A replica *declines* a batch if it executes none of it, so a declined batch can go to any other replica. After a
+//! lost link, the calls may have been executed. Then only reads that are not ordered among writes, and calls with a
+//! ticket, are sent again.
+//!
+//! - In strong mode a forwarded write gets a *ticket*: an id that the log applies at most once.
+//! - A write is *in doubt* if a replica may have proposed it without reporting the outcome. It can then only succeed or
+//!   fail with `UNKNOWN`, unless the log proves that it was never applied.
+//! - A batch carries this node's *term*. The route raises the term when a write fails with `UNKNOWN`, and the log
+//!   *voids* (ignores) writes of earlier terms. So that write cannot take effect after later requests.
+//! - A call is *returned* if it comes back unexecuted because its ticket or its term is out of date. The route sends it
+//!   again.
+//! - A batch is *hedged* by sending it to a second replica while the first is silent; see `hedge`.
 
 mod hedge;
 
@@ -37,7 +49,7 @@ use crate::protocol::wire::ticket::{Issuer, Ticket};
 /// How long the route searches for a replica that accepts a batch.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 
-/// How long requests wait after a shard's last link was lost. Later ones fail at once.
+/// How long requests wait after the link to a shard's last replica was lost. Later requests fail at once.
 const OUTAGE_TIME: Duration = Duration::from_secs(2);
 
 /// How long a replica may take to answer: longer than a shard holds requests during a switch.
@@ -49,8 +61,8 @@ const DECLINE_PAUSE: Duration = Duration::from_millis(20);
 /// How long other replicas are preferred to one that cannot store writes.
 const AVOID_TIME: Duration = Duration::from_secs(5);
 
-/// How long recent writes are remembered, and for how many origins. After this time, several gossip rounds have spread
-/// a write.
+/// How long recent writes are remembered, and for how many origins at most. After this time, several gossip rounds have
+/// spread a write.
 const RECENT_TIME: Duration = Duration::from_secs(10);
 const RECENT_MAX: usize = 8;
 
@@ -61,6 +73,7 @@ const PENDING_BYTES_MAX: usize = 256 << 20;
 #[derive(Debug)]
 pub(crate) struct Calls<T> {
     calls: Vec<Call>,
+    /// One for each call. An entry becomes `None` once its call is answered.
     requesters: Vec<Option<T>>,
     bytes: usize,
     /// The last client's id, the index of its first call, and whether any of its calls writes.
@@ -79,7 +92,8 @@ pub(crate) struct Routed<T> {
 pub(crate) struct OwnReplica {
     /// The replica's epoch; `None` while it does not know the cluster's epoch, or withholds late writes.
     pub(super) epoch: Option<Epoch>,
-    /// Late writes that the replica has just released for gossip.
+    /// The late writes that the replica has just released for gossip. Other replicas must hold them before they serve
+    /// this node's clients.
     pub(super) released: Vec<Dot>,
 }
 
@@ -88,6 +102,7 @@ pub(crate) struct OwnReplica {
 pub(crate) struct Route<T> {
     me: NodeId,
     shard: ShardId,
+    /// Whether the shard has been opened for requests.
     is_open: bool,
     /// The epoch of the shard's last switch.
     epoch: Epoch,
@@ -97,14 +112,17 @@ pub(crate) struct Route<T> {
     /// The reachable serving replicas, the preferred one first, and when that list last changed.
     replicas: Vec<NodeId>,
     replicas_since: Time,
-    /// The replicas whose round trip is clearly longer than the shortest.
+    /// The replicas whose round trip is clearly longer than the shortest. Other replicas are preferred to them.
     far: Vec<NodeId>,
+    /// The replicas that get no requests for a while, because they have declined or refused a batch or were silent.
     paused: BTreeMap<NodeId, Time>,
-    /// The replicas that could not store writes, and when.
+    /// The replicas that recently could not store writes, and when. Other replicas are preferred to them.
     avoided: BTreeMap<NodeId, Time>,
     /// The replica to stay with because the preferred one lacks recent writes.
     pinned: Option<NodeId>,
     recent: Vec<RecentWrite>,
+    /// The unfinished batches by id, and their total size. A batch gets a new id whenever it is sent again, except as a
+    /// hedge.
     pending: BTreeMap<u64, Pending<T>>,
     pending_bytes: usize,
     next_id: u64,
@@ -113,6 +131,7 @@ pub(crate) struct Route<T> {
     tickets: Issuer,
     /// This node's term in the shard; `None` below level 28.
     term: Option<Term>,
+    /// The cluster's wire level.
     level: u8,
     silence: HedgeDelay,
     transfers: ShardTransfers,
@@ -120,7 +139,7 @@ pub(crate) struct Route<T> {
     hedges_soon: bool,
 }
 
-/// The last write of one origin through this node, and a replica that holds it.
+/// The last write of one origin that this node's clients have made, and a replica that holds that write.
 #[derive(Debug)]
 struct RecentWrite {
     dot: Dot,
@@ -129,32 +148,38 @@ struct RecentWrite {
     at: Time,
 }
 
+/// A batch that is looking for a replica or waiting for replies.
 #[derive(Debug)]
 struct Pending<T> {
     calls: Arc<Vec<Call>>,
     requesters: Vec<Option<T>>,
     unanswered: usize,
     bytes: usize,
-    /// When the calls reached this node, and since when they may have been executed.
+    /// When the calls reached this node.
     received_at: Time,
+    /// When the batch was last sent. Once it is in doubt, this keeps the time of the attempt that caused the doubt.
     sent: Time,
-    /// When the batch began to look for a replica, or was sent to `target`.
+    /// When the batch began to look for a replica.
     began: Time,
+    /// The replica that has the batch, and when it was sent there. `None` while no replica is usable.
     target: Option<(NodeId, Time)>,
+    /// The recent writes that the target must hold before it executes the batch.
     after: Vec<Dot>,
+    /// The batch's oldest ticket, if it has tickets.
     first_ticket: Option<Ticket>,
     /// Whether the batch has been sent to another node.
     was_forwarded: bool,
     /// Whether a lost replica may have proposed the calls that have tickets.
     is_in_doubt: bool,
-    /// How many calls have come back with their tickets unused.
+    /// How many calls were returned. They are sent again once all other calls are answered.
     returned: usize,
-    /// The term of all copies of the batch, and the calls that the log has voided, by index.
+    /// The term that every attempt of the batch carries.
     term: Option<Term>,
+    /// The indexes of the calls that the log has voided.
     void: BTreeSet<u32>,
     hedge: Hedge,
-    /// For each run of reads that is answered in parts: the replica that answered first, and the highest index that it
-    /// has answered.
+    /// For each run of reads that is answered in several messages: the replica that answered first, and the highest
+    /// index that this replica has answered.
     readers: BTreeMap<u32, (NodeId, u32)>,
     /// The replicas that have refused the whole batch for lack of a quorum or of space, or cannot tell its outcome.
     refused_by: Vec<NodeId>,
@@ -177,13 +202,15 @@ impl<T> Default for Routed<T> {
 }
 
 impl<T> Calls<T> {
-    /// Whether this call belongs in another batch, so that no client waits for another's large requests.
+    /// Whether `call` should begin a new batch, so that no client waits behind another's large requests. One client's
+    /// calls are never split.
     pub(crate) fn is_full_for(&self, client: u64, call: &Call) -> bool {
         self.bytes + call.bytes() > LARGE_BYTES / 2
             && self.client.is_some_and(|(last, ..)| last != client)
     }
 
-    /// Adds a call. The calls of one client must be added consecutively.
+    /// Adds a call. The calls of one client must be added consecutively. If they include a write, that client's reads
+    /// become `OrderedRead`s, which keep their place among the writes.
     #[inline]
     pub(crate) fn push(&mut self, client: u64, mut call: Call, requester: T) {
         let current = self.client.filter(|(last, ..)| *last == client);
@@ -207,6 +234,7 @@ impl<T> Pending<T> {
     fn resolve_call(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<(T, Reply)> {
         let mut reply = self.final_reply(from, index, reply)?;
         if !reply.is_executed() && self.calls[index as usize].ticket.is_some() {
+            // Another replica may have applied a write that is in doubt, unless the log has proved otherwise.
             if self.is_in_doubt && reply != Reply::TicketExpired {
                 reply = Reply::Refused(Refusal::Unknown);
             } else if matches!(reply, Reply::TicketUnused | Reply::TicketExpired) {
@@ -244,8 +272,8 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Turns the answer to a read into a refusal if another replica has answered part of its run, because that
-    /// replica's state may be newer.
+    /// Keeps a client's reads in order when two replicas answer them. If another replica has already answered part of
+    /// the run, its state may be newer than this reply's, so the reply becomes a refusal.
     fn keep_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
         let call = self.calls.get(index as usize).filter(|it| it.kind == CallKind::Read);
         let Some(call) = call.filter(|_| reply.is_executed()) else { return reply };
@@ -259,7 +287,7 @@ impl<T> Pending<T> {
 }
 
 impl<T> Route<T> {
-    /// Creates a route. `first_id` must be random, so that a late answer to an earlier run of this node matches no
+    /// Creates a route. `first_id` must be random, so that a late answer from before this node's restart matches no
     /// batch.
     pub(crate) fn new(me: NodeId, shard: ShardId, first_id: u32, transfers: &Transfers) -> Self {
         Self {
@@ -285,6 +313,7 @@ impl<T> Route<T> {
             silence: HedgeDelay::default(),
             transfers: ShardTransfers::new(transfers, shard),
             hedges_soon: false,
+            // The shift gives each `first_id` its own range of ids, and leaves room to count up.
             next_id: u64::from(first_id) << 31,
         }
     }
@@ -300,11 +329,13 @@ impl<T> Route<T> {
         self.target(now) == Some(self.me) && self.recent.iter().all(|it| it.holder == self.me)
     }
 
+    /// Records a write that bypassed the route, so that another replica waits for it after a move.
     pub(crate) fn wrote_directly(&mut self, now: Time, (stamp, dot): (Stamp, Dot)) {
         self.record_write(now, self.me, stamp.epoch, dot);
     }
 
-    /// Returns the replicas that may get requests now, the best first.
+    /// Returns the replicas that may get requests now, the best first: the pinned one, then near writable ones, then
+    /// other writable ones, then the rest. A replica can appear more than once.
     fn usable(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let may_have_late = self.may_have_late_writes();
         let is_usable = move |node: &NodeId| {
@@ -322,7 +353,7 @@ impl<T> Route<T> {
     }
 
     /// Whether the node's own replica has yet to catch up with the last switch. Until then, other replicas may lack
-    /// this node's writes.
+    /// this node's writes, so requests go only to the node's own replica.
     fn may_have_late_writes(&self) -> bool {
         self.own.as_ref().is_some_and(|own| own.epoch < Some(self.epoch))
     }
@@ -343,10 +374,11 @@ impl<T> Route<T> {
         let (me, placement) = (self.me, placement.filter(|placement| placement.is_open));
         self.epoch = placement.map_or(self.epoch, |it| it.epoch);
         self.is_switching = placement.is_some_and(|it| !it.is_settled);
-        // A former replica has handed over its writes.
+        // A former replica has handed over its writes, so no batch needs to wait for them.
         self.recent.retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
         let serving = placement.into_iter().flat_map(Placement::serving);
         let mut replicas: Vec<_> = serving.filter(|node| *node == me || is_linked(*node)).collect();
+        // The node's own replica goes first.
         replicas.sort_by_key(|node| *node != me);
         if replicas != self.replicas || placement.is_some() != self.is_open {
             (self.replicas, self.replicas_since, self.is_open) =
@@ -384,18 +416,21 @@ impl<T> Route<T> {
         (self.incarnation, self.level) = (Some(incarnation), level);
     }
 
+    /// Counts a batch as in flight, and sends it.
     fn begin(&mut self, now: Time, pending: Pending<T>, out: &mut Routed<T>) {
         self.pending_bytes += pending.bytes;
         self.send(now, pending, out);
     }
 
-    /// Issues a batch's tickets when it is first sent to another node. At submission, the placement table may still
-    /// have had an old epoch.
+    /// Issues a batch's tickets when it is first sent to another node. Issuing them at submission would be too early,
+    /// because the placement table may still have had an old epoch.
     fn issue_tickets(&mut self, pending: &mut Pending<T>) {
         let is_useful = self.epoch.is_strong() && self.replicas.len() > 1;
         let Some(incarnation) = self.incarnation.filter(|_| is_useful) else { return };
         let mut open = Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
         open.sort_unstable_by_key(|it| it.number);
+        // The route uses the bitwise NOT of the node's sender id, because the node's own replica counts its tickets
+        // separately.
         let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
         let mut ticket =
             self.tickets.issue(sender, pending.bytes > LARGE_BYTES, &mut open.into_iter());
@@ -406,7 +441,8 @@ impl<T> Route<T> {
         pending.first_ticket = first_ticket(calls);
     }
 
-    /// Handles a replica's replies to a batch.
+    /// Handles a replica's replies to a batch. If the replica has refused the whole batch and another might do better,
+    /// tries that other replica. Otherwise delivers the outcomes, and sends the returned calls again.
     pub(crate) fn on_replies(
         &mut self,
         now: Time,
@@ -419,6 +455,7 @@ impl<T> Route<T> {
         let is_whole = replies.len() == pending.calls.len()
             && (pending.unanswered, pending.returned) == (replies.len(), 0);
         let all_are = |refusal| replies.iter().all(|(_, it)| *it == Reply::Refused(refusal));
+        // The replies do not settle whether the writes were applied, and every call is safe to repeat.
         let stays_in_doubt = (pending.is_in_doubt || all_are(Refusal::Unknown))
             && replies.iter().all(|(_, it)| {
                 !it.is_executed() && !matches!(it, Reply::TicketExpired | Reply::Void(_))
@@ -437,11 +474,13 @@ impl<T> Route<T> {
                 return;
             }
         }
+        // The replica has accepted the batch, so it holds the writes that the batch listed.
         for write in self.recent.iter_mut().filter(|write| pending.after.contains(&write.dot)) {
             write.holder = from;
         }
         self.record_reply(now, from, &pending, &replies);
         out.replies.reserve(replies.len());
+        // One replica has answered all calls at once, so its reads cannot be out of order.
         let is_final_reply = is_whole && pending.hedge.second.is_none();
         for (index, reply) in replies {
             if let Reply::Void(term) = reply
@@ -481,7 +520,7 @@ impl<T> Route<T> {
     fn repeat_returned(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
         Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
         if !pending.void.is_empty() {
-            // No copy can be applied any more, so the calls start afresh.
+            // The log has voided the old term, so no earlier attempt can be applied any more. The calls start afresh.
             (pending.term, pending.was_forwarded, pending.is_in_doubt) = (self.term, false, false);
         }
         self.repeat_only(now, pending, |_| true, Refusal::Busy.into(), out);
@@ -501,6 +540,7 @@ impl<T> Route<T> {
         pending.awaits_copy |= matches!(why, Decline::Behind | Decline::Loading);
         match why {
             Decline::Behind => {
+                // The replica lacks recent writes, so stay with one that holds them.
                 let mut holders = self.recent.iter().rev().map(|write| write.holder);
                 self.pinned = holders.find(|node| *node != from && self.replicas.contains(node));
             }
@@ -510,6 +550,7 @@ impl<T> Route<T> {
                 pending.refused_by.push(from);
                 let grows = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
                 // A replica that has declined other batches may only be short of space, and then still accepts deletes.
+                // So a batch that needs no space tries every replica itself.
                 let has_no_replica_left = if grows {
                     self.writable().next().is_none()
                 } else {
@@ -561,8 +602,8 @@ impl<T> Route<T> {
                 self.transfers.is_overdue(at + REPLY_TIME, it.progress_at, now)
             })
         };
-        // Remove one batch at a time, because a new ticket invalidates all tickets that are older than the oldest
-        // pending one.
+        // Remove one batch at a time. A new ticket invalidates all tickets that are older than the oldest one in
+        // `pending`, so the other batches must stay there while this one is sent.
         for id in Vec::from_iter(self.pending.iter().filter(is_due).map(|(id, _)| *id)) {
             let Some(pending) = self.pending.remove(&id) else { continue };
             match pending.target {
@@ -573,8 +614,8 @@ impl<T> Route<T> {
         self.hedge(now, out);
     }
 
-    /// Fails the writes that have been in doubt for too long with `UNKNOWN`. Writes that went only to the node's own
-    /// replica are timed out there.
+    /// Fails the writes that have been in doubt for too long with `UNKNOWN`, and repeats the independent reads of their
+    /// batches. Writes that went only to the node's own replica are left to that replica's timeouts.
     fn fail_overdue_writes(&mut self, now: Time, out: &mut Routed<T>) {
         let is_overdue = |(_, it): &(&u64, &Pending<T>)| {
             let Some(deadline) = doubt::deadline(it.received_at, it.sent).filter(|at| *at <= now)
@@ -596,7 +637,7 @@ impl<T> Route<T> {
     }
 
     /// Records the progress of the work that old batches wait for: their execution at a peer, or data that a replica
-    /// needs before it accepts them.
+    /// needs before it accepts them. `is_overdue` extends a batch's timeouts while that work progresses.
     fn record_progress(&mut self, now: Time) {
         let may_have_late = self.may_have_late_writes();
         let old =
@@ -609,13 +650,16 @@ impl<T> Route<T> {
                     let second = pending.hedge.second.map(|it| self.transfers.pending_at(it, *id));
                     self.transfers.pending_at(to, *id).max(second.flatten())
                 }
+                // The batch waits for a replica and not for data, so no transfer extends its timeouts.
                 None if !pending.awaits_copy && !may_have_late => None,
-                // The node's own replica has deadlines of its own.
+                // The batch waits for a replica to catch up, or is at the node's own replica, which has its own
+                // deadlines. Any transfer of the shard counts.
                 _ => self.transfers.progressed_at(),
             });
         }
     }
 
+    /// Returns the best usable replica that has not refused this batch.
     fn untried(&self, now: Time, pending: &Pending<T>) -> Option<NodeId> {
         self.usable(now).find(|node| !pending.refused_by.contains(node))
     }
@@ -624,7 +668,8 @@ impl<T> Route<T> {
         self.replicas.iter().filter(|node| !self.avoided.contains_key(node))
     }
 
-    /// Resends the unanswered calls for which `is_repeated` holds, and fails the others.
+    /// Resends the unanswered calls for which `is_repeated` holds, as a new batch. The other calls fail with `failure`,
+    /// or with `UNKNOWN` if they have a ticket and are in doubt.
     fn repeat_only(
         &mut self,
         now: Time,
@@ -670,19 +715,22 @@ impl<T> Route<T> {
         }
     }
 
-    /// Ends the term of a call that has failed with `UNKNOWN`. The next request then makes the log reject that term's
-    /// writes.
+    /// Ends the term `sent_in` of a call that has failed with `UNKNOWN`. The next request then makes the log reject
+    /// that term's writes.
     fn end_term(&mut self, sent_in: Option<Term>) {
         if let Some((term, sent_in)) = self.term.as_mut().zip(sent_in) {
             term.give_up(sent_in);
         }
     }
 
+    /// Removes and returns a pending batch, unless `from` is not one of the replicas that have it.
     fn take(&mut self, from: NodeId, batch: u64) -> Option<Pending<T>> {
         self.pending.get(&batch).filter(|it| it.is_at(from))?;
         self.pending.remove(&batch)
     }
 
+    /// Sends a batch to the best replica under a new id. Without a usable replica, the batch waits for the next tick.
+    /// It fails once the search has timed out.
     fn send(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
         if let Some(failure) = self.search_failure(now, &pending) {
             return self.fail(now, pending, failure, out);
@@ -704,6 +752,7 @@ impl<T> Route<T> {
         self.pending.insert(self.next_id, pending);
     }
 
+    /// Builds the message for `to`. It lists the recent writes that `to` is not known to hold.
     fn batch(&self, now: Time, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
         let elsewhere = self.recent.iter().filter(|write| write.holder != to);
         let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
@@ -739,6 +788,8 @@ impl<T> Route<T> {
         self.repeat_only(now, pending, |_| false, failure, out);
     }
 
+    /// Remembers that `holder` has this write, unless a later write of the same origin is remembered. If the list is
+    /// full, drops its first entry.
     fn record_write(&mut self, now: Time, holder: NodeId, epoch: Epoch, dot: Dot) {
         let new = RecentWrite { dot, epoch, holder, at: now };
         match self.recent.iter_mut().find(|write| write.dot.origin == dot.origin) {
@@ -756,10 +807,12 @@ fn first_ticket(calls: &[Call]) -> Option<Ticket> {
     calls.iter().find_map(|it| it.ticket.as_deref().copied())
 }
 
+/// Whether a call may be sent again although it may have been executed.
 fn is_repeatable(call: &Call) -> bool {
     is_independent_read(call) || call.ticket.is_some()
 }
 
+/// Whether a call is a read that need not keep its order among writes.
 fn is_independent_read(call: &Call) -> bool {
     matches!(call.kind, CallKind::Read | CallKind::StaleRead)
 }

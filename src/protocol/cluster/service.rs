@@ -1,4 +1,8 @@
 //! Executes the batches of requests that a `Route` sends to a replica, and returns their replies.
+//!
+//! A batch consists of *calls*, each an encoded task. The replica executes all of them or *declines* the batch, which
+//! the route then sends elsewhere. A batch lists its sender's recent writes at other replicas. If this replica lacks
+//! any of them, the batch waits briefly, so that clients read their own writes.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,7 +29,7 @@ use crate::protocol::transfer::REPORT_INTERVAL;
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
-/// Marks this service's tokens among those of the shard's other callers.
+/// The bit that distinguishes this service's tokens from those of the shard's other callers.
 const TOKEN_MARK: u64 = 1 << 63;
 
 /// How long a batch waits for its sender's earlier writes, and how many batches may wait.
@@ -46,12 +50,15 @@ const FORWARDED_REPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 1_024;
 #[derive(Debug)]
 pub(super) struct Service {
     layout: Layout,
+    /// Whether the placement table lets this replica take requests.
     pub(super) is_serving: bool,
+    /// The batches that wait for their senders' earlier writes, each with its arrival time and its sender.
     waiting: VecDeque<(Time, NodeId, Batch)>,
     /// Calls that the shard answers later.
     open: BTreeMap<Token, Caller>,
     /// For each node, its last write that this replica forwarded to a voter that had already switched to eventual mode,
-    /// and when. That node assumes that this replica holds the write.
+    /// and when. That node assumes that this replica holds the write, so its next batches wait until the write arrives
+    /// here.
     forwarded: BTreeMap<NodeId, (Dot, Time)>,
     /// When the senders were last notified that their batches are still in progress.
     reported: Time,
@@ -61,6 +68,7 @@ pub(super) struct Service {
     rng: fastrand::Rng,
 }
 
+/// Where a call's reply goes: to the sender's node, for the call at `index` of its batch.
 #[derive(Clone, Copy, Debug)]
 struct Caller {
     node: NodeId,
@@ -102,7 +110,7 @@ impl Service {
         self.admit(step, step.now, from, batch, outbox);
     }
 
-    /// Retries the queued batches.
+    /// Retries the waiting batches.
     pub(super) fn resume(&mut self, step: &mut Step<'_>, outbox: &mut Vec<Outgoing>) {
         self.forwarded
             .retain(|_, (dot, at)| !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_TIME);
@@ -116,6 +124,7 @@ impl Service {
         let own = shard.answered().extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0);
         for (token, outcome) in own.collect::<Vec<_>>() {
             if let Some(caller) = self.open.remove(&token) {
+                // The write was made at another replica, in eventual mode; see `forwarded`.
                 if let Some((stamp, dot)) = outcome.last_write()
                     && !stamp.epoch.is_strong()
                     && !shard.holds(dot)
@@ -132,6 +141,7 @@ impl Service {
         }
     }
 
+    /// Executes or declines a batch that arrived at `since`, or lets it wait for its sender's earlier writes.
     fn admit(
         &mut self,
         step: &mut Step<'_>,
@@ -169,7 +179,8 @@ impl Service {
         match state.service {
             _ if !self.is_serving => Some(Decline::Moved),
             ServiceState::Halted | ServiceState::Wait(Wait::UnknownMode) => Some(Decline::Loading),
-            // Another replica may have a better copy.
+            // These calls would be answered from a copy that lacks writes. Decline, since another replica may have a
+            // better copy.
             service if state.is_behind() && (is_stale() || service == ServiceState::Local) => {
                 Some(Decline::Loading)
             }
@@ -182,6 +193,7 @@ impl Service {
         }
     }
 
+    /// Submits a batch's calls in order. They are decoded in groups, so that the store can prefetch their keys.
     fn execute(
         &mut self,
         step: &mut Step<'_>,
@@ -224,6 +236,7 @@ impl Service {
         batch: &Batch,
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
+        // `dice` seeds the task's random choices.
         let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
         let shortage = || step.shortage.filter(|_| task.step.needs_space());
         if let Some(why) = step.unwritable.filter(|_| task.step.is_write()).or_else(shortage) {
@@ -243,6 +256,7 @@ impl Service {
         outcome
     }
 
+    /// Queues a call's reply. It joins the outbox's last message if that is for the same batch and has room.
     fn reply(
         &mut self,
         shard: &Shard,
@@ -281,16 +295,18 @@ impl Service {
     }
 }
 
-/// Declines writes that the node cannot store, so that another replica takes them.
+/// Declines a batch with writes that the node cannot store, so that another replica takes them.
 fn unwritable(step: &Step<'_>, caller: NodeId, batch: &Batch) -> Option<Decline> {
     let writes = || batch.calls.iter().filter(|it| it.kind == CallKind::Write);
     let shortage = || step.shortage.filter(|_| writes().any(|it| Task::needs_space(&it.operation)));
     let why = step.unwritable.filter(|_| writes().next().is_some()).or_else(shortage)?;
     if step.is_stopping && caller != step.shard.config().node {
-        // Nothing has failed. The caller keeps trying, and finds the shard down once the last link has ended.
+        // The node is only shutting down, so report no storage failure. The sender keeps trying, and finds the shard
+        // down once the last link has closed.
         return Some(Decline::Loading);
     }
-    // Release 0.2.0 cannot decode this reason.
+    // Release 0.2.0 cannot decode this reason. Below level 22 the batch is accepted, and each such write fails by
+    // itself.
     (step.shard.wire_level() >= LEVEL_22).then(|| Decline::Unwritable(why.to_owned()))
 }
 
@@ -304,7 +320,7 @@ fn is_unknown_to_voters(shard: &Shard) -> bool {
 }
 
 /// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong read sees all writes of
-/// its epoch and earlier ones, but not those of replicas that are already in a later epoch.
+/// its epoch and of earlier epochs, but not writes made at replicas that are already in a later epoch.
 fn lacks_earlier_writes(shard: &Shard, batch: &Batch) -> bool {
     let (epoch, is_local) = (shard.state().epoch(), shard.is_local());
     let is_covered = !is_local && epoch.is_strong() && epoch >= batch.epoch;

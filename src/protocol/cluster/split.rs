@@ -1,4 +1,8 @@
 //! Splits an operation across the shards of a partitioned cluster, and merges their answers.
+//!
+//! A command that treats its keys independently (such as `MGET` or `DEL`), or covers the whole database (such as
+//! `DBSIZE`), becomes one *part* per shard. Any other task must have all its keys in one shard. A `SCAN` visits the
+//! shards in turn, and keeps the current shard in the low bits of its cursor.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,11 +34,14 @@ pub(crate) struct Gather {
     merge: Merge,
     answers: Vec<Answer>,
     missing: usize,
+    /// The total size of the answers so far.
     bytes: usize,
+    /// The error to report instead of a merged answer: an error reply of a command, or a failure.
     error: Option<Result<Answer, Failure>>,
     written: Vec<Written>,
 }
 
+/// How the answers of the parts become one answer.
 #[derive(Debug)]
 enum Merge {
     Sum,
@@ -69,19 +76,20 @@ pub(crate) fn is_scan(task: &Task<'_>) -> bool {
     matches!(task.step, Step::Operation(Operation::Keys(Keys::Scan { .. })))
 }
 
-/// Turns a shard's cursor in the outcome of a `SCAN` into one for the whole cluster.
+/// Turns a shard's cursor in the outcome of a `SCAN` into a cursor for the whole cluster.
 pub(crate) fn to_cluster_cursor(layout: Layout, shard: ShardId, outcome: &mut Outcome) {
     let Ok(Answer::Array(parts)) = &mut outcome.answer else { return };
     let Some(Answer::Bulk(text)) = parts.first_mut() else { return };
     let id = u64::from(shard.0);
     let cursor = match integer(text).and_then(|it| u64::try_from(it).ok()) {
+        // This shard is done. Continue at the start of the next, or end with 0 after the last.
         None | Some(0) => (id + 1) % layout.shards() as u64,
         Some(own) => own | id,
     };
     *text = cursor.to_string().into_bytes();
 }
 
-/// Decides where `task` goes.
+/// Decides which shards `task` goes to. `random` picks the shard whose answer to `RANDOMKEY` is used.
 #[inline]
 pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, random: u64) -> Split<'a> {
     let everywhere = |merge| many(layout.ids().map(|id| (id, task.clone())).collect(), merge);
@@ -113,6 +121,7 @@ pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, random: u64) -> Split<'
     }
 }
 
+/// Routes a task by its keys. Keys in several shards are refused, unless the operation can be split by key.
 fn by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
     let keys = task.step.keys();
     let mut shards = keys.iter().map(|key| layout.shard_of(key));
@@ -172,6 +181,7 @@ impl Gather {
         }
         self.missing -= 1;
         let answer = (self.missing == 0).then(|| match self.error.take() {
+            // Some parts have written, so a plain error would wrongly tell the client that nothing was changed.
             Some(_) if !self.written.is_empty() => Err(Failure::PartlyApplied),
             error => error.unwrap_or_else(|| Ok(self.merged())),
         })?;

@@ -15,7 +15,8 @@ use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
 
-/// Returns a reason to refuse the switch, if this node can find one without reports from its peers.
+/// Returns a reason to refuse the switch, if this node can find one without reports from its peers: a node that `order`
+/// leaves out is up, or an earlier switch must finish first.
 pub(crate) fn refusal(overview: &Overview, order: &SwitchOrder) -> Option<Switched> {
     if let Some(node) = order.without.iter().find(|node| overview.up.contains(node)) {
         return Some(Switched::CannotLeaveOut { node: *node });
@@ -56,7 +57,8 @@ pub(crate) fn stuck(overview: &Overview, reports: &Reports, to: Mode) -> Vec<Sha
     })
 }
 
-/// Asks all shards to switch. Returns the outcome instead if there is nothing to begin.
+/// Asks all shards to switch, and removes the nodes that `order` leaves out. Returns the outcome instead if there is
+/// nothing to begin.
 pub(crate) fn begin(table: &mut Table, order: &SwitchOrder, level: u8) -> Option<Switched> {
     if table.settled_mode() == Some(order.to) {
         return Some(Switched::Already { epoch: last_epoch(table) });

@@ -1,4 +1,5 @@
-//! The placement table, and how it is read from and written to the control shard.
+//! The placement table, which says which nodes hold each shard, and how it is read from and written to the control
+//! shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,7 +26,7 @@ pub(crate) struct Table {
     pub(crate) version: u64,
     /// The mode that all shards are in or are switching to.
     pub(crate) mode: Mode,
-    /// The `--consistency` flag that the cluster followed last.
+    /// The `--consistency` flag that the cluster applied last.
     pub(crate) flag: Option<Mode>,
     /// Set permanently once enough nodes with a data directory have registered to hold all copies of a shard.
     pub(crate) is_durable: bool,
@@ -58,8 +59,9 @@ pub(crate) struct Placement {
     /// False while a new shard's replicas connect to each other. Until then the shard has no data and takes no
     /// requests.
     pub(crate) is_open: bool,
-    /// Whether the shard has reached the table's mode, and the epoch in which it last did.
+    /// Whether the shard has reached the table's mode.
     pub(crate) is_settled: bool,
+    /// The shard's epoch when it last reached the table's mode.
     pub(crate) epoch: Epoch,
     /// The version of the table that last changed this placement.
     pub(crate) changed_in: u64,
@@ -96,8 +98,8 @@ impl Table {
             .is_some_and(|it| !(it.is_draining || self.is_durable && it.is_volatile))
     }
 
-    /// Returns the new nodes, which may leave again soon and so must not hold any shard's majority. If at least half of
-    /// the nodes are new, the cluster was scaled out, and the result is empty.
+    /// Returns the *visitors*: new nodes, which may leave again soon and so must not hold any shard's majority. If at
+    /// least half of the nodes are new, the cluster was scaled out, and the result is empty.
     pub(crate) fn visitors(&self) -> BTreeSet<NodeId> {
         let eligible = self.nodes.keys().filter(|node| self.takes_replicas(**node));
         let (new, old): (BTreeSet<NodeId>, _) =
@@ -179,21 +181,24 @@ impl Placement {
         self.is_open && self.serving().all(|node| gone.contains(&node))
     }
 
-    /// Whether the shard can serve in `mode` with only the nodes that are `up`.
+    /// Whether the shard can serve in `mode` with only the nodes that are `up`. Strong mode needs a majority of the
+    /// voters, whose number is the largest odd number up to the replica count.
     pub(crate) fn is_served_by(&self, up: &BTreeSet<NodeId>, mode: Mode, layout: Layout) -> bool {
         let needed = if mode == Mode::Strong { layout.replicas().div_ceil(2) } else { 1 };
         self.serving().filter(|node| up.contains(node)).count() >= needed
     }
 
-    /// Whether the shard has too few replicas, and none is being added.
+    /// Whether the shard has too few replicas, and no move is in progress.
     pub(crate) fn lacks_copies(&self, layout: Layout) -> bool {
         self.is_open && !self.is_moving() && self.members.len() < layout.replicas()
     }
 
+    /// Whether a replica is joining or leaving.
     pub(crate) fn is_moving(&self) -> bool {
         self.members.iter().any(|(_, role)| *role != Role::Serving)
     }
 
+    /// Whether the shard is open, in the table's mode, and not moving.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.is_open && self.is_settled && !self.is_moving()
     }
@@ -203,13 +208,16 @@ impl Placement {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoredTable {
     pub(crate) table: Table,
+    /// The version of `KEY` in the store, on which a proposal's compare-and-set depends.
     key_version: Version,
 }
 
 /// A new table, to be written only if the old one is still current.
 #[derive(Debug)]
 pub(crate) struct Proposal {
+    /// The new table's version.
     pub(crate) version: u64,
+    /// The version that `KEY` must still have.
     replaces: Version,
     bytes: Vec<u8>,
 }
@@ -222,6 +230,7 @@ impl StoredTable {
             Some(bytes) => crate::msgpack::decode_named(bytes).ok(),
             None => Some(Table::default()),
         };
+        // The key never expires, so any wall time will do.
         let table = reader
             .string(KEY, WallTime(0), decode)
             .filter(|_| control.state().may(Duty::Export))?;
@@ -238,7 +247,7 @@ impl StoredTable {
         rmp_serde::to_vec_named(&self.table).is_ok_and(|bytes| bytes == proposal.bytes)
     }
 
-    /// Proposes `draft` as the next version.
+    /// Builds the proposal that makes `draft` the next version, and records that version in each changed placement.
     pub(crate) fn replace(&self, mut draft: Table) -> Proposal {
         draft.version = self.table.version + 1;
         for (at, placement) in draft.shards.iter_mut().enumerate() {

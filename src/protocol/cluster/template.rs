@@ -25,7 +25,8 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// Creates the template. `launch` holds the control shard's start-up settings.
+    /// Creates the template. `launch` holds the control shard's start-up settings. Data replicas share them, except
+    /// that the placement table decides who their members are (`is_placed`).
     pub(crate) fn new(layout: Layout, launch: Launch, clock: Clock, levels: Levels) -> Self {
         let launch = Launch { is_placed: true, initial_voters: None, started: None, ..launch };
         Self { layout, launch, clock, levels }

@@ -1,7 +1,7 @@
 //! Diagnoses *troubles*: problems that reduce a shard's fault tolerance or block its move. A cluster without troubles,
 //! moves or switches is *at rest*.
 //!
-//! The server shows each trouble as a notice with its remedy. The simulator checks that a cluster at rest tolerates
+//! The server's status shows each trouble with its remedy. The simulator checks that a cluster at rest tolerates
 //! failures, and that every stalled move is explained by a trouble.
 
 use std::collections::BTreeMap;
@@ -35,7 +35,8 @@ pub(crate) enum Trouble {
     Loading(NodeId),
     /// The shard has too few copies.
     UnderReplicated,
-    /// The shard is in eventual mode with all replicas up, but its log has no quorum.
+    /// The shard is in eventual mode with all replicas up, but too many of its voters are lost for its log to have a
+    /// quorum.
     LostVoters,
     /// A replica is becoming a voter.
     AwaitingVoter,
@@ -63,6 +64,7 @@ pub(crate) fn is_at_rest(overview: &Overview, reports: &Reports) -> bool {
         && troubles(overview, reports).is_empty()
 }
 
+/// Returns the troubles of one shard, except `AwaitingVoter`.
 fn of_shard(
     overview: &Overview,
     reports: &Reports,
@@ -71,6 +73,7 @@ fn of_shard(
 ) -> Vec<Trouble> {
     let (up, gone) = (&overview.up, &overview.gone);
     let is_lost = placement.is_lost(gone);
+    // The planner's next step would reset the shard.
     let is_emptied = is_lost && overview.planned(up).placement(shard).is_some_and(|it| !it.is_open);
     let copies = placement.serving().filter(|node| !gone.contains(node)).count();
     let serving = reports.serving(shard, placement);
@@ -111,6 +114,7 @@ fn of_shard(
         {
             all.push(Trouble::Loading(node));
         }
+        // Visit each pair of nodes once.
         let others = members().filter(|other| node < *other && up.contains(other));
         let unlinked = others.filter(|it| lacks_link(node, *it) || lacks_link(*it, node));
         all.extend(unlinked.map(|other| Trouble::Unlinked(node, other)));
@@ -118,7 +122,8 @@ fn of_shard(
     all
 }
 
-/// Whether `node` has this table, and exactly the replicas that it assigns, apart from any kept for orphans.
+/// Whether `node` has this version of the table, and exactly the replicas that the table assigns to it, apart from any
+/// that it keeps for their orphans.
 fn follows(overview: &Overview, reports: &Reports, node: NodeId) -> bool {
     let table = overview.table();
     reports.0.get(&node).is_some_and(|report| report.version == table.version)

@@ -11,7 +11,7 @@ fn register(table: &mut Table, nodes: std::ops::Range<usize>) {
     table.nodes.extend(nodes.map(|node| (NodeId(node as u128), NodeEntry::default())));
 }
 
-/// Plans until nothing changes; returns how many replicas were copied.
+/// Plans and completes moves until nothing changes. Returns how many replicas were copied.
 fn settle(table: &mut Table, layout: Layout) -> usize {
     let (up, mut copied) = (table.nodes.keys().copied().collect(), 0);
     for _ in 0..10_000 {
@@ -35,11 +35,13 @@ fn settle(table: &mut Table, layout: Layout) -> usize {
     panic!("the planner does not come to rest");
 }
 
+/// Returns the number of replicas on each node, in the order of the node ids.
 fn loads(table: &Table) -> Vec<usize> {
     let load = |node: &NodeId| table.shards.iter().filter(|it| it.role(*node).is_some()).count();
     table.nodes.keys().map(load).collect()
 }
 
+/// Returns the table of a new cluster of `nodes` nodes, after the planner has assigned its shards.
 fn formed(layout: Layout, nodes: usize) -> Table {
     let mut table = Table::default();
     register(&mut table, 0..nodes);
@@ -47,6 +49,7 @@ fn formed(layout: Layout, nodes: usize) -> Table {
     table
 }
 
+/// Asserts that the nodes' loads differ by at most one, and that every shard has all its replicas.
 fn assert_even(table: &Table, layout: Layout) {
     let loads = loads(table);
     assert!(loads.iter().max().unwrap() - loads.iter().min().unwrap() <= 1, "{loads:?}");
@@ -78,10 +81,12 @@ proptest! {
             let entry = NodeEntry { new_until: Some(Default::default()), ..NodeEntry::default() };
             table.nodes.insert(NodeId(visitor as u128), entry);
             settle(&mut table, layout);
+            // The original nodes keep the majority of every shard.
             for placement in &table.shards {
                 prop_assert!(2 * placement.nodes().filter(|it| it.0 < nodes as u128).count() > replicas);
             }
         }
+        // With enough shards, the first visitor still gets replicas.
         prop_assert!(shards < 2 * nodes || loads(&table)[nodes] > 0);
         table.nodes.values_mut().for_each(|entry| entry.new_until = None);
         settle(&mut table, layout);
@@ -152,6 +157,8 @@ fn a_changed_flag_switches_once_and_only_with_a_majority() {
         table.mode
     };
     let strong = Some(Mode::Strong);
+    // Repeating the applied flag requests nothing. Once most nodes have run without it, a majority can request it
+    // again.
     for (node, flag) in [(0, strong), (2, strong), (0, None), (1, None), (2, None), (0, strong)] {
         assert_eq!(restart(node, flag), Mode::Eventual);
     }
@@ -246,6 +253,7 @@ fn a_stopping_node_removes_resting_replicas_only_from_its_own_shards() {
 #[test]
 fn only_a_shard_whose_last_copy_was_in_memory_starts_empty() {
     let (lost, other) = (NodeId(0), NodeId(1));
+    // Node `lost` has the only serving replica and departs. `role` is that of a replica on node `other`, if any.
     let after = |is_volatile, level, role: Option<Role>| {
         let mut table = formed(Layout::new(1, 1).unwrap(), 1);
         register(&mut table, 1..2);
@@ -254,6 +262,7 @@ fn only_a_shard_whose_last_copy_was_in_memory_starts_empty() {
         remove_departed(&mut table, &[lost].into(), level);
         (table.shards[0].is_open, table.shards[0].serving().collect::<Vec<_>>())
     };
+    // The first argument says whether the nodes are in-memory nodes.
     assert_eq!(after(true, LEVEL_22, None), (false, vec![]));
     assert_eq!(after(true, LEVEL_22, Some(Role::Leaving)), (true, vec![other]));
     assert_eq!(after(false, LEVEL_22, None), (true, vec![lost]));

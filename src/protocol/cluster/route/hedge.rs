@@ -1,7 +1,8 @@
 //! Hedged requests: in strong mode, sends a batch to a second replica while the first is silent.
 //!
-//! Each write has a ticket, an id that the log applies at most once. The first result wins. A call is refused only once
-//! both replicas have refused it, because the other may still commit it.
+//! A batch is hedged only if all its calls are safe to repeat: reads, and writes with a *ticket*, an id that the log
+//! applies at most once. The first result wins. A call is refused only once both replicas have refused it, because the
+//! other may still commit it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,22 +20,25 @@ use crate::protocol::wire::outcome::Refusal;
 /// dead link closes.
 const SILENT_PAUSE: Duration = Duration::from_secs(2);
 
+/// A batch's hedging state.
 #[derive(Debug, Default)]
 pub(super) struct Hedge {
     /// Whether hedging was already attempted. A batch is hedged at most once.
     pub(super) was_attempted: bool,
     /// The replica that has the batch besides its target.
     pub(super) second: Option<NodeId>,
-    /// The calls that only one of the two replicas has refused, by index.
+    /// The calls that only one of the two replicas has refused, by index, each with that replica and its reply.
     refusals: BTreeMap<u32, (NodeId, Reply)>,
 }
 
 impl<T> Pending<T> {
+    /// Whether `node` has the batch, as its target or as the second replica.
     pub(super) fn is_at(&self, node: NodeId) -> bool {
         self.target.is_some_and(|(to, _)| to == node) || self.hedge.second == Some(node)
     }
 
-    /// Returns the reply if it is final for its call. The first refusal of a hedged call is only recorded.
+    /// Returns the reply if it is final for its call. Returns `None` for a call that is already answered, and for the
+    /// first refusal of a hedged call, which is only recorded.
     pub(super) fn final_reply(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<Reply> {
         self.requesters.get(index as usize)?.as_ref()?;
         if reply.is_executed() || self.hedge.second.is_none() {
@@ -84,7 +88,8 @@ impl<T> Route<T> {
         }
     }
 
-    /// Records how long writes take, and pauses the first replica if the second has answered instead.
+    /// Pauses the first replica if the second has answered instead. Otherwise feeds the reply time of a small batch of
+    /// writes into the hedging delay.
     pub(super) fn record_reply(
         &mut self,
         now: Time,
@@ -101,7 +106,8 @@ impl<T> Route<T> {
         }
     }
 
-    /// Stops waiting for `node`. Returns the batch unless another replica still has it.
+    /// Stops waiting for `node`, which has declined, refused or lost the batch. Returns the batch for a retry, unless
+    /// it was hedged. Then the remaining replica becomes the only target, and its recorded refusals become final.
     pub(super) fn end_attempt(
         &mut self,
         now: Time,
@@ -128,7 +134,7 @@ impl<T> Route<T> {
     }
 }
 
-/// Whether the call waits for a key, so that silence is normal.
+/// Whether the call waits for a key, like `BLPOP`. Silence is then normal, so the call is not hedged.
 fn blocks(call: &Call) -> bool {
     Task::decode(&call.operation).is_ok_and(|it| matches!(it.step, Step::Wait(_)))
 }

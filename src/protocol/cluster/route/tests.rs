@@ -1,4 +1,7 @@
-//! Scenario tests of a single `Route`. Each requester is the index of its call.
+//! Scenario tests of a single `Route` at node 0, whose shard has replicas on nodes `A` and `B`.
+//!
+//! A call is given as (client id, kind), and its requester is its index in the batch. So an entry of `out.replies` is
+//! (call index, outcome).
 
 use super::*;
 use crate::protocol::cluster::table::Role;
@@ -23,6 +26,7 @@ impl RouteHarness {
         harness
     }
 
+    /// Places the shard on the `serving` nodes, of which the `linked` ones are reachable.
     fn place(&mut self, serving: &[NodeId], linked: &[NodeId]) {
         let members = serving.iter().map(|node| (*node, Role::Serving)).collect();
         let placement =
@@ -42,6 +46,7 @@ impl RouteHarness {
         self.0.submit(NOW, all, &mut self.1);
     }
 
+    /// Takes the only batch that the route has sent, with its receiver.
     fn sent(&mut self) -> (NodeId, Batch) {
         match self.1.send.pop() {
             Some(Outgoing { to, message: Message::Batch(batch) }) if self.1.send.is_empty() => {
@@ -110,6 +115,7 @@ fn a_shard_without_a_live_replica_is_an_error() {
     assert_eq!(harness.0.pending_bytes, 0);
 }
 
+/// Returns a route in strong mode, and the batch of two writes with tickets that it has sent to `A`.
 fn strong_harness() -> (RouteHarness, Batch) {
     let mut harness = RouteHarness::new();
     harness.0.epoch = Epoch(1);
@@ -150,6 +156,7 @@ fn write_with_an_unused_ticket_is_retried_after_earlier_writes() {
 
 #[test]
 fn ticket_has_the_epoch_at_forwarding_time() {
+    // At submission, either the node's own replica takes the batch and later declines it, or no replica exists.
     for first in [&[NodeId(0), A][..], &[]] {
         let mut harness = RouteHarness::new();
         harness.0.epoch = Epoch(1);
@@ -212,9 +219,10 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
     }
 }
 
-/// Client 1 reads twice, and the replica is lost after it has answered only one of those.
+/// Client 1 reads twice, client 2 once. The replica is lost after it has answered only one of client 1's reads.
 #[test]
 fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
+    // The answered call, the number of repeated calls, and the calls that fail.
     for (answered, repeated, failed) in [(0, 2, &[][..]), (1, 1, &[0])] {
         let mut harness = RouteHarness::new();
         harness.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
@@ -237,6 +245,7 @@ fn two_replicas_never_share_the_reads_of_one_client() {
     let later = NOW + Duration::from_secs(3);
     harness.0.tick(later, &mut harness.1);
     assert_eq!(harness.sent().0, B);
+    // Answers these calls from one replica. Returns the completed calls, each with whether it succeeded.
     let mut settled = |from, indexes: &[u32]| {
         let replies = indexes.iter().map(|it| (*it, DONE)).collect();
         harness.0.on_replies(later, from, batch.id, replies, &mut harness.1);
@@ -278,11 +287,13 @@ impl RouteHarness {
 #[test]
 fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
     let mut harness = RouteHarness::new();
+    // Both replicas decline a `SET`, which then fails.
     harness.submit_writes(&[true]);
     harness.decline_for_space(NOW);
     harness.decline_for_space(NOW);
     assert_eq!(std::mem::take(&mut harness.1.replies).len(), 1);
 
+    // A later write that needs no space still tries each of them.
     let later = NOW + DECLINE_PAUSE;
     harness.submit_writes(&[false]);
     let first = harness.decline_for_space(later);
