@@ -12,8 +12,8 @@
 //!    `Outgoing::on_displaced` is called for every cell that is overwritten during the exchange, and queues the
 //!    replacements to be sent last.
 //!
-//! A cell that lost its value because its key expired (`store::end_markers`) is sent together with the cell that records the
-//! expiry.
+//! A cell that lost its value because its key expired is sent together with the key's *end marker*, the cell that
+//! records the expiry (`store::ends`).
 //!
 //! The invariant is that for every marked dot, a node has that cell or a greater version, and that it has marked the
 //! dot of every cell that it has. So nodes with equal vectors have equal cells.
@@ -71,7 +71,7 @@ const REPLACING_MAX: usize = 1 << 20;
 const GAPS_MAX: usize = 64;
 
 /// The timeout after which an exchange with a silent peer is aborted. It is longer than any usable link takes for a
-/// chunk.
+/// chunk. Slow links extend it.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long a multi-chunk delta may be silent before this node requests deltas from other peers too. It is longer than
@@ -92,15 +92,18 @@ pub(crate) struct Outgoing {
     /// When the exchange is aborted unless credit arrives.
     pub(crate) deadline: Time,
     id: ExchangeId,
+    /// The hash of the receiver's digest that this delta answers.
     digest_hash: DigestHash,
+    /// This node's state when the exchange began. The last chunk takes it.
     captured: Option<Captured>,
     /// The dots that the receiver lacks and that are not sent yet, as inclusive (origin, first, last) ranges.
     ranges: VecDeque<(Origin, u64, u64)>,
     /// Cells that overwrote unsent cells. They are sent after `ranges`.
     replacing: BTreeSet<Dot>,
-    /// The write whose cells were all added to `replacing`, because it goes into the next chunk.
+    /// The last write whose surviving cells were all added to `replacing`, so that they go into one chunk.
     completed: Option<Stamp>,
     next_number: u32,
+    /// How many more chunks may be sent before the receiver acknowledges one.
     credit: u32,
     overrun: bool,
     load: Option<Load>,
@@ -119,12 +122,14 @@ pub(crate) struct Incoming {
     /// The received dots that this replica accepts only from the log.
     pub(super) refused: VersionVector,
     received: Load,
+    /// The sender's estimate of the total size. Only a multi-chunk delta has one.
     expected: Option<Load>,
+    /// When the first chunk arrived.
     since: Time,
     /// When the latest chunk arrived.
     last_chunk_at: Time,
     id: ExchangeId,
-    /// The numbers of the applied chunks, each incremented by one.
+    /// The numbers of the applied chunks, each incremented by one, because `Intervals` counts from 1.
     arrived: Intervals,
     /// The total number of chunks and the sender's vector, once the last chunk has arrived.
     end: Option<(u64, Captured)>,
@@ -139,7 +144,7 @@ pub(crate) struct Exchanges {
     sent_digests: VecDeque<(NodeId, RoundId, DigestHash)>,
     /// The peers to request a delta from once the incoming multi-chunk delta ends.
     postponed: BTreeSet<NodeId>,
-    /// Whether all peers are postponed, because the log is bringing the missing writes.
+    /// Whether all peers are postponed, because the log or a large transfer is already bringing the missing writes.
     pub(super) is_paused: bool,
     /// Each peer's last complete delta, while some of its dots have yet to come through the log.
     pub(super) deferred: BTreeMap<NodeId, Deferred>,
@@ -295,8 +300,10 @@ impl Exchanges {
         self.deferred.remove(&peer);
     }
 
-    /// Whether another multi-chunk delta may be sent to `peer`.
+    /// Whether another multi-chunk delta may be sent to `peer`: the limit is not reached, and no delta to that peer has
+    /// begun or had credit within `RESTART_AFTER`.
     pub(crate) fn has_room(&self, peer: NodeId, now: Time) -> bool {
+        // A deadline is `PATIENCE` after the exchange's last activity.
         let is_active = |entry: &Outgoing| now + PATIENCE < entry.deadline + RESTART_AFTER;
         self.outgoing.len() < EXCHANGES_MAX
             && !self.outgoing.iter().any(|(to, entry)| *to == peer && is_active(entry))
@@ -351,7 +358,7 @@ impl Exchanges {
 }
 
 impl Outgoing {
-    /// Plans a delta of the dots that `theirs` lacks. `None` if there are none, unless the peer is resyncing.
+    /// Plans a delta of the dots that `theirs` lacks. Returns `None` if there are none, unless the peer is resyncing.
     pub(crate) fn new(
         round: RoundId,
         id: ExchangeId,
@@ -612,6 +619,7 @@ mod tests {
     use crate::protocol::model::stamp::{Epoch, Lamport};
     use crate::protocol::model::time::WallTime;
 
+    /// Stores a tombstone for `key` under the given dot, and returns that dot.
     fn put(store: &mut Store, (origin, seq): (u64, u64), lamport: u64, key: &str) -> Dot {
         let origin = Origin(origin);
         let cell = CellWrite::whole_key(key, Content::Tombstone);
@@ -619,8 +627,8 @@ mod tests {
         Dot { origin, seq }
     }
 
-    /// A write whose third cell was overwritten arrives as two pieces. Only the first piece replaces an unsent cell,
-    /// but the second is sent in the same chunk.
+    /// A write whose third cell was overwritten arrives as two pieces, with dots 1-2 and 4-5. Only the first piece
+    /// replaces an unsent cell, but the second is sent in the same chunk.
     #[test]
     fn surviving_cells_of_a_write_share_a_chunk() {
         let mut store = Store::new(7);

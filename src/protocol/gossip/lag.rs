@@ -3,9 +3,11 @@
 //!
 //! The target is fixed at the handshake, so a node reaches it however fast clients keep writing.
 //!
-//! A node is *far behind* only when it returns: after a start, or after it had no link at all. Lag in steady operation
-//! never counts. If two nodes both lack writes, only the one that lacks more is behind, so that the other keeps serving
-//! when a partition heals.
+//! A node *returns* when it gets a link after it had none, as after a start. It then begins a *catch-up* with each peer
+//! that is ahead. The node is *far behind* while a catch-up has a large target, or needs a multi-chunk delta.
+//!
+//! Lag in steady operation never counts. If two nodes both lack writes, only the one that lacks more is behind, so that
+//! the other keeps serving when a partition heals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use crate::protocol::state::Replicated;
 /// large.
 const FAR_DOTS: u64 = 1_000;
 
-/// A small replica counts as incomplete if its ratio of held to missing dots is below this.
+/// A small replica is far from its target once it lacks more than one dot for this many that it holds, even if that is
+/// fewer than `FAR_BEHIND_DOTS`.
 const HELD_PER_MISSING: u64 = 10;
 
 /// How long after its first link a node counts as returning: long enough to meet the other members.
@@ -37,7 +40,8 @@ pub(crate) struct Lag {
     returning_until: Option<Time>,
     /// The peers that were ahead when this node returned.
     catch_ups: BTreeMap<NodeId, CatchUp>,
-    /// The targets of catch-ups that are not reached yet. They outlast a stall and a lost link.
+    /// The targets of catch-ups that are not reached yet. Unlike `catch_ups`, they outlast a stall and a lost link, so
+    /// that the node still knows that its copy is incomplete.
     unreached: BTreeMap<NodeId, VersionVector>,
 }
 
@@ -49,7 +53,8 @@ struct CatchUp {
 }
 
 impl Lag {
-    /// Sets the target from a peer's first handshake on this link.
+    /// Sets the target from a peer's first handshake on this link. If this node is returning and lacks more than the
+    /// peer does, begins a catch-up.
     pub(crate) fn observe(&mut self, peer: NodeId, theirs: &VersionVector, ours: &VersionVector) {
         self.targets.entry(peer).or_insert_with(|| {
             let target = theirs.without(ours);
@@ -133,12 +138,14 @@ mod tests {
 
     const PEER: NodeId = NodeId(1);
 
+    /// Returns a vector with the first `count` dots of an origin.
     fn dots(origin: u64, count: u64) -> VersionVector {
         let mut vector = VersionVector::default();
         vector.insert_all(Origin(origin), 1, count);
         vector
     }
 
+    /// Returns the lag of a node that holds `ours` and has just returned to a peer that holds `theirs`.
     fn returned(theirs: &VersionVector, ours: &VersionVector) -> Lag {
         let mut lag = Lag::default();
         lag.reconnect(Time::START);

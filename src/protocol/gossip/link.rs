@@ -1,7 +1,10 @@
 //! The gossip state of each link: which directions a handshake has opened, and what this node last sent in a handshake.
 //!
-//! A peer's *clearance* is this node's decision on whether to gossip with it. A peer is *cleared* if that is
-//! `Clearance::Active`.
+//! A peer's *clearance* is this node's decision on whether to gossip with it. A peer is *cleared* if its clearance is
+//! `Clearance::Active`. A *quarantined* peer has violated the protocol, and is ignored until its link goes down.
+//!
+//! In a handshake, `filling` says that its sender is resyncing. The *floor* of a version vector identifies the latest
+//! fold that its node has applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +28,10 @@ const HANDSHAKE_REQUESTS_MAX: usize = 16;
 /// second.
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
-/// How often this node rewrites its roster entry for a peer that does not know the entry although their Lamport
-/// counters tie. The entry may have lost to another node's write, and so may the next one if a member retires this node
-/// meanwhile. Retries are limited because a peer with a full roster accepts none of them.
+/// How often this node rewrites its roster entry for a peer that does not know the entry, although the peer's Lamport
+/// counter equals the entry's. On such a tie the entry may have lost to another node's write. A rewritten entry may
+/// lose too, if a member retires this node meanwhile. Retries are limited because a peer with a full roster accepts
+/// none of them.
 const COUNTER_TIES_MAX: u8 = 4;
 
 /// What a handshake has changed on a link.
@@ -40,8 +44,8 @@ pub(crate) struct HandshakeEffect {
 }
 
 impl Gossip {
-    /// Opens the link to a live peer after its handshake, in the directions that both clearances allow. Returns `None`
-    /// if the peer is down.
+    /// Opens the link to a live peer after its handshake, in the directions that both clearances allow. `origin` is the
+    /// peer's, and `clearance` is this node's decision about it. Returns `None` if the peer is down.
     pub(crate) fn open(
         &mut self,
         state: &Replicated,
@@ -65,7 +69,8 @@ impl Gossip {
         let cleared = clearance == Clearance::Active;
         let knows_us = handshake.clearance_of(state.config().origin) == Some(Clearance::Active);
         link.accepts_writes = cleared && !handshake.filling;
-        // If part of the journal is lost, this node's vector may list writes that it no longer has.
+        // If part of the journal is lost, this node's vector may list writes that it no longer has, so it must send no
+        // data. It also sends none while it has late writes.
         let may_send = state.may(Duty::Vouch) && state.store().late().is_none();
         link.sends_writes = cleared && !awaits_full_copy && may_send && knows_us;
         let (accepts_writes, sends_writes) = (link.accepts_writes, link.sends_writes);
@@ -92,7 +97,7 @@ impl Gossip {
         })
     }
 
-    /// Sets a peer's catch-up target from its handshake, if this node can catch up from that peer.
+    /// Sets a peer's catch-up target (see `lag`) from its handshake, if this node can catch up from that peer.
     pub(crate) fn record_target(
         &mut self,
         state: &Replicated,
@@ -100,6 +105,7 @@ impl Gossip {
         handshake: &Handshake,
         clearance: Clearance,
     ) {
+        // The peer has folded since its last handshake, so the old target may name dots that no vector has any more.
         if self.peers.live(peer).is_some_and(|link| link.floor != handshake.digest.0.floor()) {
             self.lag.forget(peer);
         }
@@ -117,7 +123,7 @@ impl Gossip {
         }
     }
 
-    /// Records the hash of the vector that was reported to a peer.
+    /// Records the hash of the vector that was reported to a peer for tombstone collection.
     pub(crate) fn record_report(&mut self, peer: NodeId, hash: DigestHash) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.reported = Some(hash);
@@ -220,8 +226,9 @@ impl Gossip {
         }
     }
 
-    /// Closes a link until both ends have the same fold. The peer keeps its clearance, so it need not enroll again.
-    /// Returns whether the link's `is_stale` flag has changed.
+    /// Closes a link until both ends have the same fold. The peer keeps its clearance, so it need not rewrite its
+    /// roster entry. `is_stale` says whether the peer must adopt this node's fold. Returns whether that flag has
+    /// changed.
     pub(crate) fn suspend(
         &mut self,
         state: &mut Replicated,
@@ -252,7 +259,8 @@ impl Gossip {
         peers.into_iter().for_each(|peer| self.close(state, peer, output));
     }
 
-    /// Records that a handshake is being sent to a live peer, and returns the peer's clearance.
+    /// Records that a handshake is being sent to a live peer, which this node knows under `origin`. Returns the peer's
+    /// clearance.
     pub(crate) fn record_sent_handshake(
         &mut self,
         state: &Replicated,
@@ -277,7 +285,8 @@ impl Gossip {
         self.peers.live(peer).is_some_and(|link| link.handshake_requested_at.is_none_or(is_due))
     }
 
-    /// Returns the peers whose links are not open both ways and that are due for another handshake request.
+    /// Returns the peers whose links are not open both ways and that are due for another handshake request. Those that
+    /// were asked longest ago come first.
     pub(crate) fn uncleared(&self, state: &Replicated, now: Time) -> Vec<NodeId> {
         let interval = state.config().interval;
         let due = |peer: &NodeId| {

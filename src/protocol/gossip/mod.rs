@@ -4,10 +4,10 @@
 //!
 //! - `peers`, `link`: which peers are up, and which directions of each link are open.
 //! - `push`: eager pushes, their batching and relays.
-//! - `overlay`: topologies and rumors, for experiments.
+//! - `overlay`: other ways to spread writes, for experiments.
 //! - `schedule`: when a round starts, and with which peer.
 //! - `round`, `delta`: digests and the deltas that answer them. An *exchange* is the transfer of one delta.
-//! - `source`: moving a slow full sync to a faster peer.
+//! - `source`: moving a slow full sync, in which a replica fetches all data, to a faster peer.
 //! - `repair`: a full comparison when vectors are equal but cells differ.
 //! - `queries`: queries about whether a peer holds a write.
 //! - `lag`: how far this node is behind its peers.
@@ -51,6 +51,7 @@ pub(crate) struct Gossip {
     /// Peers whose data is rejected until they go down.
     quarantined: BTreeSet<NodeId>,
     pushes: Pushes,
+    /// When the next timed round is due; `None` while this node has no peers.
     next_round: Option<Time>,
     exchanges: Exchanges,
     /// The peer whose full copy this node is fetching. Closing the link cancels the fetch.
@@ -60,6 +61,7 @@ pub(crate) struct Gossip {
     repair: Repair,
     lag: Lag,
     overlay: Overlay,
+    /// How each write first reached this replica, if an experiment records that.
     arrivals: Vec<Arrival>,
 }
 
@@ -98,7 +100,7 @@ impl Gossip {
         self.pushes.hold_back(now, output);
     }
 
-    /// Relays the writes whose window has closed, and withdraws overwritten pushes.
+    /// Relays the writes whose relay window has closed, and withdraws queued pushes whose values were overwritten.
     pub(crate) fn wake_pushes(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         self.pushes.wake(now, state.sender(), output);
         self.pushes.review(state, now);
@@ -109,7 +111,7 @@ impl Gossip {
         (self.exchanges.outgoing.len(), self.exchanges.incoming.len())
     }
 
-    /// Notifies the outgoing deltas of the cells that the write with `dots` has overwritten.
+    /// Notifies the outgoing deltas of the cells that the write with `dots` has overwritten (*displaced*).
     pub(crate) fn on_displaced(&mut self, state: &mut Replicated, dots: RangeInclusive<Dot>) {
         self.exchanges.on_displaced(state.store().displaced(), dots);
         state.store_mut().clear_displaced();
@@ -124,6 +126,7 @@ impl Gossip {
         self.exchanges.incoming.iter().any(|(from, _)| *from == peer)
     }
 
+    /// Returns the peer whose full copy this node is fetching, if any.
     pub(crate) fn source(&self) -> Option<NodeId> {
         self.source
     }
@@ -162,6 +165,7 @@ impl Gossip {
         self.exchanges = Exchanges::default();
     }
 
+    /// Ends the catch-ups that are complete or have stalled.
     pub(crate) fn advance_lag(&mut self, state: &Replicated, now: Time) {
         self.lag.advance(now, state.vector(), || self.exchanges.progress().is_some());
     }

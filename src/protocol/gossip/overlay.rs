@@ -1,4 +1,5 @@
-//! Alternative ways to spread writes, for experiments: along the edges of a graph, as rumors, or in classic rounds.
+//! Alternative ways to spread writes, for experiments: along the edges of a graph, as rumors, or in classic rounds. An
+//! *overlay* is the choice among them. Experiments can also record *arrivals*: how each write first reached a replica.
 //!
 //! **Graph.** A node pushes to its neighbours, forwards writes that are new to it, and opens its timed rounds with its
 //! neighbours. A node that is down or lacks the shard is bridged: its neighbours take its place. Handshakes, the
@@ -31,14 +32,16 @@ use crate::protocol::wire::boundary::Output;
 /// The most arrivals that a replica keeps.
 const ARRIVALS_MAX: usize = 10_000;
 
-/// How writes travel. The default is the full mesh with its relays.
+/// How writes travel. By default a node pushes to every peer, in a large cluster through peers that relay (see
+/// `peers`).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Overlay {
     pub(crate) graph: Option<Arc<Graph>>,
-    /// The nodes of the graph, by number.
+    /// The id of each node of the graph, by its index there.
     pub(crate) ids: Arc<[NodeId]>,
-    /// K, if writes spread as rumors.
+    /// The K of the rumor protocol, if writes spread as rumors.
     pub(crate) rumor: Option<u8>,
+    /// Whether replicas record their `Arrival`s.
     pub(crate) keeps_arrivals: bool,
     /// Whether rounds are classic. They need a common clock, so this flag is never sent to another process.
     #[serde(skip)]
@@ -64,7 +67,9 @@ pub(crate) enum Carrier {
 pub(crate) struct ReceivedWrites {
     from: NodeId,
     carrier: Carrier,
+    /// The stamps of the writes, if arrivals are recorded.
     stamps: Vec<Stamp>,
+    /// Copies of the writes, if the overlay may forward them.
     to_forward: Vec<Write>,
 }
 
@@ -73,7 +78,7 @@ impl Overlay {
         self.graph.as_ref().map_or(Topology::Mesh, |graph| graph.topology)
     }
 
-    /// Whether two nodes gossip with each other while all are up.
+    /// Whether two nodes gossip with each other while all nodes are up. A node outside the graph gossips with everyone.
     pub(crate) fn has_edge(&self, one: NodeId, other: NodeId) -> bool {
         let Some((graph, one)) = self.graph.as_ref().zip(self.number(one)) else { return true };
         self.number(other).is_none_or(|other| graph.neighbours(one).contains(&other))
@@ -89,12 +94,13 @@ impl Overlay {
         self.is_classic.then(|| Time::from_nanos((now.as_nanos() / step + 1) * step))
     }
 
+    /// Whether pushes take their usual routes, with neither a graph nor rumors.
     pub(super) fn is_plain(&self) -> bool {
         self.graph.is_none() && self.rumor.is_none()
     }
 
-    /// Returns a single push message addressed to all live neighbours of `me`, or `None` if the default routing
-    /// applies.
+    /// Returns the live neighbours of `me`, bridging over dead ones, as one group of recipients (a `Leg`). The list is
+    /// empty if there are none. Returns `None` if the default routing applies.
     pub(super) fn legs(&self, me: NodeId, peers: &Peers) -> Option<Vec<Leg>> {
         let (graph, me) = (self.graph.as_ref()?, self.number(me)?);
         let (mut seen, mut open, mut found) = (BTreeSet::from([me]), vec![me], Vec::new());
@@ -122,8 +128,8 @@ impl Gossip {
         &self.arrivals
     }
 
-    /// Opens this interval's rounds. `drawn` is the partner that the scheduler picked from all peers, which the overlay
-    /// may replace.
+    /// Opens this interval's rounds. `drawn` is the partner that the scheduler picked from all peers. With a graph or
+    /// classic rounds, random neighbours take its place, unless there are none.
     pub(crate) fn open_timed_rounds(
         &mut self,
         state: &mut Replicated,
@@ -136,6 +142,8 @@ impl Gossip {
             (false, Some(_)) => 1,
             (true, _) => state.config().fanout,
         };
+        // The scheduler prefers peers that have had no round. Record one for `drawn` even if it is not contacted, or it
+        // would be drawn every time.
         self.peers.record_round(drawn);
         let partners = self.random_neighbours(state, count);
         for partner in partners.iter().chain(partners.is_empty().then_some(&drawn)) {
@@ -143,6 +151,7 @@ impl Gossip {
         }
     }
 
+    /// Returns up to `count` random live neighbours. In a full mesh, every peer that gets writes is a neighbour.
     fn random_neighbours(&mut self, state: &mut Replicated, count: usize) -> Vec<NodeId> {
         match self.neighbours(state) {
             Some(all) => state.rng().choose_multiple(all.iter().copied(), count),
@@ -150,8 +159,11 @@ impl Gossip {
         }
     }
 
-    /// Saves the data that [`Self::after_merge`] needs after the merge. A graph also forwards a short delta, because it may
-    /// have overtaken a push.
+    /// Saves the data that [`Self::after_merge`] needs after the merge. The caller sets `may_forward` if these writes
+    /// may travel on.
+    ///
+    /// In a graph, the writes of a single-chunk delta are forwarded too. Their push may arrive later, and would then
+    /// count as a duplicate and go no further.
     pub(crate) fn before_merge(
         &self,
         state: &Replicated,
@@ -161,6 +173,7 @@ impl Gossip {
         may_forward: bool,
     ) -> ReceivedWrites {
         let overlay = &self.overlay;
+        // A write that came by a round is not spread as a rumor.
         let is_rumor_over = overlay.rumor.is_some() && carrier == Carrier::Round;
         let is_eager = match carrier {
             Carrier::Push => self.pushes_upkeep(state.config()),
@@ -202,9 +215,11 @@ impl Gossip {
                 (None, Merge::Applied) if !others.is_empty() => {
                     self.push_to(state, &others, &write, output)
                 }
+                // A new rumor continues as two copies, this node's and the sender's.
                 (Some(_), Merge::Applied) => {
                     (0..2).for_each(|_| self.send_rumor(state, &write, output))
                 }
+                // A known rumor continues with probability 1 − 1/K.
                 (Some(k), Merge::Known)
                     if state.rng().u8(..k.max(1)) > 0 && is_latest(state, &write) =>
                 {
@@ -235,7 +250,8 @@ impl Gossip {
     }
 }
 
-/// Whether a write of whole keys is still the latest write to each of its keys.
+/// Whether `write` is still the latest write to each of its keys. Meaningful for writes that replace whole keys, such
+/// as `SET`.
 fn is_latest(state: &Replicated, write: &Write) -> bool {
     let stamp = |key| state.store().reader().stamp(key).map(|(stamp, _)| stamp);
     write.cells.iter().all(|cell| stamp(&cell.key) == Some(write.stamp))

@@ -47,7 +47,7 @@ pub(crate) struct Peer {
     /// Whether this node accepts writes from the peer, and whether it sends writes to the peer.
     pub(crate) accepts_writes: bool,
     pub(crate) sends_writes: bool,
-    /// This node's origin in the peer's last handshake. The peer drops requests from any other origin.
+    /// This node's origin according to the peer's last handshake. The peer drops requests from any other origin.
     pub(crate) knows_as: Option<Origin>,
     /// Whether the peer is waiting for a full copy. It sends no data meanwhile.
     pub(crate) awaits_full_copy: bool,
@@ -66,14 +66,14 @@ pub(crate) struct Peer {
     pub(crate) counter_ties: u8,
     /// The mode in which the cluster is to start, according to the peer's last handshake.
     pub(crate) start: Start,
-    /// The floor of the peer's vector at its last handshake, which identifies its latest fold.
+    /// The *floor* of the peer's vector at its last handshake: a number that identifies the peer's latest fold.
     pub(crate) floor: u64,
-    /// The peer's vector when the link opened, if this node had tombstones then. Every later delta was built from a
-    /// state at least this recent.
+    /// The peer's vector when the link opened, if this node had tombstones then. Every later delta from the peer was
+    /// built from a state at least this recent.
     pub(crate) held: VersionVector,
     /// Whether the peer must adopt this node's fold.
     pub(crate) is_stale: bool,
-    /// The hash of the vector that was last reported to the peer.
+    /// The hash of the vector that was last reported to the peer for tombstone collection.
     pub(crate) reported: Option<DigestHash>,
     /// How many writes the peer lacked at its last digest, and when that was.
     pub(crate) lacked: Option<(u64, Time)>,
@@ -84,17 +84,19 @@ pub(crate) struct Peer {
 /// The live peers, and the order in which they become partners for rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    /// Sorted, and a superset of the live peers. The nodes of a simulated mesh share one list.
+    /// Sorted, and a superset of the live peers. The nodes of a simulated mesh share one list, so that a large
+    /// simulation needs little memory.
     ids: Arc<Vec<NodeId>>,
-    /// `None` for a listed node that is down.
+    /// The state of the link to each node in `ids`; `None` for a node that is down.
     links: BTreeMap<NodeId, Option<Peer>>,
-    /// The default state of every listed node without an entry in `links`; see [`Self::assume`].
+    /// The state of every node in `ids` that has no entry in `links`. Only a simulation sets it; see [`Self::assume`].
     assumed: Option<Peer>,
     /// How many live peers have each round trip.
     round_trips: BTreeMap<Duration, usize>,
     /// The remaining partners of the current group, and that group's index.
     permutation: Vec<NodeId>,
     shuffle_group: Option<usize>,
+    /// The extra time that timeouts get on slow links.
     pub(crate) slack: Slack,
     /// When the newest link came up.
     pub(crate) last_up: Option<Time>,
@@ -110,6 +112,7 @@ pub(crate) struct Leg {
 }
 
 impl Peer {
+    /// Creates a peer's state. A link that `is_cleared` is open both ways without a handshake.
     fn new(round_trip: Duration, cleared: bool) -> Self {
         Self {
             has_had_round: false,
@@ -147,7 +150,8 @@ impl Peers {
         }
     }
 
-    /// Adds a peer, or records its latest round trip. Returns whether the peer is new.
+    /// Adds a peer, or records its latest round trip. Returns whether the peer is new. A new link that `is_cleared` is
+    /// open both ways without a handshake.
     pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, cleared: bool) -> bool {
         *self.round_trips.entry(round_trip).or_default() += 1;
         if let Some(link) = self.live_mut(peer) {
@@ -182,7 +186,7 @@ impl Peers {
         }
     }
 
-    /// Whether a live peer has had a handshake from this origin.
+    /// Whether a live peer knows this node under `origin`.
     pub(crate) fn knows(&self, peer: NodeId, origin: Origin) -> bool {
         self.live(peer).is_some_and(|link| link.knows_as == Some(origin))
     }
@@ -248,6 +252,7 @@ impl Peers {
         self.round_trips.is_empty()
     }
 
+    /// Returns the live peers, in id order.
     pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.all().map(|(id, _)| id)
     }
@@ -280,6 +285,7 @@ impl Peers {
         None
     }
 
+    /// Refills the permutation from the next group. With n groups, a group is every n-th id, and the first is random.
     fn shuffle_next_group(&mut self, rng: &mut fastrand::Rng) {
         let groups = self.ids.len().div_ceil(SHUFFLE_GROUP_MAX);
         let shuffle_group = match self.shuffle_group {
@@ -317,7 +323,8 @@ impl Peers {
         if rest.len() <= fanout { Leg::direct(rest, true) } else { Self::spans(me, &rest, fanout) }
     }
 
-    /// Returns the number of hubs for a write, when `nodes` exceeds the fan-out.
+    /// Returns the number of hubs for a write, when `nodes` exceeds the fan-out: about √`nodes`, at least 2, but no
+    /// more than the fan-out.
     pub(crate) fn hubs(nodes: usize, fanout: usize) -> usize {
         nodes.isqrt().max(2).min(fanout.max(1))
     }
@@ -345,6 +352,7 @@ impl Peers {
 }
 
 impl Leg {
+    /// Returns one leg to the nodes `to`, which do not relay. Returns no leg if `to` is empty.
     pub(super) fn direct(to: Vec<NodeId>, is_batched: bool) -> Vec<Self> {
         if to.is_empty() {
             return Vec::new();
@@ -359,6 +367,7 @@ mod tests {
 
     use super::*;
 
+    /// Returns the peers of node `me`, in a cluster of the nodes 1 to `count`.
     fn peers(me: u128, count: u128) -> Peers {
         let mut peers = Peers::default();
         for id in (1..=count).filter(|id| *id != me) {
@@ -405,6 +414,7 @@ mod tests {
             for me in [1, count / 2, count] {
                 let legs = peers(me, count).legs(NodeId(me), 16);
                 let direct: usize = legs.iter().map(|leg| leg.to.len()).sum();
+                // A writer that is a hub sends to the other hubs and to its own span.
                 assert!(direct <= 32, "{direct} messages at once with {count} nodes");
             }
         }

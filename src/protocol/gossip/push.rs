@@ -3,13 +3,14 @@
 //! `peers` decides the routing. A *leg* is the set of receivers of one message: in a small cluster, all peers. In a
 //! large cluster, a *hub* relays to other nodes, and batches writes per leg until the relay window closes.
 //!
-//! A large value skips the hubs if its receivers can exchange it in stripes.
+//! A large value skips the hubs if its receivers can forward parts of it to each other (`transfer::stripes`).
 //!
-//! A write is pushed at once, unless pushes are already sent at their highest sustained rate. The write is then *held
-//! back* until the next push is due, or until 256 KiB are waiting.
+//! Every message costs processor time, so pushes are rate-limited. A write is pushed at once, unless pushes already
+//! leave at their highest sustained rate. The write is then *held back* until the *pause* after the last push ends, or
+//! until 256 KiB are waiting.
 //!
-//! A push of a large value may queue on a slow link. While any push is queued, pushes whose values were overwritten are
-//! withdrawn.
+//! A push of a large value may queue on a slow link. While such pushes are queued, a periodic check withdraws those
+//! whose values were overwritten.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ const RELAY_BATCH_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 /// The sustained time between pushes, per receiver. Even a tiny message costs its sender and receiver 80 to 200 µs of
 /// processor time together.
 const PAUSE_PER_PEER: Duration = Duration::from_micros(250);
+/// More receivers than this do not lengthen the pause.
 const PAUSE_PEERS_MAX: usize = 16;
 
 /// How many bytes are held back at most, in messages of [`PUSH_BYTES_MAX`].
@@ -43,7 +45,7 @@ const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 const HELD_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// How often queued pushes are checked for overwritten values, and the minimum time for which checks continue after a
-/// large push. The caller may encode and queue that push later, on another thread.
+/// large push. The minimum is needed because the caller may encode and queue that push later, on another thread.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 const REVIEW_TIME_MIN: Duration = Duration::from_millis(500);
 
@@ -53,6 +55,7 @@ pub(crate) struct Pushes {
     /// The legs of a local write and the relay window, for the current set of live peers. Computed lazily, because many
     /// peers often come and go at once.
     route: Option<(Arc<[Leg]>, Duration)>,
+    /// The writes that this node relays as a hub when the relay window closes, at `relay_deadline`.
     relay_batch: Vec<(Leg, Write)>,
     relay_batch_bytes: usize,
     deadline: Option<Time>,
@@ -62,7 +65,7 @@ pub(crate) struct Pushes {
     pause_until: Time,
     /// When queued pushes are checked next, and when the last large push was sent.
     review: Option<(Time, Time)>,
-    /// Whether [`Config::eager`] concerns only clients' writes.
+    /// Whether internal writes are pushed even without [`Config::eager`], which then concerns only clients' writes.
     always_pushes_upkeep: bool,
 }
 
@@ -77,7 +80,7 @@ impl Pushes {
         self.deadline.into_iter().chain(held).chain(self.review.map(|(at, _)| at)).min()
     }
 
-    /// Withdraws overwritten pushes, if a check is due.
+    /// Withdraws overwritten pushes if a check is due, and schedules another check while pushes may still be queued.
     pub(crate) fn review(&mut self, state: &mut Replicated, now: Time) {
         if let Some((_, pushed)) = self.review.take_if(|(at, _)| *at <= now)
             && (state.withdraw_pushes() || now.since(pushed) < REVIEW_TIME_MIN)
@@ -102,6 +105,7 @@ impl Pushes {
             send.lane == Lane::Push && matches!(send.envelope.message, Message::Push { .. })
         };
         let bytes: usize = output.send.iter().map(Send::bytes).sum();
+        // `comes_back` is the caller's promise to finish the output again when the pause ends.
         let may_wait = std::mem::take(&mut output.comes_back) && now < self.pause_until;
         if may_wait && bytes < HELD_BYTES_MAX && output.send.iter().all(is_push) {
             self.held.append(&mut output.send);
@@ -109,7 +113,8 @@ impl Pushes {
             let peers: usize =
                 output.send.iter().filter(|it| is_push(it)).map(|it| it.to.len()).sum();
             let pause = PAUSE_PER_PEER * peers.min(PAUSE_PEERS_MAX) as u32;
-            // The pause counts from the end of the last one, so after a quiet time two pushes may follow each other.
+            // The pause counts from the end of the previous pause, so after a quiet time two pushes may follow each
+            // other.
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
         }
         if bytes >= VALUE_BYTES_MIN && output.send.iter().any(pushes_large_value) {
@@ -175,6 +180,7 @@ impl Gossip {
         (!self.pushes.held.is_empty()).then_some(self.pushes.pause_until)
     }
 
+    /// Makes this node push its internal writes even if `Config::eager` is off.
     pub(crate) fn always_push_upkeep(&mut self) {
         self.pushes.always_pushes_upkeep = true;
     }
@@ -215,7 +221,7 @@ impl Gossip {
         }
     }
 
-    /// Relays the writes of a received push to `span`.
+    /// Relays the writes of a received push to the nodes in `span`. `merged` has the result of merging each write here.
     pub(crate) fn relay(
         &mut self,
         state: &mut Replicated,
@@ -225,6 +231,7 @@ impl Gossip {
         merged: Vec<Merge>,
         output: &mut Output,
     ) {
+        // Without a roster no tombstone is ever collected, so every write may be relayed.
         let only_winners = state.config().roster;
         #[cfg(test)]
         let only_winners = only_winners && !state.has_injected_bug(InjectedBug::RelaysLosers);
@@ -253,7 +260,7 @@ impl Gossip {
         state.counters_mut().writes_crowded_out += (sent - writes.len()) as u64;
     }
 
-    /// Pushes a write straight to these peers.
+    /// Pushes a write straight to these peers, and lets them exchange it in stripes if it is large enough.
     pub(crate) fn push_to(
         &self,
         state: &mut Replicated,
@@ -262,7 +269,7 @@ impl Gossip {
         output: &mut Output,
     ) {
         state.sender().push(to, None, write.clone(), output);
-        // A write of that size gets a message of its own.
+        // A write large enough for stripes gets a message of its own, so the last message contains only this write.
         const { assert!(STRIPED_BYTES_MIN > PUSH_BYTES_MAX) };
         if let Some((bytes, send)) = self.bytes_to_stripe(write).zip(output.send.last_mut()) {
             send.forwarders = state.transfers().forwarders(state.now(), to, bytes);
@@ -294,6 +301,7 @@ mod tests {
         BEGAN + Duration::from_micros(micros)
     }
 
+    /// Returns node 1 or node 2, with a link to the other one.
     fn shard(node: u128) -> Shard {
         let config =
             Config { roster: false, ..Config::new(NodeId(node), Origin(node as u64), node as u64) };
@@ -311,6 +319,7 @@ mod tests {
         let request = Request::Operate { operation: &operation, moment };
         shard.handle(at, Input::Request(Token::default(), request), &mut output);
         output.comes_back = true;
+        // `speaks_at` is when the held-back pushes are due.
         shard.finish(at, &mut output);
         (output.send, shard.speaks_at())
     }

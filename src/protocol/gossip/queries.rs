@@ -1,7 +1,8 @@
-//! Queries about whether a peer holds a write.
+//! Asks a peer whether it holds a write, and answers such queries.
 //!
 //! A peer answers at once. If it lacks the write, it answers again when the write arrives. Earlier releases neither
-//! send that second answer nor act on it.
+//! send that second answer nor act on it. Every answer also summarizes the peer's data, so a query without a dot asks
+//! only for that summary. A query's id is a random `RoundId`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,6 +22,7 @@ const OPEN_MAX: usize = 4_096;
 /// How long a node remembers a query about a write that it lacks.
 pub(crate) const QUERY_LIFETIME: Duration = Duration::from_secs(1);
 
+/// The local request that waits for a query's answer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DotRequester {
     pub(crate) token: Token,
@@ -28,8 +30,10 @@ pub(crate) struct DotRequester {
     pub(crate) awaits_yes: bool,
 }
 
+/// The open queries in both directions.
 #[derive(Debug, Default)]
 pub(crate) struct DotQueries {
+    /// The queries that this node has sent, oldest first.
     sent: VecDeque<(NodeId, RoundId, DotRequester)>,
     /// The queries that this node has answered with no, each with the time of that answer.
     denied: VecDeque<(NodeId, RoundId, Dot, Time)>,
@@ -49,6 +53,7 @@ impl DotQueries {
         state.sender().send(peer, Lane::Push, Message::Ask { round, dot }, output);
     }
 
+    /// Answers a peer's query. If this node lacks the write, remembers the query for a second answer.
     pub(crate) fn receive(
         &mut self,
         state: &Replicated,
@@ -64,7 +69,7 @@ impl DotQueries {
         }
     }
 
-    /// Sends the second answers that are due.
+    /// Sends the second answers for the writes that have arrived, and forgets expired queries.
     pub(crate) fn confirm_arrivals(&mut self, state: &Replicated, output: &mut Output) {
         self.denied.retain(|&(peer, round, dot, since)| {
             let (is_open, holds) = (state.now().since(since) < QUERY_LIFETIME, state.holds(dot));

@@ -15,8 +15,8 @@
 //! one of the nodes has deleted and collected may come back. That case cannot be told from a lost cell, and keeping too
 //! much is the smaller harm.
 //!
-//! In strong mode the voters have applied one log, so the majority's data is right. No single cells are repaired then:
-//! a node that differs from most voters resyncs.
+//! In strong mode the voters have applied one log, so the majority's data is right. Individual cells are not repaired
+//! then: a node that differs from most voters resyncs.
 //!
 //! Not implemented: comparing hashes of parts first. It would only save traffic in a case that should never occur.
 
@@ -38,9 +38,10 @@ use crate::protocol::wire::message::{Interest, Message, RoundId};
 /// The minimum time between two repairs, because each one transfers all data.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The repair in progress, and when the last one began.
+/// The repair in progress, and the differences that were found.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
+    /// The peer and round whose delta is being compared.
     round: Option<(NodeId, RoundId)>,
     last: Option<Time>,
     repaired: usize,
@@ -157,7 +158,8 @@ impl Gossip {
         round
     }
 
-    /// Records that a peer's cells differ. Returns false if this node's cached fingerprint turns out to be wrong.
+    /// Records that a peer's cells differ. At the first difference with that peer, recomputes this node's fingerprint.
+    /// If the cached one was wrong, forgets all differences and returns false.
     pub(crate) fn confirms_damage(&mut self, state: &mut Replicated, peer: NodeId) -> bool {
         if self.repair.differing.insert(peer) {
             let before = state.store().fingerprint();

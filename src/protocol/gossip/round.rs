@@ -12,6 +12,9 @@
 //!
 //! A side that has nothing to send omits its message. Any message can be lost without blocking anything, and the next
 //! round makes up for it. An *exchange* is the transfer of one delta; see `delta`.
+//!
+//! A message's `Interest` (its `wish` field) gives the directions that its sender asks for: `take` to receive the
+//! writes that it lacks, and `give` to send those that the peer lacks.
 
 use std::time::Duration;
 
@@ -150,7 +153,7 @@ impl Gossip {
         match digest {
             Some(digest) => self.receive_digest(state, now, peer_round, digest, interest, output),
             None => {
-                // The opener's directions, reversed.
+                // The opener's vector was too long to include. Send ours, with the opener's directions reversed.
                 let may_request = self.may_request(state, peer, now);
                 let interest = Interest { take: interest.give && may_request, give: interest.take };
                 if interest.take || interest.give {
@@ -161,6 +164,7 @@ impl Gossip {
         false
     }
 
+    /// Records that `peer` lacks this many of this node's writes.
     fn record_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, writes: u64) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.lacked = Some((writes, now));
@@ -179,7 +183,7 @@ impl Gossip {
     pub(crate) fn lag_max(&self, state: &Replicated, peer: NodeId) -> u64 {
         let link = self.peers.live(peer);
         let lacked = link.and_then(|it| it.lacked).map_or(0, |(writes, _)| writes);
-        // A fold takes dots out of the vector.
+        // A fold takes dots out of the vector, which can make the difference too small. So report at least `lacked`.
         state.vector().dots().saturating_sub(link.map_or(0, |it| it.shared_dots)).max(lacked)
     }
 
@@ -238,7 +242,8 @@ impl Gossip {
     }
 
     /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`. Returns false if
-    /// there are no such cells, or too many deltas are in flight.
+    /// there are no such cells, the link is closed to sending, this round is being answered already, or too many deltas
+    /// are in flight.
     fn send_delta(
         &mut self,
         state: &mut Replicated,
@@ -258,6 +263,8 @@ impl Gossip {
         let id = ExchangeId(state.rng().u32(..));
         let exchange = Outgoing::new(round, id, captured, theirs, now + PATIENCE);
         let Some(mut exchange) = exchange else { return false };
+        // After a fold, the vector no longer lists the folded origins. A peer that wants everything needs their cells
+        // too.
         if state.vector().floor() > 0 && (wants_full_copy || theirs.is_empty()) {
             exchange.include(&state.store().folded_dots(state.vector()).without(theirs));
         }
@@ -309,7 +316,8 @@ impl Gossip {
         }
     }
 
-    /// Quarantines a peer for a protocol violation, unless the cause is that this node has lost its own writes.
+    /// Quarantines a peer for a protocol violation, unless the cause is that this node has lost its own writes
+    /// (*amnesia*).
     pub(crate) fn on_violation(
         &mut self,
         state: &mut Replicated,
@@ -322,6 +330,7 @@ impl Gossip {
         }
     }
 
+    /// Handles a peer's acknowledgement of a chunk, and sends the chunks that this allows.
     pub(crate) fn receive_credit(
         &mut self,
         state: &mut Replicated,
@@ -346,7 +355,8 @@ impl Gossip {
         state.sender().send(peer, lane, Message::Decline { round }, output);
     }
 
-    /// Stops a delta that the peer has declined because it is busy with another. The peer requests the remainder later.
+    /// Stops a delta that the peer has declined because it is busy with another. The reply closes the delta's stream.
+    /// The peer requests the remainder later.
     pub(crate) fn receive_decline(
         &mut self,
         state: &Replicated,
@@ -384,8 +394,7 @@ impl Gossip {
         }
     }
 
-    /// Returns the time that slow links add to [`PATIENCE`]: a chunk takes several round trips while QUIC's window
-    /// grows.
+    /// Returns the time that slow links add to [`PATIENCE`], the timeout of an exchange.
     pub(crate) fn exchange_slack(&self, now: Time) -> Duration {
         self.peers.slack.times(6, now)
     }
@@ -403,7 +412,9 @@ impl Gossip {
         }
     }
 
-    /// Accounts for a chunk whose writes were applied. Returns the delta once all its chunks have come.
+    /// Accounts for a chunk whose writes were applied, and gives the sender credit for another. `load` is the chunk's
+    /// size, and `new_writes` counts its writes that this node lacked. Returns the sender's captured state and the
+    /// delta once all chunks have arrived.
     pub(crate) fn track_chunk(
         &mut self,
         state: &Replicated,
@@ -427,6 +438,7 @@ impl Gossip {
         incoming.writes += missing;
         incoming.received(load, expected);
         let Some(captured) = incoming.record_applied(number, captured, now) else {
+            // `Filling` reports the progress of a multi-chunk delta.
             output.events.extend(self.exchanges.progress().map(Event::Filling));
             let lane = Lane::Exchange { round, last: false };
             state.sender().send(peer, lane, Message::Credit { round }, output);
@@ -436,7 +448,7 @@ impl Gossip {
         Some((captured, CompletedDelta { peer, incoming, has_stream: number > 0 }))
     }
 
-    /// Records the dots of a chunk that were not merged.
+    /// Records the dots of a chunk that were not merged, because this replica accepts them only from the log.
     pub(crate) fn record_refused(&mut self, peer: NodeId, round: RoundId, refused: &VersionVector) {
         let deltas = self.exchanges.incoming.iter_mut();
         deltas
@@ -470,8 +482,8 @@ impl Gossip {
         });
     }
 
-    /// Validates the vector at the end of a delta. If it is impossible, handles the protocol violation and returns
-    /// false.
+    /// Validates the vector at the end of a delta. If no correct peer could have sent it, handles the protocol
+    /// violation and returns false.
     pub(crate) fn validate_delta_vector(
         &mut self,
         state: &mut Replicated,
@@ -479,13 +491,14 @@ impl Gossip {
         captured: &Captured,
         output: &mut Output,
     ) -> bool {
-        // The greatest stamp has arrived by now, so no sequence number can exceed its Lamport counter.
+        // The greatest stamp has arrived by now, so a sequence number above the sender's Lamport counter is a
+        // violation.
         let vector_check = state.validate_peer_vector(&captured.vector);
         let result = vector_check.and_then(|()| state.validate_capture(captured));
         result.map_err(|why| self.on_violation(state, peer, why, output)).is_ok()
     }
 
-    /// Ends a delta whose vector was merged.
+    /// Ends a complete delta: reports it (`Event::Filled`), resumes postponed rounds and closes its stream.
     pub(crate) fn end_delta(
         &mut self,
         state: &mut Replicated,
@@ -521,7 +534,8 @@ impl Gossip {
         }
     }
 
-    /// Aborts the deltas that have stalled.
+    /// Aborts the deltas that have stalled. While a chunk's large values are still in transit, the deadlines are
+    /// extended instead.
     pub(crate) fn abort_stalled(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         let transfers = state.transfers();
         if self.exchanges.deadline().is_some()

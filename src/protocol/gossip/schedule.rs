@@ -9,7 +9,7 @@ use crate::protocol::wire::boundary::Output;
 /// The peer that was picked for a round.
 pub(crate) struct Partner {
     pub(crate) peer: NodeId,
-    /// Whether a round was opened, which needs a link that carries data in some direction.
+    /// Whether a round was opened. That needs a link that carries data in at least one direction.
     pub(crate) has_round: bool,
     /// Whether a direction of the link is closed.
     pub(crate) needs_handshake: bool,

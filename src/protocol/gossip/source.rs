@@ -1,8 +1,9 @@
-//! Moves a slow full sync to a much faster peer, at most once.
+//! Moves a slow *full sync*, in which a replica fetches all data from one peer (its *source*), to a much faster peer. A
+//! sync moves at most once.
 //!
-//! An empty replica syncs from the first peer that connects. If that will take long, it measures the bandwidth from the
-//! other peers that hold the data, by requesting padding bytes. The sync moves only if the source's link is the
-//! bottleneck, and a whole copy from another peer takes under half the remaining time.
+//! An empty replica syncs from the first peer that connects. If that will take long, the replica measures the bandwidth
+//! from the other *holders* (peers that have the data), by requesting *padding* (filler bytes). The sync moves only if
+//! the source's link is the bottleneck, and a whole copy from another peer takes under half the remaining time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::transfer::PaddingBudget;
 use crate::protocol::wire::boundary::Output;
 
+/// How often a running sync is checked.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Monitoring ends after this long without a delta or a new peer that holds the data.
@@ -26,7 +28,8 @@ const REMAINING_SECONDS_MIN: f32 = 0.5;
 /// How many of the nearest peers that hold the data are measured.
 const CANDIDATES_MAX: usize = 4;
 
-/// If padding from the source arrives this many times faster than its data, processors or disks are the bottleneck.
+/// If padding from the source arrives this many times faster than its data, processors or disks are the bottleneck, so
+/// the sync stays.
 const SPARE_RATE_MAX: f32 = 3.0;
 
 /// Monitors a full sync that is expected or in progress.
@@ -40,7 +43,8 @@ pub(super) struct SyncMonitor {
 }
 
 impl Gossip {
-    /// Records the number of dots that a peer holds, if this replica needs a full sync.
+    /// Records the number of dots that a peer holds, if this replica needs a full sync. The first such call starts the
+    /// monitoring.
     pub(crate) fn record_holder(&mut self, state: &Replicated, peer: NodeId, dots: u64) {
         let lacks_all = || {
             state.integrity().is_resyncing()
@@ -73,6 +77,7 @@ impl Gossip {
             (state.transfers().incoming_rate(source), *monitor.holders.get(&source)?);
         // A replica that has data joins the copy of one specific peer, and cannot change its source.
         let is_bound = self.source.is_some() && !state.integrity().is_resyncing();
+        // Measuring is not worthwhile if the rest is hardly larger than the padding.
         let remaining_bytes_min =
             (REMAINING_SECONDS_MIN * source_rate).max(2.0 * PaddingBudget::SMALL.bytes as f32);
         if monitor.has_moved || is_bound || remaining_bytes < remaining_bytes_min {
@@ -80,6 +85,7 @@ impl Gossip {
         }
         let nearest = monitor.other_holders(&self.peers, source, held);
         let mut measure = |peer| state.transfers_mut().measure(now, peer, PaddingBudget::SMALL);
+        // Whether a whole copy at `rate` takes under half as long as the rest at `current_rate`.
         let is_worth_moving = |rate: f32, current_rate: f32| {
             rate * remaining_bytes > 2.0 * current_rate * total_bytes
         };
@@ -95,7 +101,7 @@ impl Gossip {
         Some(faster)
     }
 
-    /// Declines and drops the deltas that are arriving from `source`.
+    /// Declines and drops the deltas that are arriving from `source`, so that another peer's delta can begin at once.
     fn abort_sync(
         &mut self,
         state: &mut Replicated,
@@ -116,7 +122,7 @@ impl Gossip {
 }
 
 impl SyncMonitor {
-    /// The usable peers with at least 90% of the `held` dots of `source`, and their round trips, nearest first.
+    /// Returns the usable peers that hold at least 90% as many dots as `source`, with their round trips, nearest first.
     fn other_holders(&self, peers: &Peers, source: NodeId, held: u64) -> Vec<(Duration, NodeId)> {
         let holders = self
             .holders
@@ -133,7 +139,7 @@ impl SyncMonitor {
     }
 }
 
-/// The running sync's source, total bytes and remaining bytes.
+/// Returns the running sync's source, total bytes and remaining bytes.
 fn sync_progress(exchanges: &Exchanges, state: &Replicated) -> Option<(NodeId, f32, f32)> {
     if let Some(progress) = exchanges.progress() {
         let remaining_bytes = progress.expected.bytes.saturating_sub(progress.brought.bytes);
