@@ -1,8 +1,9 @@
-//! Records when the work that a request may be waiting for, such as a transfer or a long command, was last seen in
-//! progress on this node or reported by a peer.
+//! Records when slow work that a request may be waiting for was last seen in progress, on this node or by a peer's
+//! report.
 //!
-//! Only such work extends a request's deadline. Each caller picks the kinds of work that its request depends on; see
-//! `view`.
+//! A large transfer or a long command can outlast a request's usual timeout, so such work extends the deadline. Other
+//! traffic does not, or it would hide a lost request. Each caller picks the kinds of work that its request depends on;
+//! see `view`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,6 +23,7 @@ const RANGES_MAX: usize = 16_384;
 #[derive(Clone, PartialEq, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct RequestIds(Vec<(u64, u64)>);
 
+/// The times at which each kind of slow work was last seen.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     /// When any transfer of each shard last made progress, on this node or on a peer.
@@ -65,6 +67,7 @@ impl RequestIds {
 }
 
 impl Activity {
+    /// Records that these requests are pending at `now`, and drops the observations that are too old or too many.
     pub(super) fn record_pending(&mut self, now: Time, ids: &RequestIds) {
         self.pending.extend(ids.0.iter().map(|range| (now, *range)));
         self.pending.drain(..self.pending.len().saturating_sub(RANGES_MAX));

@@ -1,5 +1,7 @@
 //! Caches the *parts* that a node has recently sent or received. A part is a large section of a message, named by its
 //! hash. A cache miss only costs another transfer.
+//!
+//! A part is *idle* if no transfer uses it. A *sweep* drops idle parts that have expired or exceed the size limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +16,15 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::share::Share;
 use crate::protocol::model::time::Time;
 
-/// The maximum total size of idle parts, which no transfer uses. It fits three entries of the largest size.
+/// The maximum total size of idle parts. It fits three log entries of the largest size.
 const IDLE_BYTES_MAX: usize = 48 << 20;
 
-/// The share of a memory limit that idle parts may use. It is raised if [`IDLE_PARTS_MIN`] parts the size of the
-/// largest idle part would not fit.
+/// The share of the node's memory limit that idle parts may use.
 const IDLE_SHARE: Share = Share { divisor: 16, bytes_min: 4 << 20 };
+/// The share is raised if necessary, so that this many parts the size of the largest idle part fit.
 const IDLE_PARTS_MIN: usize = 3;
 
-/// A sweep is due when this fraction of the limit on idle parts has been added since the last sweep.
+/// A sweep is due once the parts added since the last sweep exceed the limit on idle parts divided by this.
 const SWEEP_DIVISOR: usize = 4;
 
 /// How long a message's parts stay cached, per byte of the message, so that the other voters can fetch them too. This
@@ -32,7 +34,7 @@ const TIME_PER_BYTE: Duration = Duration::from_micros(4);
 /// The upper limit on the time computed from `TIME_PER_BYTE`.
 const TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Identifies a part. Names sort by length first.
+/// Identifies a part. Names sort by the part's length, `bytes`, first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct PartName {
     pub(super) bytes: usize,
@@ -56,8 +58,8 @@ pub(super) struct CachedPart {
     pub(super) part: Arc<Part>,
     /// The peers that have referred to the part in a message, or were offered it.
     holders: SmallVec<[NodeId; 2]>,
-    /// Whether the part belongs to a staged log entry. The proposer sends those to all voters, so other nodes should
-    /// send the part only on request.
+    /// Whether the part belongs to a *staged* log entry, one that its proposer sends to all voters in advance. Other
+    /// messages then only name the part, and a peer that lacks it requests it.
     pub(super) is_staged: bool,
     last_used: Time,
     expires: Time,
@@ -66,6 +68,7 @@ pub(super) struct CachedPart {
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     parts: BTreeMap<PartName, CachedPart>,
+    /// The size of the parts that were added since the last sweep.
     added_bytes: usize,
     /// The node's `--max-memory`.
     pub(super) memory_limit: Option<usize>,
@@ -84,6 +87,7 @@ impl PartName {
 }
 
 impl Part {
+    /// Creates a part, and completes its name by hashing `bytes`. `lookup_key` must come from the same bytes.
     pub(super) fn new(lookup_key: PartName, bytes: Bytes) -> Arc<Self> {
         let name = PartName { hash: blake3::hash(&bytes).into(), ..lookup_key };
         Arc::new(Self { name, bytes })
@@ -163,7 +167,7 @@ impl Cache {
     pub(super) fn sweep(&mut self, now: Time) {
         let mut idle = Vec::new();
         self.parts.retain(|name, it| {
-            // The part is still in use, so restart its lifetime.
+            // A transfer still uses the part, so keep it and restart its lifetime.
             if Arc::strong_count(&it.part) > 1 {
                 (it.last_used, it.expires) = (now, now + it.expires.since(it.last_used));
                 return true;
@@ -172,9 +176,11 @@ impl Cache {
             now < it.expires
         });
         let mut bytes: usize = idle.iter().map(|(_, name)| name.bytes).sum();
+        // `idle` is in name order, so the last part is the largest.
         let largest = idle.last().map_or(0, |(_, name)| name.bytes);
         let bytes_max = self.idle_bytes_max(largest);
         if bytes > bytes_max {
+            // Newest first, so that `pop` takes the least recently used part.
             idle.sort_unstable_by(|one, other| other.cmp(one));
         }
         while bytes > bytes_max

@@ -2,6 +2,11 @@
 //!
 //! A sender *offers* a message whose large *parts* are replaced by their names, and the receiver fetches the missing
 //! parts in *pieces*. A *mark* is a number that the receiver returns in an `Ack`, for flow control.
+//!
+//! Several receivers can share the work: each fetches one *stripe* of a part from its *source*, the sender, and is that
+//! stripe's *forwarder* for the others (see `stripes`). *Padding* is filler that measures a link's rate.
+//!
+//! In the comments on `Frame`, "if it is lost" refers to that frame.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,7 +25,7 @@ use crate::protocol::model::id::ShardId;
 /// message has 0 as its fourth.
 const PREFIX: [u8; 5] = [0, 0, 0, 1, 0xc1];
 
-/// The purpose of a message, which determines the requests that wait while it is in transit.
+/// The purpose of a message. It determines which requests get longer deadlines while the message is in transit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// A log entry that is sent to a voter before it is proposed. The receiver only caches it.
@@ -29,7 +34,9 @@ pub(crate) enum Kind {
     Log,
     /// Requests for a voter or a replica, or entries for the primary.
     Request,
+    /// Replies to forwarded or routed requests.
     Reply,
+    /// An eager push of writes.
     Push,
     /// A chunk of a delta, or a state transfer.
     Delta,
@@ -46,7 +53,8 @@ pub(super) enum Frame {
     /// Answers `Want` for parts that the sender no longer has. The receiver drops that sender's messages that need
     /// them.
     Gone(Vec<PartName>),
-    /// Frees the window space of `mark`, and cancels the part `unwanted`, if any. If it is lost, the mark expires.
+    /// Acknowledges `mark`, which frees its bytes in the sender's window, and cancels the part `unwanted`, if any. If
+    /// it is lost, the mark expires.
     Ack {
         mark: u64,
         unwanted: Option<PartName>,
@@ -55,7 +63,7 @@ pub(super) enum Frame {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         arrived: Option<u64>,
     },
-    /// Confirms that the receiver of this offer has all its parts. If it is lost, the offer expires.
+    /// Confirms that the receiver has all parts of the offer with this ID. If it is lost, the offer expires.
     Done(u64),
     /// Reports that the sender's transfers for these shards are making progress. Repeated as long as they are.
     Moving(BTreeSet<ShardId>),
@@ -77,18 +85,15 @@ pub(super) enum Frame {
     Forward(PartName, Range<usize>),
     /// Requests an `Echo` of this time, in nanoseconds on the sender's clock. Sent repeatedly. Since wire level 27.
     Ping(u64),
+    /// Answers `Ping` with the same time.
     Echo(u64),
     /// Reports the fraction of the sender's packets that this link loses, when that has changed. Since wire level 28.
     Loss(f32),
     /// Requests `Padding` frames with this request number, to measure the link's rate. If it is lost, the measured rate
     /// is 0. Since wire level 28.
     WantPadding(u8, PaddingBudget),
-    Padding {
-        request: u8,
-        mark: Option<u64>,
-        is_last: bool,
-        bytes: Bytes,
-    },
+    /// Filler bytes for the `WantPadding` with the number `request`.
+    Padding { request: u8, mark: Option<u64>, is_last: bool, bytes: Bytes },
 }
 
 /// A message in which each part is either included or only named.
@@ -103,8 +108,10 @@ pub(super) struct Offer {
     pub(super) segments: Vec<Segment>,
 }
 
+/// A section of an offered message. The message is the concatenation of its segments.
 #[derive(PartialEq, Debug, Serialize, Deserialize)]
 pub(super) enum Segment {
+    /// Bytes that are too few to be a part.
     Inline(Bytes),
     /// A part that the receiver takes from its cache, or else fetches.
     Named(PartName),
@@ -112,10 +119,12 @@ pub(super) enum Segment {
     Carried(PartName, Bytes),
 }
 
+/// The bytes of the part `name`, from `offset`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Piece {
     pub(super) name: PartName,
     pub(super) offset: usize,
+    /// Set if the sender wants an `Ack`.
     pub(super) mark: Option<u64>,
     pub(super) bytes: Bytes,
     /// Whether to fetch all stripes from the source. Only meaningful in a piece from the part's source; see

@@ -1,5 +1,9 @@
 //! Updates and queries the estimates of each link's round trip, loss and rate. Round trips are measured with pings, and
 //! rates by requesting *padding* (filler bytes) from the peer.
+//!
+//! A node's own traffic can fill a queue, and so make a link look slower than it is. Samples that are taken while the
+//! node is *loaded* therefore do not normally raise a round-trip estimate. They only leave an *unconfirmed rise*, which
+//! this module checks by further measurements.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +38,7 @@ impl Transfers {
         }
         let mut actions = Actions::default();
         // A link seems slower, but this node's own traffic may be the cause. Transfers always fill a queue. Whether
-        // small messages do depends on the link's rate, so measure that.
+        // small messages do depends on the link's rate, so measure the rate if none is known.
         if rate.is_none()
             && !is_measuring
             && !queue_delay.was_busy(now, 4 * TICK)
@@ -55,8 +59,8 @@ impl Transfers {
         actions.send
     }
 
-    /// Treats the transfers of a link test as this node's own load, so that their queues on a shared medium do not
-    /// raise the round-trip estimates.
+    /// Until `until`, treats other members' transfers in a link test as this node's own load, so that their queues on a
+    /// shared medium do not raise the round-trip estimates.
     pub(crate) fn expect_load(&self, until: Time) {
         self.0.lock().link_test_until = until;
     }
@@ -65,6 +69,7 @@ impl Transfers {
         self.0.lock().links.get(&peer)?.estimate.round_trip()
     }
 
+    /// Returns each link's quality, as shown to operators.
     pub(crate) fn qualities(&self) -> BTreeMap<NodeId, Quality> {
         let state = self.0.lock();
         state.links.iter().filter_map(|(peer, it)| Some((*peer, it.estimate.quality()?))).collect()
@@ -105,6 +110,7 @@ impl State {
     fn send_pings_and_losses(&mut self, now: Time, actions: &mut Actions) {
         let Self { links, queue_delay, .. } = self;
         for (peer, link) in links.iter_mut().filter(|(_, it)| it.supports_stripes()) {
+            // Ping if the estimate asks for it, or to check an unconfirmed rise while the queues are empty.
             if link.estimate.take_echo()
                 || queue_delay.is_between_transfers(now) && link.estimate.has_unconfirmed_rise()
             {

@@ -16,7 +16,8 @@
 //! - `cache`: the parts that this node has.
 //! - `sending`, `queue`, `window`: offers, pieces and flow control on one link.
 //! - `receiving`: parked messages, and the parts that they wait for.
-//! - `stripes`, `trial`: receivers forward the pieces of a part to each other, where that is faster.
+//! - `stripes`, `trial`: each receiver fetches one *stripe* of a part and forwards it to the others, where a trial
+//!   shows that to be faster.
 //! - `measuring`, `padding`: estimates of each link's round trip, loss and rate.
 //! - `activity`: the work that requests may be waiting for.
 //! - `view`: one shard's interface to the transfers.
@@ -77,8 +78,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest that anything waits for a transfer: a full request queue takes over 3 minutes at 20 Mbit/s.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// How long a sender that keeps long queues pauses after it loses a peer. That peer may have been a primary, and its
-/// replacement takes over 100 round trips, which behind those queues would outlast the clients' timeout.
+/// For how many ticks a sender with long queues pauses after it loses a peer. That peer may have been a primary.
+/// Replacing a primary takes over 100 round trips, which behind those queues would outlast the clients' timeout.
 const FAILOVER_TICKS: u8 = 3;
 
 /// A node's transfers in both directions. Clones share their state.
@@ -90,6 +91,7 @@ pub(crate) struct Transfers(Arc<Mutex<State>>);
 pub(crate) struct LinkProperties {
     /// The round trip of the handshake, which is the initial estimate.
     pub(crate) round_trip: Duration,
+    /// The link's wire level.
     pub(crate) level: u8,
     /// Whether the link runs from this node's network port to the peer's: not through a relay, and not within one
     /// machine.
@@ -113,16 +115,19 @@ pub(crate) struct Actions {
     pub(crate) wake: Option<ShardId>,
 }
 
+/// The transfer state of a node, behind the lock of `Transfers`.
 #[derive(Debug, Default)]
 struct State {
     cache: Cache,
+    /// The sending side and the estimates of each link.
     links: BTreeMap<NodeId, Sending>,
     receiving: Receiving,
     activity: Activity,
     queue_delay: QueueDelay,
     trial: StripeTrial,
+    /// The history of this node's traffic, from which `is_loaded` is derived.
     load: Load,
-    /// Whether this node's own traffic may have delayed the last readings.
+    /// Whether this node's own traffic may have delayed the last round-trip samples.
     is_loaded: bool,
     /// Until when a link test may fill queues with the transfers of other members.
     link_test_until: Time,
@@ -143,13 +148,14 @@ impl Transfers {
         self.0.lock().links.entry(peer).or_default().estimate.assume_old();
     }
 
-    /// Drops the messages to and from a peer.
+    /// Drops the messages to and from a peer whose link has closed.
     pub(crate) fn link_down(&self, peer: NodeId) {
         let mut state = self.0.lock();
         state.links.remove(&peer);
         if state.queue_delay.is_long() && state.links.values().any(|it| !it.is_empty()) {
             state.paused_ticks = FAILOVER_TICKS;
         }
+        // The lost peer may have been a forwarder, and so may have distorted the trial of stripes.
         state.links.values_mut().for_each(|it| it.trial_stats.discard_results());
         state.activity.busy.remove(&Some(peer));
         state.receiving.link_down(peer);
@@ -182,7 +188,9 @@ impl Transfers {
     ) -> Option<(Bytes, Receipt)> {
         let (frame, receipt) = {
             let State { cache, links, trial, queue_delay, .. } = &mut *self.0.lock();
+            // The receivers that exchange stripes, and whether they must at first fetch everything from this node.
             let striping = match &outline.forwarders[..] {
+                // A voter that has missed log entries can fetch stripes from the peers that still cache them.
                 _ if outline.kind == Kind::Log => {
                     (stripes::holders(now, links, cache, to, outline), false)
                 }
@@ -211,6 +219,7 @@ impl Transfers {
         let State { cache, links, receiving, activity, queue_delay, trial, is_loaded, .. } = state;
         let link = links.entry(from).or_default();
         link.set_queue_delay(queue_delay.at(now));
+        // The peers to which this frame may allow more pieces to be sent.
         let mut unblocked: SmallVec<[NodeId; 1]> = smallvec![from];
         match frame {
             Frame::Offer(offer) => receiving.on_offer(
@@ -225,6 +234,7 @@ impl Transfers {
                 receiving.on_offer(now, (from, &links[&from]), offer, cache, &mut actions)
             }
             Frame::Piece(piece) => {
+                // This node may be forwarding the part, so resume the peers that wait for more of it.
                 let waiting =
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
                 unblocked.extend(waiting);
@@ -291,7 +301,8 @@ impl Transfers {
         Ok(actions)
     }
 
-    /// Records that a long command is blocking one of this node's shards. Returns the frames that notify the peers.
+    /// Records that a long command is blocking one of this node's shards. Returns the frames that notify the peers,
+    /// unless the previous call was within half a tick.
     pub(crate) fn report_busy(&self, now: Time) -> Vec<Packet> {
         let (mut state, mut actions) = (self.0.lock(), Actions::default());
         if state.activity.busy.insert(None, now).is_none_or(|at| now.since(at) >= TICK / 2) {
@@ -334,7 +345,7 @@ impl Transfers {
 }
 
 impl State {
-    /// Fills the windows of the links to `peers`.
+    /// Sends padding and pieces to `peers`, until their windows are full.
     fn send_pieces(&mut self, now: Time, peers: SmallVec<[NodeId; 1]>, actions: &mut Actions) {
         if self.paused_ticks > 0 {
             return;
@@ -378,6 +389,7 @@ impl State {
         // A transfer is not reported on its first tick, so a short one causes no broadcast.
         let was_already_active =
             |shard: &ShardId| last_progress.get(shard).is_some_and(|at| now.since(*at) <= 3 * TICK);
+        // No request waits for a push.
         let awaited =
             outgoing().filter(|(shard, kind)| *kind != Kind::Push && was_already_active(shard));
         let awaited = BTreeSet::from_iter(awaited.map(|(shard, _)| shard));

@@ -1,5 +1,5 @@
-//! Splits an encoded message into inline segments and *parts*, the large sections that are cached and transferred by
-//! hash.
+//! Splits an encoded message into an *outline*: inline segments and *parts*, the large sections that are cached and
+//! transferred by hash.
 //!
 //! Any split is correct, because the receiver only concatenates the segments. A good split turns a client's value into
 //! the same part in a request, a log entry, a push, a delta and a reply, so that it is sent only once.
@@ -45,9 +45,11 @@ pub(crate) struct Outline {
     pub(super) shard: ShardId,
     pub(super) kind: Kind,
     pub(super) subject: Subject,
+    /// The length of the whole message.
     pub(super) bytes: usize,
     /// Pairs of inline bytes and the part that follows them.
     pub(super) parts: Vec<(Bytes, Arc<Part>)>,
+    /// The inline bytes after the last part.
     pub(super) tail: Bytes,
     /// The receivers that exchange the message's large parts as stripes.
     pub(super) forwarders: Vec<NodeId>,
@@ -75,8 +77,8 @@ impl Outline {
         Self { forwarders: forwarders.to_vec(), ..self }
     }
 
-    /// Returns the lane for the offer. Gossip stays on `original_lane`, the lane of the unsplit message, because the message
-    /// may be the one that ends its stream.
+    /// Returns the lane for the offer. Pushes and deltas stay on `original_lane`, the lane of the unsplit message,
+    /// because the message may be the one that ends its stream.
     pub(crate) fn lane(&self, original_lane: Lane) -> Lane {
         if matches!(self.kind, Kind::Push | Kind::Delta) { original_lane } else { Lane::Vote }
     }
@@ -147,8 +149,8 @@ impl<'a> MessageSplitter<'a> {
         (!self.parts.is_empty()).then_some(self)
     }
 
-    /// Builds the outline. The callback creates each part from its bytes, and gets a function that returns them as
-    /// owned `Bytes`.
+    /// Builds the outline. `make_part` creates each part from its bytes. Its second argument returns those bytes as
+    /// owned `Bytes`, so that a part that is already cached needs no copy.
     pub(super) fn finish(
         self,
         make_part: impl Fn(&[u8], &dyn Fn() -> Bytes) -> Arc<Part>,
@@ -180,7 +182,7 @@ impl<'a> MessageSplitter<'a> {
         }
     }
 
-    /// Makes `value` a part. The unprocessed bytes before it form another if there are at least `gap_bytes_min`.
+    /// Makes `value` a part. The unprocessed bytes before it form another part if there are at least `gap_bytes_min`.
     fn split_value(&mut self, value: &[u8], gap_bytes_min: usize) {
         let start = self.offset(value);
         self.split_at(start, gap_bytes_min);
@@ -193,6 +195,7 @@ impl<'a> MessageSplitter<'a> {
         self.parts.extend((range.len() >= bytes_min).then_some(range));
     }
 
+    /// Returns where `slice` begins in the message.
     fn offset(&self, slice: &[u8]) -> usize {
         slice.as_ptr().addr() - self.message.as_ptr().addr()
     }
@@ -201,6 +204,7 @@ impl<'a> MessageSplitter<'a> {
 /// Returns the large arguments of the encoded operations in MessagePack data.
 fn arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     strings(bytes).flat_map(|operation| {
+        // A plain `SET` has its own compact encoding. Other operations are MessagePack again.
         let plain = Operation::plain_set(operation).map(|(_, value)| value);
         plain.into_iter().chain(strings(if plain.is_some() { &[] } else { operation }))
     })
@@ -210,6 +214,8 @@ fn arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn strings(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         while bytes.len() >= VALUE_BYTES_MIN {
+            // `prefix_bytes` follow the marker. If `has_body`, they hold the length of a string that comes next.
+            // Otherwise they are the whole value, or a container's element count, and are skipped.
             let (head, has_body) = match Marker::from_u8(*bytes.split_off_first()?) {
                 Marker::Bin8 | Marker::Str8 => (1, true),
                 Marker::Bin16 | Marker::Str16 => (2, true),

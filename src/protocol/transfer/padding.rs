@@ -1,8 +1,8 @@
 //! Measures the rate from a peer by requesting *padding*: frames of filler bytes. Padding respects the link's
 //! flow-control window, so votes still get through. Needs wire level 28.
 //!
-//! The rate is a request's total bytes divided by its total time. A shorter interval could show more than the link's
-//! capacity, since frames wait behind a lost packet and then arrive together.
+//! The rate is a request's total bytes divided by its total time. Measuring over a shorter interval could show more
+//! than the link's capacity, since frames wait behind a lost packet and then arrive together.
 
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ pub(super) struct Padding {
     measurement: Option<PaddingMeasurement>,
 }
 
+/// A measurement that this node has requested.
 #[derive(Debug)]
 struct PaddingMeasurement {
     /// The earliest time at which the first byte can arrive.
@@ -50,6 +51,7 @@ impl PaddingBudget {
 }
 
 impl Padding {
+    /// Starts a measurement in place of any running one, and returns the request to send.
     pub(super) fn start_measurement(
         &mut self,
         now: Time,
@@ -87,6 +89,7 @@ impl Padding {
             Some((request, budget.bytes, now + budget.time.min(PaddingBudget::TIME_MAX)));
     }
 
+    /// Returns the next padding frame for the peer's request, if the window has room.
     pub(super) fn next_frame(&mut self, now: Time, window: &mut Window) -> Option<Frame> {
         let (request, rest, until) =
             self.peer_request.take_if(|_| window.in_flight() < window.bytes())?;

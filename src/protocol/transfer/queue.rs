@@ -1,7 +1,11 @@
 //! The send queue of one link: the byte ranges of message parts that the peer has requested, in sending order.
 //!
-//! A range belongs to one of this node's own parts, or is a *stripe* of another node's part that this node forwards as
-//! it arrives.
+//! A sender *offers* a message, and the peer requests the message's *parts* (large sections) that it lacks. A request
+//! names a *range* of a part: all that is missing, or one *stripe* if several receivers share the part. A range is sent
+//! in *pieces*, one per frame.
+//!
+//! A range belongs to one of this node's own parts, or is a stripe of another node's part that this node forwards as it
+//! arrives. That other node is the part's *source*.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,7 +18,7 @@ pub(super) type Key = (PartName, usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// The ranges to send, the shortest part first.
+    /// The ranges that can be sent, sorted by their parts' lengths. `order` has the sending order.
     ready: BTreeMap<Key, QueuedRange>,
     /// The keys of `ready`, ordered by rank.
     order: BTreeMap<(u64, u64), Key>,
@@ -40,8 +44,8 @@ fn keys_of(name: PartName) -> RangeInclusive<Key> {
 }
 
 impl Queue {
-    /// Whether none of this node's own parts is queued. They rank before all forwarded stripes, so checking the first
-    /// range is enough.
+    /// Whether none of this node's own parts is queued. Own parts rank before all forwarded stripes, so checking the
+    /// first range is enough.
     pub(super) fn is_idle(&self) -> bool {
         self.order.values().next().and_then(|key| self.ready.get(key)?.part.as_ref()).is_none()
     }
@@ -50,6 +54,7 @@ impl Queue {
         self.ready.len() + self.suspended.len()
     }
 
+    /// Whether a range of this part is queued and not suspended.
     pub(super) fn contains(&self, name: PartName) -> bool {
         self.ready.range(keys_of(name)).next().is_some()
     }
@@ -67,6 +72,7 @@ impl Queue {
         Some(queued)
     }
 
+    /// Removes all ranges of a part, including suspended ones.
     pub(super) fn remove_part(&mut self, name: PartName) {
         self.resume(name);
         for (_, queued) in self.ready.extract_if(keys_of(name), |_, _| true) {
@@ -75,7 +81,7 @@ impl Queue {
     }
 
     /// Returns the range to send from next. The oldest range alternates with a range of the shortest part, if that part
-    /// is much shorter.
+    /// is much shorter, so that a small value does not wait for a huge one.
     pub(super) fn front(&self) -> Option<(Key, &QueuedRange)> {
         let (oldest, shortest) = (self.order.values().next()?, self.ready.keys().next()?);
         let overtakes = !self.has_overtaken && shortest.0.bytes <= oldest.0.bytes / 4;
@@ -83,7 +89,7 @@ impl Queue {
         Some((key, self.ready.get(&key)?))
     }
 
-    /// Records that a range was sent up to offset `next`, and removes it if it is complete.
+    /// Records that a range was sent up to `next_offset`, and removes it if it is complete.
     pub(super) fn advance(&mut self, key @ (_, end): Key, next: usize) {
         self.has_overtaken = self.order.values().next() != Some(&key);
         match self.ready.get_mut(&key) {
@@ -109,8 +115,8 @@ impl Queue {
         self.suspended.len() < before
     }
 
-    /// Drops the suspended stripes whose part is not arriving. Requests with an ID above `id_at_last_tick` are kept, because
-    /// they may have overtaken the source's offer to this node.
+    /// Drops the suspended stripes whose part is not arriving here. Requests since the last tick are kept, because a
+    /// peer may ask for a stripe before the source has told this node of the part.
     pub(super) fn sweep(&mut self, id_at_last_tick: u64, is_arriving: impl Fn(PartName) -> bool) {
         self.suspended.retain(|(name, _), it| it.rank.1 > id_at_last_tick || is_arriving(*name));
     }

@@ -1,9 +1,10 @@
-//! The receiving side of transfers: parks each offered message until all its parts (large sections, named by hash) have
-//! arrived.
+//! The receiving side of transfers: *parks* each offered message until all its parts (large sections, named by hash)
+//! have arrived, piece by piece.
 //!
 //! Each missing part is fetched from its *source*, one of the peers whose messages refer to it. If the source stalls or
-//! disconnects, the next such peer takes over and sends the rest. *Forwarders* are other receivers that pass on stripes
-//! of the part. They only reduce the source's load.
+//! disconnects, the next such peer takes over and sends the rest. *Forwarders* are other receivers that pass on
+//! *stripes* (ranges) of the part. They only reduce the source's load: the source can always send their stripes
+//! instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,7 +31,7 @@ const PARKED_BYTES_MAX: usize = 2 * CLIENT_BYTES_MAX;
 /// How long to wait for the last pieces of a forwarded stripe before the next tick requests them from the source.
 const FORWARDER_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A complete message.
+/// A message whose parts have all arrived.
 #[derive(Debug)]
 pub(crate) struct ArrivedMessage {
     pub(crate) from: NodeId,
@@ -38,6 +39,7 @@ pub(crate) struct ArrivedMessage {
     segments: Vec<Bytes>,
 }
 
+/// A node's parked messages from all peers, and the downloads of their missing parts.
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
     /// The incomplete messages, keyed in order of arrival.
@@ -51,18 +53,22 @@ pub(super) struct Receiving {
     arrived: BTreeMap<NodeId, u64>,
 }
 
+/// An offered message that waits for parts.
 #[derive(Debug)]
 struct ParkedMessage {
     from: NodeId,
     /// The time without a piece after which the sender counts as stalled. Other peers are tried after half this time.
     stall_timeout: Duration,
+    /// Whether the sender's link supports stripes.
     supports_stripes: bool,
+    /// How long the message's parts stay cached.
     lifetime: Duration,
     since: Time,
     /// This message's share of `parked_bytes`.
     bytes: usize,
     offer: Offer,
     parts: BTreeMap<PartName, Arc<Part>>,
+    /// Sorted by length, so the last is the largest.
     missing: BTreeSet<PartName>,
 }
 
@@ -94,6 +100,7 @@ impl ParkedMessage {
         (self.offer.shard, self.offer.kind) == (shard, Kind::Delta)
     }
 
+    /// Adds a complete part to the message and to the cache.
     fn add(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache) {
         let cached = cache.insert(now, part, self.lifetime);
         cached.add_holder(self.from);
@@ -102,10 +109,12 @@ impl ParkedMessage {
         self.missing.remove(&part.name);
     }
 
+    /// Tells the sender that it can close the offer, if it asked for that.
     fn confirm(&self, actions: &mut Actions) {
         self.offer.id.into_iter().for_each(|id| actions.send_control(self.from, &Frame::Done(id)));
     }
 
+    /// Confirms the complete message, and hands it to the caller. A staged entry is only cached.
     fn deliver(self, actions: &mut Actions) {
         self.confirm(actions);
         let Self { from, offer: Offer { kind, segments, .. }, parts, .. } = self;
@@ -149,6 +158,7 @@ impl Fetch {
 }
 
 impl Receiving {
+    /// Returns the reassembly buffer of a part that is being fetched.
     pub(super) fn assembly(&self, name: PartName) -> Option<&Assembly> {
         self.fetches.get(&name).map(|it| &it.assembly)
     }
@@ -158,7 +168,8 @@ impl Receiving {
         self.parked.is_empty()
     }
 
-    /// Handles an offer: delivers its message if all parts are included or cached, and otherwise parks it.
+    /// Handles an offer: delivers its message if all parts are included or cached, and otherwise parks it. `link` is
+    /// the link to `from`, and `routes` says which peers forward stripes.
     pub(super) fn on_offer(
         &mut self,
         now: Time,
@@ -174,6 +185,8 @@ impl Receiving {
         if length > MESSAGE_BYTES_MAX {
             return;
         }
+        // `missing` starts with all parts. Adding the `present` ones removes them from it. `bytes` counts the inline
+        // bytes.
         let (mut present, mut missing, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
         for segment in &mut offer.segments {
             let (name, part) = match segment {
@@ -205,6 +218,7 @@ impl Receiving {
         };
         for part in present {
             parked.add(now, &part, cache);
+            // Other parked messages may be waiting for the same part.
             self.complete(now, &part, cache, actions);
         }
         if parked.missing.is_empty() {
@@ -252,12 +266,13 @@ impl Receiving {
         self.parked.insert(self.last_key, parked);
         self.request_parts(source, &wanted, actions);
         self.request_forwarded_stripes(wanted, actions);
+        // This sender has a part whose source is silent, so switch sources at once.
         if replaces_source {
             self.tick(now, actions);
         }
     }
 
-    /// Whether this repeats a message of the log that is already parked.
+    /// Whether `parked` repeats a message of the log that is already parked.
     fn is_retransmission(&self, parked: &ParkedMessage) -> bool {
         let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
         let mut others =
@@ -305,6 +320,7 @@ impl Receiving {
                 fetch.assembly.reassign_lagging_stripe(now, FORWARDER_TIMEOUT)
         {
             fetch.last_activity = now;
+            // An empty range cancels the request.
             actions.send_control(forwarder, &Frame::Forward(name, rest.end..rest.end));
             actions.send_control(fetch.source, &Frame::WantRange(offer, name, rest));
         }
@@ -341,6 +357,7 @@ impl Receiving {
         let Some(fetch) = fetch.filter(|_| added > 0) else { return };
         fetch.last_activity = now;
         if let Some(offer) = fetch.striped_offer(&self.parked).filter(|_| fetch.source == from) {
+            // Request each rerouted stripe from its new sender, and cancel it at the old one with an empty range.
             for (forwarder, rest) in fetch.assembly.set_source_only(now, is_source_only) {
                 let cancel = Frame::Forward(name, rest.end..rest.end);
                 let (for_source, for_forwarder) = if is_source_only {
@@ -358,13 +375,14 @@ impl Receiving {
         };
         match Part::received(name, assembled) {
             Some(part) => self.complete(now, &part, cache, actions),
-            // The part is damaged. If a forwarder may be at fault, fetch all of it from the source.
+            // The part is damaged. If a forwarder may be at fault, fetch all of the part from the source. Otherwise
+            // give up on that source.
             None if is_striped => self.request_parts(source, &[name], actions),
             None => self.on_gone(now, source, &[name], actions),
         }
     }
 
-    /// Adds a complete part to the messages that wait for it, and delivers those that need no other.
+    /// Adds a complete part to the messages that wait for it, and delivers the messages that lack no other part.
     fn complete(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache, actions: &mut Actions) {
         for key in self.fetches.remove(&part.name).into_iter().flat_map(|it| it.waiters) {
             let Some(parked) = self.parked.get_mut(&key) else { continue };
@@ -378,6 +396,7 @@ impl Receiving {
         }
     }
 
+    /// Drops the messages of `from` that need parts that it no longer has, and requests those parts from other peers.
     pub(super) fn on_gone(
         &mut self,
         now: Time,
@@ -404,7 +423,7 @@ impl Receiving {
         ))
     }
 
-    /// Drops the parked chunks of a peer's deltas.
+    /// Drops the parked chunks of a peer's deltas. They are confirmed, so that the peer closes their offers.
     pub(super) fn drop_deltas(
         &mut self,
         now: Time,
@@ -424,6 +443,7 @@ impl Receiving {
         self.drop_where(|it| it.from == peer);
     }
 
+    /// Drops parked messages, and the fetches that no remaining message needs.
     fn drop_where(&mut self, is_lost: impl Fn(&ParkedMessage) -> bool) {
         let lost = self.parked.extract_if(.., |_, it| is_lost(it));
         self.parked_bytes -= lost.map(|(_, it)| it.bytes).sum::<usize>();
@@ -458,6 +478,7 @@ impl Receiving {
             wanted.entry(fetch.source).or_default().push((fetch.began, *name));
         }
         for (peer, mut parts) in wanted {
+            // Request the oldest fetches first.
             parts.sort_unstable();
             self.request_parts(
                 peer,

@@ -1,5 +1,12 @@
-//! The sending side of transfers on one link: the open offers, and the parts that the peer has requested. An *offer* is
-//! a message whose large *parts* may be replaced by their names, for the peer to fetch.
+//! The sending side of transfers on one link: the open offers, and the parts that the peer has requested.
+//!
+//! An *offer* is a message that either *carries* each of its large *parts*, or only *names* it for the peer to fetch. A
+//! requested part is sent in *pieces*, as the flow-control window allows. An offer stays *open* until the peer confirms
+//! that it has all parts.
+//!
+//! A large part for several receivers may be *striped*: each receiver fetches one range and forwards it to the others.
+//! A *trial* measures whether that is faster. It begins with a *probe* of the rate without stripes, and receivers that
+//! gain too little *fall back* to whole copies; see `trial`.
 //!
 //! A push whose cells have all been overwritten is withdrawn, and a gossip round delivers its dots. A push that has
 //! started sending is always finished, because otherwise a key that is overwritten faster than the link can carry it
@@ -42,8 +49,8 @@ const CARRIED_BYTES_MAX: usize = 256 << 10;
 /// Once this many bytes wait for a peer, messages that the protocol would retry are dropped.
 const OFFERED_BYTES_MAX: usize = 128 << 20;
 
-/// The corresponding share of a memory limit. The largest offer and the entries that are being staged do not count
-/// against it.
+/// The share of the node's memory limit at which such messages are dropped too. The largest offer and the log entries
+/// that are being staged (sent ahead of their proposal) do not count against it.
 const OFFERED_SHARE: Share = Share { divisor: 8, bytes_min: 8 << 20 };
 
 /// The limit for clients' requests and replies, which are not retried. It fits sixteen values of the largest size.
@@ -55,8 +62,8 @@ pub(super) const OFFERS_MAX: usize = 16_384;
 /// How long an offer stays open on an idle link. The peer may be fetching its parts elsewhere.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A piece of a stripe may arrive twice, so its size is limited to this fraction of its part or to `SHORT_PIECE_BYTES`,
-/// whichever is larger.
+/// A piece of a stripe may arrive twice, from its forwarder and from the source. So its size is limited to its part's
+/// size divided by this, or to `SHORT_PIECE_BYTES`, whichever is larger.
 const PIECE_DIVISOR: usize = 32;
 const SHORT_PIECE_BYTES: usize = 16 << 10;
 
@@ -66,14 +73,16 @@ const STRIPING_OVERHEAD: Duration = Duration::from_millis(4);
 /// A receiver counts as keeping up while it is fetching fewer striped pushes than this.
 const STARTED_PUSHES_MAX: usize = 3;
 
-/// Says whether a peer has all parts of a staged entry.
+/// Says whether a peer has all parts of an offer. The proposer of a staged entry holds it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Receipt(Arc<AtomicBool>);
 
+/// The sending side of one link, with the link's estimates.
 #[derive(Debug, Default)]
 pub(super) struct Sending {
     /// The link's wire level.
     level: u8,
+    /// Whether the link is neither relayed nor within one machine.
     is_direct: bool,
     pub(super) estimate: Estimate,
     pub(super) trial_stats: TrialStats,
@@ -81,8 +90,10 @@ pub(super) struct Sending {
     /// The IDs of the open offers whose receivers forward stripes to each other.
     striped: BTreeSet<u64>,
     window: Window,
+    /// The delay that this node's transfers currently add to a round trip.
     queue_delay: Duration,
     offers: BTreeMap<u64, OpenOffer>,
+    /// The total size of the `new_parts` of all open offers.
     offered_bytes: usize,
     queue: Queue,
     /// The parts that can still be withdrawn: only one push refers to them, and none of their bytes have been sent.
@@ -131,7 +142,8 @@ impl Receipt {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Whether the offer is still open, so that the peer may yet confirm it.
+    /// Whether the other clone of this receipt still exists. For the caller, that means that the offer is still open,
+    /// so that the peer may yet confirm it.
     pub(crate) fn is_open(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -146,10 +158,12 @@ impl Sending {
         self.estimate.begin(round_trip);
     }
 
+    /// Whether the peer knows the frames for stripes and pings.
     pub(super) fn supports_stripes(&self) -> bool {
         self.level >= LEVEL_27
     }
 
+    /// Whether this node may fetch stripes from the peer as a forwarder.
     pub(super) fn allows_stripes(&self) -> bool {
         self.supports_stripes() && self.is_direct
     }
@@ -164,6 +178,7 @@ impl Sending {
         self.supports_measurement() && self.is_direct && !self.trial_stats.has_fallen_back(now)
     }
 
+    /// Whether a striped offer is open.
     pub(super) fn has_stripes(&self) -> bool {
         !self.striped.is_empty()
     }
@@ -197,6 +212,7 @@ impl Sending {
         STALL_TIMEOUT + 4 * (self.round_trip() + self.queue_delay)
     }
 
+    /// Whether no requested range is queued.
     pub(super) fn is_empty(&self) -> bool {
         self.queue.len() == 0
     }
@@ -211,6 +227,9 @@ impl Sending {
 
     /// Builds the frame that offers a message, and tracks the offer if it needs a confirmation. Returns `None` if too
     /// much already waits for the peer.
+    ///
+    /// `forwarders` lists the receivers that exchange stripes. With `is_source_only` they begin by fetching everything
+    /// from this node.
     pub(super) fn offer(
         &mut self,
         now: Time,
@@ -225,6 +244,7 @@ impl Sending {
         }
         let carried_bytes_max = self.carried_bytes_max();
         let receiver_index = forwarders.iter().position(|it| *it == to && self.supports_stripes());
+        // A log message is striped only to let a lagging voter fetch from other peers. Nobody depends on its stripe.
         let is_striped = receiver_index.is_some() && kind != Kind::Log;
         // Other receivers depend on this receiver's stripe, so do not include a whole copy of a striped part.
         let carried_bytes_max = if is_striped {
@@ -236,6 +256,8 @@ impl Sending {
             self.build_content(now, to, outline, carried_bytes_max, cache);
         let receipt = Receipt::default();
         let is_in_trial = is_striped && new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
+        // Keep the offer open if a staged entry needs its receipt, if the peer will probably request parts, or if much
+        // of the message is only named and may be missing from the peer's cache.
         let needs_confirmation =
             kind == Kind::Stage || !new_parts.is_empty() || outline.bytes - carried > LARGE_BYTES;
         let id = needs_confirmation.then(|| {
@@ -248,6 +270,7 @@ impl Sending {
             self.last_id
         });
         self.striped.extend(id.filter(|_| is_in_trial));
+        // Request an acknowledgement for every half window of carried bytes.
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
         let offer = Offer { id, mark, shard, kind, segments };
         let frame = match receiver_index {
@@ -288,7 +311,8 @@ impl Sending {
             let (cached, name) = (cache.insert(now, part, lifetime), part.name);
             let is_new = cached.add_holder(to);
             segments.extend((!before.is_empty()).then(|| Segment::Inline(before.clone())));
-            // A delta's parts are never included, because another peer may already be sending them.
+            // A delta's parts are never carried, because another peer may already be sending them. The same holds for
+            // the parts of a staged entry, except in the offer that stages it.
             let may_carry = kind == Kind::Stage || !cached.is_staged && kind != Kind::Delta;
             if is_new && may_carry && carried + name.bytes <= carried_bytes_max {
                 carried += name.bytes;
@@ -311,14 +335,15 @@ impl Sending {
     /// Whether the offers that no request waits for total at least `bytes_max`, not counting the largest.
     fn is_backlogged(&self, bytes_max: usize) -> bool {
         let is_awaited =
+            // If the caller still holds the receipt, the offer is an entry that is being staged.
             |it: &OpenOffer| it.receipt.is_open() || matches!(it.kind, Kind::Request | Kind::Reply);
         let sizes = self.offers.values().filter(|it| !is_awaited(it)).map(OpenOffer::new_bytes);
         self.offered_bytes >= bytes_max
             && sizes.clone().sum::<usize>() - sizes.max().unwrap_or(0) >= bytes_max
     }
 
-    /// Returns how many bytes of parts an offer may include. A long offer would delay this node's requests to other
-    /// senders.
+    /// Returns how many bytes of parts an offer may carry: about the free space in the window, and none if twice the
+    /// window is in flight. A long offer would delay this node's requests to other senders.
     fn carried_bytes_max(&self) -> usize {
         let (window, used) = (self.window.bytes(), self.window.in_flight());
         let bytes_max = self.quick_bytes().max(CARRIED_BYTES_MAX);
@@ -330,7 +355,7 @@ impl Sending {
     }
 
     /// Queues a requested range of a part. Returns false if the part is no longer cached or the range is invalid. A
-    /// stripe is ranked by its `offer`, so it goes ahead of later values.
+    /// stripe is ranked by the ID of its `offer`, so it goes ahead of later values.
     pub(super) fn on_want(
         &mut self,
         now: Time,
@@ -353,6 +378,7 @@ impl Sending {
         }
     }
 
+    /// Queues a range. `offer` is set for a stripe, and `part` is `None` for a forwarded stripe.
     fn enqueue(
         &mut self,
         now: Time,
@@ -397,6 +423,7 @@ impl Sending {
             let part = queued.part.clone().or_else(|| cache.get(name));
             let available = match &part {
                 Some(part) => part.bytes.get(offset..end),
+                // This node forwards the part while it is still receiving it.
                 None => receiving.assembly(name).and_then(|it| it.bytes_from(offset)),
             };
             let Some(available) = available else {
@@ -414,6 +441,7 @@ impl Sending {
             // A receiver that has fallen back to whole copies does not forward its pieces, so it gets the full window.
             let (length, mark) = if is_stripe && !has_fallen_back {
                 let piece_bytes = self.window.stripe_piece_bytes(self.round_trip(), bytes_max)?;
+                // Send a short remainder with this piece, instead of in a tiny piece of its own.
                 let length = if rest < piece_bytes + piece_bytes / 2 { rest } else { piece_bytes };
                 (length, Some(self.window.send_stripe(now, length)))
             } else {
@@ -538,6 +566,7 @@ impl Sending {
         all
     }
 
+    /// Drops the requests, acknowledgements and offers that have timed out.
     pub(super) fn tick(&mut self, now: Time, receiving: &Receiving) {
         let id_at_last_tick = std::mem::replace(&mut self.id_at_last_tick, self.last_id);
         self.queue.sweep(id_at_last_tick, |name| receiving.assembly(name).is_some());

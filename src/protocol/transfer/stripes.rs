@@ -27,15 +27,15 @@ use crate::protocol::model::time::Time;
 /// The smallest part that is striped. Below it, the requests for stripes cost too much.
 pub(crate) const STRIPED_BYTES_MIN: usize = 128 << 10;
 
-/// The most receivers that exchange a part. Each pair of them has pieces in flight.
+/// The most receivers that exchange a part. The limit is needed because each pair of them has pieces in flight.
 pub(crate) const STRIPES_MAX: usize = 64;
 
-/// A stripe lags if more than this fraction is missing when the sender has nothing left to send.
+/// A stripe lags if more than its length divided by this is missing when the source has nothing left to send.
 const LAG_DIVISOR: usize = 4;
 
-/// During a probe, receivers fetch only from the source, which gives it a head start. Forwarders then get twice that
-/// time to catch up, after this much is subtracted from the head start. A probe this short means a fast source, which
-/// sends the rest sooner than new forwarders would.
+/// While the source probes its rate (see `trial`), receivers fetch only from it, which gives it a head start.
+/// Forwarders then get twice the head start to catch up, before their stripes count as lagging. This much of the head
+/// start is ignored: so short a probe means a fast source, which sends the rest sooner than new forwarders would.
 const HEAD_START_IGNORED: Duration = Duration::from_millis(20);
 
 /// Assigns a forwarder to each stripe of a message's large parts.
@@ -60,6 +60,7 @@ pub(super) struct StripeRoutes {
 /// The reassembly buffer of an incoming part. A part that is not striped has a single stripe.
 #[derive(Debug)]
 pub(super) struct Assembly {
+    /// The part's length.
     length: usize,
     /// Empty until the first piece.
     bytes: Vec<u8>,
@@ -74,6 +75,7 @@ pub(super) struct Assembly {
 #[derive(Debug)]
 pub(super) struct Stripe {
     start: usize,
+    /// The end of the stripe that has yet to arrive.
     pub(super) missing: Range<usize>,
     /// The peer that the stripe is being fetched from, or `None` for the part's source.
     pub(super) forwarder: Option<NodeId>,
@@ -120,6 +122,8 @@ pub(super) fn holders(
 }
 
 impl Striping {
+    /// Returns the routes that this receiver can use. It fetches its own stripe from the source, and also those whose
+    /// forwarders it has no suitable link to.
     pub(super) fn routes(self, links: &BTreeMap<NodeId, Sending>) -> StripeRoutes {
         let Self { forwarders, receiver_index, is_source_only } = self;
         let usable = |(index, peer)| {
@@ -186,8 +190,8 @@ impl Assembly {
         added
     }
 
-    /// Reassigns the incomplete stripes to the source if `is_source_only`, and otherwise to their forwarders. Returns the
-    /// forwarder and the missing range of each reassigned stripe.
+    /// Reassigns the incomplete stripes to the source if `is_source_only`, and otherwise to their planned forwarders.
+    /// Returns the planned forwarder and the missing range of each reassigned stripe.
     pub(super) fn set_source_only(
         &mut self,
         now: Time,

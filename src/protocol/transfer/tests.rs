@@ -1,4 +1,7 @@
 //! Tests large-value transfers between `Transfers` instances on an in-memory network, without shards.
+//!
+//! A sender *offers* a message, and the receiver fetches its large *parts* in *pieces*. With several receivers, each
+//! may fetch one *stripe* of a part and forward it to the others.
 
 use std::collections::VecDeque;
 
@@ -24,10 +27,12 @@ struct Mesh {
     delivered_bytes: usize,
     /// Whether the writer measures the rate of whole copies before it uses stripes.
     probes: bool,
+    /// The messages that any node has received completely, in that order.
     arrived: Vec<Vec<u8>>,
 }
 
 impl Mesh {
+    /// Offers `message` from node `from` to node 0, as a reply.
     fn offer(&mut self, from: usize, message: &Bytes) -> Receipt {
         let mut splitter = MessageSplitter::new(SHARD, Kind::Reply, message);
         splitter.split_replies(message);
@@ -91,22 +96,26 @@ impl Mesh {
     }
 }
 
+/// Returns a link at this wire level. Level 26 has progress reports and withdrawal, and 28 all that stripes need.
 fn link(level: u8) -> LinkProperties {
     LinkProperties { round_trip: Duration::ZERO, level, is_direct: true }
 }
 
+/// Returns `bytes` random bytes.
 fn value(seed: u64, bytes: usize) -> Bytes {
     let mut value = vec![0; bytes];
     fastrand::Rng::with_seed(seed).fill(&mut value);
     value.into()
 }
 
+/// Encodes a message in which each large value becomes a part. `number` makes messages with equal values differ.
 fn message(number: usize, values: &[Bytes]) -> Bytes {
     msgpack::encode(&(number, values, "end")).into()
 }
 
 #[test]
 fn a_value_offered_by_several_peers_is_sent_once_even_if_its_source_freezes() {
+    // Node 1 falls silent after this many frames.
     for mut frames_left in [usize::MAX, 20] {
         let (mut mesh, values) = (Mesh::default(), [value(1, 1_000_000)]);
         let messages = Vec::from_iter((0..6).map(|number| message(number, &values)));
@@ -138,6 +147,7 @@ fn offers_to_a_silent_peer_follow_the_memory_limit() {
     // Neither an entry that is being staged nor the largest value counts against the limit.
     let staged = offer(Kind::Stage, 9).unwrap();
     offer(Kind::Push, 9).unwrap();
+    // An eighth of the limit, 8 MiB, may wait for the peer.
     assert_eq!((0..10).filter_map(|_| offer(Kind::Log, 1)).count(), 8);
     assert!(staged.is_open() && offer(Kind::Reply, 1).is_some());
 }
@@ -191,8 +201,8 @@ fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
     }
 }
 
-/// Node 4 runs 0.7.0, and nodes 1 and 2 are linked through a relay. So the writer sends one whole copy, three stripes,
-/// and again the two stripes that 1 and 2 cannot exchange.
+/// Node 4 runs 0.7.0 (wire level 26), and nodes 1 and 2 are linked through a relay. So the writer sends one whole copy,
+/// three stripes, and again the two stripes that 1 and 2 cannot exchange.
 #[test]
 fn old_peers_and_relayed_links_carry_no_stripes() {
     let (mut mesh, mut sent) = (Mesh::default(), [0; NODES]);
@@ -232,6 +242,7 @@ fn only_a_directly_linked_voter_fetches_missed_entries_from_the_other_holders() 
     let mut splitter = MessageSplitter::new(SHARD, Kind::Log, &message);
     splitter.split_replies(&message);
     let outline = node.outline(splitter.split_rest().unwrap());
+    // Each offer makes its receiver a holder. Node 1 finds no other holder, and node 2's link is not direct.
     let is_striped = [(1, true), (2, false), (3, true)].map(|(peer, is_direct)| {
         node.link_up(NodeId(peer), LinkProperties { is_direct, ..link(28) });
         let (frame, _) = node.offer(at(1), NodeId(peer), &outline).unwrap();
@@ -251,6 +262,7 @@ fn an_entry_is_in_transit_only_while_its_own_parts_are_being_sent() {
     shard.stage(at(1), peer, &own).unwrap();
     let want = Transfers::default().receive(at(1), NodeId(0), &shard.take_packets()[0].bytes);
     node.receive(at(1), peer, &want.unwrap().send[0].bytes).unwrap();
+    // After 9 s without an acknowledgement, the link no longer counts as active.
     let is_sending = [(&own, 1), (&other, 1), (&own, 9)]
         .map(|(it, now)| shard.is_sending_parts(it, peer, at(now)));
     assert_eq!(is_sending, [true, false, false]);
@@ -312,6 +324,7 @@ fn only_awaited_work_and_long_commands_extend_a_deadline() {
     node.receive(at(400), NodeId(1), &Frame::Moving([SHARD].into()).encode()).unwrap();
     assert_eq!(ShardTransfers::new(&node, ShardId(1)).progressed_at(), None);
     let own = shard.progressed_at();
+    // Progress at 400 s extends a deadline by 5 s of grace, but never by more than 300 s in all.
     assert!(!shard.is_overdue(at(390), own, at(404)) && shard.is_overdue(at(390), None, at(404)));
     assert!(shard.is_overdue(at(390), own, at(405)) && shard.is_overdue(at(100), own, at(400)));
     node.report_busy(at(404));
@@ -348,6 +361,7 @@ fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
     assert_eq!([voter, other].map(|it| requester_shard.pending_at(it, 9)), [Some(at(12)), None]);
 }
 
+/// Of four pushes, 0 starts at once, 1 is overwritten, 2 is overwritten but also offered as a reply, and 3 is current.
 #[test]
 fn an_overwritten_push_is_withdrawn_unless_it_has_started_or_its_part_is_offered_again() {
     let mut mesh = Mesh::default();

@@ -1,9 +1,10 @@
 //! Runs the *trial* in which a sender measures whether striping is faster than sending each receiver a whole copy. With
 //! striping, each receiver fetches one range of a large value and forwards it to the others; see `stripes`.
 //!
-//! 1. During a *probe*, the receivers fetch everything from the sender until their total rate stops growing. The mean
-//!    per receiver becomes each link's rate for whole copies, because their individual shares of the sender's port are
-//!    random over so short a time.
+//! 1. During a *probe*, the receivers fetch everything from the sender until their total rate stops growing. The probe
+//!    measures that rate in short *rounds*, which have nothing to do with gossip. The mean per receiver becomes each
+//!    link's rate for whole copies, because their individual shares of the sender's network port are random over so
+//!    short a time.
 //! 2. Then the receivers exchange stripes, and their acknowledgements report how much has arrived from all nodes.
 //! 3. If the receivers that are still fetching are not clearly faster than with whole copies, they *fall back*: they
 //!    fetch the rest from the sender, and get whole copies until that decision expires.
@@ -20,8 +21,8 @@ use crate::protocol::model::estimate::RATE_LIFETIME;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// The duration of a probe round. It ends sooner after `ROUND_BYTES_MAX`, but always takes at least two round trips and
-/// `ROUND_BYTES_MIN`. The first round is ignored, because it only measures a burst.
+/// The duration of a probe round. A round ends sooner after `ROUND_BYTES_MAX`, but always takes at least two round
+/// trips and `ROUND_BYTES_MIN`. The first round is ignored, because it only measures a burst.
 const ROUND_TIME: Duration = Duration::from_millis(20);
 const ROUND_BYTES_MIN: u64 = 32 << 10;
 const ROUND_BYTES_MAX: u64 = 256 << 10;
@@ -50,13 +51,14 @@ const SAMPLE_TIME_MIN: Duration = Duration::from_millis(15);
 /// A probed rate and a fallback decision stay valid for [`RATE_LIFETIME`], and for at least this many values.
 const LIFETIME_VALUES: u8 = 8;
 
+/// A sender's trial state that is common to all receivers.
 #[derive(Debug, Default)]
 pub(super) struct StripeTrial {
     /// The start times of the running probe's last rounds, or `None` if no probe is running.
     probe: Option<Vec<Time>>,
     /// When the receivers should have switched to stripes after the last probe.
     settled_at: Time,
-    /// Until when another node's transfer shares the network, so that the probed rates do not hold.
+    /// Until when another node's transfer shares the network, so that the probed rates are not valid.
     shared_until: Time,
 }
 
@@ -98,6 +100,7 @@ impl FetchPeriod {
 /// The bytes that receivers got during a period of striping.
 #[derive(Clone, Copy, Debug, Default)]
 struct StripeSample {
+    /// All bytes that arrived, from this node or from forwarders.
     striped: f32,
     /// The portion of `striped` that came directly from this node.
     direct: f32,
@@ -110,6 +113,7 @@ struct StripeSample {
 #[derive(Clone, Copy, Debug, Default)]
 struct Lifetime {
     until: Time,
+    /// How many more large values the result lasts for.
     values: u8,
 }
 
@@ -144,6 +148,7 @@ impl StripeSample {
         self.probed.max(self.direct)
     }
 
+    /// Whether the sample, as the sum over this many receivers, covers enough time for a decision.
     fn is_long_enough(self, receivers: u32) -> bool {
         self.time >= receivers * SAMPLE_TIME_MIN
     }
@@ -175,6 +180,7 @@ impl TrialStats {
         }
     }
 
+    /// Sets the rate for whole copies to `bytes` per `time`, and starts a new sample.
     pub(super) fn set_rate(&mut self, now: Time, bytes: u64, time: Duration) {
         self.rate = Some(bytes as f32 / time.as_secs_f32().max(1e-6));
         (self.rate_lifetime, self.sample) = (Lifetime::starting_at(now), StripeSample::default());
@@ -249,6 +255,7 @@ impl StripeTrial {
             {
                 trial_stats.sample = trial_stats.sample.halved();
             }
+            // While another transfer shares the network, compare only with the bytes that this node sent directly.
             let rate = if now < self.shared_until { 0.0 } else { rate };
             trial_stats.sample = trial_stats.sample.add(StripeSample {
                 striped: new_bytes as f32,
@@ -261,7 +268,7 @@ impl StripeTrial {
     }
 
     /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and restarts the
-    /// rounds, because the other receivers now get its share of the port.
+    /// rounds, because the other receivers then get its share of the sender's port.
     pub(super) fn on_receiver_done(&mut self, now: Time, trial_stats: &mut TrialStats) {
         let Some(FetchPeriod { began, fetched_before, last_report: last }) =
             trial_stats.fetching.take()
@@ -277,6 +284,7 @@ impl StripeTrial {
     /// Once the current round is over, ends the probe if the rate is steady, and otherwise starts another round.
     fn advance_probe(&mut self, now: Time, links: &mut BTreeMap<NodeId, Sending>) {
         let Some(rounds) = &mut self.probe else { return };
+        // The bytes that all receivers have fetched in the last two rounds, and in the last round alone.
         let [two_rounds_bytes, last_round_bytes] = [0, 1].map(|at| {
             participants(links, now)
                 .map(|it| it.trial_stats.fetched - it.trial_stats.fetched_at_round_start[at])
@@ -285,6 +293,7 @@ impl StripeTrial {
         let mut round_trips =
             Vec::from_iter(participants(links, now).map(|it| it.estimate.latest_round_trip()));
         round_trips.sort_unstable();
+        // The median.
         let round_trip = round_trips.get(round_trips.len() / 2).copied().unwrap_or_default();
         let round_duration =
             (if last_round_bytes < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO })
@@ -296,8 +305,10 @@ impl StripeTrial {
             bytes_growth * began.since(earlier).div_duration_f32(now.since(began))
         };
         match rounds[..] {
+            // The current round is not over yet.
             [.., began]
                 if now.since(began) < round_duration || last_round_bytes < ROUND_BYTES_MIN => {}
+            // The last two rounds had about the same rate, and an ignored round came before them.
             [_, earlier, began] if STEADY.contains(&rate_growth(earlier, began)) => {
                 self.probe = None;
                 self.settled_at = now + SETTLING_ROUND_TRIPS * round_trip;
@@ -327,7 +338,8 @@ fn evaluate(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
     if !gains_too_little(participants(links, now).map(|it| it.trial_stats.sample)) {
         return;
     }
-    // A newly linked receiver may be catching up and so forward late, which says nothing about the network.
+    // A newly linked receiver may be catching up and so forward late, which says nothing about the network. Then only
+    // the samples are discarded.
     let has_new_link = participants(links, now).any(|it| it.estimate.is_new(now));
     // The network may have become slower since an old probe, so probe again instead of falling back.
     let is_stale = participants(links, now).any(|it| it.trial_stats.rate_lifetime.until <= now);
@@ -341,6 +353,7 @@ fn evaluate(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
     }
 }
 
+/// Whether the receiver takes part in the trial: it has an open striped offer, and has not fallen back.
 fn is_participant(link: &Sending, now: Time) -> bool {
     link.has_stripes() && !link.trial_stats.has_fallen_back(now)
 }

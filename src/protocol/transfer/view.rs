@@ -1,8 +1,9 @@
-//! One shard's interface to its node's large-value transfers. The shard uses it to stage log entries, to read link
-//! estimates, and to extend the deadlines of requests that wait for a transfer.
+//! One shard's interface to its node's large-value transfers. The shard uses it to *stage* log entries (send them to
+//! the voters before they are proposed), to read link estimates, and to extend the deadlines of requests that wait for
+//! a transfer.
 //!
-//! If no `Transfers` is attached, as in a program that drives a `Shard` itself, it sends nothing and reports no
-//! activity.
+//! If no `Transfers` is attached, as in a program that drives a `Shard` itself, the interface sends nothing and reports
+//! no activity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// progress within 1 s.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A shard's handle on its node's `Transfers`.
 #[derive(Debug, Default)]
 pub(crate) struct ShardTransfers {
     node: Option<(Transfers, ShardId)>,
@@ -44,9 +46,9 @@ impl ShardTransfers {
         self.node.is_some()
     }
 
-    /// Whether a request's deadline, with any extension, has passed. `last_progress` is when the work that the request waits
-    /// for was last seen, as returned by one of the `*_at` methods below. A long command on this node extends every
-    /// deadline.
+    /// Whether a request's deadline, with any extension, has passed. `last_progress` is when the work that the request
+    /// waits for was last seen, as returned by one of the `*_at` methods below. The request may run until `GRACE` after
+    /// that, but at most `WAIT_MAX` beyond `deadline`. A long command on this node extends every deadline.
     pub(crate) fn is_overdue(
         &self,
         deadline: Time,
@@ -176,7 +178,7 @@ impl ShardTransfers {
         self.with_state(|state, _| stripes::forwarders(now, &state.links, receivers, bytes))
     }
 
-    /// Prepares a log entry for [`Self::stage`].
+    /// Splits a log entry into parts for [`Self::stage`]. Returns `None` if it is too small to have any.
     pub(crate) fn outline(&self, now: Time, entry: &Bytes, voters: &[NodeId]) -> Option<Outline> {
         let (transfers, shard) = self.node.as_ref()?;
         let mut splitter = MessageSplitter::new(*shard, Kind::Stage, entry);
@@ -206,7 +208,8 @@ impl ShardTransfers {
         }
     }
 
-    /// Schedules periodic pings to `peer` until its round-trip estimate changes.
+    /// Schedules periodic pings to `peer` until its round-trip estimate changes, so that a shorter round trip is
+    /// noticed.
     pub(crate) fn watch_for_fall(&self, peer: NodeId) {
         if let Some((transfers, _)) = &self.node
             && let Some(link) = transfers.0.lock().links.get_mut(&peer)
@@ -220,8 +223,8 @@ impl ShardTransfers {
         self.with_state(|state, _| state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming()))
     }
 
-    /// Returns the measured rate from `peer`. If it is unknown, starts a measurement, unless the node is already
-    /// measuring a link.
+    /// Returns the measured rate from `peer`, in bytes per second. If it is unknown, starts a measurement with padding
+    /// (filler bytes), unless the node is already measuring a link.
     pub(crate) fn measure(
         &mut self,
         now: Time,
@@ -236,7 +239,7 @@ impl ShardTransfers {
         rate
     }
 
-    /// Returns (source, size, missing bytes) of the largest part that the oldest parked delta lacks.
+    /// Returns (source, size, missing bytes) of the largest part that the oldest incomplete delta message lacks.
     pub(crate) fn awaited_delta(&self) -> Option<(NodeId, usize, usize)> {
         self.with_state(|state, shard| state.receiving.awaited_delta(shard))
     }

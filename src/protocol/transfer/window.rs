@@ -2,11 +2,14 @@
 //! queue.
 //!
 //! QUIC's congestion control fills every queue on the path, and its stream priorities have no effect beyond the socket.
-//! This window is based on delay instead: its size is what the link delivers in a round trip plus [`QUEUE_TIME`], plus
-//! a fixed share.
+//! This window is based on delay instead: its size is what the link delivers in one and a half round trips plus
+//! [`QUEUE_TIME`], plus a fixed share.
 //!
-//! The sender attaches a *mark*, a number that the peer acknowledges, to some frames. Each mark covers a known number
-//! of sent bytes.
+//! Large values travel in *pieces*. The sender attaches a *mark*, a number that the peer acknowledges, to some frames.
+//! Each mark covers a known number of sent bytes, and the time until its acknowledgement shows how long the queue is.
+//!
+//! *Stripes*, the ranges of a value that its receivers forward to each other, use all of a node's links at once. They
+//! have a stricter limit: two short pieces in flight, plus the bytes that only cover the round trip.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,10 +25,11 @@ pub(super) const QUEUE_TIME: Duration = Duration::from_millis(20);
 /// converge.
 const SHARE_BYTES: usize = 16 << 10;
 
+/// The window's minimum and initial sizes.
 const BYTES_MIN: usize = 32 << 10;
 pub(super) const INITIAL_WINDOW_BYTES: usize = 64 << 10;
 
-/// Twice QUIC's stream window.
+/// The window's maximum size: twice QUIC's stream window.
 const BYTES_MAX: usize = 2 << 20;
 
 /// A piece of a stripe has this many bytes, plus what its link delivers in `PIECE_TIME`. Pieces are short because all
@@ -51,7 +55,9 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct QueueDelay {
     delay: Duration,
+    /// When `delay` stops applying.
     until: Time,
+    /// When this node last sent or received a piece.
     last_piece: Option<Time>,
     /// The shortest acknowledgement time on any link since the node was last idle. The first piece met no queue, so a
     /// high value reveals a rise in round trips before the estimates do.
@@ -59,6 +65,7 @@ pub(super) struct QueueDelay {
 }
 
 impl QueueDelay {
+    /// Records a queueing delay, unless a longer one still applies. Even a short one counts as twice the target.
     pub(super) fn observe(&mut self, now: Time, delay: Duration) {
         let delay = delay.clamp(2 * QUEUE_TIME, DELAY_MAX);
         if delay >= self.at(now) {
@@ -66,6 +73,7 @@ impl QueueDelay {
         }
     }
 
+    /// Records that a piece was sent, which may fill a queue.
     pub(super) fn record_piece(&mut self, now: Time) {
         self.observe(now, QUEUE_TIME);
         if self.last_piece.replace(now).is_none_or(|it| now.since(it) > 5 * QUEUE_TIME) {
@@ -96,6 +104,7 @@ impl QueueDelay {
         self.delay > ROUND_TRIP_COVERED
     }
 
+    /// Returns the delay that applies at `now`: zero once the last observation has expired.
     pub(super) fn at(&self, now: Time) -> Duration {
         if now < self.until { self.delay } else { Duration::ZERO }
     }
@@ -104,9 +113,11 @@ impl QueueDelay {
 /// Flow control for one link.
 #[derive(Debug)]
 pub(super) struct Window {
+    /// The window's size.
     bytes: usize,
     /// The acknowledgements that were requested, oldest first.
     marks: VecDeque<Mark>,
+    /// The total bytes of `marks`, which count as in flight.
     marked_bytes: usize,
     /// The bytes since the last mark, and when the first of them was sent.
     unmarked: (usize, Time),
@@ -114,10 +125,11 @@ pub(super) struct Window {
     /// The link's smoothed seconds per byte, measured alongside this node's other traffic.
     seconds_per_byte: f32,
     /// The bandwidth-delay product for stripes: the bytes in flight that only cover the round trip. All links queue the
-    /// same amount beyond it, so near and far peers get equal shares of a port.
+    /// same amount beyond it, so near and far peers get equal shares of this node's network port.
     bandwidth_delay_bytes: Option<usize>,
 }
 
+/// A requested acknowledgement, and the bytes that it covers.
 #[derive(Debug)]
 struct Mark {
     id: u64,
@@ -172,6 +184,7 @@ impl Window {
         let base_bytes = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
         let piece = (base_bytes + bandwidth_delay_bytes / 2).min(bytes_max);
         let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
+        // The piece is allowed if at least half of it fits.
         (in_flight + piece / 2 < 2 * base_bytes + bandwidth_delay_bytes).then_some(piece)
     }
 
@@ -227,6 +240,7 @@ impl Window {
             .insert(queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed)));
         self.update_bandwidth_delay(&mark, elapsed, estimate, shortest_ack_time);
         if mark.is_sample {
+            // A moving average, in which the new sample weighs a quarter.
             self.seconds_per_byte = (3.0 * self.seconds_per_byte
                 + elapsed.as_secs_f32() / mark.in_flight_at_send as f32)
                 / 4.0;
@@ -243,6 +257,7 @@ impl Window {
         let target_bytes = (mark.in_flight_at_send as f32
             * target_delay.div_duration_f32(elapsed).min(2.0)) as usize
             + SHARE_BYTES;
+        // Grow at once, but shrink only a quarter of the way to the target.
         let bytes = if elapsed <= target_delay {
             self.bytes.max(target_bytes)
         } else {
@@ -262,11 +277,15 @@ impl Window {
         if let Some(bandwidth_delay_bytes) =
             self.bandwidth_delay_bytes.as_mut().filter(|_| mark.is_stripe)
         {
+            // The round trip without queues. An acknowledgement also waits for its piece to be transmitted.
             let path_delay =
                 estimate.latest_round_trip().max(shortest_ack_time.saturating_sub(PIECE_TIME));
             let path_delay = if path_delay < NEAR_ROUND_TRIP { Duration::ZERO } else { path_delay };
+            // The portion of the bytes in flight that covered that round trip.
             let needed = (mark.in_flight_at_send as f32
                 * path_delay.div_duration_f32(elapsed).min(1.0)) as usize;
+            // If the piece took clearly longer than the round trip, it met a queue: move a quarter of the way to
+            // `needed`. Otherwise the link may have more capacity, so allow twice as much.
             let was_queued = elapsed > path_delay * 5 / 4 + PIECE_TIME.min(path_delay / 2);
             *bandwidth_delay_bytes = if was_queued {
                 (3 * *bandwidth_delay_bytes + needed) / 4
