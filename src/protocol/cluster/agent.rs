@@ -53,7 +53,7 @@ const BACKOFF_MILLISECONDS_MAX: u64 = 60;
 #[derive(Debug)]
 pub(crate) struct Pass {
     /// The shards for which the node must create an empty replica, unless it already holds one.
-    pub(super) wanted: BTreeSet<ShardId>,
+    pub(super) shards_to_create: BTreeSet<ShardId>,
     /// The table, if it has changed since the last pass.
     pub(super) changed: Option<Arc<StoredTable>>,
     pub(super) draft: Draft,
@@ -128,7 +128,7 @@ impl Draft {
     /// Whether a recent commit has proved that the table is the latest. If not, makes this pass propose even an
     /// unchanged table, to obtain that proof. Call this before any action on a shard that a newer table might
     /// contradict.
-    pub(super) fn is_current(&mut self) -> bool {
+    pub(super) fn is_current_or_request_proof(&mut self) -> bool {
         self.wants_proof |= !self.is_current;
         self.is_current
     }
@@ -213,26 +213,28 @@ impl NodeAgent {
 
     /// Returns the shards in which this node may start with an empty replica: it is joining, or the shard is new and
     /// has no data yet.
-    fn wanted(&self) -> BTreeSet<ShardId> {
-        let wanted =
+    fn shards_to_create(&self) -> BTreeSet<ShardId> {
+        let to_create =
             self.stored.table.placements().filter(|(_, placement)| match placement.role(self.me) {
                 Some(Role::Joining { .. }) => true,
                 Some(Role::Serving) => !placement.is_open,
                 Some(Role::Leaving) | None => false,
             });
-        wanted.map(|(shard, _)| shard).collect()
+        to_create.map(|(shard, _)| shard).collect()
     }
 
-    fn draft(&self, now: Time) -> Draft {
+    fn new_draft(&self, now: Time) -> Draft {
         let table = self.stored.table.clone();
         // The proof also covers any later version, which was the latest even more recently. Otherwise two nodes would
         // keep invalidating each other's proofs.
-        let is_current = self.committed.is_some_and(|(version, at)| {
-            version <= table.version && now.since(at) < PROOF_LIFETIME
+        let is_current = self.committed.is_some_and(|(version, proposed_at)| {
+            version <= table.version && now.since(proposed_at) < PROOF_LIFETIME
         });
-        let has_spare = |it| table.spare_nodes(it).any(|node| self.up.contains(&node));
-        let under_replicated =
-            table.placements().filter(|(_, it)| it.lacks_copies(self.layout) && has_spare(it));
+        let has_spare =
+            |placement| table.spare_nodes(placement).any(|node| self.up.contains(&node));
+        let under_replicated = table
+            .placements()
+            .filter(|(_, placement)| placement.lacks_copies(self.layout) && has_spare(placement));
         let repairable = under_replicated.map(|(shard, _)| shard).collect();
         let voter_candidates =
             self.up.len().max(self.layout.replicas().div_ceil(2)).min(table.nodes.len());
@@ -258,24 +260,27 @@ impl NodeAgent {
     ) -> Option<Proposal> {
         let Draft { mut table, wants_proof, .. } = draft;
         // The local copy does not show this node's last commit yet, so a proposal based on it would lose.
-        let awaits_own = self
-            .committed
-            .is_some_and(|(version, at)| version > table.version && now.since(at) < PROOF_LIFETIME);
-        if self.is_proposing || awaits_own || now < self.propose_at || self.gone.contains(&self.me)
+        let awaits_own_commit = self.committed.is_some_and(|(version, proposed_at)| {
+            version > table.version && now.since(proposed_at) < PROOF_LIFETIME
+        });
+        if self.is_proposing
+            || awaits_own_commit
+            || now < self.propose_at
+            || self.gone.contains(&self.me)
         {
             return None;
         }
         self.register(&mut table, held);
         if self.is_planner(&table) {
             planner::remove_departed(&mut table, &self.gone, self.level);
-            planner::leave_out(&mut table, &self.away_for(now, LEAVE_OUT_AFTER), &self.up);
-            let resting = &self.away_for(now, REPLACE_RESTING_AFTER) & &self.resting;
+            planner::leave_out(&mut table, &self.nodes_away_for(now, LEAVE_OUT_AFTER), &self.up);
+            let resting = &self.nodes_away_for(now, REPLACE_RESTING_AFTER) & &self.resting;
             planner::remove_resting(&mut table, self.layout, &resting, &self.up, None);
             planner::keep_copies(&mut table, self.layout);
             planner::follow_flags(&mut table, &self.resting);
-            let is_settled = table.nodes.keys().eq(self.stored.table.nodes.keys())
+            let are_nodes_stable = table.nodes.keys().eq(self.stored.table.nodes.keys())
                 && now.since(self.nodes_changed_at) >= SETTLE_TIME;
-            if is_settled {
+            if are_nodes_stable {
                 planner::plan(&mut table, self.layout, &self.up);
             }
         }
@@ -309,8 +314,8 @@ impl NodeAgent {
     }
 
     /// Returns the table's nodes that have been unreachable for at least `duration`.
-    fn away_for(&self, now: Time, time: Duration) -> BTreeSet<NodeId> {
-        let away = self.away.iter().filter(|(_, since)| now.since(**since) >= time);
+    fn nodes_away_for(&self, now: Time, duration: Duration) -> BTreeSet<NodeId> {
+        let away = self.away.iter().filter(|(_, since)| now.since(**since) >= duration);
         away.map(|(node, _)| *node).collect()
     }
 

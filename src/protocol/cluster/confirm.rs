@@ -31,11 +31,11 @@ pub(super) struct Confirmation {
 #[derive(Debug)]
 struct Check {
     /// The placement version that the check applies to, and the nodes that must confirm.
-    subject: (u64, BTreeSet<NodeId>),
+    version_and_nodes: (u64, BTreeSet<NodeId>),
     /// This replica's epoch and version vector when the check began.
     epoch: Epoch,
     vector: VersionVector,
-    waiting: BTreeSet<NodeId>,
+    unconfirmed: BTreeSet<NodeId>,
     began: Time,
     send_at: Time,
 }
@@ -62,7 +62,14 @@ impl Confirmation {
         let check = self.check.get_or_insert_with(|| {
             self.last_id += 1;
             let (epoch, vector) = (step.shard.state().epoch(), step.shard.vector().to_send());
-            Check { waiting: subject.1.clone(), subject, epoch, vector, began: now, send_at: now }
+            Check {
+                unconfirmed: subject.1.clone(),
+                subject,
+                epoch,
+                vector,
+                began: now,
+                send_at: now,
+            }
         });
         if check.send_at <= now {
             check.send_at = now + RESEND_INTERVAL;
@@ -72,10 +79,10 @@ impl Confirmation {
                 vector: check.vector.clone(),
             };
             outbox.extend(
-                check.waiting.iter().map(|to| Outgoing { to: *to, message: message.clone() }),
+                check.unconfirmed.iter().map(|to| Outgoing { to: *to, message: message.clone() }),
             );
         }
-        check.waiting.is_empty() && !check.subject.1.is_empty()
+        check.unconfirmed.is_empty() && !check.subject.1.is_empty()
     }
 
     /// Makes the next [`Self::poll`] begin a new check.
@@ -85,7 +92,7 @@ impl Confirmation {
 
     pub(super) fn on_confirmed(&mut self, from: NodeId, id: u64) {
         if let Some(check) = self.check.as_mut().filter(|_| id == self.last_id) {
-            check.waiting.remove(&from);
+            check.unconfirmed.remove(&from);
         }
     }
 }

@@ -51,20 +51,27 @@ pub(crate) fn is_drained(table: &Table, node: NodeId) -> bool {
 
 /// Whether a stopping in-memory node holds a last copy or a needed vote, and the cluster is able to take over from it.
 /// `shards_needing_vote` lists the shards that have no quorum without this node.
-pub(crate) fn must_evacuate(overview: &Overview, voting: &[ShardId]) -> bool {
-    let has_last_copy = overview.table().shards.iter().any(|it| is_last_copy(overview, it));
-    (!voting.is_empty() || has_last_copy) && overview.has_quorum && overview.up.len() > 1
+pub(crate) fn must_evacuate(overview: &Overview, shards_needing_vote: &[ShardId]) -> bool {
+    let has_last_copy =
+        overview.table().shards.iter().any(|placement| is_last_copy(overview, placement));
+    (!shards_needing_vote.is_empty() || has_last_copy)
+        && overview.has_quorum
+        && overview.up.len() > 1
 }
 
 /// Begins an evacuation. Returns false, and changes nothing, if no other node can take replicas.
-pub(crate) fn evacuate(table: &mut Table, overview: &Overview, voting: &[ShardId]) -> bool {
+pub(crate) fn evacuate(
+    table: &mut Table,
+    overview: &Overview,
+    shards_needing_vote: &[ShardId],
+) -> bool {
     let me = overview.me;
     if overview.eligible_nodes(table).all(|node| node == me) {
         return false;
     }
     mark_draining(table, me);
     // To free a vote, leave at once without waiting for a replacement. A last copy must wait for the planner's move.
-    for shard in voting {
+    for shard in shards_needing_vote {
         if let Some(placement) = table.shards.get_mut(usize::from(shard.0))
             && placement.role(me) == Some(Role::Serving)
             && !is_last_copy(overview, placement)
@@ -96,10 +103,10 @@ pub(crate) fn is_temporarily_needed(
         return is_vote_needed();
     }
     // The planner adds a replica if the shard lacks one, or to replace that of a *resting* (cleanly stopped) node.
-    let has_room = placement.lacks_copies(layout)
+    let can_add_replica = placement.lacks_copies(layout)
         || placement.nodes().any(|node| overview.resting.contains(&node));
     let gets_copy = placement.joining().any(|(node, _)| others.contains(&node))
-        || has_room && table.spare_nodes(placement).any(|node| others.contains(&node));
+        || can_add_replica && table.spare_nodes(placement).any(|node| others.contains(&node));
     gets_copy && placement.is_served_by(&overview.up, table.mode, layout)
 }
 

@@ -59,8 +59,8 @@ pub(crate) trait Host {
 
 /// Creates, reconciles and deletes replicas according to the table. Returns the draft with the replicas' edits.
 pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
-    let Pass { wanted, changed, mut draft } = pass;
-    for shard in &wanted - &host.held() {
+    let Pass { shards_to_create, changed, mut draft } = pass;
+    for shard in &shards_to_create - &host.held() {
         host.create(shard);
     }
     for shard in host.held() {

@@ -87,8 +87,8 @@ impl Layout {
 
     /// The slots of a shard.
     pub(crate) fn slots(self, shard: ShardId) -> RangeInclusive<u16> {
-        let first = |shard: u32| (shard * SLOTS).div_ceil(self.shards.into()) as u16;
-        first(shard.0.into())..=first(u32::from(shard.0) + 1) - 1
+        let first_slot = |shard: u32| (shard * SLOTS).div_ceil(self.shards.into()) as u16;
+        first_slot(shard.0.into())..=first_slot(u32::from(shard.0) + 1) - 1
     }
 }
 

@@ -112,14 +112,14 @@ impl Message {
     /// Splits `frame`, this message's encoding, into parts for a large-value transfer. Returns `None` if the message is
     /// sent whole.
     pub(crate) fn cut<'a>(&self, shard: ShardId, frame: &'a Bytes) -> Option<MessageSplitter<'a>> {
-        let (kind, id, choose): (_, _, fn(&mut MessageSplitter<'a>, &[u8])) = match self {
+        let (kind, id, split_payloads): (_, _, fn(&mut MessageSplitter<'a>, &[u8])) = match self {
             Self::Batch(batch) => (Kind::Request, batch.id, MessageSplitter::split_requests),
             Self::Replies { batch, .. } => (Kind::Reply, *batch, MessageSplitter::split_replies),
             _ => return None,
         };
-        let mut cutter = MessageSplitter::new(shard, kind, frame);
-        choose(&mut cutter, &frame[FRAME_MARK.len()..]);
-        Some(cutter.split_rest()?.with_subject(Subject::Requests([id].into_iter().collect())))
+        let mut splitter = MessageSplitter::new(shard, kind, frame);
+        split_payloads(&mut splitter, &frame[FRAME_MARK.len()..]);
+        Some(splitter.split_rest()?.with_subject(Subject::Requests([id].into_iter().collect())))
     }
 
     /// Decodes a frame. Returns `None` if it is of another kind, such as a replication message.
@@ -178,7 +178,7 @@ mod tests {
         let mut frame = codec::encode(&sender.envelope(Replication::Credit { round: RoundId(1) }));
         frame[..4].copy_from_slice(&FRAME_MARK[..4]);
         assert!(Message::decode(&frame).is_none());
-        let own = Message::decode(&Message::Confirmed { id: 7 }.encode(ShardId(3)));
-        assert!(matches!(own, Some(Ok((ShardId(3), Message::Confirmed { id: 7 })))));
+        let decoded = Message::decode(&Message::Confirmed { id: 7 }.encode(ShardId(3)));
+        assert!(matches!(decoded, Some(Ok((ShardId(3), Message::Confirmed { id: 7 })))));
     }
 }

@@ -47,13 +47,13 @@ pub(super) struct Mover {
     stage: Stage,
     pub(super) confirmation: Confirmation,
     /// The earliest time of the next attempt to switch the mode.
-    switch_at: Time,
+    next_switch_at: Time,
 }
 
 impl Mover {
     pub(super) fn new(seed: u64) -> Self {
         let confirmation = Confirmation::new(seed);
-        Self { stage: Stage::Member, confirmation, switch_at: Time::START }
+        Self { stage: Stage::Member, confirmation, next_switch_at: Time::START }
     }
 
     /// Whether the replica has handed everything over.
@@ -78,7 +78,7 @@ impl Mover {
     ) {
         // A pending resync may still create orphans, which would exist only on this replica. So ask for no confirmation
         // until the resync is over.
-        let mut is_copied = |step: &Step<'_>| {
+        let mut are_writes_confirmed = |step: &Step<'_>| {
             !step.shard.is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
@@ -89,13 +89,13 @@ impl Mover {
             Stage::Member
                 if !step.shard.has_vote()
                     && placement.serving().all(|node| step.shard.is_open_to(node))
-                    && is_copied(step) =>
+                    && are_writes_confirmed(step) =>
             {
                 step.request(Request::Leave);
                 self.confirmation.reset();
                 Stage::Left { since: step.now }
             }
-            Stage::Left { .. } if is_copied(step) => Stage::ReleasingVote,
+            Stage::Left { .. } if are_writes_confirmed(step) => Stage::ReleasingVote,
             Stage::Left { since } if step.now.since(since) >= LEAVE_CONFIRM_TIMEOUT => {
                 return self.cancel_leave(step);
             }
@@ -112,9 +112,9 @@ impl Mover {
         draft: &mut Draft,
         outbox: &mut Vec<Outgoing>,
     ) {
-        let is_current = step.shard.replica_state().is_current()
+        let is_up_to_date = step.shard.replica_state().is_current()
             && step.shard.state().epoch() >= draft.placement(step.shard).epoch;
-        if !is_current {
+        if !is_up_to_date {
             return;
         }
         retire_former_members(step, draft);
@@ -142,7 +142,7 @@ impl Mover {
     /// Switches the shard to the table's mode, and marks its placement as settled once it is in that mode.
     fn follow_mode(&mut self, step: &mut Step<'_>, draft: &mut Draft) {
         let (mode, is_switching) = (draft.table.mode, step.shard.is_switching());
-        let awaits_copy = draft.repairable.contains(&step.shard.config().shard);
+        let awaits_repair = draft.repairable.contains(&step.shard.config().shard);
         let placement = draft.placement(step.shard);
         if step.shard.mode() == mode {
             if !placement.is_settled && !is_switching {
@@ -153,11 +153,15 @@ impl Mover {
         // A switch to strong mode needs all of the shard's members. So wait until all are linked, and no move or repair
         // is about to change that set.
         let is_possible = mode == Mode::Eventual
-            || !awaits_copy
+            || !awaits_repair
                 && !placement.is_moving()
                 && placement.nodes().all(|node| step.shard.is_open_to(node));
-        if is_possible && !is_switching && self.switch_at <= step.now && draft.is_current() {
-            self.switch_at = step.now + SWITCH_INTERVAL;
+        if is_possible
+            && !is_switching
+            && self.next_switch_at <= step.now
+            && draft.is_current_or_request_proof()
+        {
+            self.next_switch_at = step.now + SWITCH_INTERVAL;
             step.request(Request::Switch(&SwitchOrder::to(mode)));
         }
     }
@@ -180,7 +184,7 @@ fn retire_former_members(step: &mut Step<'_>, draft: &mut Draft) {
     let active = step.shard.members().filter(|(_, member)| member.state == State::Active);
     let former: Vec<NodeId> =
         active.map(|(node, _)| node).filter(|node| placement.role(*node).is_none()).collect();
-    if !former.is_empty() && draft.is_current() {
+    if !former.is_empty() && draft.is_current_or_request_proof() {
         for node in former {
             step.request(Request::Retire { node });
         }

@@ -38,7 +38,7 @@ impl Outbound {
         accepts_stale: bool,
         token: Token,
         (task, split): (&Task<'_>, Split<'_>),
-        mut execute: impl FnMut(ShardId, &Task<'_>) -> Option<Outcome>,
+        mut execute_locally: impl FnMut(ShardId, &Task<'_>) -> Option<Outcome>,
     ) -> Option<Outcome> {
         let kind = match (task.step.is_write(), accepts_stale) {
             (true, _) => CallKind::Write,
@@ -54,9 +54,9 @@ impl Outbound {
             }
             Split::Many(parts, gather) => {
                 let gather = Arc::new(Mutex::new(gather));
-                for (at, (shard, task)) in parts.iter().enumerate() {
-                    let waiter = CallWaiter { token, part: Some((at, Arc::clone(&gather))) };
-                    let Some(outcome) = execute(*shard, task) else {
+                for (index, (shard, task)) in parts.iter().enumerate() {
+                    let waiter = CallWaiter { token, part: Some((index, Arc::clone(&gather))) };
+                    let Some(outcome) = execute_locally(*shard, task) else {
                         self.push(client, *shard, call(task), waiter);
                         continue;
                     };

@@ -28,15 +28,15 @@ const JOINS_PER_NODE_MAX: usize = 2;
 /// disk stay in the placement, because their nodes may return. From wire `level` 22, a shard that is left without any
 /// replica restarts empty.
 pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
-    let can_empty = level >= LEVEL_22;
+    let may_restart_empty = level >= LEVEL_22;
     let is_volatile =
-        |node: &NodeId| can_empty && table.nodes.get(node).is_some_and(|it| it.is_volatile);
+        |node: &NodeId| may_restart_empty && table.nodes.get(node).is_some_and(|it| it.is_volatile);
     for placement in &mut table.shards {
         let is_lost = placement.is_lost(gone);
         placement.members.retain(|(node, role)| {
             !gone.contains(node) || is_lost && *role == Role::Serving && !is_volatile(node)
         });
-        if can_empty && is_lost && placement.members.is_empty() {
+        if may_restart_empty && is_lost && placement.members.is_empty() {
             *placement = Placement { emptied_in: Some(table.version + 1), ..Placement::default() };
         } else if is_lost && placement.serving().next().is_none() {
             // No serving replica is left, so the replicas that were handing over serve again.
@@ -70,8 +70,8 @@ pub(crate) fn remove_resting(
     stopping: Option<NodeId>,
 ) {
     let others = up.iter().copied().filter(|node| Some(*node) != stopping).collect();
-    for at in 0..table.shards.len() {
-        let placement = &table.shards[at];
+    for index in 0..table.shards.len() {
+        let placement = &table.shards[index];
         let missing = layout.replicas().saturating_sub(placement.members.len());
         let node = placement.nodes().find(|node| resting.contains(node)).filter(|_| {
             table.spare_nodes(placement).filter(|node| up.contains(node)).count() > missing
@@ -79,7 +79,7 @@ pub(crate) fn remove_resting(
                 && placement.is_served_by(up, table.mode, layout)
                 && (stopping.is_none() || !placement.is_served_by(&others, table.mode, layout))
         });
-        node.into_iter().for_each(|node| table.shards[at].remove(node));
+        node.into_iter().for_each(|node| table.shards[index].remove(node));
     }
 }
 
@@ -90,15 +90,16 @@ pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
         table.nodes.keys().copied().filter(|it| table.takes_replicas(*it)).collect();
     for placement in table.shards.iter_mut().filter(|placement| placement.is_moving()) {
         let is_serving = |node: &NodeId| placement.role(*node) == Some(Role::Serving);
-        let adding = placement.joining().filter(|(_, old)| !old.as_ref().is_some_and(is_serving));
-        let copies = placement.serving().count() + adding.count();
-        let spare = placement.members.iter().filter(|(node, role)| match role {
+        let added_copies =
+            placement.joining().filter(|(_, old)| !old.as_ref().is_some_and(is_serving));
+        let copies = placement.serving().count() + added_copies.count();
+        let revisable = placement.members.iter().filter(|(node, role)| match role {
             Role::Joining { replaces } => replaces.as_ref().is_some_and(is_serving),
             Role::Leaving => staying.contains(node),
             Role::Serving => false,
         });
         let missing = layout.replicas().saturating_sub(copies);
-        for node in spare.map(|(node, _)| *node).take(missing).collect::<Vec<_>>() {
+        for node in revisable.map(|(node, _)| *node).take(missing).collect::<Vec<_>>() {
             placement.set_role(node, Role::Joining { replaces: None });
         }
     }
@@ -154,11 +155,11 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
         table.shards.resize(layout.shards(), Placement::default());
     }
     let mut has_waiting_repairs = false;
-    for (at, placement) in table.shards.iter_mut().enumerate() {
+    for (index, placement) in table.shards.iter_mut().enumerate() {
         if placement.members.is_empty() && !placement.is_open {
-            planner.assign(at, placement);
+            planner.assign(index, placement);
         } else if placement.is_at_rest() || placement.lacks_copies(layout) {
-            has_waiting_repairs |= !planner.repair(at, placement);
+            has_waiting_repairs |= !planner.repair_or_drain(index, placement);
         }
     }
     // Repairs come first: a balancing move would take the join slot that a waiting repair needs.
@@ -204,11 +205,11 @@ impl<'a> Planner<'a> {
         planner
     }
 
-    fn adjust_loads(&mut self, gains: Option<NodeId>, loses: Option<NodeId>) {
-        if let Some(load) = gains.and_then(|node| self.loads.get_mut(&node)) {
+    fn adjust_loads(&mut self, gaining_node: Option<NodeId>, losing_node: Option<NodeId>) {
+        if let Some(load) = gaining_node.and_then(|node| self.loads.get_mut(&node)) {
             load.replicas += 1;
         }
-        if let Some(load) = loses.and_then(|node| self.loads.get_mut(&node)) {
+        if let Some(load) = losing_node.and_then(|node| self.loads.get_mut(&node)) {
             load.replicas = load.replicas.saturating_sub(1);
         }
     }
@@ -218,7 +219,7 @@ impl<'a> Planner<'a> {
         self.loads.entry(node).and_modify(|load| load.joins += 1);
     }
 
-    fn join(&mut self, placement: &mut Placement, node: NodeId, replaces: Option<NodeId>) {
+    fn begin_join(&mut self, placement: &mut Placement, node: NodeId, replaces: Option<NodeId>) {
         placement.set_role(node, Role::Joining { replaces });
         self.count_join(node, replaces);
     }
@@ -265,12 +266,12 @@ impl<'a> Planner<'a> {
 
     /// Corrects a shard's replica count, whether too high or too low, or moves its replica off a draining node. Returns
     /// false if the move must wait because the target node has too many joins.
-    fn repair(&mut self, shard: usize, placement: &mut Placement) -> bool {
-        let draining = placement.serving().find(|node| self.draining.contains(node));
+    fn repair_or_drain(&mut self, shard: usize, placement: &mut Placement) -> bool {
+        let draining_node = placement.serving().find(|node| self.draining_node.contains(node));
         let copies = placement.members.len();
         if copies > self.replicas {
             let load = |node: &NodeId| self.loads.get(node).copied();
-            if let Some(node) = draining.or_else(|| placement.serving().max_by_key(load))
+            if let Some(node) = draining_node.or_else(|| placement.serving().max_by_key(load))
                 && self.are_up(placement)
             {
                 placement.set_role(node, Role::Leaving);
@@ -279,7 +280,7 @@ impl<'a> Planner<'a> {
             return true;
         }
         // Add a missing copy if a serving replica is up to copy from. Otherwise replace the draining node's replica.
-        let replaces = match draining {
+        let replaces = match draining_node {
             _ if copies < self.replicas && placement.serving().any(|it| self.up.contains(&it)) => {
                 None
             }
@@ -288,7 +289,7 @@ impl<'a> Planner<'a> {
         };
         match self.least_loaded(shard, placement, replaces) {
             Some((_, load)) if load.joins >= JOINS_PER_NODE_MAX => return false,
-            Some((node, _)) => self.join(placement, node, replaces),
+            Some((node, _)) => self.begin_join(placement, node, replaces),
             None => {}
         }
         true
@@ -312,26 +313,26 @@ impl<'a> Planner<'a> {
         };
         let mut movable =
             shards.iter_mut().enumerate().filter(|(_, it)| it.is_at_rest() && self.are_up(it));
-        let found = movable.find_map(|(at, placement)| {
-            let (to, from) = self.balancing_move(at, placement, load_min, load_max)?;
+        let found = movable.find_map(|(index, placement)| {
+            let (to, from) = self.balancing_move(index, placement, load_min, load_max)?;
             Some((placement, to, from))
         });
-        found.map(|(placement, to, from)| self.join(placement, to, Some(from))).is_some()
+        found.map(|(placement, to, from)| self.begin_join(placement, to, Some(from))).is_some()
     }
 
     /// Finds a move of shard `index` from a node with `load_max` replicas to one with `load_min`. Returns `(to, from)`.
     fn balancing_move(
         &self,
-        at: usize,
+        index: usize,
         placement: &Placement,
         load_min: usize,
         load_max: usize,
     ) -> Option<(NodeId, NodeId)> {
         placement.serving().filter(|node| self.has_load(*node, load_max)).find_map(|from| {
-            let (to, load) = self.least_loaded(at, placement, Some(from))?;
-            let is_due = load.replicas == load_min && load.joins < JOINS_PER_NODE_MAX;
+            let (to, load) = self.least_loaded(index, placement, Some(from))?;
+            let is_valid_target = load.replicas == load_min && load.joins < JOINS_PER_NODE_MAX;
             let source = self.move_source(placement, to, load_max)?;
-            is_due.then_some((to, source))
+            is_valid_target.then_some((to, source))
         })
     }
 
@@ -357,31 +358,31 @@ impl<'a> Planner<'a> {
 /// B hands another to C.
 fn spread_primaries(shards: &mut [Placement]) -> bool {
     let mut shards_by_primary: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-    for (at, placement) in shards.iter().enumerate() {
+    for (index, placement) in shards.iter().enumerate() {
         placement
             .nodes()
             .take(1)
-            .for_each(|primary| shards_by_primary.entry(primary).or_default().push(at));
+            .for_each(|primary| shards_by_primary.entry(primary).or_default().push(index));
     }
-    let led_by = |node: NodeId| shards_by_primary.get(&node).map_or(&[][..], Vec::as_slice);
-    for start in shards_by_primary.keys().copied().filter(|node| led_by(*node).len() > 1) {
+    let shards_led_by = |node: NodeId| shards_by_primary.get(&node).map_or(&[][..], Vec::as_slice);
+    for start in shards_by_primary.keys().copied().filter(|node| shards_led_by(*node).len() > 1) {
         // `reached_by` maps a node to the shard that it would take over, and that shard's current primary.
         let (mut queue, mut reached_by) = (VecDeque::from([start]), BTreeMap::new());
         while let Some(mut node) = queue.pop_front() {
-            if led_by(node).len() + 2 <= led_by(start).len() {
-                while let Some(&(at, from)) = reached_by.get(&node) {
-                    let placement: &mut Placement = &mut shards[at];
+            if shards_led_by(node).len() + 2 <= shards_led_by(start).len() {
+                while let Some(&(index, from)) = reached_by.get(&node) {
+                    let placement: &mut Placement = &mut shards[index];
                     // Move `node` to the front, which makes it the preferred primary.
                     placement.members.sort_by_key(|(member, _)| *member != node);
                     node = from;
                 }
                 return true;
             }
-            for &at in led_by(node) {
-                for next in shards[at].nodes().filter(|next| *next != start) {
+            for &index in shards_led_by(node) {
+                for next in shards[index].nodes().filter(|next| *next != start) {
                     reached_by.entry(next).or_insert_with(|| {
                         queue.push_back(next);
-                        (at, node)
+                        (index, node)
                     });
                 }
             }

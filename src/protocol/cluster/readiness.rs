@@ -99,9 +99,9 @@ pub(crate) fn replica(replica: &Shard) -> Readiness {
 /// After its start-up, a non-voter is not notified that a voter change is complete. So for a non-voter, this checks
 /// whether the shard has enough voters.
 fn owes_control_vote(control: &Shard, overview: &Overview) -> bool {
-    let is_short = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
+    let lacks_voters = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
         && control.strong_status().voters.len() < VOTERS_TOLERANT_MIN;
-    control.owes_vote() && (control.has_vote() || is_short)
+    control.owes_vote() && (control.has_vote() || lacks_voters)
 }
 
 /// Describes the first change of the table that a starting node waits for. Changes that need an absent node do not
@@ -115,10 +115,10 @@ fn awaited_change(overview: &Overview) -> Option<String> {
         overview.are_up(placement) && placement.serving().next().is_some()
     });
     reachable.find_map(|(shard, placement)| {
-        let is_short = placement.serving().count() < overview.layout.replicas();
+        let lacks_copies = placement.serving().count() < overview.layout.replicas();
         if matches!(placement.role(overview.me), Some(Role::Joining { .. })) {
             Some(format!("copying shard {} to this node", shard.0))
-        } else if is_short && placement.is_moving() {
+        } else if lacks_copies && placement.is_moving() {
             Some(format!("restoring the copies of shard {}", shard.0))
         } else {
             (!placement.is_settled).then(|| "the consistency mode is being switched".to_owned())

@@ -119,7 +119,7 @@ impl Survey {
         placement: &Placement,
         is_known_lost: bool,
     ) -> Result<Option<ShardPlan>, String> {
-        let holders = |has_role: fn(Option<Role>) -> bool| -> Vec<(NodeId, &ReplicaState)> {
+        let survivors_with = |has_role: fn(Option<Role>) -> bool| -> Vec<(NodeId, &ReplicaState)> {
             let all = self.nodes.iter().filter_map(|(node, held)| Some((*node, held.get(&shard)?)));
             all.filter(|(node, _)| has_role(placement.role(*node))).collect()
         };
@@ -130,7 +130,7 @@ impl Survey {
             let nodes = replicas.iter().map(|(node, _)| *node).collect();
             Ok(Some(ShardPlan { action, nodes, keys }))
         };
-        let serving = holders(|role| role == Some(Role::Serving));
+        let serving = survivors_with(|role| role == Some(Role::Serving));
         let any_reports =
             |majority| serving.iter().any(|(_, replica)| replica.majority == majority);
         match serving.first().map(|(_, replica)| &replica.majority) {
@@ -148,9 +148,12 @@ impl Survey {
         // No serving replica has survived, so take the most complete of the others. A replica has no role if its node
         // has a new identity, or if it is kept only for its orphans.
         let choices = [
-            (Action::Promote, holders(|role| role == Some(Role::Leaving))),
-            (Action::Promote, holders(|role| role.is_none())),
-            (Action::KeepPartial, holders(|role| matches!(role, Some(Role::Joining { .. })))),
+            (Action::Promote, survivors_with(|role| role == Some(Role::Leaving))),
+            (Action::Promote, survivors_with(|role| role.is_none())),
+            (
+                Action::KeepPartial,
+                survivors_with(|role| matches!(role, Some(Role::Joining { .. }))),
+            ),
         ];
         let found = choices.into_iter().find(|(_, replicas)| !replicas.is_empty());
         let (action, replicas) = found.unwrap_or((Action::Reset, Vec::new()));

@@ -98,7 +98,7 @@ impl Step<'_> {
         self.output.reply.pop_if(|(token, _)| *token == Token::default()).map(|(_, reply)| reply)
     }
 
-    fn input(&mut self, input: Input<'_>) {
+    fn handle_input(&mut self, handle_input: Input<'_>) {
         self.shard.handle(self.now, input, self.output);
     }
 }
@@ -136,14 +136,14 @@ impl ReplicaAgent {
             Event::LinkUp(peer, round_trip) => {
                 self.links.insert(peer, round_trip);
                 if self.members.contains(&peer) {
-                    step.input(Input::PeerUp(peer, round_trip));
+                    step.handle_input(Input::PeerUp(peer, round_trip));
                 } else {
                     step.shard.on_router_link(step.now, peer, true, step.output);
                 }
             }
             Event::LinkDown(peer) => {
                 if self.links.remove(&peer).is_some() && self.members.contains(&peer) {
-                    step.input(Input::PeerDown(peer));
+                    step.handle_input(Input::PeerDown(peer));
                 } else {
                     step.shard.on_router_link(step.now, peer, false, step.output);
                 }
@@ -239,7 +239,7 @@ impl ReplicaAgent {
         // If the table has dropped this replica, keep its peers until the outcomes of its accepted requests have
         // arrived.
         if role.is_some() || self.service.is_idle() {
-            self.set_peers(step, peers(step.shard, placement, driver));
+            self.set_peers(step, wanted_peers(step.shard, placement, driver));
         }
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
         step.shard.set_abstaining(step.now, abstaining, step.output);
@@ -260,9 +260,9 @@ impl ReplicaAgent {
         for peer in members.symmetric_difference(&self.members) {
             match self.links.get(peer) {
                 Some(round_trip) if members.contains(peer) => {
-                    step.input(Input::PeerUp(*peer, *round_trip))
+                    step.handle_input(Input::PeerUp(*peer, *round_trip))
                 }
-                Some(_) => step.input(Input::PeerDown(*peer)),
+                Some(_) => step.handle_input(Input::PeerDown(*peer)),
                 None => {}
             }
         }
@@ -272,7 +272,7 @@ impl ReplicaAgent {
 
 /// Returns the state that the node's route needs about its local replica, or `None` if the replica holds no usable
 /// writes.
-fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
+fn own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
     // The node's table may be stale too. So a replica that does not serve knows that it has missed no mode switch only
     // after a handshake with a serving one.
     let has_handshake = |node| {
@@ -296,18 +296,18 @@ fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
 }
 
 /// Returns the other members that a replica should replicate with.
-fn peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
+fn wanted_peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
     let me = shard.config().node;
     let is_damaged = !shard.state().may(Duty::Vouch);
     // A delta is arriving, or one has arrived completely.
-    let has_source = shard.progress().is_some() || shard.counters().deltas_filled > 0;
+    let has_copy_begun = shard.progress().is_some() || shard.counters().deltas_filled > 0;
     let others = placement.members.iter().filter(|(node, _)| *node != me);
     match placement.role(me) {
         None => BTreeSet::new(),
         // Link only to the driver until the copy has begun, or every peer would send its first chunk. A voter is
         // exempt, because it needs its majority.
         Some(Role::Joining { .. })
-            if !has_source && !shard.votes(me) && !is_damaged && driver.is_some() =>
+            if !has_copy_begun && !shard.votes(me) && !is_damaged && driver.is_some() =>
         {
             driver.into_iter().collect()
         }

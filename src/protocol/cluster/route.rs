@@ -47,13 +47,13 @@ use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 use crate::protocol::wire::ticket::{Issuer, Ticket};
 
 /// How long the route searches for a replica that accepts a batch.
-const SEARCH_TIME: Duration = Duration::from_secs(5);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long requests wait after the link to a shard's last replica was lost. Later requests fail at once.
-const OUTAGE_TIME: Duration = Duration::from_secs(2);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a replica may take to answer: longer than a shard holds requests during a switch.
-const REPLY_TIME: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a replica gets no requests after it has declined a batch.
 const DECLINE_PAUSE: Duration = Duration::from_millis(20);
@@ -108,19 +108,19 @@ pub(crate) struct Route<T> {
     epoch: Epoch,
     /// Whether a switch is running, during which the replicas hold requests.
     is_switching: bool,
-    own: Option<OwnReplica>,
+    own_replica: Option<OwnReplica>,
     /// The reachable serving replicas, the preferred one first, and when that list last changed.
     replicas: Vec<NodeId>,
     replicas_since: Time,
     /// The replicas whose round trip is clearly longer than the shortest. Other replicas are preferred to them.
     far: Vec<NodeId>,
     /// The replicas that get no requests for a while, because they have declined or refused a batch or were silent.
-    paused: BTreeMap<NodeId, Time>,
+    paused_until: BTreeMap<NodeId, Time>,
     /// The replicas that recently could not store writes, and when. Other replicas are preferred to them.
-    avoided: BTreeMap<NodeId, Time>,
+    unwritable_at: BTreeMap<NodeId, Time>,
     /// The replica to stay with because the preferred one lacks recent writes.
     pinned: Option<NodeId>,
-    recent: Vec<RecentWrite>,
+    recent_writes: Vec<RecentWrite>,
     /// The unfinished batches by id, and their total size. A batch gets a new id whenever it is sent again, except as a
     /// hedge.
     pending: BTreeMap<u64, Pending<T>>,
@@ -133,7 +133,7 @@ pub(crate) struct Route<T> {
     term: Option<Term>,
     /// The cluster's wire level.
     level: u8,
-    silence: HedgeDelay,
+    hedge_delay: HedgeDelay,
     transfers: ShardTransfers,
     /// Whether, at the last tick, a batch had waited for half the time after which it is hedged.
     hedges_soon: bool,
@@ -158,7 +158,7 @@ struct Pending<T> {
     /// When the calls reached this node.
     received_at: Time,
     /// When the batch was last sent. Once it is in doubt, this keeps the time of the attempt that caused the doubt.
-    sent: Time,
+    maybe_executed_since: Time,
     /// When the batch began to look for a replica.
     began: Time,
     /// The replica that has the batch, and when it was sent there. `None` while no replica is usable.
@@ -176,11 +176,11 @@ struct Pending<T> {
     /// The term that every attempt of the batch carries.
     term: Option<Term>,
     /// The indexes of the calls that the log has voided.
-    void: BTreeSet<u32>,
+    voided: BTreeSet<u32>,
     hedge: Hedge,
     /// For each run of reads that is answered in several messages: the replica that answered first, and the highest
     /// index that this replica has answered.
-    readers: BTreeMap<u32, (NodeId, u32)>,
+    read_progress: BTreeMap<u32, (NodeId, u32)>,
     /// The replicas that have refused the whole batch for lack of a quorum or of space, or cannot tell its outcome.
     refused_by: Vec<NodeId>,
     /// Whether a replica has declined the batch because it is still catching up.
@@ -255,7 +255,7 @@ impl<T> Pending<T> {
             requesters,
             bytes,
             received_at: now,
-            sent: now,
+            maybe_executed_since: now,
             began: now,
             target: None,
             after: Vec::new(),
@@ -263,9 +263,9 @@ impl<T> Pending<T> {
             is_in_doubt: false,
             returned: 0,
             term: None,
-            void: BTreeSet::new(),
+            voided: BTreeSet::new(),
             hedge: Hedge::default(),
-            readers: BTreeMap::new(),
+            read_progress: BTreeMap::new(),
             refused_by: Vec::new(),
             awaits_copy: false,
             progress_at: None,
@@ -274,10 +274,10 @@ impl<T> Pending<T> {
 
     /// Keeps a client's reads in order when two replicas answer them. If another replica has already answered part of
     /// the run, its state may be newer than this reply's, so the reply becomes a refusal.
-    fn keep_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
+    fn enforce_read_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
         let call = self.calls.get(index as usize).filter(|it| it.kind == CallKind::Read);
         let Some(call) = call.filter(|_| reply.is_executed()) else { return reply };
-        let (reader, last) = self.readers.entry(call.run).or_insert((from, index));
+        let (reader, last) = self.read_progress.entry(call.run).or_insert((from, index));
         if *reader != from {
             return Reply::Refused(Refusal::NoQuorum);
         }
@@ -296,21 +296,21 @@ impl<T> Route<T> {
             is_open: false,
             epoch: Epoch(0),
             is_switching: false,
-            own: None,
+            own_replica: None,
             replicas: Vec::new(),
             replicas_since: Time::START,
-            paused: BTreeMap::new(),
-            avoided: BTreeMap::new(),
+            paused_until: BTreeMap::new(),
+            unwritable_at: BTreeMap::new(),
             far: Vec::new(),
             pinned: None,
-            recent: Vec::new(),
+            recent_writes: Vec::new(),
             pending: BTreeMap::new(),
             pending_bytes: 0,
             incarnation: None,
             tickets: Issuer::default(),
             term: None,
             level: 0,
-            silence: HedgeDelay::default(),
+            hedge_delay: HedgeDelay::default(),
             transfers: ShardTransfers::new(transfers, shard),
             hedges_soon: false,
             // The shift gives each `first_id` its own range of ids, and leaves room to count up.
@@ -320,13 +320,14 @@ impl<T> Route<T> {
 
     /// Returns the replica that requests go to now.
     pub(crate) fn target(&self, now: Time) -> Option<NodeId> {
-        self.usable(now).next()
+        self.usable_replicas(now).next()
     }
 
     /// Whether requests go to the node's own replica, and that replica has all of the node's recent writes. Callers may
     /// then bypass the route, but must report each write to [`Self::wrote_directly`] before they acknowledge it.
     pub(crate) fn is_local(&self, now: Time) -> bool {
-        self.target(now) == Some(self.me) && self.recent.iter().all(|it| it.holder == self.me)
+        self.target(now) == Some(self.me)
+            && self.recent_writes.iter().all(|it| it.holder == self.me)
     }
 
     /// Records a write that bypassed the route, so that another replica waits for it after a move.
@@ -336,17 +337,17 @@ impl<T> Route<T> {
 
     /// Returns the replicas that may get requests now, the best first: the pinned one, then near writable ones, then
     /// other writable ones, then the rest. A replica can appear more than once.
-    fn usable(&self, now: Time) -> impl Iterator<Item = NodeId> {
-        let may_have_late = self.may_have_late_writes();
+    fn usable_replicas(&self, now: Time) -> impl Iterator<Item = NodeId> {
+        let may_have_late_writes = self.may_have_late_writes();
         let is_usable = move |node: &NodeId| {
-            (*node == self.me || !may_have_late)
-                && self.paused.get(node).is_none_or(|until| *until <= now)
+            (*node == self.me || !may_have_late_writes)
+                && self.paused_until.get(node).is_none_or(|until| *until <= now)
         };
-        let near = self.writable().filter(|it| !self.far.contains(it));
+        let near = self.writable_replicas().filter(|it| !self.far.contains(it));
         self.pinned
             .iter()
             .chain(near)
-            .chain(self.writable())
+            .chain(self.writable_replicas())
             .chain(&self.replicas)
             .copied()
             .filter(is_usable)
@@ -355,7 +356,7 @@ impl<T> Route<T> {
     /// Whether the node's own replica has yet to catch up with the last switch. Until then, other replicas may lack
     /// this node's writes, so requests go only to the node's own replica.
     fn may_have_late_writes(&self) -> bool {
-        self.own.as_ref().is_some_and(|own| own.epoch < Some(self.epoch))
+        self.own_replica.as_ref().is_some_and(|own_replica| own_replica.epoch < Some(self.epoch))
     }
 
     /// Whether a batch is waiting for a replica or is about to be hedged, so that [`Self::tick`] should be called soon.
@@ -375,7 +376,8 @@ impl<T> Route<T> {
         self.epoch = placement.map_or(self.epoch, |it| it.epoch);
         self.is_switching = placement.is_some_and(|it| !it.is_settled);
         // A former replica has handed over its writes, so no batch needs to wait for them.
-        self.recent.retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
+        self.recent_writes
+            .retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
         let serving = placement.into_iter().flat_map(Placement::serving);
         let mut replicas: Vec<_> = serving.filter(|node| *node == me || is_linked(*node)).collect();
         // The node's own replica goes first.
@@ -384,17 +386,17 @@ impl<T> Route<T> {
             (self.replicas, self.replicas_since, self.is_open) =
                 (replicas, now, placement.is_some());
             self.pinned = None;
-            self.paused.clear();
+            self.paused_until.clear();
         }
         self.tick(now, out);
     }
 
     /// Updates the route's view of the node's own replica.
-    pub(super) fn update_own_replica(&mut self, now: Time, own: Option<OwnReplica>) {
-        if let Some(OwnReplica { epoch: Some(epoch), released }) = &own {
+    pub(super) fn update_own_replica(&mut self, now: Time, own_replica: Option<OwnReplica>) {
+        if let Some(OwnReplica { epoch: Some(epoch), released }) = &own_replica {
             released.iter().for_each(|dot| self.record_write(now, self.me, *epoch, *dot));
         }
-        self.own = own;
+        self.own_replica = own_replica;
     }
 
     /// Sends new calls as one batch, or refuses them if too many bytes are in flight.
@@ -407,7 +409,7 @@ impl<T> Route<T> {
                 .map(|it| (it, Outcome::failed(Refusal::Busy)));
             return out.replies.extend(refused);
         }
-        self.begin(now, Pending { term: self.term, ..Pending::new(now, calls) }, out);
+        self.add_pending(now, Pending { term: self.term, ..Pending::new(now, calls) }, out);
     }
 
     /// Gives strong writes to other nodes a ticket from now on, so that they survive the loss of their replica.
@@ -417,7 +419,7 @@ impl<T> Route<T> {
     }
 
     /// Counts a batch as in flight, and sends it.
-    fn begin(&mut self, now: Time, pending: Pending<T>, out: &mut Routed<T>) {
+    fn add_pending(&mut self, now: Time, pending: Pending<T>, out: &mut Routed<T>) {
         self.pending_bytes += pending.bytes;
         self.send(now, pending, out);
     }
@@ -427,13 +429,14 @@ impl<T> Route<T> {
     fn issue_tickets(&mut self, pending: &mut Pending<T>) {
         let is_useful = self.epoch.is_strong() && self.replicas.len() > 1;
         let Some(incarnation) = self.incarnation.filter(|_| is_useful) else { return };
-        let mut open = Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
-        open.sort_unstable_by_key(|it| it.number);
+        let mut open_tickets =
+            Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
+        open_tickets.sort_unstable_by_key(|it| it.number);
         // The route uses the bitwise NOT of the node's sender id, because the node's own replica counts its tickets
         // separately.
         let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
-        let mut ticket =
-            self.tickets.issue(sender, pending.bytes > LARGE_BYTES, &mut open.into_iter());
+        let mut next_ticket =
+            self.tickets.issue(sender, pending.bytes > LARGE_BYTES, &mut open_tickets.into_iter());
         let calls = Arc::make_mut(&mut pending.calls);
         for call in calls.iter_mut().filter(|it| !is_independent_read(it)) {
             call.ticket = Some(Box::new(ticket()));
@@ -451,8 +454,8 @@ impl<T> Route<T> {
         replies: Vec<(u32, Reply)>,
         out: &mut Routed<T>,
     ) {
-        let Some(mut pending) = self.take(from, batch) else { return };
-        let is_whole = replies.len() == pending.calls.len()
+        let Some(mut pending) = self.take_pending(from, batch) else { return };
+        let answers_whole_batch = replies.len() == pending.calls.len()
             && (pending.unanswered, pending.returned) == (replies.len(), 0);
         let all_are = |refusal| replies.iter().all(|(_, it)| *it == Reply::Refused(refusal));
         // The replies do not settle whether the writes were applied, and every call is safe to repeat.
@@ -461,13 +464,13 @@ impl<T> Route<T> {
                 !it.is_executed() && !matches!(it, Reply::TicketExpired | Reply::Void(_))
             })
             && pending.calls.iter().all(is_repeatable);
-        if is_whole && (all_are(Refusal::NoQuorum) || stays_in_doubt) {
+        if answers_whole_batch && (all_are(Refusal::NoQuorum) || stays_in_doubt) {
             // Another replica may have a quorum, a vote, or the reply that this one has lost in a restart.
             pending.is_in_doubt |= stays_in_doubt;
             pending.refused_by.push(from);
             let has_untried = self.replicas.iter().any(|it| !pending.refused_by.contains(it));
             if has_untried && self.search_failure(now, &pending).is_none() {
-                self.paused.insert(from, now + DECLINE_PAUSE);
+                self.paused_until.insert(from, now + DECLINE_PAUSE);
                 if let Some(pending) = self.end_attempt(now, from, batch, pending, out) {
                     self.send(now, pending, out);
                 }
@@ -475,24 +478,27 @@ impl<T> Route<T> {
             }
         }
         // The replica has accepted the batch, so it holds the writes that the batch listed.
-        for write in self.recent.iter_mut().filter(|write| pending.after.contains(&write.dot)) {
+        for write in
+            self.recent_writes.iter_mut().filter(|write| pending.after.contains(&write.dot))
+        {
             write.holder = from;
         }
         self.record_reply(now, from, &pending, &replies);
         out.replies.reserve(replies.len());
         // One replica has answered all calls at once, so its reads cannot be out of order.
-        let is_final_reply = is_whole && pending.hedge.second.is_none();
+        let is_final_reply = answers_whole_batch && pending.hedge.second.is_none();
         for (index, reply) in replies {
             if let Reply::Void(term) = reply
                 && pending.requesters.get(index as usize).is_some_and(Option::is_some)
             {
                 self.term = self.term.max(Some(term));
-                pending.returned += usize::from(pending.void.insert(index));
+                pending.returned += usize::from(pending.voided.insert(index));
             }
-            if pending.void.contains(&index) {
+            if pending.voided.contains(&index) {
                 continue;
             }
-            let reply = if is_final_reply { reply } else { pending.keep_order(from, index, reply) };
+            let reply =
+                if is_final_reply { reply } else { pending.enforce_read_order(from, index, reply) };
             if let Some((requester, reply)) = pending.resolve_call(from, index, reply) {
                 if reply == Reply::Refused(Refusal::Unknown) {
                     self.end_term(pending.term);
@@ -519,7 +525,7 @@ impl<T> Route<T> {
     /// Repeats the unanswered calls without their old tickets, once the replica has returned them all unexecuted.
     fn repeat_returned(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
         Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
-        if !pending.void.is_empty() {
+        if !pending.voided.is_empty() {
             // The log has voided the old term, so no earlier attempt can be applied any more. The calls start afresh.
             (pending.term, pending.was_forwarded, pending.is_in_doubt) = (self.term, false, false);
         }
@@ -535,30 +541,30 @@ impl<T> Route<T> {
         why: Decline,
         out: &mut Routed<T>,
     ) {
-        let Some(pending) = self.take(from, batch) else { return };
+        let Some(pending) = self.take_pending(from, batch) else { return };
         let Some(mut pending) = self.end_attempt(now, from, batch, pending, out) else { return };
         pending.awaits_copy |= matches!(why, Decline::Behind | Decline::Loading);
         match why {
             Decline::Behind => {
                 // The replica lacks recent writes, so stay with one that holds them.
-                let mut holders = self.recent.iter().rev().map(|write| write.holder);
+                let mut holders = self.recent_writes.iter().rev().map(|write| write.holder);
                 self.pinned = holders.find(|node| *node != from && self.replicas.contains(node));
             }
             Decline::Unwritable(why) => {
-                self.avoided.insert(from, now);
+                self.unwritable_at.insert(from, now);
                 self.pinned.take_if(|pinned| *pinned == from);
                 pending.refused_by.push(from);
-                let grows = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
+                let needs_space = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
                 // A replica that has declined other batches may only be short of space, and then still accepts deletes.
                 // So a batch that needs no space tries every replica itself.
-                let has_no_replica_left = if grows {
-                    self.writable().next().is_none()
+                let has_no_replica_left = if needs_space {
+                    self.writable_replicas().next().is_none()
                 } else {
                     self.replicas.iter().all(|it| pending.refused_by.contains(it))
                 };
                 if has_no_replica_left {
                     // Retry the deletes without the other writes, unless they could overtake a write that is in doubt.
-                    let is_repeated: fn(&Call) -> bool = if grows && !pending.is_in_doubt {
+                    let is_repeated: fn(&Call) -> bool = if needs_space && !pending.is_in_doubt {
                         |call| !Task::needs_space(&call.operation)
                     } else {
                         |call| call.kind != CallKind::Write
@@ -569,14 +575,14 @@ impl<T> Route<T> {
             }
             Decline::Moved | Decline::Loading => {}
         }
-        self.paused.insert(from, now + DECLINE_PAUSE);
+        self.paused_until.insert(from, now + DECLINE_PAUSE);
         self.send(now, pending, out);
     }
 
     /// Retries or fails the calls at a replica whose link has closed. Call [`Self::update`] first.
     pub(crate) fn on_link_down(&mut self, now: Time, peer: NodeId, out: &mut Routed<T>) {
         // Writes that the peer had not replicated may never arrive, so stop waiting for them.
-        self.recent.retain(|write| write.holder != peer);
+        self.recent_writes.retain(|write| write.holder != peer);
         let is_at_peer = |_: &u64, it: &mut Pending<T>| it.is_at(peer);
         let lost: Vec<_> = self.pending.extract_if(.., is_at_peer).collect();
         for (batch, mut pending) in lost {
@@ -588,18 +594,19 @@ impl<T> Route<T> {
 
     /// Retries, hedges and times out pending batches.
     pub(crate) fn tick(&mut self, now: Time, out: &mut Routed<T>) {
-        self.recent.retain(|write| now.since(write.at) < RECENT_TIME);
-        self.pinned.take_if(|_| self.recent.is_empty());
-        self.avoided.retain(|_, at| now.since(*at) < AVOID_TIME);
-        let trips =
+        self.recent_writes.retain(|write| now.since(write.at) < RECENT_TIME);
+        self.pinned.take_if(|_| self.recent_writes.is_empty());
+        self.unwritable_at.retain(|_, at| now.since(*at) < AVOID_TIME);
+        let round_trips =
             self.replicas.iter().filter_map(|it| Some((self.transfers.round_trip(*it)?, *it)));
-        let shortest = trips.clone().min().map(|it| it.0).unwrap_or_default();
-        self.far = trips.filter(|it| is_clearly_longer(it.0, shortest)).map(|it| it.1).collect();
+        let shortest = round_trips.clone().min().map(|it| it.0).unwrap_or_default();
+        self.far =
+            round_trips.filter(|it| is_clearly_longer(it.0, shortest)).map(|it| it.1).collect();
         self.record_progress(now);
         self.fail_overdue_writes(now, out);
         let is_due = |(_, it): &(&u64, &Pending<T>)| {
             it.target.is_none_or(|(_, at)| {
-                self.transfers.is_overdue(at + REPLY_TIME, it.progress_at, now)
+                self.transfers.is_overdue(at + REPLY_TIMEOUT, it.progress_at, now)
             })
         };
         // Remove one batch at a time. A new ticket invalidates all tickets that are older than the oldest one in
@@ -617,18 +624,23 @@ impl<T> Route<T> {
     /// Fails the writes that have been in doubt for too long with `UNKNOWN`, and repeats the independent reads of their
     /// batches. Writes that went only to the node's own replica are left to that replica's timeouts.
     fn fail_overdue_writes(&mut self, now: Time, out: &mut Routed<T>) {
-        let is_overdue = |(_, it): &(&u64, &Pending<T>)| {
-            let Some(deadline) = doubt::deadline(it.received_at, it.sent).filter(|at| *at <= now)
+        let is_overdue = |(_, pending): &(&u64, &Pending<T>)| {
+            let Some(deadline) = doubt::deadline(pending.received_at, pending.maybe_executed_since)
+                .filter(|at| *at <= now)
             else {
                 return false;
             };
-            let trips = self.replicas.iter().filter_map(|node| self.transfers.round_trip(*node));
-            let slack = ROUND_TRIPS_MAX * slack::of(trips.max().unwrap_or_default());
-            let mut open =
-                it.calls.iter().zip(&it.requesters).filter(|(_, requester)| requester.is_some());
-            (it.is_in_doubt || it.target.is_some_and(|(to, _)| to != self.me))
-                && open.any(|(call, _)| call.kind == CallKind::Write)
-                && self.transfers.is_overdue(deadline + slack, it.progress_at, now)
+            let round_trips =
+                self.replicas.iter().filter_map(|node| self.transfers.round_trip(*node));
+            let slack = ROUND_TRIPS_MAX * slack::of(round_trips.max().unwrap_or_default());
+            let mut open_calls = pending
+                .calls
+                .iter()
+                .zip(&pending.requesters)
+                .filter(|(_, requester)| requester.is_some());
+            (pending.is_in_doubt || pending.target.is_some_and(|(to, _)| to != self.me))
+                && open_calls.any(|(call, _)| call.kind == CallKind::Write)
+                && self.transfers.is_overdue(deadline + slack, pending.progress_at, now)
         };
         for id in Vec::from_iter(self.pending.iter().filter(is_overdue).map(|(id, _)| *id)) {
             let Some(pending) = self.pending.remove(&id) else { continue };
@@ -639,10 +651,12 @@ impl<T> Route<T> {
     /// Records the progress of the work that old batches wait for: their execution at a peer, or data that a replica
     /// needs before it accepts them. `is_overdue` extends a batch's timeouts while that work progresses.
     fn record_progress(&mut self, now: Time) {
-        let may_have_late = self.may_have_late_writes();
-        let old =
-            self.pending.iter_mut().filter(|(_, it)| now.since(it.received_at) >= SEARCH_TIME / 2);
-        for (id, pending) in old {
+        let may_have_late_writes = self.may_have_late_writes();
+        let old_batches = self
+            .pending
+            .iter_mut()
+            .filter(|(_, it)| now.since(it.received_at) >= SEARCH_TIMEOUT / 2);
+        for (id, pending) in old_batches {
             pending.progress_at = pending.progress_at.max(match pending.target {
                 // The replica holds the batch during the switch, and refuses it if the switch takes too long.
                 Some((_, at)) if self.is_switching && now < at + HELD_TIMEOUT => Some(now),
@@ -651,7 +665,7 @@ impl<T> Route<T> {
                     self.transfers.pending_at(to, *id).max(second.flatten())
                 }
                 // The batch waits for a replica and not for data, so no transfer extends its timeouts.
-                None if !pending.awaits_copy && !may_have_late => None,
+                None if !pending.awaits_copy && !may_have_late_writes => None,
                 // The batch waits for a replica to catch up, or is at the node's own replica, which has its own
                 // deadlines. Any transfer of the shard counts.
                 _ => self.transfers.progressed_at(),
@@ -660,12 +674,12 @@ impl<T> Route<T> {
     }
 
     /// Returns the best usable replica that has not refused this batch.
-    fn untried(&self, now: Time, pending: &Pending<T>) -> Option<NodeId> {
-        self.usable(now).find(|node| !pending.refused_by.contains(node))
+    fn untried_replica(&self, now: Time, pending: &Pending<T>) -> Option<NodeId> {
+        self.usable_replicas(now).find(|node| !pending.refused_by.contains(node))
     }
 
-    fn writable(&self) -> impl Iterator<Item = &NodeId> {
-        self.replicas.iter().filter(|node| !self.avoided.contains_key(node))
+    fn writable_replicas(&self) -> impl Iterator<Item = &NodeId> {
+        self.replicas.iter().filter(|node| !self.unwritable_at.contains_key(node))
     }
 
     /// Resends the unanswered calls for which `is_repeated` holds, as a new batch. The other calls fail with `failure`,
@@ -684,7 +698,7 @@ impl<T> Route<T> {
             match requester {
                 // A retry would see a newer state than a later read of the same client has already seen.
                 Some(requester)
-                    if pending.readers.get(&call.run).is_some_and(|it| it.1 > index) =>
+                    if pending.read_progress.get(&call.run).is_some_and(|it| it.1 > index) =>
                 {
                     out.replies.push((requester, Outcome::failed(Refusal::NoQuorum)))
                 }
@@ -705,11 +719,20 @@ impl<T> Route<T> {
             self.end_term(pending.term);
         }
         if !repeated.calls.is_empty() {
-            let Pending { received_at, sent, was_forwarded, is_in_doubt, term, .. } = pending;
+            let Pending {
+                received_at, maybe_executed_since, was_forwarded, is_in_doubt, term, ..
+            } = pending;
             let fresh = Pending::new(now, repeated);
-            self.begin(
+            self.add_pending(
                 now,
-                Pending { received_at, sent, was_forwarded, is_in_doubt, term, ..fresh },
+                Pending {
+                    received_at,
+                    maybe_executed_since,
+                    was_forwarded,
+                    is_in_doubt,
+                    term,
+                    ..fresh
+                },
                 out,
             );
         }
@@ -724,7 +747,7 @@ impl<T> Route<T> {
     }
 
     /// Removes and returns a pending batch, unless `from` is not one of the replicas that have it.
-    fn take(&mut self, from: NodeId, batch: u64) -> Option<Pending<T>> {
+    fn take_pending(&mut self, from: NodeId, batch: u64) -> Option<Pending<T>> {
         self.pending.get(&batch).filter(|it| it.is_at(from))?;
         self.pending.remove(&batch)
     }
@@ -737,13 +760,13 @@ impl<T> Route<T> {
         }
         self.next_id += 1;
         pending.target =
-            self.untried(now, &pending).or_else(|| self.target(now)).map(|to| (to, now));
+            self.untried_replica(now, &pending).or_else(|| self.target(now)).map(|to| (to, now));
         if let Some((to, _)) = pending.target {
             if to != self.me && !std::mem::replace(&mut pending.was_forwarded, true) {
                 self.issue_tickets(&mut pending);
             }
             if !pending.is_in_doubt {
-                pending.sent = now;
+                pending.maybe_executed_since = now;
             }
             let batch = self.batch(now, self.next_id, to, &pending);
             pending.after.clone_from(&batch.after);
@@ -753,8 +776,8 @@ impl<T> Route<T> {
     }
 
     /// Builds the message for `to`. It lists the recent writes that `to` is not known to hold.
-    fn batch(&self, now: Time, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
-        let elsewhere = self.recent.iter().filter(|write| write.holder != to);
+    fn build_batch(&self, now: Time, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
+        let elsewhere = self.recent_writes.iter().filter(|write| write.holder != to);
         let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
         Batch {
             id,
@@ -773,14 +796,16 @@ impl<T> Route<T> {
 
     /// Returns the failure to report if the search for a replica has timed out.
     fn search_failure(&self, now: Time, pending: &Pending<T>) -> Option<Failure> {
-        if self.is_open && self.replicas.is_empty() && now.since(self.replicas_since) >= OUTAGE_TIME
+        if self.is_open
+            && self.replicas.is_empty()
+            && now.since(self.replicas_since) >= OUTAGE_TIMEOUT
         {
             return Some(Failure::ShardDown(self.shard));
         }
         let failure =
             if self.is_open { Failure::ShardBusy(self.shard) } else { Failure::NotFormed };
         self.transfers
-            .is_overdue(pending.began + SEARCH_TIME, pending.progress_at, now)
+            .is_overdue(pending.began + SEARCH_TIMEOUT, pending.progress_at, now)
             .then_some(failure)
     }
 
@@ -792,12 +817,12 @@ impl<T> Route<T> {
     /// full, drops its first entry.
     fn record_write(&mut self, now: Time, holder: NodeId, epoch: Epoch, dot: Dot) {
         let new = RecentWrite { dot, epoch, holder, at: now };
-        match self.recent.iter_mut().find(|write| write.dot.origin == dot.origin) {
+        match self.recent_writes.iter_mut().find(|write| write.dot.origin == dot.origin) {
             Some(write) if write.dot.seq > dot.seq => {}
             Some(write) => *write = new,
             None => {
-                self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX - 1));
-                self.recent.push(new);
+                self.recent_writes.drain(..self.recent_writes.len().saturating_sub(RECENT_MAX - 1));
+                self.recent_writes.push(new);
             }
         }
     }

@@ -55,14 +55,14 @@ pub(super) struct Service {
     /// The batches that wait for their senders' earlier writes, each with its arrival time and its sender.
     waiting: VecDeque<(Time, NodeId, Batch)>,
     /// Calls that the shard answers later.
-    open: BTreeMap<Token, Caller>,
+    open_calls: BTreeMap<Token, Caller>,
     /// For each node, its last write that this replica forwarded to a voter that had already switched to eventual mode,
     /// and when. That node assumes that this replica holds the write, so its next batches wait until the write arrives
     /// here.
     forwarded: BTreeMap<NodeId, (Dot, Time)>,
     /// When the senders were last notified that their batches are still in progress.
-    reported: Time,
-    tokens: u64,
+    reported_at: Time,
+    last_token: u64,
     /// The bytes of replies in the last message of the outbox.
     message_bytes: usize,
     rng: fastrand::Rng,
@@ -79,16 +79,16 @@ struct Caller {
 
 impl Service {
     pub(super) fn new(layout: Layout, seed: u64) -> Self {
-        let (waiting, open, rng) =
+        let (waiting, open_calls, rng) =
             (VecDeque::new(), BTreeMap::new(), fastrand::Rng::with_seed(seed));
         Self {
             layout,
             is_serving: false,
             waiting,
-            open,
+            open_calls,
             forwarded: BTreeMap::new(),
-            reported: Time::START,
-            tokens: 0,
+            reported_at: Time::START,
+            last_token: 0,
             message_bytes: 0,
             rng,
         }
@@ -96,7 +96,7 @@ impl Service {
 
     /// Whether every accepted call has been answered.
     pub(super) fn is_idle(&self) -> bool {
-        self.open.is_empty()
+        self.open_calls.is_empty()
     }
 
     /// Executes, queues or declines a batch.
@@ -121,9 +121,9 @@ impl Service {
 
     /// Takes this service's finished outcomes from the shard, and queues their replies.
     pub(super) fn collect(&mut self, shard: &mut Shard, outbox: &mut Vec<Outgoing>) {
-        let own = shard.answered().extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0);
-        for (token, outcome) in own.collect::<Vec<_>>() {
-            if let Some(caller) = self.open.remove(&token) {
+        let finished = shard.answered().extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0);
+        for (token, outcome) in finished.collect::<Vec<_>>() {
+            if let Some(caller) = self.open_calls.remove(&token) {
                 // The write was made at another replica, in eventual mode; see `forwarded`.
                 if let Some((stamp, dot)) = outcome.last_write()
                     && !stamp.epoch.is_strong()
@@ -135,9 +135,9 @@ impl Service {
             }
         }
         let now = shard.state().now();
-        if !self.is_idle() && now.since(self.reported) >= REPORT_INTERVAL {
-            self.reported = now;
-            shard.report_pending(now, self.open.values().map(|it| (it.node, it.batch)));
+        if !self.is_idle() && now.since(self.reported_at) >= REPORT_INTERVAL {
+            self.reported_at = now;
+            shard.report_pending(now, self.open_calls.values().map(|it| (it.node, it.batch)));
         }
     }
 
@@ -152,7 +152,7 @@ impl Service {
     ) {
         match self
             .decline_reason(step.shard, node, Some(&batch))
-            .or_else(|| unwritable(step, node, &batch))
+            .or_else(|| decline_if_unwritable(step, node, &batch))
         {
             None => self.execute(step, node, &batch, outbox),
             Some(Decline::Behind)
@@ -173,7 +173,7 @@ impl Service {
         from: NodeId,
         batch: Option<&Batch>,
     ) -> Option<Decline> {
-        let is_stale =
+        let has_stale_read =
             || batch.is_some_and(|it| it.calls.iter().any(|call| call.kind == CallKind::StaleRead));
         let state = shard.replica_state();
         match state.service {
@@ -181,7 +181,9 @@ impl Service {
             ServiceState::Halted | ServiceState::Wait(Wait::UnknownMode) => Some(Decline::Loading),
             // These calls would be answered from a copy that lacks writes. Decline, since another replica may have a
             // better copy.
-            service if state.is_behind() && (is_stale() || service == ServiceState::Local) => {
+            service
+                if state.is_behind() && (has_stale_read() || service == ServiceState::Local) =>
+            {
                 Some(Decline::Loading)
             }
             _ if is_unknown_to_voters(shard) => Some(Decline::Loading),
@@ -214,7 +216,7 @@ impl Service {
                 let is_scan = task.as_ref().is_some_and(split::is_scan);
                 let caller = Caller { node, batch: batch.id, index, is_scan };
                 let outcome = match task.map(|it| split::confined(layout, shard, Cow::Owned(it))) {
-                    Some(task) => self.perform(step, caller, &task, call, batch),
+                    Some(task) => self.submit(step, caller, &task, call, batch),
                     None => Some(Outcome::answered(Refused::Syntax.into())),
                 };
                 if let Some(outcome) = outcome {
@@ -227,7 +229,7 @@ impl Service {
     }
 
     /// Submits a task to the shard. Returns `None` if its outcome comes later.
-    fn perform(
+    fn submit(
         &mut self,
         step: &mut Step<'_>,
         caller: Caller,
@@ -242,8 +244,9 @@ impl Service {
         if let Some(why) = step.unwritable.filter(|_| task.step.is_write()).or_else(shortage) {
             return Some(Outcome::failed(Failure::Unwritable(why.to_owned())));
         }
-        self.tokens += 1;
-        let (token, in_order) = (Token(TOKEN_MARK | self.tokens), kind == CallKind::OrderedRead);
+        self.last_token += 1;
+        let (token, in_order) =
+            (Token(TOKEN_MARK | self.last_token), kind == CallKind::OrderedRead);
         let accepts_stale = kind == CallKind::StaleRead;
         let author = batch.term.map(|term| Author::new(caller.node, term));
         let age = batch.age.unwrap_or_default();
@@ -251,7 +254,7 @@ impl Service {
             Submission { token, task, moment, accepts_stale, in_order, ticket, author, age };
         let outcome = step.shard.submit(step.now, submission, step.output);
         if outcome.is_none() {
-            self.open.insert(token, caller);
+            self.open_calls.insert(token, caller);
         }
         outcome
     }
@@ -282,12 +285,12 @@ impl Service {
                     && self.message_bytes + bytes <= MESSAGE_BYTES =>
             {
                 self.message_bytes += bytes;
-                replies.push((caller.index, outcome));
+                replies.push((caller.index, reply));
             }
             _ => {
                 self.message_bytes = bytes;
                 let mut replies = Vec::with_capacity(GROUP);
-                replies.push((caller.index, outcome));
+                replies.push((caller.index, reply));
                 let message = Message::Replies { batch: caller.batch, replies };
                 outbox.push(Outgoing { to: caller.node, message });
             }
@@ -296,11 +299,11 @@ impl Service {
 }
 
 /// Declines a batch with writes that the node cannot store, so that another replica takes them.
-fn unwritable(step: &Step<'_>, caller: NodeId, batch: &Batch) -> Option<Decline> {
+fn decline_if_unwritable(step: &Step<'_>, sender: NodeId, batch: &Batch) -> Option<Decline> {
     let writes = || batch.calls.iter().filter(|it| it.kind == CallKind::Write);
     let shortage = || step.shortage.filter(|_| writes().any(|it| Task::needs_space(&it.operation)));
     let why = step.unwritable.filter(|_| writes().next().is_some()).or_else(shortage)?;
-    if step.is_stopping && caller != step.shard.config().node {
+    if step.is_stopping && sender != step.shard.config().node {
         // The node is only shutting down, so report no storage failure. The sender keeps trying, and finds the shard
         // down once the last link has closed.
         return Some(Decline::Loading);
@@ -323,6 +326,6 @@ fn is_unknown_to_voters(shard: &Shard) -> bool {
 /// its epoch and of earlier epochs, but not writes made at replicas that are already in a later epoch.
 fn lacks_earlier_writes(shard: &Shard, batch: &Batch) -> bool {
     let (epoch, is_local) = (shard.state().epoch(), shard.is_local());
-    let is_covered = !is_local && epoch.is_strong() && epoch >= batch.epoch;
-    !is_covered && !batch.after.iter().all(|dot| shard.holds(*dot))
+    let sees_all_writes = !is_local && epoch.is_strong() && epoch >= batch.epoch;
+    !sees_all_writes && !batch.after.iter().all(|dot| shard.holds(*dot))
 }

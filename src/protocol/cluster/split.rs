@@ -33,7 +33,7 @@ pub(crate) enum Split<'a> {
 pub(crate) struct Gather {
     merge: Merge,
     answers: Vec<Answer>,
-    missing: usize,
+    unanswered: usize,
     /// The total size of the answers so far.
     bytes: usize,
     /// The error to report instead of a merged answer: an error reply of a command, or a failure.
@@ -84,7 +84,7 @@ pub(crate) fn to_cluster_cursor(layout: Layout, shard: ShardId, outcome: &mut Ou
     let cursor = match integer(text).and_then(|it| u64::try_from(it).ok()) {
         // This shard is done. Continue at the start of the next, or end with 0 after the last.
         None | Some(0) => (id + 1) % layout.shards() as u64,
-        Some(own) => own | id,
+        Some(shard_cursor) => shard_cursor | id,
     };
     *text = cursor.to_string().into_bytes();
 }
@@ -92,12 +92,13 @@ pub(crate) fn to_cluster_cursor(layout: Layout, shard: ShardId, outcome: &mut Ou
 /// Decides which shards `task` goes to. `random` picks the shard whose answer to `RANDOMKEY` is used.
 #[inline]
 pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, random: u64) -> Split<'a> {
-    let everywhere = |merge| many(layout.ids().map(|id| (id, task.clone())).collect(), merge);
+    let everywhere =
+        |merge| split_into_parts(layout.ids().map(|id| (id, task.clone())).collect(), merge);
     let Step::Operation(operation) = &task.step else {
         return match task.flush() {
             Some(_) => everywhere(Merge::Ok),
             None if task.step.spans_database() => Split::Refused(Failure::SpansShards),
-            None => by_keys(layout, task),
+            None => split_by_keys(layout, task),
         };
     };
     match operation {
@@ -117,12 +118,12 @@ pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, random: u64) -> Split<'
         {
             Split::Refused(Failure::SpansShards)
         }
-        _ => by_keys(layout, task),
+        _ => split_by_keys(layout, task),
     }
 }
 
 /// Routes a task by its keys. Keys in several shards are refused, unless the operation can be split by key.
-fn by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
+fn split_by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
     let keys = task.step.keys();
     let mut shards = keys.iter().map(|key| layout.shard_of(key));
     let first = shards.next().unwrap_or(ShardId(0));
@@ -137,27 +138,27 @@ fn by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
         Operation::Text(Text::GetMany(_)) => (|keys| Operation::Text(Text::GetMany(keys)), false),
         _ => return Split::Refused(Failure::CrossShard),
     };
-    let (mut positions, mut parts) = (BTreeMap::new(), Vec::<(ShardId, Vec<_>)>::new());
-    let mut order = Vec::with_capacity(keys.len());
+    let (mut part_of_shard, mut parts) = (BTreeMap::new(), Vec::<(ShardId, Vec<_>)>::new());
+    let mut part_of_key = Vec::with_capacity(keys.len());
     for key in keys {
         let shard = layout.shard_of(&key);
-        let at = *positions.entry(shard).or_insert_with(|| {
+        let index = *part_of_shard.entry(shard).or_insert_with(|| {
             parts.push((shard, Vec::new()));
             parts.len() - 1
         });
-        parts[at].1.push(key);
-        order.push(at);
+        parts[index].1.push(key);
+        part_of_key.push(index);
     }
     let part = |keys| Task::new(task.context, Step::Operation(part(keys)));
     let parts = parts.into_iter().map(|(shard, keys)| (shard, part(keys))).collect();
-    many(parts, if is_count { Merge::Sum } else { Merge::ByKey(order) })
+    split_into_parts(parts, if is_count { Merge::Sum } else { Merge::ByKey(part_of_key) })
 }
 
-fn many(parts: Vec<(ShardId, Task<'_>)>, merge: Merge) -> Split<'_> {
-    let (answers, missing) = (vec![Answer::Nil; parts.len()], parts.len());
+fn split_into_parts(parts: Vec<(ShardId, Task<'_>)>, merge: Merge) -> Split<'_> {
+    let (answers, unanswered) = (vec![Answer::Nil; parts.len()], parts.len());
     Split::Many(
         parts,
-        Gather { merge, answers, missing, bytes: 0, error: None, written: Vec::new() },
+        Gather { merge, answers, unanswered, bytes: 0, error: None, written: Vec::new() },
     )
 }
 
@@ -179,8 +180,8 @@ impl Gather {
             _ if self.error == Some(Err(Refusal::Unknown.into())) => {}
             error => self.error = Some(error),
         }
-        self.missing -= 1;
-        let answer = (self.missing == 0).then(|| match self.error.take() {
+        self.unanswered -= 1;
+        let answer = (self.unanswered == 0).then(|| match self.error.take() {
             // Some parts have written, so a plain error would wrongly tell the client that nothing was changed.
             Some(_) if !self.written.is_empty() => Err(Failure::PartlyApplied),
             error => error.unwrap_or_else(|| Ok(self.merged())),
@@ -201,10 +202,13 @@ impl Gather {
                 Answer::Integer(answers.map(count).fold(0, i64::saturating_add))
             }
             Merge::Concatenate => Answer::Array(answers.flat_map(elements).collect()),
-            Merge::ByKey(order) => {
+            Merge::ByKey(part_of_key) => {
                 let mut parts: Vec<_> = answers.map(elements).collect();
                 Answer::Array(
-                    order.iter().map(|at| parts[*at].next().unwrap_or(Answer::Nil)).collect(),
+                    part_of_key
+                        .iter()
+                        .map(|index| parts[*index].next().unwrap_or(Answer::Nil))
+                        .collect(),
                 )
             }
             Merge::Any(random) => {
@@ -240,9 +244,9 @@ mod tests {
         else {
             panic!("these keys are in several shards");
         };
-        let mut replies = parts.iter().enumerate().rev().map(|(at, (shard, part))| {
+        let mut replies = parts.iter().enumerate().rev().map(|(index, (shard, part))| {
             assert!(part.step.keys().iter().all(|key| layout().shard_of(key) == *shard));
-            gather.add(at, Outcome::answered(Answer::bulks(part.step.keys())))
+            gather.add(index, Outcome::answered(Answer::bulks(part.step.keys())))
         });
         assert_eq!(replies.find_map(|reply| reply), Some(Outcome::answered(Answer::bulks(keys))));
     }
@@ -268,8 +272,9 @@ mod tests {
             let Split::Many(_, mut gather) = split(layout(), &delete.into(), 0) else {
                 panic!("two shards")
             };
-            let reply =
-                (0..).zip(refusals).find_map(|(at, why)| gather.add(at, Outcome::failed(why)));
+            let reply = (0..)
+                .zip(refusals)
+                .find_map(|(index, why)| gather.add(index, Outcome::failed(why)));
             assert_eq!(reply, Some(Outcome::failed(Refusal::Unknown)));
         }
     }

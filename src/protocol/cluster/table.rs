@@ -150,7 +150,7 @@ impl Placement {
     /// Changes a member's role, or appends a new member.
     pub(crate) fn set_role(&mut self, node: NodeId, role: Role) {
         match self.members.iter_mut().find(|(member, _)| *member == node) {
-            Some((_, own)) => *own = role,
+            Some((_, current)) => *current = role,
             None => self.members.push((node, role)),
         }
     }
@@ -250,8 +250,8 @@ impl StoredTable {
     /// Builds the proposal that makes `draft` the next version, and records that version in each changed placement.
     pub(crate) fn replace(&self, mut draft: Table) -> Proposal {
         draft.version = self.table.version + 1;
-        for (at, placement) in draft.shards.iter_mut().enumerate() {
-            if self.table.shards.get(at) != Some(placement) {
+        for (index, placement) in draft.shards.iter_mut().enumerate() {
+            if self.table.shards.get(index) != Some(placement) {
                 placement.changed_in = draft.version;
             }
         }

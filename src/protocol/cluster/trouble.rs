@@ -46,7 +46,7 @@ pub(crate) enum Trouble {
 pub(crate) fn troubles(overview: &Overview, reports: &Reports) -> BTreeMap<Trouble, Vec<ShardId>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for (shard, placement) in overview.table().placements() {
-        for trouble in of_shard(overview, reports, shard, placement) {
+        for trouble in shard_troubles(overview, reports, shard, placement) {
             all.entry(trouble).or_default().push(shard);
         }
     }
@@ -60,12 +60,15 @@ pub(crate) fn troubles(overview: &Overview, reports: &Reports) -> BTreeMap<Troub
 /// Whether no move or switch is running or due, every live node follows the table, and no shard has a trouble.
 pub(crate) fn is_at_rest(overview: &Overview, reports: &Reports) -> bool {
     overview.is_stable()
-        && overview.members().intersection(&overview.up).all(|it| follows(overview, reports, *it))
+        && overview
+            .members()
+            .intersection(&overview.up)
+            .all(|it| follows_table(overview, reports, *it))
         && troubles(overview, reports).is_empty()
 }
 
 /// Returns the troubles of one shard, except `AwaitingVoter`.
-fn of_shard(
+fn shard_troubles(
     overview: &Overview,
     reports: &Reports,
     shard: ShardId,
@@ -76,16 +79,16 @@ fn of_shard(
     // The planner's next step would reset the shard.
     let is_emptied = is_lost && overview.planned(up).placement(shard).is_some_and(|it| !it.is_open);
     let copies = placement.serving().filter(|node| !gone.contains(node)).count();
-    let serving = reports.serving(shard, placement);
+    let serving_reports = reports.serving_reports(shard, placement);
     let has_lost_voters = overview.are_up(placement)
         && serving.len() == placement.serving().count()
         && serving.iter().any(|(_, it)| it.mode == Mode::Eventual)
         && serving.iter().all(|(_, it)| !it.has_quorum);
-    let live = placement.serving().filter(|node| up.contains(node)).count();
+    let live_copies = placement.serving().filter(|node| up.contains(node)).count();
     let is_in_doubt = serving.is_empty()
         && overview.mode() == Some(Mode::Strong)
-        && (1..=copies / 2).contains(&live);
-    let general = [
+        && (1..=copies / 2).contains(&live_copies);
+    let shard_wide = [
         (Trouble::Lost, is_lost && !is_emptied),
         (Trouble::Emptied, is_emptied),
         (
@@ -98,7 +101,7 @@ fn of_shard(
         (Trouble::LostVoters, has_lost_voters),
     ];
     let mut all: Vec<_> =
-        general.into_iter().filter_map(|(it, holds)| holds.then_some(it)).collect();
+        shard_wide.into_iter().filter_map(|(it, holds)| holds.then_some(it)).collect();
     let members = || placement.nodes().filter(|node| !gone.contains(node));
     let lacks_link = |from, to| reports.condition(from).is_some_and(|it| !it.links.contains(&to));
     for node in members() {
@@ -124,7 +127,7 @@ fn of_shard(
 
 /// Whether `node` has this version of the table, and exactly the replicas that the table assigns to it, apart from any
 /// that it keeps for their orphans.
-fn follows(overview: &Overview, reports: &Reports, node: NodeId) -> bool {
+fn follows_table(overview: &Overview, reports: &Reports, node: NodeId) -> bool {
     let table = overview.table();
     reports.0.get(&node).is_some_and(|report| report.version == table.version)
         && table.placements().all(|(shard, placement)| {

@@ -42,7 +42,7 @@ fn loads(table: &Table) -> Vec<usize> {
 }
 
 /// Returns the table of a new cluster of `nodes` nodes, after the planner has assigned its shards.
-fn formed(layout: Layout, nodes: usize) -> Table {
+fn formed_table(layout: Layout, nodes: usize) -> Table {
     let mut table = Table::default();
     register(&mut table, 0..nodes);
     assert_eq!(settle(&mut table, layout), 0);
@@ -64,7 +64,7 @@ proptest! {
         shards in 1..40usize, replicas in 1..5usize, spare in 0..6usize, joins in 1..4usize,
     ) {
         let (layout, nodes) = (Layout::new(shards, replicas).unwrap(), replicas + spare);
-        let mut table = formed(layout, nodes);
+        let mut table = formed_table(layout, nodes);
         assert_even(&table, layout);
         register(&mut table, nodes..nodes + joins);
         let copied = settle(&mut table, layout);
@@ -76,7 +76,7 @@ proptest! {
     #[ignore = "needs the optimised build of tests/run"]
     fn visitors_get_no_majority_until_their_newcomer_time_expires(shards in 1..40usize, replicas in 3..6usize, spare in 0..4usize) {
         let (layout, nodes) = (Layout::new(shards, replicas).unwrap(), replicas + spare);
-        let mut table = formed(layout, nodes);
+        let mut table = formed_table(layout, nodes);
         for visitor in nodes..2 * nodes - 1 {
             let entry = NodeEntry { new_until: Some(Default::default()), ..NodeEntry::default() };
             table.nodes.insert(NodeId(visitor as u128), entry);
@@ -98,7 +98,7 @@ proptest! {
         shards in 1..40usize, replicas in 2..5usize, spare in 1..6usize, is_retired: bool,
     ) {
         let layout = Layout::new(shards, replicas).unwrap();
-        let mut table = formed(layout, replicas + spare);
+        let mut table = formed_table(layout, replicas + spare);
         if is_retired { remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_22) } else { table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true }
         settle(&mut table, layout);
         prop_assert!(table.shards.iter().all(|it| it.role(NodeId(0)).is_none()));
@@ -110,7 +110,7 @@ proptest! {
 #[test]
 fn primaries_spread_evenly_after_growth() {
     let layout = Layout::new(12, 3).unwrap();
-    let mut table = formed(layout, 3);
+    let mut table = formed_table(layout, 3);
     register(&mut table, 3..6);
     settle(&mut table, layout);
     for node in table.nodes.keys() {
@@ -119,10 +119,10 @@ fn primaries_spread_evenly_after_growth() {
 }
 
 #[test]
-fn nothing_forms_without_enough_nodes_and_a_node_that_is_down_moves_nothing() {
+fn no_shard_forms_without_enough_nodes_and_a_down_node_keeps_its_replicas() {
     let layout = Layout::new(8, 3).unwrap();
-    assert!(formed(layout, 2).shards.is_empty());
-    let mut table = formed(layout, 4);
+    assert!(formed_table(layout, 2).shards.is_empty());
+    let mut table = formed_table(layout, 4);
     let before = table.clone();
     plan(&mut table, layout, &(1..4).map(NodeId).collect());
     assert_eq!(table, before);
@@ -131,7 +131,7 @@ fn nothing_forms_without_enough_nodes_and_a_node_that_is_down_moves_nothing() {
 #[test]
 fn the_last_replica_of_a_shard_stays_in_the_table() {
     let layout = Layout::new(4, 1).unwrap();
-    let mut table = formed(layout, 2);
+    let mut table = formed_table(layout, 2);
     let before = table.shards.clone();
     remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_22);
     settle(&mut table, layout);
@@ -141,7 +141,7 @@ fn the_last_replica_of_a_shard_stays_in_the_table() {
 #[test]
 fn a_changed_flag_switches_once_and_only_with_a_majority() {
     let layout = Layout::new(2, 3).unwrap();
-    let mut table = formed(layout, 3);
+    let mut table = formed_table(layout, 3);
     for (node, expected) in [(0, Mode::Eventual), (1, Mode::Strong)] {
         table.nodes.get_mut(&NodeId(node)).unwrap().flag = Some(Mode::Strong);
         follow_flags(&mut table, &BTreeSet::new());
@@ -188,7 +188,7 @@ fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
 #[test]
 fn durable_replicas_never_move_to_an_in_memory_node() {
     let layout = Layout::new(6, 1).unwrap();
-    let mut table = formed(layout, 1);
+    let mut table = formed_table(layout, 1);
     table.nodes.insert(NodeId(1), NodeEntry { is_volatile: true, ..NodeEntry::default() });
     register(&mut table, 2..3);
     settle(&mut table, layout);
@@ -201,7 +201,7 @@ fn resting_nodes_lose_replicas_only_where_that_is_safe() {
     let layout = Layout::new(12, 3).unwrap();
     let ids = |nodes: std::ops::Range<u128>| nodes.map(NodeId).collect::<BTreeSet<_>>();
     for (nodes, mode) in [(3, Mode::Eventual), (5, Mode::Eventual), (5, Mode::Strong)] {
-        let before = Table { mode, ..formed(layout, nodes) };
+        let before = Table { mode, ..formed_table(layout, nodes) };
         let (resting, up) = (ids(0..2), ids(2..nodes as u128));
         let mut table = before.clone();
         (0..3).for_each(|_| remove_resting(&mut table, layout, &resting, &up, None));
@@ -220,7 +220,7 @@ fn resting_nodes_lose_replicas_only_where_that_is_safe() {
 #[test]
 fn a_switch_leaves_out_absent_nodes() {
     let layout = Layout::new(12, 2).unwrap();
-    let mut table = formed(layout, 4);
+    let mut table = formed_table(layout, 4);
     let absent: BTreeSet<_> = table.shards[0].nodes().collect();
     let up = table.nodes.keys().copied().filter(|node| !absent.contains(node)).collect();
     let before = table.clone();
@@ -239,7 +239,7 @@ fn a_switch_leaves_out_absent_nodes() {
 #[test]
 fn a_stopping_node_removes_resting_replicas_only_from_its_own_shards() {
     let layout = Layout::new(12, 3).unwrap();
-    let before = Table { mode: Mode::Strong, ..formed(layout, 5) };
+    let before = Table { mode: Mode::Strong, ..formed_table(layout, 5) };
     let (resting, stopping) = (BTreeSet::from([NodeId(0)]), NodeId(1));
     let mut table = before.clone();
     remove_resting(&mut table, layout, &resting, &(1..5).map(NodeId).collect(), Some(stopping));
@@ -254,8 +254,8 @@ fn a_stopping_node_removes_resting_replicas_only_from_its_own_shards() {
 fn only_a_shard_whose_last_copy_was_in_memory_starts_empty() {
     let (lost, other) = (NodeId(0), NodeId(1));
     // Node `lost` has the only serving replica and departs. `role` is that of a replica on node `other`, if any.
-    let after = |is_volatile, level, role: Option<Role>| {
-        let mut table = formed(Layout::new(1, 1).unwrap(), 1);
+    let open_and_serving_after_loss = |is_volatile, level, role: Option<Role>| {
+        let mut table = formed_table(Layout::new(1, 1).unwrap(), 1);
         register(&mut table, 1..2);
         table.nodes.values_mut().for_each(|entry| entry.is_volatile = is_volatile);
         role.into_iter().for_each(|role| table.shards[0].set_role(other, role));
@@ -263,8 +263,11 @@ fn only_a_shard_whose_last_copy_was_in_memory_starts_empty() {
         (table.shards[0].is_open, table.shards[0].serving().collect::<Vec<_>>())
     };
     // The first argument says whether the nodes are in-memory nodes.
-    assert_eq!(after(true, LEVEL_22, None), (false, vec![]));
-    assert_eq!(after(true, LEVEL_22, Some(Role::Leaving)), (true, vec![other]));
-    assert_eq!(after(false, LEVEL_22, None), (true, vec![lost]));
-    assert_eq!(after(true, LEVEL_22 - 1, None), (true, vec![lost]));
+    assert_eq!(open_and_serving_after_loss(true, LEVEL_22, None), (false, vec![]));
+    assert_eq!(
+        open_and_serving_after_loss(true, LEVEL_22, Some(Role::Leaving)),
+        (true, vec![other])
+    );
+    assert_eq!(open_and_serving_after_loss(false, LEVEL_22, None), (true, vec![lost]));
+    assert_eq!(open_and_serving_after_loss(true, LEVEL_22 - 1, None), (true, vec![lost]));
 }

@@ -59,7 +59,7 @@ impl<T> Route<T> {
         if self.pending.is_empty() || self.transfers.is_receiving(&[Kind::Reply], now) {
             return self.hedges_soon = false;
         }
-        let limit = self.silence.limit(self.transfers.queue_delay(now));
+        let limit = self.hedge_delay.limit(self.transfers.queue_delay(now));
         let is_silent = |it: &Pending<T>, limit| {
             self.epoch.is_strong()
                 && !it.hedge.was_attempted
@@ -74,9 +74,9 @@ impl<T> Route<T> {
         self.hedges_soon = self.pending.values().any(|it| is_silent(it, limit / 2));
         for (id, mut pending) in due {
             pending.hedge.was_attempted = true;
-            let other = self.usable(now).find(|node| !pending.is_at(*node));
-            if let Some(to) =
-                other.filter(|_| pending.calls.iter().all(|it| is_repeatable(it) && !blocks(it)))
+            let other = self.usable_replicas(now).find(|node| !pending.is_at(*node));
+            if let Some(to) = other
+                .filter(|_| pending.calls.iter().all(|it| is_repeatable(it) && !is_blocking(it)))
             {
                 pending.hedge.second = Some(to);
                 out.send.push(Outgoing {
@@ -99,10 +99,10 @@ impl<T> Route<T> {
     ) {
         let Some((first, sent)) = pending.target else { return };
         if from != first && replies.iter().any(|(_, it)| it.is_executed()) {
-            self.paused.insert(first, now + SILENT_PAUSE);
-            self.paused.remove(&from);
+            self.paused_until.insert(first, now + SILENT_PAUSE);
+            self.paused_until.remove(&from);
         } else if from == first && pending.first_ticket.is_some() && pending.bytes <= LARGE_BYTES {
-            self.silence.observe(now.since(sent));
+            self.hedge_delay.observe(now.since(sent));
         }
     }
 
@@ -120,21 +120,21 @@ impl<T> Route<T> {
         else {
             return Some(pending);
         };
-        let other = if node == first { second } else { first };
+        let remaining = if node == first { second } else { first };
         let refusals = std::mem::take(&mut pending.hedge.refusals).into_iter();
         let refusals = Vec::from_iter(
-            refusals.filter_map(|(index, (by, reply))| (by == other).then_some((index, reply))),
+            refusals.filter_map(|(index, (by, reply))| (by == remaining).then_some((index, reply))),
         );
-        pending.target = Some((other, sent));
+        pending.target = Some((remaining, sent));
         self.pending.insert(id, pending);
         if !refusals.is_empty() {
-            self.on_replies(now, other, id, refusals, out);
+            self.on_replies(now, remaining, id, refusals, out);
         }
         None
     }
 }
 
 /// Whether the call waits for a key, like `BLPOP`. Silence is then normal, so the call is not hedged.
-fn blocks(call: &Call) -> bool {
+fn is_blocking(call: &Call) -> bool {
     Task::decode(&call.operation).is_ok_and(|it| matches!(it.step, Step::Wait(_)))
 }

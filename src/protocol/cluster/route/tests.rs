@@ -36,18 +36,18 @@ impl RouteHarness {
 
     fn submit(&mut self, calls: &[(u64, CallKind)]) {
         let mut all = Calls::default();
-        for (at, (client, kind)) in calls.iter().enumerate() {
+        for (index, (client, kind)) in calls.iter().enumerate() {
             all.push(
                 *client,
                 Call { operation: Vec::new(), kind: *kind, ticket: None, run: 0 },
-                at,
+                index,
             );
         }
         self.0.submit(NOW, all, &mut self.1);
     }
 
     /// Takes the only batch that the route has sent, with its receiver.
-    fn sent(&mut self) -> (NodeId, Batch) {
+    fn take_sent(&mut self) -> (NodeId, Batch) {
         match self.1.send.pop() {
             Some(Outgoing { to, message: Message::Batch(batch) }) if self.1.send.is_empty() => {
                 (to, batch)
@@ -58,12 +58,12 @@ impl RouteHarness {
 }
 
 #[test]
-fn a_declined_batch_goes_to_the_next_replica_and_the_old_id_is_dead() {
+fn a_declined_batch_goes_to_the_next_replica_and_its_old_id_is_ignored() {
     let mut harness = RouteHarness::new();
     harness.submit(&[(1, CallKind::Write)]);
-    let (to, first) = harness.sent();
+    let (to, first) = harness.take_sent();
     harness.0.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.1);
-    assert_eq!((to, harness.sent().0), (A, B));
+    assert_eq!((to, harness.take_sent().0), (A, B));
     harness.0.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.1);
     assert!(harness.1.send.is_empty() && harness.1.replies.is_empty());
 }
@@ -72,12 +72,12 @@ fn a_declined_batch_goes_to_the_next_replica_and_the_old_id_is_dead() {
 fn after_a_lost_link_only_independent_reads_are_repeated() {
     let mut harness = RouteHarness::new();
     harness.submit(&[(1, CallKind::Read), (1, CallKind::Write), (2, CallKind::Read)]);
-    harness.sent();
+    harness.take_sent();
     harness.place(&[A, B], &[B]);
     harness.0.on_link_down(NOW, A, &mut harness.1);
     let unknown = Outcome::failed(Refusal::Unknown);
     assert_eq!(harness.1.replies, [(0, unknown.clone()), (1, unknown)]);
-    let (to, batch) = harness.sent();
+    let (to, batch) = harness.take_sent();
     assert_eq!((to, batch.calls.len()), (B, 1));
 }
 
@@ -87,7 +87,7 @@ fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
     let dot = Dot { origin: Origin(9), seq: 4 };
     let written = Some((Stamp { epoch: Epoch(0), lamport: Lamport(4), origin: dot.origin }, dot));
     harness.submit(&[(1, CallKind::Write)]);
-    let id = harness.sent().1.id;
+    let id = harness.take_sent().1.id;
     harness.0.on_replies(
         NOW,
         A,
@@ -97,10 +97,10 @@ fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
     );
     harness.place(&[B, A], &[A, B]);
     harness.submit(&[(1, CallKind::Read)]);
-    let (to, batch) = harness.sent();
+    let (to, batch) = harness.take_sent();
     assert_eq!((to, &batch.after[..]), (B, &[dot][..]));
     harness.0.on_declined(NOW, B, batch.id, Decline::Behind, &mut harness.1);
-    assert!(harness.sent().1.after.is_empty());
+    assert!(harness.take_sent().1.after.is_empty());
     assert_eq!(harness.0.target(NOW + DECLINE_PAUSE), Some(A));
 }
 
@@ -110,7 +110,7 @@ fn a_shard_without_a_live_replica_is_an_error() {
     harness.place(&[A, B], &[]);
     harness.submit(&[(1, CallKind::Read)]);
     assert!(harness.0.is_searching() && harness.1.replies.is_empty());
-    harness.0.tick(NOW + OUTAGE_TIME, &mut harness.1);
+    harness.0.tick(NOW + OUTAGE_TIMEOUT, &mut harness.1);
     assert_eq!(harness.1.replies, [(0, Outcome::failed(Failure::ShardDown(ShardId(3))))]);
     assert_eq!(harness.0.pending_bytes, 0);
 }
@@ -121,7 +121,7 @@ fn strong_harness() -> (RouteHarness, Batch) {
     harness.0.epoch = Epoch(1);
     harness.0.use_tickets(5, LEVEL_28);
     harness.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
-    let (_, batch) = harness.sent();
+    let (_, batch) = harness.take_sent();
     (harness, batch)
 }
 
@@ -130,7 +130,7 @@ fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
     let (mut harness, first) = strong_harness();
     harness.place(&[A, B], &[B]);
     harness.0.on_link_down(NOW, A, &mut harness.1);
-    let (to, second) = harness.sent();
+    let (to, second) = harness.take_sent();
     assert!(
         to == B
             && second.calls[1].ticket.is_some()
@@ -150,7 +150,7 @@ fn write_with_an_unused_ticket_is_retried_after_earlier_writes() {
     harness.0.on_replies(NOW, A, first.id, vec![(1, Reply::TicketUnused)], &mut harness.1);
     assert!(harness.1.send.is_empty());
     harness.0.on_replies(NOW, A, first.id, vec![(0, DONE)], &mut harness.1);
-    assert!(matches!(harness.sent().1.calls[..], [Call { ticket: None, .. }]));
+    assert!(matches!(harness.take_sent().1.calls[..], [Call { ticket: None, .. }]));
     assert_eq!(harness.1.replies.len(), 1);
 }
 
@@ -166,10 +166,13 @@ fn ticket_has_the_epoch_at_forwarding_time() {
         harness.0.epoch = Epoch(3);
         harness.place(&[A, B], &[A, B]);
         if !first.is_empty() {
-            let (own, batch) = harness.sent();
+            let (own, batch) = harness.take_sent();
             harness.0.on_declined(NOW, own, batch.id, Decline::Moved, &mut harness.1);
         }
-        assert_eq!(harness.sent().1.calls[0].ticket.as_ref().map(|it| it.epoch), Some(Epoch(3)));
+        assert_eq!(
+            harness.take_sent().1.calls[0].ticket.as_ref().map(|it| it.epoch),
+            Some(Epoch(3))
+        );
     }
 }
 
@@ -183,7 +186,7 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
     {
         let (mut harness, first) = strong_harness();
         harness.0.tick(later, &mut harness.1);
-        let (to, second) = harness.sent();
+        let (to, second) = harness.take_sent();
         assert_eq!((to, &second.calls[0].ticket), (B, &first.calls[0].ticket));
         let RouteHarness(route, out) = &mut harness;
         for (outcome, node) in outcomes.into_iter().zip(order) {
@@ -226,11 +229,11 @@ fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
     for (answered, repeated, failed) in [(0, 2, &[][..]), (1, 1, &[0])] {
         let mut harness = RouteHarness::new();
         harness.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
-        let (to, batch) = harness.sent();
+        let (to, batch) = harness.take_sent();
         harness.0.on_replies(NOW, to, batch.id, vec![(answered, DONE)], &mut harness.1);
         harness.place(&[A, B], &[B]);
         harness.0.on_link_down(NOW, A, &mut harness.1);
-        assert_eq!(harness.sent().1.calls.len(), repeated);
+        assert_eq!(harness.take_sent().1.calls.len(), repeated);
         let errors = harness.1.replies.iter().filter(|(_, it)| it.answer.is_err());
         assert_eq!(Vec::from_iter(errors.map(|(requester, _)| *requester)), failed);
     }
@@ -241,38 +244,38 @@ fn two_replicas_never_share_the_reads_of_one_client() {
     let mut harness = RouteHarness::new();
     harness.0.epoch = Epoch(1);
     harness.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
-    let (_, batch) = harness.sent();
+    let (_, batch) = harness.take_sent();
     let later = NOW + Duration::from_secs(3);
     harness.0.tick(later, &mut harness.1);
-    assert_eq!(harness.sent().0, B);
+    assert_eq!(harness.take_sent().0, B);
     // Answers these calls from one replica. Returns the completed calls, each with whether it succeeded.
-    let mut settled = |from, indexes: &[u32]| {
+    let mut answer = |from, indexes: &[u32]| {
         let replies = indexes.iter().map(|it| (*it, DONE)).collect();
         harness.0.on_replies(later, from, batch.id, replies, &mut harness.1);
         Vec::from_iter(
             harness.1.replies.drain(..).map(|(requester, it)| (requester, it.answer.is_ok())),
         )
     };
-    assert_eq!(settled(B, &[0]), [(0, true)]);
-    assert_eq!(settled(A, &[0, 1, 2]), [(2, true)]);
-    assert_eq!(settled(B, &[1, 2]), [(1, true)]);
+    assert_eq!(answer(B, &[0]), [(0, true)]);
+    assert_eq!(answer(A, &[0, 1, 2]), [(2, true)]);
+    assert_eq!(answer(B, &[1, 2]), [(1, true)]);
 }
 
 impl RouteHarness {
     /// Submits a `SET` for each `true`, and a write that adds no data for each `false`.
-    fn submit_writes(&mut self, grows: &[bool]) {
+    fn submit_writes(&mut self, needs_space: &[bool]) {
         let mut all = Calls::default();
-        for (at, grows) in grows.iter().enumerate() {
+        for (index, needs_space) in needs_space.iter().enumerate() {
             let set = Operation::set("key", "value", Expiry::None).encode();
-            let operation = if *grows { set } else { Vec::new() };
-            all.push(1, Call { operation, kind: CallKind::Write, ticket: None, run: 0 }, at);
+            let operation = if *needs_space { set } else { Vec::new() };
+            all.push(1, Call { operation, kind: CallKind::Write, ticket: None, run: 0 }, index);
         }
         self.0.submit(NOW, all, &mut self.1);
     }
 
     /// Declines the only sent batch for lack of disk space. Returns the replica that declined it.
     fn decline_for_space(&mut self, now: Time) -> NodeId {
-        let (to, batch) = self.sent();
+        let (to, batch) = self.take_sent();
         self.0.on_declined(
             now,
             to,
@@ -311,7 +314,7 @@ fn a_delete_does_not_overtake_a_write_in_doubt() {
     harness.0.epoch = Epoch(1);
     harness.0.use_tickets(5, LEVEL_28);
     harness.submit_writes(&[true, false]);
-    harness.sent();
+    harness.take_sent();
     harness.place(&[A, B], &[B]);
     harness.0.on_link_down(NOW, A, &mut harness.1);
     harness.decline_for_space(NOW);
