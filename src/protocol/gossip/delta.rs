@@ -101,12 +101,12 @@ pub(crate) struct Outgoing {
     /// Cells that overwrote unsent cells. They are sent after `ranges`.
     replacing: BTreeSet<Dot>,
     /// The last write whose surviving cells were all added to `replacing`, so that they go into one chunk.
-    completed: Option<Stamp>,
+    queued_whole_write: Option<Stamp>,
     next_number: u32,
     /// How many more chunks may be sent before the receiver acknowledges one.
     credit: u32,
-    overrun: bool,
-    load: Option<Load>,
+    is_overrun: bool,
+    estimated_load: Option<Load>,
     /// Whether the receiver is resyncing.
     is_full_copy: bool,
 }
@@ -130,7 +130,7 @@ pub(crate) struct Incoming {
     last_chunk_at: Time,
     id: ExchangeId,
     /// The numbers of the applied chunks, each incremented by one, because `Intervals` counts from 1.
-    arrived: Intervals,
+    applied_chunks: Intervals,
     /// The total number of chunks and the sender's vector, once the last chunk has arrived.
     end: Option<(u64, Captured)>,
 }
@@ -211,9 +211,9 @@ impl Exchanges {
         let id = chunk.exchange;
         let is_same_round =
             |(from, entry): &(NodeId, Incoming)| *from == peer && entry.round == round;
-        if let Some(at) = self.incoming.iter().position(is_same_round) {
-            return if self.incoming[at].1.id == id {
-                ChunkAction::Track(at)
+        if let Some(index) = self.incoming.iter().position(is_same_round) {
+            return if self.incoming[index].1.id == id {
+                ChunkAction::Track(index)
             } else {
                 ChunkAction::Ignore
             };
@@ -266,8 +266,8 @@ impl Exchanges {
 
     /// Stops sending a delta that `peer` has declined. Returns whether there was such a delta.
     pub(crate) fn decline(&mut self, peer: NodeId, round: RoundId) -> bool {
-        let at = self.position(peer, round);
-        at.map(|at| self.outgoing.swap_remove(at)).is_some()
+        let index = self.position(peer, round);
+        index.map(|index| self.outgoing.swap_remove(index)).is_some()
     }
 
     /// Whether `chunk` belongs to an incoming exchange or answers a sent digest; see [`Exchanges::track_chunk`].
@@ -382,12 +382,12 @@ impl Outgoing {
             captured: Some(ours),
             ranges,
             replacing: BTreeSet::new(),
-            completed: None,
+            queued_whole_write: None,
             next_number: 0,
             // Only one chunk at first, because the receiver may decline the rest.
             credit: 1,
-            overrun: false,
-            load: None,
+            is_overrun: false,
+            estimated_load: None,
             is_full_copy,
         })
     }
@@ -412,7 +412,7 @@ impl Outgoing {
             let origin = new_dots.start().origin;
             let seqs = new_dots.start().seq..=new_dots.end().seq;
             self.replacing.extend(seqs.map(|seq| Dot { origin, seq }));
-            self.overrun |= self.replacing.len() > REPLACING_MAX;
+            self.is_overrun |= self.replacing.len() > REPLACING_MAX;
         }
     }
 
@@ -423,8 +423,8 @@ impl Outgoing {
     /// Whether `dot` is in one of the unsent ranges.
     fn is_in_unsent_range(&self, dot: Dot) -> bool {
         // The ranges are in the order of the dots.
-        let at = self.ranges.partition_point(|range| (range.0, range.2) < (dot.origin, dot.seq));
-        self.ranges.get(at).is_some_and(|range| range.0 == dot.origin && range.1 <= dot.seq)
+        let index = self.ranges.partition_point(|range| (range.0, range.2) < (dot.origin, dot.seq));
+        self.ranges.get(index).is_some_and(|range| range.0 == dot.origin && range.1 <= dot.seq)
     }
 
     /// Adds credit for one more chunk, or for a full window after the first chunk.
@@ -436,7 +436,7 @@ impl Outgoing {
 
     /// Whether the exchange cannot finish, because more than `REPLACING_MAX` replacements were queued.
     pub(crate) fn is_overrun(&self) -> bool {
-        self.overrun
+        self.is_overrun
     }
 
     /// Returns the next chunk of about `bytes_max` bytes, if there is credit.
@@ -444,7 +444,7 @@ impl Outgoing {
     /// The last chunk carries `captured` and ends the exchange.
     pub(crate) fn next_chunk(&mut self, store: &Store, bytes_max: usize) -> Option<Chunk> {
         self.credit = self.credit.checked_sub(1)?;
-        self.completed = None;
+        self.queued_whole_write = None;
         let (mut writes, mut expiry_writes): (Vec<Write>, Vec<Write>) = Default::default();
         let mut expiry_dots = BTreeSet::new();
         let mut bytes = 0;
@@ -467,11 +467,11 @@ impl Outgoing {
             // Include the cell that records the key's expiry. The rest of that cell's write may come later, because an
             // expired key is invisible anyway.
             if cell.content == Content::Tombstone
-                && let Some(end) = store.covering_end_marker(dot)
+                && let Some(end_marker) = store.covering_end_marker(dot)
                 && let Some((expiry_stamp, cell)) =
-                    store.cell(end).filter(|_| expiry_dots.insert(end))
+                    store.cell(end_marker).filter(|_| expiry_dots.insert(end_marker))
             {
-                bytes += append_cell(&mut expiry_writes, expiry_stamp, end, cell);
+                bytes += append_cell(&mut expiry_writes, expiry_stamp, end_marker, cell);
             }
             bytes += append_cell(&mut writes, stamp, dot, cell);
         }
@@ -487,12 +487,13 @@ impl Outgoing {
     /// Estimates the delta's total size. It may have fewer cells than the receiver lacks dots, because many cells may
     /// have been overwritten.
     pub(crate) fn estimate(&mut self, store: &Store) {
-        let lacking = self.ranges.iter().map(|(_, first, last)| (last - first).saturating_add(1));
-        let lacking = lacking.fold(0, u64::saturating_add);
-        let (all, bytes) = (store.cells() as u64, store.bytes() as u64);
-        let cells = lacking.min(all);
-        let bytes = u128::from(bytes) * u128::from(cells) / u128::from(all.max(1));
-        self.load = Some(Load { cells, bytes: u64::try_from(bytes).unwrap_or(u64::MAX) });
+        let lacking_dots =
+            self.ranges.iter().map(|(_, first, last)| (last - first).saturating_add(1));
+        let lacking_dots = lacking_dots.fold(0, u64::saturating_add);
+        let (stored_cells, bytes) = (store.cells() as u64, store.bytes() as u64);
+        let cells = lacking_dots.min(stored_cells);
+        let bytes = u128::from(bytes) * u128::from(cells) / u128::from(stored_cells.max(1));
+        self.estimated_load = Some(Load { cells, bytes: u64::try_from(bytes).unwrap_or(u64::MAX) });
     }
 
     /// Returns the dot of the next cell to send, skipping dots whose cells are no longer stored.
@@ -517,12 +518,12 @@ impl Outgoing {
                 self.replacing.remove(&dot);
                 continue;
             };
-            if self.completed == Some(stamp) {
+            if self.queued_whole_write == Some(stamp) {
                 return Some(dot);
             }
             // Other cells of the same write may have arrived separately and not be queued. Queue them too, so that the
             // surviving cells of a write arrive together.
-            self.completed = Some(stamp);
+            self.queued_whole_write = Some(stamp);
             self.replacing.extend(store.dots_of(stamp, dot));
         }
         None
@@ -575,7 +576,7 @@ impl Incoming {
             since: now,
             last_chunk_at: now,
             id,
-            arrived: Intervals::default(),
+            applied_chunks: Intervals::default(),
             end: None,
         }
     }
@@ -600,13 +601,14 @@ impl Incoming {
         now: Time,
     ) -> Option<Captured> {
         (self.last_chunk_at, self.deadline) = (now, now + PATIENCE);
-        if self.arrived.ranges().len() < GAPS_MAX {
-            self.arrived.insert(u64::from(number) + 1);
+        if self.applied_chunks.ranges().len() < GAPS_MAX {
+            self.applied_chunks.insert(u64::from(number) + 1);
         }
         if let Some(captured) = captured {
             self.end = Some((u64::from(number) + 1, captured));
         }
-        let complete = self.end.as_ref().is_some_and(|(count, _)| self.arrived.dense() >= *count);
+        let complete =
+            self.end.as_ref().is_some_and(|(count, _)| self.applied_chunks.dense() >= *count);
         if complete { self.end.take().map(|(_, captured)| captured) } else { None }
     }
 }
@@ -673,9 +675,10 @@ mod tests {
         let (round, id) = (RoundId(1), ExchangeId(1));
         let ours = Captured { vector: ours, lamport: Lamport(9), horizon: None };
         let new = Outgoing::new(round, id, ours, &VersionVector::default(), Time::START);
-        let end = merge(&mut store, 2, role::end_marker_field(WallTime(5)), Content::Tombstone);
+        let end_marker =
+            merge(&mut store, 2, role::end_marker_field(WallTime(5)), Content::Tombstone);
         let chunk = new.unwrap().next_chunk(&store, 1).unwrap();
-        assert_eq!(chunk.writes.iter().map(Write::dot).collect::<Vec<_>>(), [end, old]);
+        assert_eq!(chunk.writes.iter().map(Write::dot).collect::<Vec<_>>(), [end_marker, old]);
         let deleted = |write: &Write| write.cells[0].content == Content::Tombstone;
         assert!(chunk.writes.iter().all(deleted));
     }

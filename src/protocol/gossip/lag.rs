@@ -20,7 +20,7 @@ use crate::protocol::state::Replicated;
 
 /// The number of missing dots from which a node is far behind. Fewer cells arrive within a round trip, unless they are
 /// large.
-const FAR_DOTS: u64 = 1_000;
+const FAR_BEHIND_DOTS: u64 = 1_000;
 
 /// A small replica is far from its target once it lacks more than one dot for this many that it holds, even if that is
 /// fewer than `FAR_BEHIND_DOTS`.
@@ -42,12 +42,12 @@ pub(crate) struct Lag {
     catch_ups: BTreeMap<NodeId, CatchUp>,
     /// The targets of catch-ups that are not reached yet. Unlike `catch_ups`, they outlast a stall and a lost link, so
     /// that the node still knows that its copy is incomplete.
-    unreached: BTreeMap<NodeId, VersionVector>,
+    unreached_targets: BTreeMap<NodeId, VersionVector>,
 }
 
 #[derive(Debug)]
 struct CatchUp {
-    is_far: bool,
+    is_far_behind: bool,
     /// When the catch-up began, or when a multi-chunk delta was last in flight.
     active_at: Option<Time>,
 }
@@ -58,11 +58,11 @@ impl Lag {
     pub(crate) fn observe(&mut self, peer: NodeId, theirs: &VersionVector, ours: &VersionVector) {
         self.targets.entry(peer).or_insert_with(|| {
             let target = theirs.without(ours);
-            self.unreached.remove(&peer);
+            self.unreached_targets.remove(&peer);
             if self.returning_until.is_some() && target.dots() > ours.without(theirs).dots() {
-                self.unreached.insert(peer, target.clone());
-                let is_far = target.dots() >= FAR_DOTS;
-                self.catch_ups.insert(peer, CatchUp { is_far, active_at: None });
+                self.unreached_targets.insert(peer, target.clone());
+                let is_far_behind = target.dots() >= FAR_BEHIND_DOTS;
+                self.catch_ups.insert(peer, CatchUp { is_far_behind, active_at: None });
             }
             target
         });
@@ -82,10 +82,10 @@ impl Lag {
         is_receiving: impl Fn() -> bool,
     ) {
         self.returning_until.take_if(|until| *until <= now);
-        self.unreached.retain(|_, target| !ours.covers(target));
+        self.unreached_targets.retain(|_, target| !ours.covers(target));
         self.catch_ups.retain(|peer, catch_up| {
             if is_receiving() {
-                *catch_up = CatchUp { is_far: true, active_at: Some(now) };
+                *catch_up = CatchUp { is_far_behind: true, active_at: Some(now) };
             }
             now.since(*catch_up.active_at.get_or_insert(now)) < STALL_MAX
                 && self.targets.get(peer).is_some_and(|target| !ours.covers(target))
@@ -94,15 +94,17 @@ impl Lag {
 
     /// Whether this node has returned and still lacks much of a linked peer's target.
     pub(crate) fn is_far_behind(&self) -> bool {
-        self.catch_ups.values().any(|catch_up| catch_up.is_far)
+        self.catch_ups.values().any(|catch_up| catch_up.is_far_behind)
     }
 
     /// Returns the peers, linked or not, that were ahead when this node returned and whose targets are still far from
     /// reached.
     fn far_ahead(&self, ours: &VersionVector) -> impl Iterator<Item = NodeId> {
-        let threshold = FAR_DOTS.min(ours.dots() / HELD_PER_MISSING + 1);
-        let ahead =
-            self.unreached.iter().filter(move |(_, it)| it.without(ours).dots() >= threshold);
+        let threshold = FAR_BEHIND_DOTS.min(ours.dots() / HELD_PER_MISSING + 1);
+        let ahead = self
+            .unreached_targets
+            .iter()
+            .filter(move |(_, it)| it.without(ours).dots() >= threshold);
         ahead.map(|(peer, _)| *peer)
     }
 
@@ -146,7 +148,7 @@ mod tests {
     }
 
     /// Returns the lag of a node that holds `ours` and has just returned to a peer that holds `theirs`.
-    fn returned(theirs: &VersionVector, ours: &VersionVector) -> Lag {
+    fn lag_after_return(theirs: &VersionVector, ours: &VersionVector) -> Lag {
         let mut lag = Lag::default();
         lag.reconnect(Time::START);
         lag.observe(PEER, theirs, ours);
@@ -156,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_node_is_behind_until_it_has_the_first_target_and_not_again_under_load() {
-        let mut lag = returned(&dots(1, 5_000), &dots(1, 1));
+        let mut lag = lag_after_return(&dots(1, 5_000), &dots(1, 1));
         let later = Time::START + 10 * STALL_MAX;
         lag.observe(PEER, &dots(1, 900_000), &dots(1, 4_999));
         lag.advance(later, &dots(1, 4_999), || true);
@@ -169,7 +171,8 @@ mod tests {
 
     #[test]
     fn a_lost_or_silent_peer_ends_the_catch_up() {
-        let [mut lost, mut silent] = [(); 2].map(|()| returned(&dots(1, 5_000), &dots(1, 1)));
+        let [mut lost, mut silent] =
+            [(); 2].map(|()| lag_after_return(&dots(1, 5_000), &dots(1, 1)));
         lost.forget(PEER);
         silent.advance(Time::START + STALL_MAX, &dots(1, 1), || false);
         assert!(!lost.is_far_behind() && !silent.is_far_behind());
@@ -181,7 +184,7 @@ mod tests {
 
     #[test]
     fn few_writes_count_only_if_they_are_large() {
-        let mut lag = returned(&dots(1, 50), &dots(1, 1));
+        let mut lag = lag_after_return(&dots(1, 50), &dots(1, 1));
         assert!(!lag.is_far_behind());
         lag.advance(Time::START, &dots(1, 2), || true);
         assert!(lag.is_far_behind());
@@ -190,7 +193,7 @@ mod tests {
     #[test]
     fn one_side_of_a_healed_partition_keeps_serving() {
         let (more, less) = (dots(1, 9_000), dots(2, 5_000));
-        assert!(returned(&more, &less).is_far_behind());
-        assert!(!returned(&less, &more).is_far_behind());
+        assert!(lag_after_return(&more, &less).is_far_behind());
+        assert!(!lag_after_return(&less, &more).is_far_behind());
     }
 }

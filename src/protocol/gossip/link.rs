@@ -62,7 +62,7 @@ impl Gossip {
         // A peer aborts its deltas when it folds.
         let has_folded = link.floor != handshake.digest.0.floor();
         (link.floor, link.is_stale) = (handshake.digest.0.floor(), false);
-        let before = (link.accepts_writes, link.sends_writes);
+        let was_open = (link.accepts_writes, link.sends_writes);
         let has_resumed_sending =
             std::mem::replace(&mut link.withholds, !handshake.shares_writes())
                 && handshake.shares_writes();
@@ -79,8 +79,8 @@ impl Gossip {
         }
         let must_send_clearance =
             link.sent_clearance != Some((origin, clearance, awaits_full_copy));
-        let has_changed = before != (accepts_writes, sends_writes);
-        if accepts_writes && !before.0 && state.store().tombstones() > 0 {
+        let has_changed = was_open != (accepts_writes, sends_writes);
+        if accepts_writes && !was_open.0 && state.store().tombstones() > 0 {
             link.held.clone_from(&handshake.digest.0);
         }
         if has_changed || has_folded {
@@ -289,14 +289,14 @@ impl Gossip {
     /// were asked longest ago come first.
     pub(crate) fn uncleared(&self, state: &Replicated, now: Time) -> Vec<NodeId> {
         let interval = state.config().interval;
-        let due = |peer: &NodeId| {
+        let is_due = |peer: &NodeId| {
             self.peers.live(*peer).is_some_and(|link| {
                 let backoff = interval * (1 << link.handshake_requests.min(BACKOFF_DOUBLINGS_MAX));
                 !(link.accepts_writes && link.sends_writes)
                     && link.handshake_requested_at.is_none_or(|at| now.since(at) >= backoff)
             })
         };
-        let mut peers: Vec<_> = self.peers.ids().filter(due).collect();
+        let mut peers: Vec<_> = self.peers.ids().filter(is_due).collect();
         peers.sort_by_key(|peer| {
             self.peers.live(*peer).and_then(|link| link.handshake_requested_at)
         });
@@ -326,7 +326,7 @@ mod tests {
 
     const PEER: NodeId = NodeId(2);
 
-    fn linked() -> (Replicated, Gossip) {
+    fn linked_node() -> (Replicated, Gossip) {
         let config = Config { roster: false, ..Config::new(NodeId(1), Origin(1), 1) };
         let (state, mut gossip) = (Replicated::empty(config), Gossip::default());
         assert_eq!(gossip.link_up(&state, Time::START, PEER, Duration::ZERO), Some(true));
@@ -335,7 +335,7 @@ mod tests {
 
     #[test]
     fn a_quarantine_lasts_until_the_link_is_down() {
-        let ((mut state, mut gossip), mut output) = (linked(), Output::default());
+        let ((mut state, mut gossip), mut output) = (linked_node(), Output::default());
         gossip.quarantine(&mut state, PEER, ProtocolViolation::Malformed, &mut output);
         assert_eq!(gossip.link_up(&state, Time::START, PEER, Duration::ZERO), None);
         assert!(!gossip.is_linked(&state, PEER));

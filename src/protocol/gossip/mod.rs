@@ -57,7 +57,7 @@ pub(crate) struct Gossip {
     /// The peer whose full copy this node is fetching. Closing the link cancels the fetch.
     source: Option<NodeId>,
     pub(crate) questions: queries::DotQueries,
-    sync: Option<source::SyncMonitor>,
+    sync_monitor: Option<source::SyncMonitor>,
     repair: Repair,
     lag: Lag,
     overlay: Overlay,
@@ -83,7 +83,7 @@ impl Gossip {
             delta_deadline,
             self.pushes.deadline(),
             self.next_round,
-            self.sync.as_ref().map(|it| it.review_at),
+            self.sync_monitor.as_ref().map(|it| it.review_at),
         ]
         .into_iter()
         .flatten()
@@ -103,7 +103,7 @@ impl Gossip {
     /// Relays the writes whose relay window has closed, and withdraws queued pushes whose values were overwritten.
     pub(crate) fn wake_pushes(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         self.pushes.wake(now, state.sender(), output);
-        self.pushes.review(state, now);
+        self.pushes.withdraw_overwritten(state, now);
     }
 
     /// Returns the numbers of outgoing and incoming deltas.

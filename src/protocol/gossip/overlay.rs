@@ -80,40 +80,43 @@ impl Overlay {
 
     /// Whether two nodes gossip with each other while all nodes are up. A node outside the graph gossips with everyone.
     pub(crate) fn has_edge(&self, one: NodeId, other: NodeId) -> bool {
-        let Some((graph, one)) = self.graph.as_ref().zip(self.number(one)) else { return true };
-        self.number(other).is_none_or(|other| graph.neighbours(one).contains(&other))
+        let Some((graph, one)) = self.graph.as_ref().zip(self.graph_index(one)) else {
+            return true;
+        };
+        self.graph_index(other).is_none_or(|other| graph.neighbours(one).contains(&other))
     }
 
-    fn number(&self, node: NodeId) -> Option<usize> {
+    fn graph_index(&self, node: NodeId) -> Option<usize> {
         self.ids.iter().position(|id| *id == node)
     }
 
     /// Returns the next multiple of `interval`, if rounds are classic.
-    pub(super) fn next_step(&self, now: Time, interval: Duration) -> Option<Time> {
+    pub(super) fn next_classic_round(&self, now: Time, interval: Duration) -> Option<Time> {
         let step = (interval.as_nanos() as u64).max(1);
         self.is_classic.then(|| Time::from_nanos((now.as_nanos() / step + 1) * step))
     }
 
     /// Whether pushes take their usual routes, with neither a graph nor rumors.
-    pub(super) fn is_plain(&self) -> bool {
+    pub(super) fn is_default_mesh(&self) -> bool {
         self.graph.is_none() && self.rumor.is_none()
     }
 
     /// Returns the live neighbours of `me`, bridging over dead ones, as one group of recipients (a `Leg`). The list is
     /// empty if there are none. Returns `None` if the default routing applies.
-    pub(super) fn legs(&self, me: NodeId, peers: &Peers) -> Option<Vec<Leg>> {
-        let (graph, me) = (self.graph.as_ref()?, self.number(me)?);
-        let (mut seen, mut open, mut found) = (BTreeSet::from([me]), vec![me], Vec::new());
-        while let Some(node) = open.pop() {
+    pub(super) fn push_targets(&self, me: NodeId, peers: &Peers) -> Option<Vec<Leg>> {
+        let (graph, me) = (self.graph.as_ref()?, self.graph_index(me)?);
+        let (mut seen, mut to_visit, mut live_neighbours) =
+            (BTreeSet::from([me]), vec![me], Vec::new());
+        while let Some(node) = to_visit.pop() {
             for next in graph.neighbours(node).iter().filter(|next| seen.insert(**next)) {
                 let is_live = |id: &&NodeId| peers.live(**id).is_some_and(|peer| peer.sends_writes);
                 match self.ids.get(*next).filter(is_live) {
-                    Some(id) => found.push(*id),
-                    None => open.push(*next),
+                    Some(id) => live_neighbours.push(*id),
+                    None => to_visit.push(*next),
                 }
             }
         }
-        Some(Leg::direct(found, false))
+        Some(Leg::direct(live_neighbours, false))
     }
 }
 
@@ -174,12 +177,13 @@ impl Gossip {
     ) -> ReceivedWrites {
         let overlay = &self.overlay;
         // A write that came by a round is not spread as a rumor.
-        let is_rumor_over = overlay.rumor.is_some() && carrier == Carrier::Round;
+        let is_rumor_from_round = overlay.rumor.is_some() && carrier == Carrier::Round;
         let is_eager = match carrier {
             Carrier::Push => self.pushes_upkeep(state.config()),
             Carrier::Round => state.config().eager,
         };
-        let forwards = may_forward && is_eager && !overlay.is_plain() && !is_rumor_over;
+        let forwards =
+            may_forward && is_eager && !overlay.is_default_mesh() && !is_rumor_from_round;
         let stamps =
             writes.iter().take_while(|_| overlay.keeps_arrivals).map(|it| it.stamp).collect();
         let to_forward = if forwards { writes.to_vec() } else { Vec::new() };
@@ -195,13 +199,14 @@ impl Gossip {
         output: &mut Output,
     ) {
         let ReceivedWrites { from, carrier, stamps, to_forward } = incoming;
-        let new = stamps.into_iter().zip(merged).filter(|(_, merge)| **merge != Merge::Known);
-        let new = new.take(ARRIVALS_MAX - self.arrivals.len());
-        self.arrivals.extend(new.map(|(stamp, _)| Arrival { stamp, from, carrier }));
+        let first_arrivals =
+            stamps.into_iter().zip(merged).filter(|(_, merge)| **merge != Merge::Known);
+        let first_arrivals = first_arrivals.take(ARRIVALS_MAX - self.arrivals.len());
+        self.arrivals.extend(first_arrivals.map(|(stamp, _)| Arrival { stamp, from, carrier }));
         if to_forward.is_empty() {
             return;
         }
-        let others: Arc<[_]> = self
+        let forward_to: Arc<[_]> = self
             .neighbours(state)
             .unwrap_or_default()
             .iter()
@@ -212,8 +217,8 @@ impl Gossip {
         // tombstone elsewhere.
         for (write, merge) in to_forward.into_iter().zip(merged) {
             match (self.overlay.rumor, merge) {
-                (None, Merge::Applied) if !others.is_empty() => {
-                    self.push_to(state, &others, &write, output)
+                (None, Merge::Applied) if !forward_to.is_empty() => {
+                    self.push_to(state, &forward_to, &write, output)
                 }
                 // A new rumor continues as two copies, this node's and the sender's.
                 (Some(_), Merge::Applied) => {
@@ -221,7 +226,7 @@ impl Gossip {
                 }
                 // A known rumor continues with probability 1 − 1/K.
                 (Some(k), Merge::Known)
-                    if state.rng().u8(..k.max(1)) > 0 && is_latest(state, &write) =>
+                    if state.rng().u8(..k.max(1)) > 0 && is_latest_write(state, &write) =>
                 {
                     self.send_rumor(state, &write, output);
                 }
@@ -252,7 +257,7 @@ impl Gossip {
 
 /// Whether `write` is still the latest write to each of its keys. Meaningful for writes that replace whole keys, such
 /// as `SET`.
-fn is_latest(state: &Replicated, write: &Write) -> bool {
+fn is_latest_write(state: &Replicated, write: &Write) -> bool {
     let stamp = |key| state.store().reader().stamp(key).map(|(stamp, _)| stamp);
     write.cells.iter().all(|cell| stamp(&cell.key) == Some(write.stamp))
 }

@@ -113,12 +113,12 @@ pub(crate) struct Leg {
 
 impl Peer {
     /// Creates a peer's state. A link that `is_cleared` is open both ways without a handshake.
-    fn new(round_trip: Duration, cleared: bool) -> Self {
+    fn new(round_trip: Duration, is_cleared: bool) -> Self {
         Self {
             has_had_round: false,
             round_trip,
-            accepts_writes: cleared,
-            sends_writes: cleared,
+            accepts_writes: is_cleared,
+            sends_writes: is_cleared,
             knows_as: None,
             awaits_full_copy: false,
             withholds: false,
@@ -152,17 +152,17 @@ impl Peers {
 
     /// Adds a peer, or records its latest round trip. Returns whether the peer is new. A new link that `is_cleared` is
     /// open both ways without a handshake.
-    pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, cleared: bool) -> bool {
+    pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, is_cleared: bool) -> bool {
         *self.round_trips.entry(round_trip).or_default() += 1;
         if let Some(link) = self.live_mut(peer) {
             let former = std::mem::replace(&mut link.round_trip, round_trip);
             self.remove_round_trip(former);
             return false;
         }
-        if let Err(at) = self.ids.binary_search(&peer) {
-            Arc::make_mut(&mut self.ids).insert(at, peer);
+        if let Err(index) = self.ids.binary_search(&peer) {
+            Arc::make_mut(&mut self.ids).insert(index, peer);
         }
-        self.links.insert(peer, Some(Peer::new(round_trip, cleared)));
+        self.links.insert(peer, Some(Peer::new(round_trip, is_cleared)));
         true
     }
 
@@ -206,7 +206,7 @@ impl Peers {
         self.links.values_mut().flatten().chain(&mut self.assumed)
     }
 
-    fn all(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+    fn live_peers(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
         let mut links = self.links.iter().peekable();
         self.ids.iter().filter_map(move |id| {
             let link = links.next_if(|it| it.0 == id).map_or(&self.assumed, |it| it.1);
@@ -216,7 +216,7 @@ impl Peers {
 
     /// Returns the live peers to which this node sends writes.
     pub(crate) fn receivers(&self) -> impl Iterator<Item = NodeId> {
-        self.all().filter(|(_, peer)| peer.sends_writes).map(|(id, _)| id)
+        self.live_peers().filter(|(_, peer)| peer.sends_writes).map(|(id, _)| id)
     }
 
     fn is_receiver(&self, peer: NodeId) -> bool {
@@ -254,7 +254,7 @@ impl Peers {
 
     /// Returns the live peers, in id order.
     pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
-        self.all().map(|(id, _)| id)
+        self.live_peers().map(|(id, _)| id)
     }
 
     /// Records that a round with `peer` has begun.
@@ -312,7 +312,7 @@ impl Peers {
         }
         let mut nodes: Vec<_> = receivers.into_iter().chain([me]).collect();
         nodes.sort_unstable();
-        Self::spans(me, &nodes, fanout)
+        Self::legs_via_hubs(me, &nodes, fanout)
     }
 
     /// Returns the messages with which `me` relays a push to `span`.
@@ -320,7 +320,11 @@ impl Peers {
         let from = self.ids[self.ids.partition_point(|id| *id < span.first)..].iter().copied();
         let within = from.take_while(|id| span.contains(*id));
         let rest: Vec<_> = within.filter(|id| *id != me && self.is_receiver(*id)).collect();
-        if rest.len() <= fanout { Leg::direct(rest, true) } else { Self::spans(me, &rest, fanout) }
+        if rest.len() <= fanout {
+            Leg::direct(rest, true)
+        } else {
+            Self::legs_via_hubs(me, &rest, fanout)
+        }
     }
 
     /// Returns the number of hubs for a write, when `nodes` exceeds the fan-out: about √`nodes`, at least 2, but no
@@ -331,16 +335,16 @@ impl Peers {
 
     /// Cuts sorted ids into spans, and returns one message per hub. If `me` is a hub, the result includes the messages
     /// to its own span.
-    fn spans(me: NodeId, nodes: &[NodeId], fanout: usize) -> Vec<Leg> {
-        let spans = Self::hubs(nodes.len(), fanout);
+    fn legs_via_hubs(me: NodeId, nodes: &[NodeId], fanout: usize) -> Vec<Leg> {
+        let span_count = Self::hubs(nodes.len(), fanout);
         let mut legs = Vec::new();
-        for span in nodes.chunks(nodes.len().div_ceil(spans)) {
+        for span in nodes.chunks(nodes.len().div_ceil(span_count)) {
             let (hub, rest) = (span[0], &span[1..]);
             if hub == me {
                 legs.extend(if rest.len() <= fanout {
                     Leg::direct(rest.to_vec(), true)
                 } else {
-                    Self::spans(me, rest, fanout)
+                    Self::legs_via_hubs(me, rest, fanout)
                 });
             } else {
                 let relay = rest.last().map(|last| Span { first: rest[0], last: *last });
@@ -377,7 +381,7 @@ mod tests {
     }
 
     /// Returns the nodes that a push from `me` reaches, with duplicates, and the number of messages.
-    fn reach(me: u128, count: u128, fanout: usize) -> (Vec<NodeId>, usize) {
+    fn simulate_push(me: u128, count: u128, fanout: usize) -> (Vec<NodeId>, usize) {
         let mut reached = Vec::new();
         let mut messages = 0;
         let mut legs = peers(me, count).legs(NodeId(me), fanout);
@@ -400,7 +404,7 @@ mod tests {
             [(2, 16), (17, 16), (25, 16), (100, 16), (1_000, 16), (40, 2), (9, 1)]
         {
             for me in [1, 2, count / 2, count] {
-                let (reached, _) = reach(me, count, fanout);
+                let (reached, _) = simulate_push(me, count, fanout);
                 let distinct: BTreeSet<_> = reached.iter().filter(|id| id.0 != me).collect();
                 assert_eq!(distinct.len() as u128, count - 1, "{count} nodes, fan-out {fanout}");
                 assert!(reached.len() as u128 <= count + 1, "at most 2 pushes are redundant");
@@ -409,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_sends_to_no_more_than_the_fan_out() {
+    fn a_writer_sends_to_no_more_than_twice_the_fan_out() {
         for count in [17, 25, 100, 1_000] {
             for me in [1, count / 2, count] {
                 let legs = peers(me, count).legs(NodeId(me), 16);

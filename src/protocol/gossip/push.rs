@@ -46,8 +46,8 @@ const HELD_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// How often queued pushes are checked for overwritten values, and the minimum time for which checks continue after a
 /// large push. The minimum is needed because the caller may encode and queue that push later, on another thread.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
-const REVIEW_TIME_MIN: Duration = Duration::from_millis(500);
+const WITHDRAWAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const WITHDRAWAL_CHECK_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// The routing of this node's pushes, and the writes that wait to be pushed or relayed.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ pub(crate) struct Pushes {
     /// The writes that this node relays as a hub when the relay window closes, at `relay_deadline`.
     relay_batch: Vec<(Leg, Write)>,
     relay_batch_bytes: usize,
-    deadline: Option<Time>,
+    relay_deadline: Option<Time>,
     /// Pushes that are held back because they followed the previous ones too soon.
     held: Vec<Send>,
     /// Until when pushes are held back.
@@ -66,7 +66,7 @@ pub(crate) struct Pushes {
     /// When queued pushes are checked next, and when the last large push was sent.
     review: Option<(Time, Time)>,
     /// Whether internal writes are pushed even without [`Config::eager`], which then concerns only clients' writes.
-    always_pushes_upkeep: bool,
+    always_pushes_internal_writes: bool,
 }
 
 impl Pushes {
@@ -81,11 +81,11 @@ impl Pushes {
     }
 
     /// Withdraws overwritten pushes if a check is due, and schedules another check while pushes may still be queued.
-    pub(crate) fn review(&mut self, state: &mut Replicated, now: Time) {
+    pub(crate) fn withdraw_overwritten(&mut self, state: &mut Replicated, now: Time) {
         if let Some((_, pushed)) = self.review.take_if(|(at, _)| *at <= now)
-            && (state.withdraw_pushes() || now.since(pushed) < REVIEW_TIME_MIN)
+            && (state.withdraw_pushes() || now.since(pushed) < WITHDRAWAL_CHECK_TIME_MIN)
         {
-            self.review = Some((now + REVIEW_INTERVAL, pushed));
+            self.review = Some((now + WITHDRAWAL_CHECK_INTERVAL, pushed));
         }
     }
 
@@ -118,7 +118,7 @@ impl Pushes {
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
         }
         if bytes >= VALUE_BYTES_MIN && output.send.iter().any(pushes_large_value) {
-            self.review.get_or_insert((now + REVIEW_INTERVAL, now)).1 = now;
+            self.review.get_or_insert((now + WITHDRAWAL_CHECK_INTERVAL, now)).1 = now;
         }
     }
 
@@ -137,21 +137,21 @@ impl Pushes {
         }
         self.relay_batch_bytes += write.bytes();
         self.relay_batch.push((leg.clone(), write.clone()));
-        self.deadline.get_or_insert(now + window);
+        self.relay_deadline.get_or_insert(now + window);
         if self.relay_batch_bytes > RELAY_BATCH_BYTES_MAX {
-            self.flush(sender, out);
+            self.flush_relay_batch(sender, out);
         }
     }
 
     /// Sends the relay batch, if its window has closed.
     pub(crate) fn wake(&mut self, now: Time, sender: Sender, output: &mut Output) {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
-            self.flush(sender, output);
+            self.flush_relay_batch(sender, output);
         }
     }
 
-    fn flush(&mut self, sender: Sender, output: &mut Output) {
-        self.deadline = None;
+    fn flush_relay_batch(&mut self, sender: Sender, output: &mut Output) {
+        self.relay_deadline = None;
         self.relay_batch_bytes = 0;
         for (leg, write) in self.relay_batch.drain(..) {
             sender.push(&leg.to, leg.relay, write, output);
@@ -182,12 +182,12 @@ impl Gossip {
 
     /// Makes this node push its internal writes even if `Config::eager` is off.
     pub(crate) fn always_push_upkeep(&mut self) {
-        self.pushes.always_pushes_upkeep = true;
+        self.pushes.always_pushes_internal_writes = true;
     }
 
     /// Whether internal writes, such as those of the log and the roster, are pushed.
     pub(crate) fn pushes_upkeep(&self, config: &Config) -> bool {
-        config.eager || self.pushes.always_pushes_upkeep
+        config.eager || self.pushes.always_pushes_internal_writes
     }
 
     /// Queues a new write of this node for all peers. A lost push is not retransmitted.
@@ -281,7 +281,7 @@ impl Gossip {
     #[inline]
     fn bytes_to_stripe(&self, write: &Write) -> Option<usize> {
         let largest = write.cells.iter().filter_map(|it| Some(it.content.value()?.len())).max();
-        largest.filter(|bytes| *bytes >= STRIPED_BYTES_MIN && self.overlay.is_plain())
+        largest.filter(|bytes| *bytes >= STRIPED_BYTES_MIN && self.overlay.is_default_mesh())
     }
 }
 
@@ -312,22 +312,22 @@ mod tests {
     }
 
     /// Adds a set member. Returns the messages that are sent at once, and when the held-back ones are due.
-    fn add(shard: &mut Shard, at: Time, name: &str) -> (Vec<Send>, Option<Time>) {
+    fn add(shard: &mut Shard, time: Time, name: &str) -> (Vec<Send>, Option<Time>) {
         let mut output = Output::default();
         let operation = Operation::Sets(Sets::Add("s".into(), vec![name.as_bytes().into()]));
         let moment = Moment { wall: WallTime(1_000), dice: 0 };
         let request = Request::Operate { operation: &operation, moment };
-        shard.handle(at, Input::Request(Token::default(), request), &mut output);
+        shard.handle(time, Input::Request(Token::default(), request), &mut output);
         output.comes_back = true;
         // `speaks_at` is when the held-back pushes are due.
-        shard.finish(at, &mut output);
+        shard.finish(time, &mut output);
         (output.send, shard.speaks_at())
     }
 
     #[test]
     fn a_write_waits_only_while_pushes_leave_at_their_highest_rate() {
         let mut shard = shard(1);
-        let mut add = |at, name: &str| {
+        let mut add = |time, name: &str| {
             let (sent, pushes_due_at) = add(&mut shard, at, name);
             (sent.len(), pushes_due_at)
         };

@@ -63,7 +63,7 @@ impl DotQueries {
         output: &mut Output,
     ) {
         let lacking = dot.filter(|dot| !state.holds(*dot));
-        answer(state, peer, round, lacking.is_none(), output);
+        send_answer(state, peer, round, lacking.is_none(), output);
         if let Some(dot) = lacking {
             push_bounded(&mut self.denied, (peer, round, dot, state.now()));
         }
@@ -74,7 +74,7 @@ impl DotQueries {
         self.denied.retain(|&(peer, round, dot, since)| {
             let (is_open, holds) = (state.now().since(since) < QUERY_LIFETIME, state.holds(dot));
             if is_open && holds {
-                answer(state, peer, round, true, output);
+                send_answer(state, peer, round, true, output);
             }
             is_open && !holds
         });
@@ -108,7 +108,7 @@ fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
     queue.push_back(item);
 }
 
-fn answer(state: &Replicated, peer: NodeId, round: RoundId, covers: bool, output: &mut Output) {
+fn send_answer(state: &Replicated, peer: NodeId, round: RoundId, holds: bool, output: &mut Output) {
     let (hash, fingerprint) = state.summary();
     state.sender().send(
         peer,

@@ -36,15 +36,15 @@ use crate::protocol::wire::event::Event;
 use crate::protocol::wire::message::{Interest, Message, RoundId};
 
 /// The minimum time between two repairs, because each one transfers all data.
-const PAUSE: Duration = Duration::from_secs(10);
+const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// The repair in progress, and the differences that were found.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
     /// The peer and round whose delta is being compared.
     round: Option<(NodeId, RoundId)>,
-    last: Option<Time>,
-    repaired: usize,
+    damage_reported_at: Option<Time>,
+    repaired_cells: usize,
     /// In strong mode, the voters whose cells differ from this node's.
     differing: BTreeSet<NodeId>,
 }
@@ -86,7 +86,7 @@ impl Gossip {
                     continue;
                 }
                 if state.store_mut().repair(write.stamp, dot.seq, cell) {
-                    self.repair.repaired += 1;
+                    self.repair.repaired_cells += 1;
                     state.touch(&cell.key);
                     if state.keeps_records() {
                         output.append.repaired(write.stamp, dot.seq, cell);
@@ -109,11 +109,11 @@ impl Gossip {
     ) {
         if self.repair.round.take_if(|current| *current == (peer, round)).is_some() {
             state.store_mut().recompute_fingerprint();
-            output.events.push(Event::Repaired { peer, cells: self.repair.repaired });
+            output.events.push(Event::Repaired { peer, cells: self.repair.repaired_cells });
         }
     }
 
-    /// Counts and reports damage, at most once per `PAUSE`. Returns whether it was reported.
+    /// Counts and reports damage, at most once per `REPAIR_INTERVAL_MIN`. Returns whether it was reported.
     pub(crate) fn report_damage(
         &mut self,
         state: &mut Replicated,
@@ -122,9 +122,9 @@ impl Gossip {
         hash: DigestHash,
         output: &mut Output,
     ) -> bool {
-        let is_new = self.repair.last.is_none_or(|last| now.since(last) >= PAUSE);
+        let is_new = self.repair.last.is_none_or(|last| now.since(last) >= REPAIR_INTERVAL_MIN);
         if is_new {
-            self.repair.last = Some(now);
+            self.repair.damage_reported_at = Some(now);
             state.counters_mut().damage += 1;
             output.events.push(Event::Damage { peer, hash });
         }
@@ -139,7 +139,7 @@ impl Gossip {
         output: &mut Output,
     ) {
         let round = self.request_all(state, peer, output);
-        (self.repair.round, self.repair.repaired) = (Some((peer, round)), 0);
+        (self.repair.round, self.repair.repaired_cells) = (Some((peer, round)), 0);
     }
 
     /// Requests all of a peer's cells, by opening a round with an empty digest.
@@ -214,7 +214,7 @@ mod tests {
             let write = Write::new(stamp, seq, [CellWrite::whole_key(&*seq.to_string(), content)]);
             gossip.compare(&mut state, peer, round, &[write], &mut output);
         }
-        assert_eq!((gossip.repair.repaired, state.store().keys_live()), (20, 20));
+        assert_eq!((gossip.repair.repaired_cells, state.store().keys_live()), (20, 20));
         let longest = output.append.pieces().map(<[u8]>::len).max().unwrap();
         assert!(longest < 3 << 20, "{longest} bytes");
     }

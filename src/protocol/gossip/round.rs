@@ -105,8 +105,8 @@ impl Gossip {
             return;
         }
         let round = RoundId(state.rng().u64(..));
-        let short = state.vector().ranges() <= INLINE_RANGES_MAX;
-        let digest = short.then(|| self.prepare_digest(state, peer, round));
+        let is_short = state.vector().ranges() <= INLINE_RANGES_MAX;
+        let digest = is_short.then(|| self.prepare_digest(state, peer, round));
         let take = strategy.takes() && self.may_request(state, peer, now);
         let interest = Interest { take, give: strategy.gives() };
         let (hash, fingerprint) = state.summary();
@@ -231,8 +231,8 @@ impl Gossip {
             self.record_lag(state, now, peer, state.vector().without(&theirs).dots());
         }
         // If the peer offers writes that we lack, it needs our digest to select them.
-        let lacks = !state.vector().covers(&theirs) && self.may_request(state, peer, now);
-        let sends_digest = interest.give && lacks;
+        let needs_writes = !state.vector().covers(&theirs) && self.may_request(state, peer, now);
+        let sends_digest = interest.give && needs_writes;
         if interest.take && self.send_delta(state, now, peer_round, &theirs, sends_digest, output) {
             return;
         }
@@ -272,14 +272,14 @@ impl Gossip {
         let Some(chunk) = exchange.next_chunk(state.store(), state.config().delta_bytes_max) else {
             return false;
         };
-        let last = chunk.captured.is_some();
-        if !last && !self.exchanges.has_room(peer, now) {
+        let is_last = chunk.captured.is_some();
+        if !is_last && !self.exchanges.has_room(peer, now) {
             return false;
         }
         let digest = sends_digest.then(|| self.prepare_digest(state, peer, round));
         let message = Message::Delta { round, chunk, digest };
         state.sender().send(peer, Lane::Exchange { round, last }, message, output);
-        if !last {
+        if !is_last {
             self.exchanges.outgoing.push((peer, exchange));
             self.send_chunks(state, peer, round, output);
         }
@@ -295,22 +295,22 @@ impl Gossip {
         output: &mut Output,
     ) {
         let sender = state.sender();
-        let Some(at) = self.exchanges.position(peer, round) else { return };
+        let Some(index) = self.exchanges.position(peer, round) else { return };
         loop {
-            let (_, exchange) = &mut self.exchanges.outgoing[at];
+            let (_, exchange) = &mut self.exchanges.outgoing[index];
             if exchange.is_overrun() {
-                self.exchanges.outgoing.swap_remove(at);
+                self.exchanges.outgoing.swap_remove(index);
                 state.counters_mut().deltas_given_up += 1;
                 output.events.push(Event::GivenUp { peer, round });
                 return;
             }
             let bytes_max = state.config().delta_bytes_max;
             let Some(chunk) = exchange.next_chunk(state.store(), bytes_max) else { return };
-            let last = chunk.captured.is_some();
+            let is_last = chunk.captured.is_some();
             let message = Message::Delta { round, chunk, digest: None };
             sender.send(peer, Lane::Exchange { round, last }, message, output);
-            if last {
-                self.exchanges.outgoing.swap_remove(at);
+            if is_last {
+                self.exchanges.outgoing.swap_remove(index);
                 return;
             }
         }
@@ -339,8 +339,8 @@ impl Gossip {
         round: RoundId,
         output: &mut Output,
     ) {
-        let Some(at) = self.exchanges.position(peer, round) else { return };
-        self.exchanges.outgoing[at].1.add_credit(now + PATIENCE);
+        let Some(index) = self.exchanges.position(peer, round) else { return };
+        self.exchanges.outgoing[index].1.add_credit(now + PATIENCE);
         self.send_chunks(state, peer, round, output);
     }
 
@@ -421,12 +421,12 @@ impl Gossip {
         PeerRound { peer, round }: PeerRound,
         chunk: Chunk,
         load: Load,
-        missing: usize,
+        new_writes: usize,
         output: &mut Output,
     ) -> Option<(Captured, CompletedDelta)> {
         let now = state.now();
-        let at = match self.exchanges.track_chunk(peer, round, &chunk, now) {
-            ChunkAction::Track(at) => at,
+        let index = match self.exchanges.track_chunk(peer, round, &chunk, now) {
+            ChunkAction::Track(index) => index,
             ChunkAction::Ignore => return None,
             ChunkAction::Declined => {
                 self.send_decline(state, peer, round, output);
@@ -434,8 +434,8 @@ impl Gossip {
             }
         };
         let Chunk { number, captured, load: expected, .. } = chunk;
-        let incoming = &mut self.exchanges.incoming[at].1;
-        incoming.writes += missing;
+        let incoming = &mut self.exchanges.incoming[index].1;
+        incoming.writes += new_writes;
         incoming.received(load, expected);
         let Some(captured) = incoming.record_applied(number, captured, now) else {
             // `Filling` reports the progress of a multi-chunk delta.
@@ -444,7 +444,7 @@ impl Gossip {
             state.sender().send(peer, lane, Message::Credit { round }, output);
             return None;
         };
-        let (_, incoming) = self.exchanges.incoming.remove(at);
+        let (_, incoming) = self.exchanges.incoming.remove(index);
         Some((captured, CompletedDelta { peer, incoming, has_stream: number > 0 }))
     }
 
@@ -474,11 +474,11 @@ impl Gossip {
     #[inline]
     pub(crate) fn merge_deferred_vectors(&mut self, state: &mut Replicated, output: &mut Output) {
         self.exchanges.deferred.retain(|_, Deferred { awaited, vector }| {
-            let is_due = state.has_all(awaited);
-            if is_due {
+            let is_ready = state.has_all(awaited);
+            if is_ready {
                 state.hold(vector, output);
             }
-            !is_due
+            !is_ready
         });
     }
 

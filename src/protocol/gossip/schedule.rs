@@ -20,8 +20,9 @@ impl Gossip {
     pub(crate) fn start_rounds(&mut self, state: &mut Replicated, now: Time) {
         if self.next_round.is_none() {
             let interval = state.config().interval;
-            let own = now + interval.mul_f64(state.rng().f64());
-            self.next_round = Some(self.overlay.next_step(now, interval).unwrap_or(own));
+            let random_start = now + interval.mul_f64(state.rng().f64());
+            self.next_round =
+                Some(self.overlay.next_classic_round(now, interval).unwrap_or(random_start));
         }
     }
 
@@ -37,7 +38,8 @@ impl Gossip {
         output: &mut Output,
     ) -> Option<Partner> {
         let interval = state.config().interval;
-        self.next_round = Some(self.overlay.next_step(now, interval).unwrap_or(now + interval));
+        self.next_round =
+            Some(self.overlay.next_classic_round(now, interval).unwrap_or(now + interval));
         if state.integrity().is_resyncing() {
             return None;
         }

@@ -50,8 +50,8 @@ impl Gossip {
             state.integrity().is_resyncing()
                 || !state.store().has_data() && dots > state.vector().dots()
         };
-        if self.sync.is_some() || state.transfers().is_attached() && lacks_all() {
-            let monitor = self.sync.get_or_insert_default();
+        if self.sync_monitor.is_some() || state.transfers().is_attached() && lacks_all() {
+            let monitor = self.sync_monitor.get_or_insert_default();
             monitor.holders.insert(peer, dots);
             (monitor.review_at, monitor.expires_at) =
                 (state.now() + REVIEW_INTERVAL, state.now() + IDLE_TIME);
@@ -65,25 +65,25 @@ impl Gossip {
         now: Time,
         output: &mut Output,
     ) -> Option<NodeId> {
-        let monitor = self.sync.as_mut().filter(|it| it.review_at <= now)?;
+        let monitor = self.sync_monitor.as_mut().filter(|it| it.review_at <= now)?;
         monitor.review_at = now + REVIEW_INTERVAL;
         let Some((source, total_bytes, remaining_bytes)) = sync_progress(&self.exchanges, state)
         else {
-            self.sync.take_if(|it| it.expires_at <= now);
+            self.sync_monitor.take_if(|it| it.expires_at <= now);
             return None;
         };
         monitor.expires_at = now + IDLE_TIME;
-        let (source_rate, held) =
+        let (source_rate, source_dots) =
             (state.transfers().incoming_rate(source), *monitor.holders.get(&source)?);
         // A replica that has data joins the copy of one specific peer, and cannot change its source.
-        let is_bound = self.source.is_some() && !state.integrity().is_resyncing();
+        let is_source_fixed = self.source.is_some() && !state.integrity().is_resyncing();
         // Measuring is not worthwhile if the rest is hardly larger than the padding.
         let remaining_bytes_min =
             (REMAINING_SECONDS_MIN * source_rate).max(2.0 * PaddingBudget::SMALL.bytes as f32);
-        if monitor.has_moved || is_bound || remaining_bytes < remaining_bytes_min {
+        if monitor.has_moved || is_source_fixed || remaining_bytes < remaining_bytes_min {
             return None;
         }
-        let nearest = monitor.other_holders(&self.peers, source, held);
+        let nearest = monitor.other_holders(&self.peers, source, source_dots);
         let mut measure = |peer| state.transfers_mut().measure(now, peer, PaddingBudget::SMALL);
         // Whether a whole copy at `rate` takes under half as long as the rest at `current_rate`.
         let is_worth_moving = |rate: f32, current_rate: f32| {
@@ -123,11 +123,16 @@ impl Gossip {
 
 impl SyncMonitor {
     /// Returns the usable peers that hold at least 90% as many dots as `source`, with their round trips, nearest first.
-    fn other_holders(&self, peers: &Peers, source: NodeId, held: u64) -> Vec<(Duration, NodeId)> {
+    fn other_holders(
+        &self,
+        peers: &Peers,
+        source: NodeId,
+        source_dots: u64,
+    ) -> Vec<(Duration, NodeId)> {
         let holders = self
             .holders
             .iter()
-            .filter(|(peer, dots)| **peer != source && **dots >= held - held / 10);
+            .filter(|(peer, dots)| **peer != source && **dots >= source_dots - source_dots / 10);
         let mut nearest = Vec::from_iter(holders.filter_map(|(peer, _)| {
             peers
                 .live(*peer)
