@@ -61,7 +61,7 @@ impl RequestIds {
         self.0.is_empty()
     }
 
-    pub(super) fn add(&mut self, other: &Self) {
+    pub(super) fn append(&mut self, other: &Self) {
         self.0.extend(&other.0);
     }
 }

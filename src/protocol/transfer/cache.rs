@@ -130,7 +130,7 @@ impl Cache {
     }
 
     /// Returns a cached part with the same length and checksum. The caller must compare the bytes.
-    pub(super) fn candidate(&self, lookup_key: PartName) -> Option<Arc<Part>> {
+    pub(super) fn find_by_checksum(&self, lookup_key: PartName) -> Option<Arc<Part>> {
         let (_, cached) = self
             .parts
             .range(lookup_key..)
@@ -166,19 +166,20 @@ impl Cache {
     /// Drops the idle parts that have expired, and then the least recently used ones until the rest fit the limit.
     pub(super) fn sweep(&mut self, now: Time) {
         let mut idle = Vec::new();
-        self.parts.retain(|name, it| {
+        self.parts.retain(|name, cached| {
             // A transfer still uses the part, so keep it and restart its lifetime.
-            if Arc::strong_count(&it.part) > 1 {
-                (it.last_used, it.expires) = (now, now + it.expires.since(it.last_used));
+            if Arc::strong_count(&cached.part) > 1 {
+                (cached.last_used, cached.expires) =
+                    (now, now + cached.expires.since(cached.last_used));
                 return true;
             }
-            idle.extend((now < it.expires).then_some((it.last_used, *name)));
-            now < it.expires
+            idle.extend((now < cached.expires).then_some((cached.last_used, *name)));
+            now < cached.expires
         });
         let mut bytes: usize = idle.iter().map(|(_, name)| name.bytes).sum();
         // `idle` is in name order, so the last part is the largest.
-        let largest = idle.last().map_or(0, |(_, name)| name.bytes);
-        let bytes_max = self.idle_bytes_max(largest);
+        let largest_idle_bytes = idle.last().map_or(0, |(_, name)| name.bytes);
+        let bytes_max = self.idle_bytes_max(largest_idle_bytes);
         if bytes > bytes_max {
             // Newest first, so that `pop` takes the least recently used part.
             idle.sort_unstable_by(|one, other| other.cmp(one));
@@ -192,8 +193,11 @@ impl Cache {
         self.added_bytes = 0;
     }
 
-    fn idle_bytes_max(&self, largest: usize) -> usize {
-        IDLE_SHARE.of(self.memory_limit).max(IDLE_PARTS_MIN * largest).min(IDLE_BYTES_MAX)
+    fn idle_bytes_max(&self, largest_idle_bytes: usize) -> usize {
+        IDLE_SHARE
+            .of(self.memory_limit)
+            .max(IDLE_PARTS_MIN * largest_idle_bytes)
+            .min(IDLE_BYTES_MAX)
     }
 }
 

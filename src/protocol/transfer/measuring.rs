@@ -26,9 +26,11 @@ impl Transfers {
         if now < *link_test_until {
             queue_delay.observe(now, QUEUE_TIME);
         }
-        let bytes = readings.iter().map(|(_, it)| it.sent_bytes + it.received_bytes).sum();
-        let rate = links.values().filter_map(|it| it.estimate.receiving.at(now)).reduce(f32::max);
-        *is_loaded = load.is_high(bytes, (rate.unwrap_or(0.0) * TICK.as_secs_f32()) as u64)
+        let traffic_bytes = readings.iter().map(|(_, it)| it.sent_bytes + it.received_bytes).sum();
+        let fastest_rate =
+            links.values().filter_map(|it| it.estimate.receiving.at(now)).reduce(f32::max);
+        *is_loaded = load
+            .is_high(traffic_bytes, (fastest_rate.unwrap_or(0.0) * TICK.as_secs_f32()) as u64)
             || queue_delay.was_busy(now, TICK);
         for (peer, reading) in readings {
             links
@@ -39,7 +41,7 @@ impl Transfers {
         let mut actions = Actions::default();
         // A link seems slower, but this node's own traffic may be the cause. Transfers always fill a queue. Whether
         // small messages do depends on the link's rate, so measure the rate if none is known.
-        if rate.is_none()
+        if fastest_rate.is_none()
             && !is_measuring
             && !queue_delay.was_busy(now, 4 * TICK)
             && let Some((peer, link)) = links

@@ -171,7 +171,7 @@ impl Transfers {
     pub(crate) fn outline(&self, splitter: MessageSplitter<'_>) -> Outline {
         splitter.finish(|bytes, to_owned| {
             let lookup_key = PartName::lookup_key(bytes);
-            let known = self.0.lock().cache.candidate(lookup_key);
+            let known = self.0.lock().cache.find_by_checksum(lookup_key);
             known
                 .filter(|it| it.bytes == bytes)
                 .unwrap_or_else(|| Part::new(lookup_key, to_owned()))
@@ -192,7 +192,7 @@ impl Transfers {
             let striping = match &outline.forwarders[..] {
                 // A voter that has missed log entries can fetch stripes from the peers that still cache them.
                 _ if outline.kind == Kind::Log => {
-                    (stripes::holders(now, links, cache, to, outline), false)
+                    (stripes::catch_up_forwarders(now, links, cache, to, outline), false)
                 }
                 [] => (Vec::new(), false),
                 forwarders => {
@@ -201,7 +201,7 @@ impl Transfers {
                 }
             };
             let link = links.entry(to).or_default();
-            link.set_queue_delay(queue_delay.at(now));
+            link.set_queue_delay(queue_delay.current(now));
             link.offer(now, to, outline, striping, cache)?
         };
         Some((frame.encode(), receipt))
@@ -218,9 +218,9 @@ impl Transfers {
         let state = &mut *self.0.lock();
         let State { cache, links, receiving, activity, queue_delay, trial, is_loaded, .. } = state;
         let link = links.entry(from).or_default();
-        link.set_queue_delay(queue_delay.at(now));
+        link.set_queue_delay(queue_delay.current(now));
         // The peers to which this frame may allow more pieces to be sent.
-        let mut unblocked: SmallVec<[NodeId; 1]> = smallvec![from];
+        let mut peers_to_serve: SmallVec<[NodeId; 1]> = smallvec![from];
         match frame {
             Frame::Offer(offer) => receiving.on_offer(
                 now,
@@ -237,17 +237,19 @@ impl Transfers {
                 // This node may be forwarding the part, so resume the peers that wait for more of it.
                 let waiting =
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
-                unblocked.extend(waiting);
+                peers_to_serve.extend(waiting);
                 queue_delay.record_received_piece(now);
                 trial.record_other_traffic(now);
                 receiving.on_piece(now, (from, &links[&from]), piece, cache, &mut actions);
             }
             Frame::Gone(names) => receiving.on_gone(now, from, &names, &mut actions),
             Frame::Want(parts) => {
-                let is_gone = |(name, offset): &(PartName, usize)| {
+                let queue_or_report_gone = |(name, offset): &(PartName, usize)| {
                     !link.on_want(now, (*name, *offset..name.bytes), None, cache)
                 };
-                let gone = Vec::from_iter(parts.into_iter().filter(is_gone).map(|(name, _)| name));
+                let gone = Vec::from_iter(
+                    parts.into_iter().filter(queue_or_report_gone).map(|(name, _)| name),
+                );
                 if !gone.is_empty() {
                     actions.send_control(from, &Frame::Gone(gone));
                 }
@@ -279,10 +281,10 @@ impl Transfers {
                 }
             }
             Frame::Ack { mark, unwanted, arrived } => {
-                let direct = link.acknowledge(now, mark, unwanted, queue_delay);
-                arrived
-                    .into_iter()
-                    .for_each(|it| trial.on_arrival_report(now, links, from, it, direct));
+                let acknowledged_bytes = link.acknowledge(now, mark, unwanted, queue_delay);
+                arrived.into_iter().for_each(|it| {
+                    trial.on_arrival_report(now, links, from, it, acknowledged_bytes)
+                });
             }
             Frame::Done(offer) => {
                 actions.wake = link.confirm(offer);
@@ -297,7 +299,7 @@ impl Transfers {
             Frame::Busy => drop(activity.busy.insert(Some(from), now)),
             Frame::Withdrawn(offers) => receiving.on_withdrawn(from, &offers),
         }
-        state.send_pieces(now, unblocked, &mut actions);
+        state.send_pieces(now, peers_to_serve, &mut actions);
         Ok(actions)
     }
 
@@ -359,8 +361,8 @@ impl State {
                 let lane = Lane::Exchange { round: PIECE_STREAM, last: false };
                 actions.send.push(Packet { to, lane, bytes: frame.encode() });
                 match frame {
-                    Frame::Piece(_) => queue.record_piece(now),
-                    _ => queue.observe(now, QUEUE_TIME),
+                    Frame::Piece(_) => queue_delay.record_piece(now),
+                    _ => queue_delay.observe(now, QUEUE_TIME),
                 }
             }
         }
@@ -381,9 +383,9 @@ impl State {
     /// Records which shards have active transfers, and broadcasts those that peers may be waiting for.
     fn report_shard_progress(&mut self, now: Time, actions: &mut Actions) {
         let Self { links, receiving, activity, .. } = self;
-        let fetching =
+        let catching_up =
             receiving.active_messages(now).filter(|it| matches!(it.1, Kind::Log | Kind::Delta));
-        activity.last_fetch.extend(fetching.map(|(shard, _)| (shard, now)));
+        activity.last_fetch.extend(catching_up.map(|(shard, _)| (shard, now)));
         let last_progress = &mut activity.last_progress;
         let outgoing = || links.values().flat_map(|link| link.active_offers(now));
         // A transfer is not reported on its first tick, so a short one causes no broadcast.

@@ -117,29 +117,30 @@ impl<'a> MessageSplitter<'a> {
         if entry.len() >= ENTRY_BYTES_MIN {
             let start = self.offset(entry);
             self.split_at(start, ENTRY_BYTES_MIN);
-            arguments(entry).for_each(|value| self.split_value(value, ENTRY_BYTES_MIN));
+            large_arguments(entry).for_each(|value| self.split_value(value, ENTRY_BYTES_MIN));
             self.split_at(start + entry.len(), ENTRY_BYTES_MIN);
         }
     }
 
     /// Splits MessagePack that holds encoded operations, making each large argument a part.
     pub(crate) fn split_requests(&mut self, bytes: &[u8]) {
-        arguments(bytes).for_each(|value| self.split_value(value, LARGE_BYTES));
+        large_arguments(bytes).for_each(|value| self.split_value(value, LARGE_BYTES));
     }
 
     /// Splits MessagePack that holds answers, making each large string a part.
     pub(crate) fn split_replies(&mut self, bytes: &[u8]) {
-        strings(bytes).for_each(|value| self.split_value(value, LARGE_BYTES));
+        large_strings(bytes).for_each(|value| self.split_value(value, LARGE_BYTES));
     }
 
     /// Makes the next occurrence of `value` in the message a part. `value` itself points outside the message.
     pub(crate) fn split_occurrence(&mut self, value: &[u8]) {
         let rest = &self.message[self.position..];
         let guess = memmem::find(rest, &value[..value.len().min(32)]);
-        let found =
-            guess.filter(|at| rest[*at..].starts_with(value)).or_else(|| memmem::find(rest, value));
-        if let Some(at) = found {
-            self.split_value(&rest[at..at + value.len()], LARGE_BYTES);
+        let found = guess
+            .filter(|offset| rest[*offset..].starts_with(value))
+            .or_else(|| memmem::find(rest, value));
+        if let Some(offset) = found {
+            self.split_value(&rest[offset..offset + value.len()], LARGE_BYTES);
         }
     }
 
@@ -202,21 +203,25 @@ impl<'a> MessageSplitter<'a> {
 }
 
 /// Returns the large arguments of the encoded operations in MessagePack data.
-fn arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    strings(bytes).flat_map(|operation| {
+fn large_arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    large_strings(bytes).flat_map(|operation| {
         // A plain `SET` has its own compact encoding. Other operations are MessagePack again.
-        let plain = Operation::plain_set(operation).map(|(_, value)| value);
-        plain.into_iter().chain(strings(if plain.is_some() { &[] } else { operation }))
+        let plain_set_value = Operation::plain_set(operation).map(|(_, value)| value);
+        plain_set_value.into_iter().chain(large_strings(if plain_set_value.is_some() {
+            &[]
+        } else {
+            operation
+        }))
     })
 }
 
 /// Returns the large strings in MessagePack data, at any depth.
-fn strings(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn large_strings(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         while bytes.len() >= VALUE_BYTES_MIN {
             // `prefix_bytes` follow the marker. If `has_body`, they hold the length of a string that comes next.
             // Otherwise they are the whole value, or a container's element count, and are skipped.
-            let (head, has_body) = match Marker::from_u8(*bytes.split_off_first()?) {
+            let (prefix_bytes, has_body) = match Marker::from_u8(*bytes.split_off_first()?) {
                 Marker::Bin8 | Marker::Str8 => (1, true),
                 Marker::Bin16 | Marker::Str16 => (2, true),
                 Marker::Bin32 | Marker::Str32 => (4, true),

@@ -91,11 +91,14 @@ impl Padding {
 
     /// Returns the next padding frame for the peer's request, if the window has room.
     pub(super) fn next_frame(&mut self, now: Time, window: &mut Window) -> Option<Frame> {
-        let (request, rest, until) =
+        let (request, remaining_bytes, until) =
             self.peer_request.take_if(|_| window.in_flight() < window.bytes())?;
-        let length = rest.min(window.bytes() / 4);
-        self.peer_request =
-            (length < rest && now < until).then_some((request, rest - length, until));
+        let length = remaining_bytes.min(window.bytes() / 4);
+        self.peer_request = (length < remaining_bytes && now < until).then_some((
+            request,
+            remaining_bytes - length,
+            until,
+        ));
         let (mark, is_last) = (window.send(now, length, length), self.peer_request.is_none());
         Some(Frame::Padding { request, mark, is_last, bytes: Bytes::from(vec![0; length]) })
     }

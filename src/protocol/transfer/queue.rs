@@ -33,7 +33,7 @@ pub(super) struct QueuedRange {
     /// The sending order, lowest first. The first number is the ID of the range's offer or request, or `u64::MAX` for a
     /// forwarded stripe. The second is the ID of its request.
     pub(super) rank: (u64, u64),
-    pub(super) next: usize,
+    pub(super) next_offset: usize,
     pub(super) is_stripe: bool,
     /// Pins the part in the cache. `None` for a forwarded stripe, because its receiver can fall back on the source.
     pub(super) part: Option<Arc<Part>>,
@@ -46,7 +46,7 @@ fn keys_of(name: PartName) -> RangeInclusive<Key> {
 impl Queue {
     /// Whether none of this node's own parts is queued. Own parts rank before all forwarded stripes, so checking the
     /// first range is enough.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(super) fn has_no_own_parts(&self) -> bool {
         self.order.values().next().and_then(|key| self.ready.get(key)?.part.as_ref()).is_none()
     }
 
@@ -55,7 +55,7 @@ impl Queue {
     }
 
     /// Whether a range of this part is queued and not suspended.
-    pub(super) fn contains(&self, name: PartName) -> bool {
+    pub(super) fn has_ready_range(&self, name: PartName) -> bool {
         self.ready.range(keys_of(name)).next().is_some()
     }
 
@@ -90,10 +90,10 @@ impl Queue {
     }
 
     /// Records that a range was sent up to `next_offset`, and removes it if it is complete.
-    pub(super) fn advance(&mut self, key @ (_, end): Key, next: usize) {
+    pub(super) fn advance(&mut self, key @ (_, end): Key, next_offset: usize) {
         self.has_overtaken = self.order.values().next() != Some(&key);
         match self.ready.get_mut(&key) {
-            Some(queued) if next < end => queued.next = next,
+            Some(queued) if next_offset < end => queued.next_offset = next_offset,
             _ => drop(self.remove(key)),
         }
     }

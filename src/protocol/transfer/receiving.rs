@@ -50,7 +50,7 @@ pub(super) struct Receiving {
     /// When each peer last sent a piece.
     last_piece_at: BTreeMap<NodeId, Time>,
     /// The total bytes received of each source's parts, directly or through forwarders.
-    arrived: BTreeMap<NodeId, u64>,
+    arrived_bytes: BTreeMap<NodeId, u64>,
 }
 
 /// An offered message that waits for parts.
@@ -101,7 +101,7 @@ impl ParkedMessage {
     }
 
     /// Adds a complete part to the message and to the cache.
-    fn add(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache) {
+    fn add_part(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache) {
         let cached = cache.insert(now, part, self.lifetime);
         cached.add_holder(self.from);
         cached.is_staged |= self.offer.kind == Kind::Stage;
@@ -110,13 +110,13 @@ impl ParkedMessage {
     }
 
     /// Tells the sender that it can close the offer, if it asked for that.
-    fn confirm(&self, actions: &mut Actions) {
+    fn send_done(&self, actions: &mut Actions) {
         self.offer.id.into_iter().for_each(|id| actions.send_control(self.from, &Frame::Done(id)));
     }
 
     /// Confirms the complete message, and hands it to the caller. A staged entry is only cached.
     fn deliver(self, actions: &mut Actions) {
-        self.confirm(actions);
+        self.send_done(actions);
         let Self { from, offer: Offer { kind, segments, .. }, parts, .. } = self;
         let restore = |segment| match segment {
             Segment::Inline(bytes) => Some(bytes),
@@ -217,9 +217,9 @@ impl Receiving {
             missing,
         };
         for part in present {
-            parked.add(now, &part, cache);
+            parked.add_part(now, &part, cache);
             // Other parked messages may be waiting for the same part.
-            self.complete(now, &part, cache, actions);
+            self.on_part_complete(now, &part, cache, actions);
         }
         if parked.missing.is_empty() {
             parked.deliver(actions)
@@ -238,17 +238,18 @@ impl Receiving {
         actions: &mut Actions,
     ) {
         if self.is_retransmission(&parked) {
-            return parked.confirm(actions);
+            return parked.send_done(actions);
         }
         if self.parked.len() >= 4 * OFFERS_MAX || self.parked_bytes >= PARKED_BYTES_MAX {
             return;
         }
-        let is_silent = |it: &Fetch| {
-            let last_piece_at = self.last_piece_at.get(&it.source);
-            let active_at = last_piece_at.map_or(it.last_activity, |at| it.last_activity.max(*at));
+        let is_silent = |fetch: &Fetch| {
+            let last_piece_at = self.last_piece_at.get(&fetch.source);
+            let active_at =
+                last_piece_at.map_or(fetch.last_activity, |at| fetch.last_activity.max(*at));
             now.since(active_at) >= parked.stall_timeout / 2
         };
-        let replaces_source =
+        let has_silent_source =
             parked.missing.iter().filter_map(|name| self.fetches.get(name)).any(is_silent);
         self.last_key += 1;
         let mut wanted = Vec::new();
@@ -267,7 +268,7 @@ impl Receiving {
         self.request_parts(source, &wanted, actions);
         self.request_forwarded_stripes(wanted, actions);
         // This sender has a part whose source is silent, so switch sources at once.
-        if replaces_source {
+        if has_silent_source {
             self.tick(now, actions);
         }
     }
@@ -344,7 +345,7 @@ impl Receiving {
         });
         let added = fetch.as_mut().map_or(0, |it| it.assembly.add(now, offset, &bytes));
         if let Some(fetch) = &fetch {
-            *self.arrived.entry(fetch.source).or_default() += added as u64;
+            *self.arrived_bytes.entry(fetch.source).or_default() += added as u64;
         }
         self.last_piece_at.insert(from, now);
         if let Some(mark) = mark {
@@ -374,7 +375,7 @@ impl Receiving {
             return self.reassign_lagging_stripe(now, name, actions);
         };
         match Part::received(name, assembled) {
-            Some(part) => self.complete(now, &part, cache, actions),
+            Some(part) => self.on_part_complete(now, &part, cache, actions),
             // The part is damaged. If a forwarder may be at fault, fetch all of the part from the source. Otherwise
             // give up on that source.
             None if is_striped => self.request_parts(source, &[name], actions),
@@ -383,10 +384,16 @@ impl Receiving {
     }
 
     /// Adds a complete part to the messages that wait for it, and delivers the messages that lack no other part.
-    fn complete(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache, actions: &mut Actions) {
+    fn on_part_complete(
+        &mut self,
+        now: Time,
+        part: &Arc<Part>,
+        cache: &mut Cache,
+        actions: &mut Actions,
+    ) {
         for key in self.fetches.remove(&part.name).into_iter().flat_map(|it| it.waiters) {
             let Some(parked) = self.parked.get_mut(&key) else { continue };
-            parked.add(now, part, cache);
+            parked.add_part(now, part, cache);
             if parked.missing.is_empty()
                 && let Some(parked) = self.parked.remove(&key)
             {
@@ -432,20 +439,20 @@ impl Receiving {
         actions: &mut Actions,
     ) {
         let is_dropped = |it: &ParkedMessage| it.from == from && it.is_delta_of(shard);
-        self.parked.values().filter(|it| is_dropped(it)).for_each(|it| it.confirm(actions));
+        self.parked.values().filter(|it| is_dropped(it)).for_each(|it| it.send_done(actions));
         self.drop_where(is_dropped);
         self.tick(now, actions);
     }
 
     pub(super) fn link_down(&mut self, peer: NodeId) {
         self.last_piece_at.remove(&peer);
-        self.arrived.remove(&peer);
+        self.arrived_bytes.remove(&peer);
         self.drop_where(|it| it.from == peer);
     }
 
     /// Drops parked messages, and the fetches that no remaining message needs.
-    fn drop_where(&mut self, is_lost: impl Fn(&ParkedMessage) -> bool) {
-        let lost = self.parked.extract_if(.., |_, it| is_lost(it));
+    fn drop_where(&mut self, should_drop: impl Fn(&ParkedMessage) -> bool) {
+        let lost = self.parked.extract_if(.., |_, it| should_drop(it));
         self.parked_bytes -= lost.map(|(_, it)| it.bytes).sum::<usize>();
         self.fetches.retain(|_, fetch| {
             fetch.waiters.retain(|key| self.parked.contains_key(key));

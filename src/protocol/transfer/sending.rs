@@ -88,7 +88,7 @@ pub(super) struct Sending {
     pub(super) trial_stats: TrialStats,
     pub(super) padding: Padding,
     /// The IDs of the open offers whose receivers forward stripes to each other.
-    striped: BTreeSet<u64>,
+    striped_offers: BTreeSet<u64>,
     window: Window,
     /// The delay that this node's transfers currently add to a round trip.
     queue_delay: Duration,
@@ -180,7 +180,7 @@ impl Sending {
 
     /// Whether a striped offer is open.
     pub(super) fn has_stripes(&self) -> bool {
-        !self.striped.is_empty()
+        !self.striped_offers.is_empty()
     }
 
     fn round_trip(&self) -> Duration {
@@ -269,7 +269,7 @@ impl Sending {
             self.offers.insert(self.last_id, open);
             self.last_id
         });
-        self.striped.extend(id.filter(|_| is_in_trial));
+        self.striped_offers.extend(id.filter(|_| is_in_trial));
         // Request an acknowledgement for every half window of carried bytes.
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
         let offer = Offer { id, mark, shard, kind, segments };
@@ -390,7 +390,7 @@ impl Sending {
         if offer.is_some() && self.queue.len() >= OFFERS_MAX {
             return;
         }
-        if self.queue.is_idle() {
+        if self.queue.has_no_own_parts() {
             self.last_progress = Some(now);
         }
         self.last_id += 1;
@@ -430,8 +430,8 @@ impl Sending {
                 self.queue.suspend(key);
                 continue;
             };
-            let rest = available.len().min(end - offset);
-            let is_in_trial = is_stripe && self.striped.contains(&queued.rank.0);
+            let remaining = available.len().min(end - offset);
+            let is_in_trial = is_stripe && self.striped_offers.contains(&queued.rank.0);
             let has_fallen_back = is_in_trial && self.trial_stats.has_fallen_back(now);
             let bytes_max = if is_stripe {
                 SHORT_PIECE_BYTES.max(name.bytes / PIECE_DIVISOR)
@@ -442,11 +442,15 @@ impl Sending {
             let (length, mark) = if is_stripe && !has_fallen_back {
                 let piece_bytes = self.window.stripe_piece_bytes(self.round_trip(), bytes_max)?;
                 // Send a short remainder with this piece, instead of in a tiny piece of its own.
-                let length = if rest < piece_bytes + piece_bytes / 2 { rest } else { piece_bytes };
+                let length =
+                    if remaining < piece_bytes + piece_bytes / 2 { remaining } else { piece_bytes };
                 (length, Some(self.window.send_stripe(now, length)))
             } else {
                 let piece_bytes = bytes_max.min(self.window.bytes() / 4);
-                (rest.min(piece_bytes), self.window.send(now, rest.min(piece_bytes), piece_bytes))
+                (
+                    remaining.min(piece_bytes),
+                    self.window.send(now, remaining.min(piece_bytes), piece_bytes),
+                )
             };
             let bytes = match &part {
                 Some(part) => part.bytes.slice_ref(&available[..length]),
@@ -475,7 +479,7 @@ impl Sending {
 
     /// Closes an offer that the peer has confirmed. For a staged entry, returns the shard that waits for the receipt.
     pub(super) fn confirm(&mut self, id: u64) -> Option<ShardId> {
-        let open = self.close(id)?;
+        let open = self.close_offer(id)?;
         open.receipt.0.store(true, Ordering::Release);
         if open.new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN) {
             self.trial_stats.count_value();
@@ -483,9 +487,9 @@ impl Sending {
         (open.kind == Kind::Stage).then_some(open.shard)
     }
 
-    fn close(&mut self, id: u64) -> Option<OpenOffer> {
+    fn close_offer(&mut self, id: u64) -> Option<OpenOffer> {
         let open = self.offers.remove(&id)?;
-        self.striped.remove(&id);
+        self.striped_offers.remove(&id);
         self.offered_bytes -= open.new_bytes();
         for name in &open.new_parts {
             self.withdrawable.remove(name);
@@ -495,8 +499,11 @@ impl Sending {
 
     /// Returns the parts of open striped offers that have started sending.
     pub(super) fn started_parts(&self) -> impl Iterator<Item = PartName> {
-        let parts =
-            self.striped.iter().filter_map(|id| self.offers.get(id)).flat_map(|it| &it.new_parts);
+        let parts = self
+            .striped_offers
+            .iter()
+            .filter_map(|id| self.offers.get(id))
+            .flat_map(|it| &it.new_parts);
         parts.copied().filter(|it| !self.withdrawable.contains(it))
     }
 
@@ -517,15 +524,15 @@ impl Sending {
     ) -> BTreeSet<u64> {
         let is_queued_unsent =
             |name: &PartName| self.withdrawable.contains(name) && self.queue.contains(*name);
-        let is_stale = |(_, it): &(&u64, &OpenOffer)| {
-            it.shard == shard
-                && !it.new_parts.is_empty()
-                && it.new_parts.iter().all(is_queued_unsent)
+        let is_stale = |(_, open): &(&u64, &OpenOffer)| {
+            open.shard == shard
+                && !open.new_parts.is_empty()
+                && open.new_parts.iter().all(is_queued_unsent)
                 && matches!(&it.subject, Subject::Cells(dots) if !dots.iter().any(|it| is_kept(*it)))
         };
         let stale = BTreeSet::from_iter(self.offers.iter().filter(is_stale).map(|(id, _)| *id));
         for id in &stale {
-            self.close(*id)
+            self.close_offer(*id)
                 .into_iter()
                 .flat_map(|it| it.new_parts)
                 .for_each(|name| self.queue.remove_part(name));
@@ -560,7 +567,7 @@ impl Sending {
         let (mut all, is_active) = (RequestIds::default(), self.is_active(now));
         for open in self.offers.values().take_while(|_| is_active).filter(|it| it.kind == kind) {
             if let Subject::Requests(ids) = &open.subject {
-                all.add(ids);
+                all.append(ids);
             }
         }
         all
@@ -574,11 +581,11 @@ impl Sending {
         if self.last_progress.is_some_and(|at| now.since(at) >= OFFER_TIMEOUT) {
             self.queue = Queue::default();
         }
-        while self.queue.is_idle()
+        while self.queue.has_no_own_parts()
             && let Some((&id, oldest)) = self.offers.first_key_value()
             && now.since(oldest.sent) >= OFFER_TIMEOUT
         {
-            self.close(id);
+            self.close_offer(id);
         }
     }
 }

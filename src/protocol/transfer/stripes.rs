@@ -103,7 +103,7 @@ pub(super) fn forwarders(
 
 /// Returns the forwarders for a voter that has missed log entries: the voter itself, and the peers that should still
 /// have the entries cached.
-pub(super) fn holders(
+pub(super) fn catch_up_forwarders(
     now: Time,
     links: &BTreeMap<NodeId, Sending>,
     cache: &Cache,
@@ -209,10 +209,10 @@ impl Assembly {
             .stripes
             .iter_mut()
             .filter(|it| !it.missing.is_empty() && it.forwarder.is_some() == is_source_only);
-        Vec::from_iter(reassigned.filter_map(|it| {
-            (it.forwarder, it.last_received) =
-                (it.planned_forwarder.filter(|_| !is_source_only), now);
-            Some((it.planned_forwarder?, it.missing.clone()))
+        Vec::from_iter(reassigned.filter_map(|stripe| {
+            (stripe.forwarder, stripe.last_received) =
+                (stripe.planned_forwarder.filter(|_| !is_source_only), now);
+            Some((stripe.planned_forwarder?, stripe.missing.clone()))
         }))
     }
 
@@ -244,11 +244,13 @@ impl Assembly {
         if self.incomplete_stripes().any(|it| it.forwarder.is_none()) {
             return None;
         }
-        let lags = |it: &&mut Stripe| {
-            it.missing.len() > (it.missing.end - it.start) / LAG_DIVISOR && self.grace_until <= now
-                || !it.missing.is_empty() && now.since(it.last_received) >= timeout
+        let is_lagging = |stripe: &&mut Stripe| {
+            stripe.missing.len() > (stripe.missing.end - stripe.start) / LAG_DIVISOR
+                && self.grace_until <= now
+                || !stripe.missing.is_empty() && now.since(stripe.last_received) >= timeout
         };
-        let stripe = self.stripes.iter_mut().filter(lags).max_by_key(|it| it.missing.len())?;
+        let stripe =
+            self.stripes.iter_mut().filter(is_lagging).max_by_key(|it| it.missing.len())?;
         Some((stripe.forwarder.take()?, stripe.missing.clone()))
     }
 }

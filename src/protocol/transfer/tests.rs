@@ -26,7 +26,7 @@ struct Mesh {
     frames: VecDeque<(usize, usize, Bytes)>,
     delivered_bytes: usize,
     /// Whether the writer measures the rate of whole copies before it uses stripes.
-    probes: bool,
+    writer_probes: bool,
     /// The messages that any node has received completely, in that order.
     arrived: Vec<Vec<u8>>,
 }
@@ -50,7 +50,7 @@ impl Mesh {
         }
         let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
         // Preset a whole-copy rate of 0, so that stripes are always faster and no probe is needed.
-        for link in writer.0.lock().links.values_mut().filter(|_| !self.probes) {
+        for link in writer.0.lock().links.values_mut().filter(|_| !self.writer_probes) {
             link.trial_stats.set_rate(self.now, 0, TICK);
         }
         // Time spent in the mesh's single queue must count as queueing delay, not as round-trip time.
@@ -97,7 +97,7 @@ impl Mesh {
 }
 
 /// Returns a link at this wire level. Level 26 has progress reports and withdrawal, and 28 all that stripes need.
-fn link(level: u8) -> LinkProperties {
+fn direct_link(level: u8) -> LinkProperties {
     LinkProperties { round_trip: Duration::ZERO, level, is_direct: true }
 }
 
@@ -172,14 +172,14 @@ fn an_offered_message_arrives_intact_although_other_frames_are_lost_repeated_or_
             (0..6).map(|number| message(number, &rng.choose_multiple(values.clone(), 2))),
         );
         messages.iter().for_each(|it| _ = mesh.offer(rng.usize(1..3), it));
-        mesh.run(|_, frame| mangle(frame, &mut rng));
+        mesh.run(|_, frame| disturb_frame(frame, &mut rng));
         mesh.arrived.sort();
         assert!(mesh.arrived == messages, "seed {seed}");
     }
 }
 
 /// Occasionally drops, duplicates or truncates a frame, unless it is an offer.
-fn mangle(frame: Bytes, rng: &mut fastrand::Rng) -> Vec<Bytes> {
+fn disturb_frame(frame: Bytes, rng: &mut fastrand::Rng) -> Vec<Bytes> {
     match (Frame::decode(&frame).unwrap(), rng.u8(..30)) {
         (Frame::Offer(_) | Frame::Striped(..), _) | (_, 3..) => vec![frame],
         (_, 0) => vec![],
@@ -192,11 +192,11 @@ fn mangle(frame: Bytes, rng: &mut fastrand::Rng) -> Vec<Bytes> {
 fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
     for seed in 0..20 {
         let (mut mesh, mut rng) =
-            (Mesh { probes: seed >= 10, ..Mesh::default() }, fastrand::Rng::with_seed(seed));
+            (Mesh { writer_probes: seed >= 10, ..Mesh::default() }, fastrand::Rng::with_seed(seed));
         let values = [value(1, rng.usize(100_000..300_000)), value(2, rng.usize(9_000..150_000))];
         let message = message(0, &values);
-        mesh.push(&message, |_, _| link(28));
-        mesh.run(|_, frame| mangle(frame, &mut rng));
+        mesh.push(&message, |_, _| direct_link(28));
+        mesh.run(|_, frame| disturb_frame(frame, &mut rng));
         assert!(mesh.arrived == vec![message; NODES - 1], "seed {seed}");
     }
 }
@@ -209,7 +209,7 @@ fn old_peers_and_relayed_links_carry_no_stripes() {
     let message = message(0, &[value(1, 900_000)]);
     mesh.push(&message, |one, other| LinkProperties {
         is_direct: (one, other) != (1, 2),
-        ..link(if other == 4 { 26 } else { 28 })
+        ..direct_link(if other == 4 { 26 } else { 28 })
     });
     mesh.run(|from, frame| {
         match Frame::decode(&frame).unwrap() {
@@ -226,7 +226,7 @@ fn old_peers_and_relayed_links_carry_no_stripes() {
 #[test]
 fn a_part_damaged_by_a_forwarder_is_refetched_from_its_source() {
     let (mut mesh, message) = (Mesh::default(), message(0, &[value(1, 200_000)]));
-    mesh.push(&message, |_, _| link(28));
+    mesh.push(&message, |_, _| direct_link(28));
     mesh.run(|from, frame| match Frame::decode(&frame).unwrap() {
         Frame::Piece(piece) if from == 1 => {
             vec![Frame::Piece(Piece { bytes: value(2, piece.bytes.len()), ..piece }).encode()]
@@ -244,7 +244,7 @@ fn only_a_directly_linked_voter_fetches_missed_entries_from_the_other_holders() 
     let outline = node.outline(splitter.split_rest().unwrap());
     // Each offer makes its receiver a holder. Node 1 finds no other holder, and node 2's link is not direct.
     let is_striped = [(1, true), (2, false), (3, true)].map(|(peer, is_direct)| {
-        node.link_up(NodeId(peer), LinkProperties { is_direct, ..link(28) });
+        node.link_up(NodeId(peer), LinkProperties { is_direct, ..direct_link(28) });
         let (frame, _) = node.offer(at(1), NodeId(peer), &outline).unwrap();
         matches!(Frame::decode(&frame), Ok(Frame::Striped(..)))
     });
@@ -271,7 +271,7 @@ fn an_entry_is_in_transit_only_while_its_own_parts_are_being_sent() {
 #[test]
 fn stripes_are_freed_if_their_writer_dies_halfway() {
     let (mut mesh, mut sent) = (Mesh::default(), 0);
-    mesh.push(&message(0, &[value(1, 400_000)]), |_, _| link(28));
+    mesh.push(&message(0, &[value(1, 400_000)]), |_, _| direct_link(28));
     let nodes = mesh.nodes.clone();
     mesh.run(|from, frame| {
         sent += if from == 0 { frame.len() } else { 0 };
@@ -323,10 +323,16 @@ fn only_awaited_work_and_long_commands_extend_a_deadline() {
     let shard = ShardTransfers::new(&node, SHARD);
     node.receive(at(400), NodeId(1), &Frame::Moving([SHARD].into()).encode()).unwrap();
     assert_eq!(ShardTransfers::new(&node, ShardId(1)).progressed_at(), None);
-    let own = shard.progressed_at();
+    let awaited_progress = shard.progressed_at();
     // Progress at 400 s extends a deadline by 5 s of grace, but never by more than 300 s in all.
-    assert!(!shard.is_overdue(at(390), own, at(404)) && shard.is_overdue(at(390), None, at(404)));
-    assert!(shard.is_overdue(at(390), own, at(405)) && shard.is_overdue(at(100), own, at(400)));
+    assert!(
+        !shard.is_overdue(at(390), awaited_progress, at(404))
+            && shard.is_overdue(at(390), None, at(404))
+    );
+    assert!(
+        shard.is_overdue(at(390), awaited_progress, at(405))
+            && shard.is_overdue(at(100), awaited_progress, at(400))
+    );
     node.report_busy(at(404));
     assert!(!shard.is_overdue(at(390), None, at(408)) && shard.is_overdue(at(390), None, at(409)));
 }
@@ -340,7 +346,7 @@ fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
             .into_iter()
             .chain([(&voter_node, requester, 26), (&voter_node, old, 25)])
     {
-        node.link_up(peer, link(level));
+        node.link_up(peer, direct_link(level));
         node.receive(at(10), peer, &Frame::Moving([SHARD].into()).encode()).unwrap();
     }
     let [requester_shard, mut voter_shard] =
@@ -365,7 +371,7 @@ fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
 #[test]
 fn an_overwritten_push_is_withdrawn_unless_it_has_started_or_its_part_is_offered_again() {
     let mut mesh = Mesh::default();
-    mesh.nodes[1].link_up(NodeId(0), link(26));
+    mesh.nodes[1].link_up(NodeId(0), direct_link(26));
     let messages = Vec::from_iter((0..4).map(|it| message(0, &[value(it, 500_000)])));
     for (seq, message) in (0..).zip(&messages) {
         let cells = Subject::Cells([Dot { origin: Origin(1), seq }].into());

@@ -28,7 +28,7 @@ const ROUND_BYTES_MIN: u64 = 32 << 10;
 const ROUND_BYTES_MAX: u64 = 256 << 10;
 
 /// The rate is steady if the ratio of a round's rate to the previous round's is in this range.
-const STEADY: std::ops::Range<f32> = 0.5..1.25;
+const STEADY_GROWTH: std::ops::Range<f32> = 0.5..1.25;
 
 /// At or above this total rate, in bytes per second, a probe takes longer than sending a value in stripes.
 const FAST_RATE: usize = 20_000_000;
@@ -231,18 +231,18 @@ impl StripeTrial {
         direct: usize,
     ) {
         let Some(link) = links.get_mut(&from) else { return };
-        let (takes_part, trial_stats) = (is_participant(link, now), &mut link.trial_stats);
+        let (is_in_trial, trial_stats) = (is_participant(link, now), &mut link.trial_stats);
         let new_bytes = arrived.saturating_sub(trial_stats.arrived);
         // The acknowledged bytes may belong to another node's part, which this node only forwards.
         let direct = new_bytes.min(direct as u64);
         trial_stats.arrived += new_bytes;
         trial_stats.fetched += direct;
-        if !takes_part {
+        if !is_in_trial {
             return trial_stats.fetching = None;
         }
         let period = trial_stats.fetching.get_or_insert(FetchPeriod::new(now, trial_stats.fetched));
         let began = period.began;
-        let last = std::mem::replace(&mut period.last_report, now);
+        let previous_report = std::mem::replace(&mut period.last_report, now);
         if self.is_probing() {
             return self.advance_probe(now, links);
         }
@@ -260,11 +260,11 @@ impl StripeTrial {
             trial_stats.sample = trial_stats.sample.add(StripeSample {
                 striped: new_bytes as f32,
                 direct: direct as f32,
-                probed: rate * now.since(last).as_secs_f32(),
-                time: now.since(last),
+                probed: rate * now.since(previous_report).as_secs_f32(),
+                time: now.since(previous_report),
             });
         }
-        evaluate(now, links);
+        fall_back_if_too_slow(now, links);
     }
 
     /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and restarts the
@@ -275,19 +275,19 @@ impl StripeTrial {
         else {
             return;
         };
-        if let Some(rounds) = &mut self.probe {
-            rounds.clear();
+        if let Some(round_starts) = &mut self.probe {
+            round_starts.clear();
             trial_stats.set_rate(now, trial_stats.fetched - fetched_before, last.since(began));
         }
     }
 
     /// Once the current round is over, ends the probe if the rate is steady, and otherwise starts another round.
     fn advance_probe(&mut self, now: Time, links: &mut BTreeMap<NodeId, Sending>) {
-        let Some(rounds) = &mut self.probe else { return };
+        let Some(round_starts) = &mut self.probe else { return };
         // The bytes that all receivers have fetched in the last two rounds, and in the last round alone.
-        let [two_rounds_bytes, last_round_bytes] = [0, 1].map(|at| {
+        let [two_rounds_bytes, last_round_bytes] = [0, 1].map(|index| {
             participants(links, now)
-                .map(|it| it.trial_stats.fetched - it.trial_stats.fetched_at_round_start[at])
+                .map(|it| it.trial_stats.fetched - it.trial_stats.fetched_at_round_start[index])
                 .fold(0, u64::saturating_add)
         });
         let mut round_trips =
@@ -299,31 +299,33 @@ impl StripeTrial {
             (if last_round_bytes < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO })
                 .max(2 * round_trip);
         // The last round's rate, as a multiple of the rate of the round before it.
-        let rate_growth = |earlier: Time, began: Time| {
+        let rate_growth = |previous_began: Time, began: Time| {
             let bytes_growth =
                 last_round_bytes as f32 / (two_rounds_bytes - last_round_bytes) as f32;
-            bytes_growth * began.since(earlier).div_duration_f32(now.since(began))
+            bytes_growth * began.since(previous_began).div_duration_f32(now.since(began))
         };
-        match rounds[..] {
+        match round_starts[..] {
             // The current round is not over yet.
             [.., began]
                 if now.since(began) < round_duration || last_round_bytes < ROUND_BYTES_MIN => {}
             // The last two rounds had about the same rate, and an ignored round came before them.
-            [_, earlier, began] if STEADY.contains(&rate_growth(earlier, began)) => {
+            [_, previous_began, began]
+                if STEADY_GROWTH.contains(&rate_growth(previous_began, began)) =>
+            {
                 self.probe = None;
                 self.settled_at = now + SETTLING_ROUND_TRIPS * round_trip;
                 for Sending { trial_stats, .. } in participants(links, now) {
                     trial_stats.set_rate(
                         now,
                         two_rounds_bytes / round_trips.len() as u64,
-                        now.since(earlier),
+                        now.since(previous_began),
                     );
                     trial_stats.fetching = Some(FetchPeriod::new(now, trial_stats.fetched));
                 }
             }
             _ => {
-                rounds.drain(..rounds.len().saturating_sub(2));
-                rounds.push(now);
+                round_starts.drain(..round_starts.len().saturating_sub(2));
+                round_starts.push(now);
                 links.values_mut().for_each(|it| {
                     it.trial_stats.fetched_at_round_start =
                         [it.trial_stats.fetched_at_round_start[1], it.trial_stats.fetched]
@@ -334,7 +336,7 @@ impl StripeTrial {
 }
 
 /// Makes the receivers that are still fetching fall back to whole copies, if striping has gained them too little.
-fn evaluate(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
+fn fall_back_if_too_slow(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
     if !gains_too_little(participants(links, now).map(|it| it.trial_stats.sample)) {
         return;
     }

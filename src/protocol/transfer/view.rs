@@ -55,10 +55,10 @@ impl ShardTransfers {
         last_progress: Option<Time>,
         now: Time,
     ) -> bool {
-        let busy = || self.with_state(|state, _| state.activity.busy.get(&None).copied());
+        let own_busy_at = || self.with_state(|state, _| state.activity.busy.get(&None).copied());
         deadline <= now
             && (deadline + WAIT_MAX <= now
-                || last_progress.max(busy()).is_none_or(|at| at + GRACE <= now))
+                || last_progress.max(own_busy_at()).is_none_or(|at| at + GRACE <= now))
     }
 
     /// Returns when any transfer of the shard last made progress, here or between other nodes. Used for waits that
@@ -163,7 +163,7 @@ impl ShardTransfers {
 
     /// Returns the queueing delay that the node's transfers, for any shard, may currently add to a round trip.
     pub(crate) fn queue_delay(&self, now: Time) -> Duration {
-        self.with_state(|state, _| state.queue_delay.at(now))
+        self.with_state(|state, _| state.queue_delay.current(now))
     }
 
     /// Returns how many bytes may be in flight to `peer`.

@@ -68,7 +68,7 @@ impl QueueDelay {
     /// Records a queueing delay, unless a longer one still applies. Even a short one counts as twice the target.
     pub(super) fn observe(&mut self, now: Time, delay: Duration) {
         let delay = delay.clamp(2 * QUEUE_TIME, DELAY_MAX);
-        if delay >= self.at(now) {
+        if delay >= self.current(now) {
             (self.delay, self.until) = (delay, now + 5 * delay);
         }
     }
@@ -105,7 +105,7 @@ impl QueueDelay {
     }
 
     /// Returns the delay that applies at `now`: zero once the last observation has expired.
-    pub(super) fn at(&self, now: Time) -> Duration {
+    pub(super) fn current(&self, now: Time) -> Duration {
         if now < self.until { self.delay } else { Duration::ZERO }
     }
 }
@@ -206,7 +206,7 @@ impl Window {
         Some(self.mark(now, all, bytes > all / 2, false))
     }
 
-    fn mark(&mut self, now: Time, bytes: usize, is_sample: bool, is_stripe: bool) -> u64 {
+    fn add_mark(&mut self, now: Time, bytes: usize, is_sample: bool, is_stripe: bool) -> u64 {
         self.marked_bytes += bytes;
         self.last_mark += 1;
         self.marks.push_back(Mark {
