@@ -172,13 +172,17 @@ impl NodeAgent {
     /// Begins a pass.
     pub(crate) fn begin(&mut self, now: Time, control: &Shard) -> Pass {
         let changed = self.observe(now, control).then(|| Arc::clone(&self.stored));
-        Pass { wanted: self.wanted(), changed, draft: self.draft(now) }
+        Pass { shards_to_create: self.shards_to_create(), changed, draft: self.new_draft(now) }
     }
 
     /// Begins a pass over `stored` in place of a control shard's table, for a simulation with a fixed placement.
     pub(crate) fn begin_with_table(&mut self, now: Time, stored: Arc<StoredTable>) -> Pass {
         self.stored = Arc::clone(&stored);
-        Pass { wanted: self.wanted(), changed: Some(stored), draft: self.draft(now) }
+        Pass {
+            shards_to_create: self.shards_to_create(),
+            changed: Some(stored),
+            draft: self.new_draft(now),
+        }
     }
 
     /// Reads the table and the members from the control shard. Returns whether the table has changed.

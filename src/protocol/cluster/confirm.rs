@@ -56,20 +56,17 @@ impl Confirmation {
         nodes: impl IntoIterator<Item = NodeId>,
         outbox: &mut Vec<Outgoing>,
     ) -> bool {
-        let (subject, now) = ((version, nodes.into_iter().collect::<BTreeSet<_>>()), step.now);
-        self.check
-            .take_if(|check| check.subject != subject || now.since(check.began) >= CHECK_TIMEOUT);
+        let (version_and_nodes, now) =
+            ((version, nodes.into_iter().collect::<BTreeSet<_>>()), step.now);
+        self.check.take_if(|check| {
+            check.version_and_nodes != version_and_nodes || now.since(check.began) >= CHECK_TIMEOUT
+        });
         let check = self.check.get_or_insert_with(|| {
             self.last_id += 1;
             let (epoch, vector) = (step.shard.state().epoch(), step.shard.vector().to_send());
-            Check {
-                unconfirmed: subject.1.clone(),
-                subject,
-                epoch,
-                vector,
-                began: now,
-                send_at: now,
-            }
+            let (_, nodes) = &version_and_nodes;
+            let unconfirmed = nodes.clone();
+            Check { unconfirmed, version_and_nodes, epoch, vector, began: now, send_at: now }
         });
         if check.send_at <= now {
             check.send_at = now + RESEND_INTERVAL;
@@ -82,7 +79,8 @@ impl Confirmation {
                 check.unconfirmed.iter().map(|to| Outgoing { to: *to, message: message.clone() }),
             );
         }
-        check.unconfirmed.is_empty() && !check.subject.1.is_empty()
+        let (_, nodes) = &check.version_and_nodes;
+        check.unconfirmed.is_empty() && !nodes.is_empty()
     }
 
     /// Makes the next [`Self::poll`] begin a new check.

@@ -65,11 +65,10 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
     }
     for shard in host.held() {
         let Some(disposition) = host.reconcile(shard, &mut draft) else { continue };
-        let (now, own) = (
-            host.now(),
-            draft.own_replica.take().filter(|_| disposition == ReplicaDisposition::Keep),
-        );
-        host.with_route(shard, |route, _| route.update_own_replica(now, own));
+        let now = host.now();
+        let own_replica =
+            draft.own_replica.take().filter(|_| disposition == ReplicaDisposition::Keep);
+        host.with_route(shard, |route, _| route.update_own_replica(now, own_replica));
         if disposition == ReplicaDisposition::Delete {
             host.delete(shard);
         }

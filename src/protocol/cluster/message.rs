@@ -23,6 +23,10 @@ use crate::protocol::wire::ticket::Ticket;
 /// and then MessagePack, in which no value starts with `0xc1`.
 const FRAME_MARK: [u8; 5] = [0, 0, 0, 0, 0xc1];
 
+/// The allowances for everything but the payload, in the size estimates of a message and of a call.
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
+const CALL_OVERHEAD_BYTES: usize = 16;
+
 /// A message about one shard. It may be lost when a link breaks, and the network layer never resends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
@@ -131,11 +135,12 @@ impl Message {
 
     /// Returns the approximate encoded size.
     pub(crate) fn bytes(&self) -> usize {
-        64 + match self {
+        let payload_bytes: usize = match self {
             Self::Batch(batch) => batch.calls.iter().map(Call::bytes).sum(),
             Self::Replies { replies, .. } => replies.iter().map(|(_, it)| it.bytes()).sum(),
             _ => 0,
-        }
+        };
+        MESSAGE_OVERHEAD_BYTES + payload_bytes
     }
 
     /// Whether the message may be sent only once all of the replica's data is durable. Other messages are released
@@ -160,7 +165,7 @@ impl Message {
 impl Call {
     /// Returns the approximate encoded size.
     pub(crate) fn bytes(&self) -> usize {
-        self.operation.len() + 16
+        self.operation.len() + CALL_OVERHEAD_BYTES
     }
 }
 

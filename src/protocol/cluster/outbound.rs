@@ -45,8 +45,13 @@ impl Outbound {
             (false, true) => CallKind::StaleRead,
             (false, false) => CallKind::Read,
         };
-        let call =
-            |task: &Task<'_>| Call { operation: task.encode(false), kind, ticket: None, run: 0 };
+        let is_out_of_memory = false;
+        let call = |task: &Task<'_>| Call {
+            operation: task.encode(is_out_of_memory),
+            kind,
+            ticket: None,
+            run: 0,
+        };
         match split {
             Split::Refused(failure) => return Some(Outcome::failed(failure)),
             Split::One(shard) => {

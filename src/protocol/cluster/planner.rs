@@ -73,13 +73,17 @@ pub(crate) fn remove_resting(
     for index in 0..table.shards.len() {
         let placement = &table.shards[index];
         let missing = layout.replicas().saturating_sub(placement.members.len());
-        let node = placement.nodes().find(|node| resting.contains(node)).filter(|_| {
+        let resting_node = placement.nodes().find(|node| resting.contains(node));
+        let replaceable = resting_node.filter(|_| {
+            // The replicas that the shard lacks already get the first spare nodes.
             table.spare_nodes(placement).filter(|node| up.contains(node)).count() > missing
                 && placement.is_at_rest()
                 && placement.is_served_by(up, table.mode, layout)
                 && (stopping.is_none() || !placement.is_served_by(&others, table.mode, layout))
         });
-        node.into_iter().for_each(|node| table.shards[index].remove(node));
+        if let Some(node) = replaceable {
+            table.shards[index].remove(node);
+        }
     }
 }
 
@@ -232,10 +236,12 @@ impl<'a> Planner<'a> {
         node: NodeId,
         replaces: Option<NodeId>,
     ) -> bool {
-        let others =
+        let other_visitors =
             placement.nodes().filter(|it| Some(*it) != replaces && self.visitors.contains(it));
-        // With fewer than three replicas, a shard depends on every one.
-        self.visitors.contains(&node) && others.count() >= ((self.replicas - 1) / 2).max(1)
+        // Visitors may hold a minority. With fewer than three replicas a shard depends on every replica anyway, so
+        // allow one visitor.
+        let visitors_max = ((self.replicas - 1) / 2).max(1);
+        self.visitors.contains(&node) && other_visitors.count() >= visitors_max
     }
 
     /// Returns the least loaded node without a replica of the shard, avoiding any node that would make the shard depend
@@ -267,7 +273,7 @@ impl<'a> Planner<'a> {
     /// Corrects a shard's replica count, whether too high or too low, or moves its replica off a draining node. Returns
     /// false if the move must wait because the target node has too many joins.
     fn repair_or_drain(&mut self, shard: usize, placement: &mut Placement) -> bool {
-        let draining_node = placement.serving().find(|node| self.draining_node.contains(node));
+        let draining_node = placement.serving().find(|node| self.draining.contains(node));
         let copies = placement.members.len();
         if copies > self.replicas {
             let load = |node: &NodeId| self.loads.get(node).copied();
@@ -300,15 +306,19 @@ impl<'a> Planner<'a> {
         let Some(load_max) = self.loads.values().map(|load| load.replicas).max() else {
             return false;
         };
+        // A visitor that may take no further replica must not count as the least loaded node, or it would block all
+        // other moves.
         let can_take = |node: NodeId| {
             !self.visitors.contains(&node)
-                || shards.iter().any(|it| {
-                    it.role(node).is_none() && self.move_source(it, node, load_max).is_some()
+                || shards.iter().any(|placement| {
+                    placement.role(node).is_none()
+                        && self.move_source(placement, node, load_max).is_some()
                 })
         };
-        let counts =
-            self.loads.iter().filter(|(node, _)| can_take(**node)).map(|(_, it)| it.replicas);
-        let Some(load_min) = counts.min().filter(|load_min| load_max >= load_min + 2) else {
+        let taker_loads =
+            self.loads.iter().filter(|(node, _)| can_take(**node)).map(|(_, load)| load.replicas);
+        // With a difference of one, a move would only swap the two loads.
+        let Some(load_min) = taker_loads.min().filter(|load_min| load_max >= load_min + 2) else {
             return false;
         };
         let mut movable =

@@ -98,7 +98,7 @@ impl Step<'_> {
         self.output.reply.pop_if(|(token, _)| *token == Token::default()).map(|(_, reply)| reply)
     }
 
-    fn handle_input(&mut self, handle_input: Input<'_>) {
+    fn handle_input(&mut self, input: Input<'_>) {
         self.shard.handle(self.now, input, self.output);
     }
 }
@@ -175,16 +175,17 @@ impl ReplicaAgent {
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.voter_candidates);
         step.shard.feed(step.now, StrongInput::RequireVoters(voters), step.output);
         let placement = draft.table.placement(step.shard.config().shard);
-        draft.own_replica =
-            placement.and_then(|it| own_replica(step.shard, it)).filter(|_| !self.mover.is_done());
+        draft.own_replica = placement
+            .and_then(|it| own_replica_state(step.shard, it))
+            .filter(|_| !self.mover.is_done());
         let Some(placement) = placement else { return ReplicaDisposition::Keep };
         let (role, is_volatile) = (placement.role(me), !step.shard.state().keeps_records());
+        let created_in = *self.created_in.get_or_insert(draft.table.version);
+        let was_emptied_since_creation = placement.emptied_in > Some(created_in);
+        let has_had_log = step.shard.state().epoch() > Epoch(0);
         // The shard restarted empty after this replica was created, which only happens to an in-memory node that was
-        // retired by mistake. The two logs cannot be merged.
-        if placement.emptied_in > Some(*self.created_in.get_or_insert(draft.table.version))
-            && is_volatile
-            && step.shard.state().epoch() > Epoch(0)
-        {
+        // retired by mistake. The two logs cannot be merged, so delete this replica.
+        if was_emptied_since_creation && is_volatile && has_had_log {
             let text = "started empty while this node was retired: its old keys are discarded";
             step.shard.notify(Notice::Warning(text.to_owned()));
             return ReplicaDisposition::Delete;

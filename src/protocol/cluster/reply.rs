@@ -14,6 +14,10 @@ use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 
+/// The allowances in a reply's size estimate: for an executed call besides its answer, and for any other reply.
+const EXECUTED_OVERHEAD_BYTES: usize = 64;
+const REFUSAL_BYTES: usize = 16;
+
 /// The reply to one call. The first two variants are encoded like those of [`Relayed`], which older nodes read. The
 /// others need at least wire level 24.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -55,7 +59,11 @@ impl Reply {
 
     /// Returns the reply's approximate size on the wire.
     pub(super) fn bytes(&self) -> usize {
-        if let Self::Executed { answer, .. } = self { 64 + answer.bytes() } else { 16 }
+        if let Self::Executed { answer, .. } = self {
+            EXECUTED_OVERHEAD_BYTES + answer.bytes()
+        } else {
+            REFUSAL_BYTES
+        }
     }
 
     /// Converts the reply to the client's outcome. A call that came back unexecuted and is not retried fails as `Busy`.

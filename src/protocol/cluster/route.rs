@@ -439,7 +439,7 @@ impl<T> Route<T> {
             self.tickets.issue(sender, pending.bytes > LARGE_BYTES, &mut open_tickets.into_iter());
         let calls = Arc::make_mut(&mut pending.calls);
         for call in calls.iter_mut().filter(|it| !is_independent_read(it)) {
-            call.ticket = Some(Box::new(ticket()));
+            call.ticket = Some(Box::new(next_ticket()));
         }
         pending.first_ticket = first_ticket(calls);
     }
@@ -597,16 +597,20 @@ impl<T> Route<T> {
         self.recent_writes.retain(|write| now.since(write.at) < RECENT_TIME);
         self.pinned.take_if(|_| self.recent_writes.is_empty());
         self.unwritable_at.retain(|_, at| now.since(*at) < AVOID_TIME);
-        let round_trips =
-            self.replicas.iter().filter_map(|it| Some((self.transfers.round_trip(*it)?, *it)));
-        let shortest = round_trips.clone().min().map(|it| it.0).unwrap_or_default();
-        self.far =
-            round_trips.filter(|it| is_clearly_longer(it.0, shortest)).map(|it| it.1).collect();
+        let round_trips = self
+            .replicas
+            .iter()
+            .filter_map(|node| Some((self.transfers.round_trip(*node)?, *node)));
+        let shortest =
+            round_trips.clone().min().map(|(round_trip, _)| round_trip).unwrap_or_default();
+        let far = round_trips.filter(|(round_trip, _)| is_clearly_longer(*round_trip, shortest));
+        self.far = far.map(|(_, node)| node).collect();
         self.record_progress(now);
         self.fail_overdue_writes(now, out);
-        let is_due = |(_, it): &(&u64, &Pending<T>)| {
-            it.target.is_none_or(|(_, at)| {
-                self.transfers.is_overdue(at + REPLY_TIMEOUT, it.progress_at, now)
+        // A batch needs attention if it has no replica yet, or if its replica's answer is overdue.
+        let is_due = |(_, pending): &(&u64, &Pending<T>)| {
+            pending.target.is_none_or(|(_, sent_at)| {
+                self.transfers.is_overdue(sent_at + REPLY_TIMEOUT, pending.progress_at, now)
             })
         };
         // Remove one batch at a time. A new ticket invalidates all tickets that are older than the oldest one in
@@ -696,9 +700,13 @@ impl<T> Route<T> {
         let (mut repeated, first_reply) = (Calls::default(), out.replies.len());
         for ((index, call), requester) in (0..).zip(pending.calls.iter()).zip(pending.requesters) {
             match requester {
-                // A retry would see a newer state than a later read of the same client has already seen.
+                // A retry would see a newer state than a later read of the same client has already seen, so fail the
+                // call.
                 Some(requester)
-                    if pending.read_progress.get(&call.run).is_some_and(|it| it.1 > index) =>
+                    if pending
+                        .read_progress
+                        .get(&call.run)
+                        .is_some_and(|(_, last_answered)| *last_answered > index) =>
                 {
                     out.replies.push((requester, Outcome::failed(Refusal::NoQuorum)))
                 }
@@ -768,7 +776,7 @@ impl<T> Route<T> {
             if !pending.is_in_doubt {
                 pending.maybe_executed_since = now;
             }
-            let batch = self.batch(now, self.next_id, to, &pending);
+            let batch = self.build_batch(now, self.next_id, to, &pending);
             pending.after.clone_from(&batch.after);
             out.send.push(Outgoing { to, message: Message::Batch(batch) });
         }
@@ -779,18 +787,18 @@ impl<T> Route<T> {
     fn build_batch(&self, now: Time, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
         let elsewhere = self.recent_writes.iter().filter(|write| write.holder != to);
         let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
+        // A batch that has waited here reports its age, including the time to the replica and back.
+        let reports_age =
+            pending.term.is_some() && self.level >= LEVEL_29 && now > pending.received_at;
         Batch {
             id,
             after: elsewhere.map(|write| write.dot).collect(),
             epoch,
             calls: Arc::clone(&pending.calls),
             term: pending.term,
-            age: pending.term.filter(|_| self.level >= LEVEL_29 && now > pending.received_at).map(
-                |_| {
-                    now.since(pending.received_at)
-                        + self.transfers.round_trip(to).unwrap_or_default()
-                },
-            ),
+            age: reports_age.then(|| {
+                now.since(pending.received_at) + self.transfers.round_trip(to).unwrap_or_default()
+            }),
         }
     }
 

@@ -271,13 +271,11 @@ impl Service {
             split::to_cluster_cursor(self.layout, shard.config().shard, &mut outcome);
         }
         let written = outcome.written.clone();
-        let mut outcome = Reply::new(outcome, shard.wire_level());
-        let bytes = outcome.bytes();
+        let mut reply = Reply::new(outcome, shard.wire_level());
+        let bytes = reply.bytes();
         if bytes > FORWARDED_REPLY_BYTES_MAX && caller.node != shard.config().node {
-            outcome = Reply::new(
-                Outcome::failed(Failure::ReplyTooLong).with(written),
-                shard.wire_level(),
-            );
+            let too_long = Outcome::failed(Failure::ReplyTooLong).with(written);
+            reply = Reply::new(too_long, shard.wire_level());
         }
         match outbox.last_mut() {
             Some(Outgoing { to, message: Message::Replies { batch, replies } })

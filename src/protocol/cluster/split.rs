@@ -131,7 +131,7 @@ fn split_by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
         return Split::One(first);
     }
     let Step::Operation(operation) = &task.step else { return Split::Refused(Failure::CrossShard) };
-    let (part, is_count): (fn(Vec<Argument<'a>>) -> Operation<'a>, _) = match operation {
+    let (make_operation, is_count): (fn(Vec<Argument<'a>>) -> Operation<'a>, _) = match operation {
         Operation::Keys(Keys::Delete(_)) => (|keys| Operation::Keys(Keys::Delete(keys)), true),
         Operation::Keys(Keys::Exists(_)) => (|keys| Operation::Keys(Keys::Exists(keys)), true),
         Operation::Keys(Keys::Versions(_)) => (|keys| Operation::Keys(Keys::Versions(keys)), false),
@@ -146,11 +146,12 @@ fn split_by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
             parts.push((shard, Vec::new()));
             parts.len() - 1
         });
-        parts[index].1.push(key);
+        let (_, keys_of_part) = &mut parts[index];
+        keys_of_part.push(key);
         part_of_key.push(index);
     }
-    let part = |keys| Task::new(task.context, Step::Operation(part(keys)));
-    let parts = parts.into_iter().map(|(shard, keys)| (shard, part(keys))).collect();
+    let make_task = |keys| Task::new(task.context, Step::Operation(make_operation(keys)));
+    let parts = parts.into_iter().map(|(shard, keys)| (shard, make_task(keys))).collect();
     split_into_parts(parts, if is_count { Merge::Sum } else { Merge::ByKey(part_of_key) })
 }
 

@@ -35,8 +35,8 @@ pub(crate) fn unreachable(
     for (shard, placement) in overview.table().placements().filter(|_| order.to == Mode::Strong) {
         nodes.extend(placement.nodes().filter(|node| !reports.0.contains_key(node)));
         for (from, report) in reports.serving(shard, placement) {
-            nodes
-                .extend(placement.serving().filter(|it| *it != from && !report.peers.contains(it)));
+            let is_unlinked = |node: &NodeId| *node != from && !report.peers.contains(node);
+            nodes.extend(placement.serving().filter(is_unlinked));
         }
     }
     let is_awaited = |node: &NodeId| !order.without.contains(node) && !overview.gone.contains(node);
@@ -48,10 +48,12 @@ pub(crate) fn stuck(overview: &Overview, reports: &Reports, to: Mode) -> Vec<Sha
     let replaces_voters = overview.level >= LEVEL_22;
     overview.shards_where(|shard, placement| {
         let is_done = placement.is_settled && overview.table().mode == to;
-        // A shard that is still in eventual mode needs no voters to stay in it.
-        // In eventual mode, lost voters are replaced.
-        let can_switch = reports.serving(shard, placement).iter().any(|(_, it)| {
-            it.has_quorum || it.mode == to || replaces_voters && it.mode == Mode::Eventual
+        // A shard needs no quorum if it is still in the target mode, or if it is in eventual mode and can replace its
+        // lost voters there.
+        let can_switch = reports.serving(shard, placement).iter().any(|(_, report)| {
+            report.has_quorum
+                || report.mode == to
+                || replaces_voters && report.mode == Mode::Eventual
         });
         !is_done && (placement.is_lost(&overview.gone) || !can_switch)
     })

@@ -50,10 +50,10 @@ pub(crate) fn troubles(overview: &Overview, reports: &Reports) -> BTreeMap<Troub
             all.entry(trouble).or_default().push(shard);
         }
     }
-    all.extend(
-        Some((Trouble::AwaitingVoter, reports.awaiting_voters(overview)))
-            .filter(|it| !it.1.is_empty()),
-    );
+    let awaiting_voters = reports.awaiting_voters(overview);
+    if !awaiting_voters.is_empty() {
+        all.insert(Trouble::AwaitingVoter, awaiting_voters);
+    }
     all
 }
 
@@ -79,13 +79,13 @@ fn shard_troubles(
     // The planner's next step would reset the shard.
     let is_emptied = is_lost && overview.planned(up).placement(shard).is_some_and(|it| !it.is_open);
     let copies = placement.serving().filter(|node| !gone.contains(node)).count();
-    let serving_reports = reports.serving_reports(shard, placement);
+    let serving_reports = reports.serving(shard, placement);
     let has_lost_voters = overview.are_up(placement)
-        && serving.len() == placement.serving().count()
-        && serving.iter().any(|(_, it)| it.mode == Mode::Eventual)
-        && serving.iter().all(|(_, it)| !it.has_quorum);
+        && serving_reports.len() == placement.serving().count()
+        && serving_reports.iter().any(|(_, report)| report.mode == Mode::Eventual)
+        && serving_reports.iter().all(|(_, report)| !report.has_quorum);
     let live_copies = placement.serving().filter(|node| up.contains(node)).count();
-    let is_in_doubt = serving.is_empty()
+    let is_in_doubt = serving_reports.is_empty()
         && overview.mode() == Some(Mode::Strong)
         && (1..=copies / 2).contains(&live_copies);
     let shard_wide = [
@@ -100,8 +100,10 @@ fn shard_troubles(
         (Trouble::UnderReplicated, (1..overview.layout.replicas()).contains(&copies)),
         (Trouble::LostVoters, has_lost_voters),
     ];
-    let mut all: Vec<_> =
-        shard_wide.into_iter().filter_map(|(it, holds)| holds.then_some(it)).collect();
+    let mut all: Vec<_> = shard_wide
+        .into_iter()
+        .filter_map(|(trouble, applies)| applies.then_some(trouble))
+        .collect();
     let members = || placement.nodes().filter(|node| !gone.contains(node));
     let lacks_link = |from, to| reports.condition(from).is_some_and(|it| !it.links.contains(&to));
     for node in members() {

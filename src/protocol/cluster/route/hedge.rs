@@ -56,22 +56,26 @@ impl<T> Pending<T> {
 impl<T> Route<T> {
     /// Hedges the batches that have had no reply at all for too long.
     pub(super) fn hedge(&mut self, now: Time, out: &mut Routed<T>) {
+        // While a large reply is arriving, other replies may be queued behind it, so silence proves nothing.
         if self.pending.is_empty() || self.transfers.is_receiving(&[Kind::Reply], now) {
-            return self.hedges_soon = false;
+            self.hedges_soon = false;
+            return;
         }
-        let limit = self.hedge_delay.limit(self.transfers.queue_delay(now));
-        let is_silent = |it: &Pending<T>, limit| {
+        let delay = self.hedge_delay.limit(self.transfers.queue_delay(now));
+        let is_silent_for = |pending: &Pending<T>, delay| {
+            let has_no_reply = (pending.unanswered, pending.returned) == (pending.calls.len(), 0);
             self.epoch.is_strong()
-                && !it.hedge.was_attempted
-                && (it.unanswered, it.returned) == (it.calls.len(), 0)
-                && it.target.is_some_and(|(to, at)| {
+                && !pending.hedge.was_attempted
+                && has_no_reply
+                && pending.target.is_some_and(|(to, sent_at)| {
                     to != self.me
-                        && now.since(at) >= limit
-                        && !(it.bytes > LARGE_BYTES && self.transfers.is_likely_in_transit(at, now))
+                        && now.since(sent_at) >= delay
+                        && !(pending.bytes > LARGE_BYTES
+                            && self.transfers.is_likely_in_transit(sent_at, now))
                 })
         };
-        let due = Vec::from_iter(self.pending.extract_if(.., |_, it| is_silent(it, limit)));
-        self.hedges_soon = self.pending.values().any(|it| is_silent(it, limit / 2));
+        let due = Vec::from_iter(self.pending.extract_if(.., |_, it| is_silent_for(it, delay)));
+        self.hedges_soon = self.pending.values().any(|it| is_silent_for(it, delay / 2));
         for (id, mut pending) in due {
             pending.hedge.was_attempted = true;
             let other = self.usable_replicas(now).find(|node| !pending.is_at(*node));
@@ -81,7 +85,7 @@ impl<T> Route<T> {
                 pending.hedge.second = Some(to);
                 out.send.push(Outgoing {
                     to,
-                    message: Message::Batch(self.batch(now, id, to, &pending)),
+                    message: Message::Batch(self.build_batch(now, id, to, &pending)),
                 });
             }
             self.pending.insert(id, pending);

@@ -16,12 +16,15 @@ const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 
 /// A route and its accumulated output.
-struct RouteHarness(Route<usize>, Routed<usize>);
+struct RouteHarness {
+    route: Route<usize>,
+    out: Routed<usize>,
+}
 
 impl RouteHarness {
     fn new() -> Self {
-        let mut harness =
-            Self(Route::new(NodeId(0), ShardId(3), 7, &Transfers::default()), Routed::default());
+        let route = Route::new(NodeId(0), ShardId(3), 7, &Transfers::default());
+        let mut harness = Self { route, out: Routed::default() };
         harness.place(&[A, B], &[A, B]);
         harness
     }
@@ -30,8 +33,8 @@ impl RouteHarness {
     fn place(&mut self, serving: &[NodeId], linked: &[NodeId]) {
         let members = serving.iter().map(|node| (*node, Role::Serving)).collect();
         let placement =
-            Placement { members, is_open: true, epoch: self.0.epoch, ..Placement::default() };
-        self.0.update(NOW, Some(&placement), |node| linked.contains(&node), &mut self.1);
+            Placement { members, is_open: true, epoch: self.route.epoch, ..Placement::default() };
+        self.route.update(NOW, Some(&placement), |node| linked.contains(&node), &mut self.out);
     }
 
     fn submit(&mut self, calls: &[(u64, CallKind)]) {
@@ -43,13 +46,13 @@ impl RouteHarness {
                 index,
             );
         }
-        self.0.submit(NOW, all, &mut self.1);
+        self.route.submit(NOW, all, &mut self.out);
     }
 
     /// Takes the only batch that the route has sent, with its receiver.
     fn take_sent(&mut self) -> (NodeId, Batch) {
-        match self.1.send.pop() {
-            Some(Outgoing { to, message: Message::Batch(batch) }) if self.1.send.is_empty() => {
+        match self.out.send.pop() {
+            Some(Outgoing { to, message: Message::Batch(batch) }) if self.out.send.is_empty() => {
                 (to, batch)
             }
             other => panic!("expected one batch, got {other:?}"),
@@ -62,10 +65,10 @@ fn a_declined_batch_goes_to_the_next_replica_and_its_old_id_is_ignored() {
     let mut harness = RouteHarness::new();
     harness.submit(&[(1, CallKind::Write)]);
     let (to, first) = harness.take_sent();
-    harness.0.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.1);
+    harness.route.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.out);
     assert_eq!((to, harness.take_sent().0), (A, B));
-    harness.0.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.1);
-    assert!(harness.1.send.is_empty() && harness.1.replies.is_empty());
+    harness.route.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.out);
+    assert!(harness.out.send.is_empty() && harness.out.replies.is_empty());
 }
 
 #[test]
@@ -74,9 +77,9 @@ fn after_a_lost_link_only_independent_reads_are_repeated() {
     harness.submit(&[(1, CallKind::Read), (1, CallKind::Write), (2, CallKind::Read)]);
     harness.take_sent();
     harness.place(&[A, B], &[B]);
-    harness.0.on_link_down(NOW, A, &mut harness.1);
+    harness.route.on_link_down(NOW, A, &mut harness.out);
     let unknown = Outcome::failed(Refusal::Unknown);
-    assert_eq!(harness.1.replies, [(0, unknown.clone()), (1, unknown)]);
+    assert_eq!(harness.out.replies, [(0, unknown.clone()), (1, unknown)]);
     let (to, batch) = harness.take_sent();
     assert_eq!((to, batch.calls.len()), (B, 1));
 }
@@ -88,20 +91,20 @@ fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
     let written = Some((Stamp { epoch: Epoch(0), lamport: Lamport(4), origin: dot.origin }, dot));
     harness.submit(&[(1, CallKind::Write)]);
     let id = harness.take_sent().1.id;
-    harness.0.on_replies(
+    harness.route.on_replies(
         NOW,
         A,
         id,
         vec![(0, Reply::Executed { answer: Answer::Ok, written })],
-        &mut harness.1,
+        &mut harness.out,
     );
     harness.place(&[B, A], &[A, B]);
     harness.submit(&[(1, CallKind::Read)]);
     let (to, batch) = harness.take_sent();
     assert_eq!((to, &batch.after[..]), (B, &[dot][..]));
-    harness.0.on_declined(NOW, B, batch.id, Decline::Behind, &mut harness.1);
+    harness.route.on_declined(NOW, B, batch.id, Decline::Behind, &mut harness.out);
     assert!(harness.take_sent().1.after.is_empty());
-    assert_eq!(harness.0.target(NOW + DECLINE_PAUSE), Some(A));
+    assert_eq!(harness.route.target(NOW + DECLINE_PAUSE), Some(A));
 }
 
 #[test]
@@ -109,17 +112,17 @@ fn a_shard_without_a_live_replica_is_an_error() {
     let mut harness = RouteHarness::new();
     harness.place(&[A, B], &[]);
     harness.submit(&[(1, CallKind::Read)]);
-    assert!(harness.0.is_searching() && harness.1.replies.is_empty());
-    harness.0.tick(NOW + OUTAGE_TIMEOUT, &mut harness.1);
-    assert_eq!(harness.1.replies, [(0, Outcome::failed(Failure::ShardDown(ShardId(3))))]);
-    assert_eq!(harness.0.pending_bytes, 0);
+    assert!(harness.route.is_searching() && harness.out.replies.is_empty());
+    harness.route.tick(NOW + OUTAGE_TIMEOUT, &mut harness.out);
+    assert_eq!(harness.out.replies, [(0, Outcome::failed(Failure::ShardDown(ShardId(3))))]);
+    assert_eq!(harness.route.pending_bytes, 0);
 }
 
 /// Returns a route in strong mode, and the batch of two writes with tickets that it has sent to `A`.
 fn strong_harness() -> (RouteHarness, Batch) {
     let mut harness = RouteHarness::new();
-    harness.0.epoch = Epoch(1);
-    harness.0.use_tickets(5, LEVEL_28);
+    harness.route.epoch = Epoch(1);
+    harness.route.use_tickets(5, LEVEL_28);
     harness.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
     let (_, batch) = harness.take_sent();
     (harness, batch)
@@ -129,7 +132,7 @@ fn strong_harness() -> (RouteHarness, Batch) {
 fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
     let (mut harness, first) = strong_harness();
     harness.place(&[A, B], &[B]);
-    harness.0.on_link_down(NOW, A, &mut harness.1);
+    harness.route.on_link_down(NOW, A, &mut harness.out);
     let (to, second) = harness.take_sent();
     assert!(
         to == B
@@ -137,9 +140,9 @@ fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
             && second.calls[1].ticket == first.calls[1].ticket
     );
     let replies = vec![(0, DONE), (1, Reply::Waited(Refusal::Switching, Wait::LateWrites))];
-    harness.0.on_replies(NOW, B, second.id, replies, &mut harness.1);
+    harness.route.on_replies(NOW, B, second.id, replies, &mut harness.out);
     assert_eq!(
-        harness.1.replies,
+        harness.out.replies,
         [(0, Outcome::answered(Answer::Ok)), (1, Outcome::failed(Refusal::Unknown))]
     );
 }
@@ -147,11 +150,11 @@ fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
 #[test]
 fn write_with_an_unused_ticket_is_retried_after_earlier_writes() {
     let (mut harness, first) = strong_harness();
-    harness.0.on_replies(NOW, A, first.id, vec![(1, Reply::TicketUnused)], &mut harness.1);
-    assert!(harness.1.send.is_empty());
-    harness.0.on_replies(NOW, A, first.id, vec![(0, DONE)], &mut harness.1);
+    harness.route.on_replies(NOW, A, first.id, vec![(1, Reply::TicketUnused)], &mut harness.out);
+    assert!(harness.out.send.is_empty());
+    harness.route.on_replies(NOW, A, first.id, vec![(0, DONE)], &mut harness.out);
     assert!(matches!(harness.take_sent().1.calls[..], [Call { ticket: None, .. }]));
-    assert_eq!(harness.1.replies.len(), 1);
+    assert_eq!(harness.out.replies.len(), 1);
 }
 
 #[test]
@@ -159,15 +162,15 @@ fn ticket_has_the_epoch_at_forwarding_time() {
     // At submission, either the node's own replica takes the batch and later declines it, or no replica exists.
     for first in [&[NodeId(0), A][..], &[]] {
         let mut harness = RouteHarness::new();
-        harness.0.epoch = Epoch(1);
-        harness.0.use_tickets(5, LEVEL_28);
+        harness.route.epoch = Epoch(1);
+        harness.route.use_tickets(5, LEVEL_28);
         harness.place(first, first);
         harness.submit(&[(1, CallKind::Write)]);
-        harness.0.epoch = Epoch(3);
+        harness.route.epoch = Epoch(3);
         harness.place(&[A, B], &[A, B]);
         if !first.is_empty() {
             let (own, batch) = harness.take_sent();
-            harness.0.on_declined(NOW, own, batch.id, Decline::Moved, &mut harness.1);
+            harness.route.on_declined(NOW, own, batch.id, Decline::Moved, &mut harness.out);
         }
         assert_eq!(
             harness.take_sent().1.calls[0].ticket.as_ref().map(|it| it.epoch),
@@ -181,14 +184,14 @@ fn ticket_has_the_epoch_at_forwarding_time() {
 fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
     const OUTCOMES: [&str; 5] = ["done", "refused", "unknown", "declined", "lost"];
     let later = NOW + Duration::from_millis(100);
-    for (outcomes, order) in
-        (0..50).map(|it| ([OUTCOMES[it % 5], OUTCOMES[it / 5 % 5]], [[A, B], [B, A]][it / 25]))
-    {
+    for case in 0..5 * 5 * 2 {
+        let outcomes = [OUTCOMES[case % 5], OUTCOMES[case / 5 % 5]];
+        let order = [[A, B], [B, A]][case / 25];
         let (mut harness, first) = strong_harness();
-        harness.0.tick(later, &mut harness.1);
+        harness.route.tick(later, &mut harness.out);
         let (to, second) = harness.take_sent();
         assert_eq!((to, &second.calls[0].ticket), (B, &first.calls[0].ticket));
-        let RouteHarness(route, out) = &mut harness;
+        let RouteHarness { route, out } = &mut harness;
         for (outcome, node) in outcomes.into_iter().zip(order) {
             let mut reply = |it: Reply| {
                 route.on_replies(later, node, first.id, vec![(0, it.clone()), (1, it)], out)
@@ -213,10 +216,12 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
                 route.on_replies(now, to, batch.id, refusals.into(), out);
             }
         }
-        let expected = match OUTCOMES.map(|outcome| outcomes.contains(&outcome)) {
-            [true, ..] => Outcome::answered(Answer::Ok),
-            [_, _, true, ..] | [.., true] => Outcome::failed(Refusal::Unknown),
-            _ => Outcome::failed(Refusal::NoQuorum),
+        let expected = if outcomes.contains(&"done") {
+            Outcome::answered(Answer::Ok)
+        } else if outcomes.contains(&"unknown") || outcomes.contains(&"lost") {
+            Outcome::failed(Refusal::Unknown)
+        } else {
+            Outcome::failed(Refusal::NoQuorum)
         };
         assert_eq!(out.replies, [(0, expected.clone()), (1, expected)], "{outcomes:?}");
     }
@@ -230,11 +235,11 @@ fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
         let mut harness = RouteHarness::new();
         harness.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
         let (to, batch) = harness.take_sent();
-        harness.0.on_replies(NOW, to, batch.id, vec![(answered, DONE)], &mut harness.1);
+        harness.route.on_replies(NOW, to, batch.id, vec![(answered, DONE)], &mut harness.out);
         harness.place(&[A, B], &[B]);
-        harness.0.on_link_down(NOW, A, &mut harness.1);
+        harness.route.on_link_down(NOW, A, &mut harness.out);
         assert_eq!(harness.take_sent().1.calls.len(), repeated);
-        let errors = harness.1.replies.iter().filter(|(_, it)| it.answer.is_err());
+        let errors = harness.out.replies.iter().filter(|(_, it)| it.answer.is_err());
         assert_eq!(Vec::from_iter(errors.map(|(requester, _)| *requester)), failed);
     }
 }
@@ -242,18 +247,18 @@ fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
 #[test]
 fn two_replicas_never_share_the_reads_of_one_client() {
     let mut harness = RouteHarness::new();
-    harness.0.epoch = Epoch(1);
+    harness.route.epoch = Epoch(1);
     harness.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
     let (_, batch) = harness.take_sent();
     let later = NOW + Duration::from_secs(3);
-    harness.0.tick(later, &mut harness.1);
+    harness.route.tick(later, &mut harness.out);
     assert_eq!(harness.take_sent().0, B);
     // Answers these calls from one replica. Returns the completed calls, each with whether it succeeded.
     let mut answer = |from, indexes: &[u32]| {
         let replies = indexes.iter().map(|it| (*it, DONE)).collect();
-        harness.0.on_replies(later, from, batch.id, replies, &mut harness.1);
+        harness.route.on_replies(later, from, batch.id, replies, &mut harness.out);
         Vec::from_iter(
-            harness.1.replies.drain(..).map(|(requester, it)| (requester, it.answer.is_ok())),
+            harness.out.replies.drain(..).map(|(requester, it)| (requester, it.answer.is_ok())),
         )
     };
     assert_eq!(answer(B, &[0]), [(0, true)]);
@@ -270,18 +275,18 @@ impl RouteHarness {
             let operation = if *needs_space { set } else { Vec::new() };
             all.push(1, Call { operation, kind: CallKind::Write, ticket: None, run: 0 }, index);
         }
-        self.0.submit(NOW, all, &mut self.1);
+        self.route.submit(NOW, all, &mut self.out);
     }
 
     /// Declines the only sent batch for lack of disk space. Returns the replica that declined it.
     fn decline_for_space(&mut self, now: Time) -> NodeId {
         let (to, batch) = self.take_sent();
-        self.0.on_declined(
+        self.route.on_declined(
             now,
             to,
             batch.id,
             Decline::Unwritable("no space".to_owned()),
-            &mut self.1,
+            &mut self.out,
         );
         to
     }
@@ -294,16 +299,16 @@ fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
     harness.submit_writes(&[true]);
     harness.decline_for_space(NOW);
     harness.decline_for_space(NOW);
-    assert_eq!(std::mem::take(&mut harness.1.replies).len(), 1);
+    assert_eq!(std::mem::take(&mut harness.out.replies).len(), 1);
 
     // A later write that needs no space still tries each of them.
     let later = NOW + DECLINE_PAUSE;
     harness.submit_writes(&[false]);
     let first = harness.decline_for_space(later);
-    assert_eq!(harness.1.replies, []);
+    assert_eq!(harness.out.replies, []);
     assert_ne!(harness.decline_for_space(later), first);
     assert_eq!(
-        harness.1.replies,
+        harness.out.replies,
         [(0, Outcome::failed(Failure::Unwritable("no space".to_owned())))]
     );
 }
@@ -311,14 +316,14 @@ fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
 #[test]
 fn a_delete_does_not_overtake_a_write_in_doubt() {
     let mut harness = RouteHarness::new();
-    harness.0.epoch = Epoch(1);
-    harness.0.use_tickets(5, LEVEL_28);
+    harness.route.epoch = Epoch(1);
+    harness.route.use_tickets(5, LEVEL_28);
     harness.submit_writes(&[true, false]);
     harness.take_sent();
     harness.place(&[A, B], &[B]);
-    harness.0.on_link_down(NOW, A, &mut harness.1);
+    harness.route.on_link_down(NOW, A, &mut harness.out);
     harness.decline_for_space(NOW);
     let unknown = Outcome::failed(Refusal::Unknown);
-    assert_eq!(harness.1.replies, [(0, unknown.clone()), (1, unknown)]);
-    assert!(harness.1.send.is_empty());
+    assert_eq!(harness.out.replies, [(0, unknown.clone()), (1, unknown)]);
+    assert!(harness.out.send.is_empty());
 }
