@@ -423,8 +423,12 @@ impl Outgoing {
     /// Whether `dot` is in one of the unsent ranges.
     fn is_in_unsent_range(&self, dot: Dot) -> bool {
         // The ranges are in the order of the dots.
-        let index = self.ranges.partition_point(|range| (range.0, range.2) < (dot.origin, dot.seq));
-        self.ranges.get(index).is_some_and(|range| range.0 == dot.origin && range.1 <= dot.seq)
+        let index = self
+            .ranges
+            .partition_point(|&(origin, _, last)| (origin, last) < (dot.origin, dot.seq));
+        self.ranges
+            .get(index)
+            .is_some_and(|&(origin, first, _)| origin == dot.origin && first <= dot.seq)
     }
 
     /// Adds credit for one more chunk, or for a full window after the first chunk.
@@ -449,17 +453,18 @@ impl Outgoing {
         let mut expiry_dots = BTreeSet::new();
         let mut bytes = 0;
         while let Some(dot) = self.next_dot(store) {
-            let full = bytes >= bytes_max;
             // The counts that a fold has merged share a stamp but are not one write, so they may be split across
-            // chunks.
+            // chunks. Their origins are no longer in the vector.
             let is_folded = || {
-                self.captured.as_ref().is_some_and(|it| {
-                    it.vector.origin(dot.origin).is_none()
-                        && it.vector.floor() > 0
+                self.captured.as_ref().is_some_and(|captured| {
+                    captured.vector.origin(dot.origin).is_none()
+                        && captured.vector.floor() > 0
                         && !self.ranges.is_empty()
                 })
             };
-            if full && (is_folded() || writes.last().map(|write| write.stamp) != store.stamp(dot)) {
+            let starts_new_write = || writes.last().map(|write| write.stamp) != store.stamp(dot);
+            // A full chunk ends only between two writes.
+            if bytes >= bytes_max && (is_folded() || starts_new_write()) {
                 break;
             }
             let Some((stamp, cell)) = store.cell(dot) else { break };
@@ -480,7 +485,7 @@ impl Outgoing {
         self.next_number += 1;
         let is_last = self.next_dot(store).is_none();
         let captured = if is_last { self.captured.take() } else { None };
-        let load = self.load.filter(|_| number == 0 && !is_last);
+        let load = self.estimated_load.filter(|_| number == 0 && !is_last);
         Some(Chunk { exchange: self.id, against: self.digest_hash, number, writes, captured, load })
     }
 
@@ -504,9 +509,9 @@ impl Outgoing {
                 Some(seq) if seq <= last => return Some(Dot { origin, seq }),
                 // Drop the ranges that have no stored cells left.
                 _ => {
-                    while let Some(range) = self.ranges.front()
-                        && range.0 == origin
-                        && next.is_none_or(|seq| range.2 < seq)
+                    while let Some(&(range_origin, _, range_last)) = self.ranges.front()
+                        && range_origin == origin
+                        && next.is_none_or(|seq| range_last < seq)
                     {
                         self.ranges.pop_front();
                     }
@@ -532,7 +537,7 @@ impl Outgoing {
     /// Advances past `dot`, which is being sent.
     fn advance_past(&mut self, dot: Dot) {
         match self.ranges.front_mut() {
-            Some(range) if range.2 > dot.seq => range.1 = dot.seq + 1,
+            Some((_, first, last)) if *last > dot.seq => *first = dot.seq + 1,
             Some(_) => drop(self.ranges.pop_front()),
             None => drop(self.replacing.remove(&dot)),
         }

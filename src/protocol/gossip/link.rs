@@ -59,13 +59,13 @@ impl Gossip {
         let link = self.peers.live_mut(peer)?;
         (link.clearance, link.awaits_full_copy, link.start) =
             (clearance, handshake.filling, handshake.start);
-        // A peer aborts its deltas when it folds.
-        let has_folded = link.floor != handshake.digest.0.floor();
-        (link.floor, link.is_stale) = (handshake.digest.0.floor(), false);
-        let was_open = (link.accepts_writes, link.sends_writes);
-        let has_resumed_sending =
-            std::mem::replace(&mut link.withholds, !handshake.shares_writes())
-                && handshake.shares_writes();
+        // A peer aborts its deltas when it folds, so a changed floor also ends the incoming exchanges, below.
+        let their_vector = &handshake.digest.0;
+        let has_folded = link.floor != their_vector.floor();
+        (link.floor, link.is_stale) = (their_vector.floor(), false);
+        let (was_accepting, was_sending) = (link.accepts_writes, link.sends_writes);
+        let was_withholding = std::mem::replace(&mut link.withholds, !handshake.shares_writes());
+        let has_resumed_sending = was_withholding && handshake.shares_writes();
         let cleared = clearance == Clearance::Active;
         let knows_us = handshake.clearance_of(state.config().origin) == Some(Clearance::Active);
         link.accepts_writes = cleared && !handshake.filling;
@@ -79,9 +79,9 @@ impl Gossip {
         }
         let must_send_clearance =
             link.sent_clearance != Some((origin, clearance, awaits_full_copy));
-        let has_changed = was_open != (accepts_writes, sends_writes);
-        if accepts_writes && !was_open.0 && state.store().tombstones() > 0 {
-            link.held.clone_from(&handshake.digest.0);
+        let has_changed = (was_accepting, was_sending) != (accepts_writes, sends_writes);
+        if accepts_writes && !was_accepting && state.store().tombstones() > 0 {
+            link.held.clone_from(their_vector);
         }
         if has_changed || has_folded {
             self.pushes.reroute();
@@ -89,7 +89,8 @@ impl Gossip {
         }
         if !knows_us {
             // The peer has closed its side of the link, and will not finish the deltas that it was sending.
-            self.exchanges.drop_directions(peer, true, false);
+            let (drops_incoming, drops_outgoing) = (true, false);
+            self.exchanges.drop_directions(peer, drops_incoming, drops_outgoing);
         }
         Some(HandshakeEffect {
             must_send_clearance,
@@ -150,7 +151,9 @@ impl Gossip {
         if self.peers.is_empty() {
             self.lag.reconnect(now);
         }
-        let is_new = self.peers.up(peer, round_trip, !state.config().roster);
+        // Without a roster, peers need no handshake.
+        let is_cleared = !state.config().roster;
+        let is_new = self.peers.up(peer, round_trip, is_cleared);
         self.peers.last_up = self.peers.last_up.max(is_new.then_some(now));
         self.peers.update_slack(now);
         self.pushes.reroute();

@@ -116,7 +116,8 @@ impl Overlay {
                 }
             }
         }
-        Some(Leg::direct(live_neighbours, false))
+        let is_batched = false;
+        Some(Leg::direct(live_neighbours, is_batched))
     }
 }
 

@@ -38,6 +38,9 @@ const RELAY_WINDOW_MAX: Duration = Duration::from_millis(100);
 /// The maximum number of partners in one permutation. More peers are split into groups, which take turns.
 const SHUFFLE_GROUP_MAX: usize = 256;
 
+/// How many random draws `Peers::sample` tries for each requested peer, before it scans all peers.
+const DRAWS_PER_SAMPLE: usize = 4;
+
 /// A live peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
@@ -207,9 +210,11 @@ impl Peers {
     }
 
     fn live_peers(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+        // Both lists are sorted by id, so walk them together.
         let mut links = self.links.iter().peekable();
         self.ids.iter().filter_map(move |id| {
-            let link = links.next_if(|it| it.0 == id).map_or(&self.assumed, |it| it.1);
+            let entry = links.next_if(|(linked, _)| *linked == id);
+            let link = entry.map_or(&self.assumed, |(_, link)| link);
             Some((*id, link.as_ref()?))
         })
     }
@@ -226,7 +231,7 @@ impl Peers {
     /// Returns `count` distinct receivers chosen uniformly at random, or all receivers if there are fewer.
     pub(super) fn sample(&self, count: usize, rng: &mut fastrand::Rng) -> Vec<NodeId> {
         let mut drawn = BTreeSet::new();
-        for _ in 0..count.saturating_mul(4).min(self.ids.len()) {
+        for _ in 0..count.saturating_mul(DRAWS_PER_SAMPLE).min(self.ids.len()) {
             drawn.extend(rng.choice(self.ids.iter()).filter(|it| self.is_receiver(**it)).copied());
             if drawn.len() == count {
                 return drawn.into_iter().collect();

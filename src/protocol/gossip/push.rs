@@ -49,6 +49,13 @@ const HELD_TIMEOUT: Duration = Duration::from_millis(10);
 const WITHDRAWAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const WITHDRAWAL_CHECK_TIME_MIN: Duration = Duration::from_millis(500);
 
+/// The schedule of the checks for queued pushes whose values were overwritten.
+#[derive(Clone, Copy, Debug)]
+struct WithdrawalCheck {
+    due_at: Time,
+    last_large_push_at: Time,
+}
+
 /// The routing of this node's pushes, and the writes that wait to be pushed or relayed.
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
@@ -63,8 +70,8 @@ pub(crate) struct Pushes {
     held: Vec<Send>,
     /// Until when pushes are held back.
     pause_until: Time,
-    /// When queued pushes are checked next, and when the last large push was sent.
-    review: Option<(Time, Time)>,
+    /// Set while large pushes may be queued.
+    withdrawal_check: Option<WithdrawalCheck>,
     /// Whether internal writes are pushed even without [`Config::eager`], which then concerns only clients' writes.
     always_pushes_internal_writes: bool,
 }
@@ -76,16 +83,20 @@ impl Pushes {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let held = (!self.held.is_empty()).then(|| self.pause_until + HELD_TIMEOUT);
-        self.deadline.into_iter().chain(held).chain(self.review.map(|(at, _)| at)).min()
+        let held_timeout = (!self.held.is_empty()).then(|| self.pause_until + HELD_TIMEOUT);
+        let check_at = self.withdrawal_check.map(|check| check.due_at);
+        self.relay_deadline.into_iter().chain(held_timeout).chain(check_at).min()
     }
 
     /// Withdraws overwritten pushes if a check is due, and schedules another check while pushes may still be queued.
     pub(crate) fn withdraw_overwritten(&mut self, state: &mut Replicated, now: Time) {
-        if let Some((_, pushed)) = self.review.take_if(|(at, _)| *at <= now)
-            && (state.withdraw_pushes() || now.since(pushed) < WITHDRAWAL_CHECK_TIME_MIN)
-        {
-            self.review = Some((now + WITHDRAWAL_CHECK_INTERVAL, pushed));
+        let Some(check) = self.withdrawal_check.take_if(|check| check.due_at <= now) else {
+            return;
+        };
+        let has_queued_pushes = state.withdraw_pushes();
+        if has_queued_pushes || now.since(check.last_large_push_at) < WITHDRAWAL_CHECK_TIME_MIN {
+            self.withdrawal_check =
+                Some(WithdrawalCheck { due_at: now + WITHDRAWAL_CHECK_INTERVAL, ..check });
         }
     }
 
@@ -118,7 +129,11 @@ impl Pushes {
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
         }
         if bytes >= VALUE_BYTES_MIN && output.send.iter().any(pushes_large_value) {
-            self.review.get_or_insert((now + WITHDRAWAL_CHECK_INTERVAL, now)).1 = now;
+            let first_check = WithdrawalCheck {
+                due_at: now + WITHDRAWAL_CHECK_INTERVAL,
+                last_large_push_at: now,
+            };
+            self.withdrawal_check.get_or_insert(first_check).last_large_push_at = now;
         }
     }
 
@@ -145,7 +160,7 @@ impl Pushes {
 
     /// Sends the relay batch, if its window has closed.
     pub(crate) fn wake(&mut self, now: Time, sender: Sender, output: &mut Output) {
-        if self.deadline.is_some_and(|deadline| deadline <= now) {
+        if self.relay_deadline.is_some_and(|deadline| deadline <= now) {
             self.flush_relay_batch(sender, output);
         }
     }
@@ -169,7 +184,7 @@ impl Gossip {
     pub(super) fn route(&mut self, config: &Config) -> (Arc<[Leg]>, Duration) {
         let route = self.pushes.route.get_or_insert_with(|| {
             let window = config.relay_window.unwrap_or_else(|| self.peers.relay_window());
-            let legs = self.overlay.legs(config.node, &self.peers);
+            let legs = self.overlay.push_targets(config.node, &self.peers);
             (legs.unwrap_or_else(|| self.peers.legs(config.node, config.fanout)).into(), window)
         });
         route.clone()
@@ -202,10 +217,14 @@ impl Gossip {
             return self.send_rumor(state, write, output);
         }
         if let Some(bytes) = self.bytes_to_stripe(write) {
-            let all: Arc<[_]> = self.peers.receivers().collect();
-            let striped = state.transfers().forwarders(now, &all, bytes).len();
-            if striped > 0 && all.len() - striped < Peers::hubs(all.len(), state.config().fanout) {
-                return self.push_to(state, &all, write, output);
+            let receivers: Arc<[_]> = self.peers.receivers().collect();
+            let striped = state.transfers().forwarders(now, &receivers, bytes).len();
+            // Stripes cost this node one copy, and each other receiver costs one more. Skip the hubs unless they
+            // would need fewer copies.
+            if striped > 0
+                && receivers.len() - striped < Peers::hubs(receivers.len(), state.config().fanout)
+            {
+                return self.push_to(state, &receivers, write, output);
             }
         }
         let (legs, window) = self.route(state.config());

@@ -87,17 +87,18 @@ impl DotQueries {
         round: RoundId,
         holds: bool,
     ) -> Option<Token> {
-        let at = self.sent.iter().rposition(|it| (it.0, it.1) == (peer, round))?;
-        let requester = self.sent[at].2;
+        let index = self.sent.iter().rposition(|(to, id, _)| (*to, *id) == (peer, round))?;
+        let (_, _, requester) = self.sent[index];
         if holds || !requester.awaits_yes {
-            self.sent.remove(at);
+            self.sent.remove(index);
         }
         Some(requester.token)
     }
 
+    /// Drops the queries to and from a peer.
     pub(super) fn forget(&mut self, peer: NodeId) {
-        self.sent.retain(|it| it.0 != peer);
-        self.denied.retain(|it| it.0 != peer);
+        self.sent.retain(|(to, ..)| *to != peer);
+        self.denied.retain(|(from, ..)| *from != peer);
     }
 }
 
@@ -113,7 +114,7 @@ fn send_answer(state: &Replicated, peer: NodeId, round: RoundId, holds: bool, ou
     state.sender().send(
         peer,
         Lane::Push,
-        Message::Answer { round, covers, hash, fingerprint },
+        Message::Answer { round, covers: holds, hash, fingerprint },
         output,
     );
 }

@@ -122,7 +122,10 @@ impl Gossip {
         hash: DigestHash,
         output: &mut Output,
     ) -> bool {
-        let is_new = self.repair.last.is_none_or(|last| now.since(last) >= REPAIR_INTERVAL_MIN);
+        let is_new = self
+            .repair
+            .damage_reported_at
+            .is_none_or(|last| now.since(last) >= REPAIR_INTERVAL_MIN);
         if is_new {
             self.repair.damage_reported_at = Some(now);
             state.counters_mut().damage += 1;

@@ -39,6 +39,9 @@ use crate::protocol::wire::message::{Interest, Message, RoundId};
 /// less than an extra message.
 pub(crate) const INLINE_RANGES_MAX: usize = 16;
 
+/// How many round trips a chunk may take while QUIC's congestion window grows.
+const CHUNK_ROUND_TRIPS: u32 = 6;
+
 /// Returns a cell's size as the store counts it: key, field and value.
 fn name_and_value_bytes(cell: &CellWrite) -> u64 {
     let value = cell.content.value().map_or(0, <[u8]>::len);
@@ -139,16 +142,16 @@ impl Gossip {
         Opening { hash, fingerprint, digest, interest }: Opening,
         output: &mut Output,
     ) -> bool {
-        let ours = state.summary();
-        // A resyncing peer needs a delta even if it is empty.
+        let (our_hash, our_fingerprint) = state.summary();
+        // A resyncing peer needs a delta even if that delta is empty.
         let wants_full_copy = self.peers.live(peer).is_some_and(|it| it.awaits_full_copy);
-        if ours.0 == hash && !wants_full_copy {
+        if our_hash == hash && !wants_full_copy {
             self.record_lag(state, now, peer, 0);
             state.counters_mut().rounds_equal += 1;
-            if ours.1 == fingerprint {
+            if our_fingerprint == fingerprint {
                 self.repair.record_match(peer);
             }
-            return ours.1 != fingerprint;
+            return our_fingerprint != fingerprint;
         }
         match digest {
             Some(digest) => self.receive_digest(state, now, peer_round, digest, interest, output),
@@ -278,7 +281,7 @@ impl Gossip {
         }
         let digest = sends_digest.then(|| self.prepare_digest(state, peer, round));
         let message = Message::Delta { round, chunk, digest };
-        state.sender().send(peer, Lane::Exchange { round, last }, message, output);
+        state.sender().send(peer, Lane::Exchange { round, last: is_last }, message, output);
         if !is_last {
             self.exchanges.outgoing.push((peer, exchange));
             self.send_chunks(state, peer, round, output);
@@ -308,7 +311,7 @@ impl Gossip {
             let Some(chunk) = exchange.next_chunk(state.store(), bytes_max) else { return };
             let is_last = chunk.captured.is_some();
             let message = Message::Delta { round, chunk, digest: None };
-            sender.send(peer, Lane::Exchange { round, last }, message, output);
+            sender.send(peer, Lane::Exchange { round, last: is_last }, message, output);
             if is_last {
                 self.exchanges.outgoing.swap_remove(index);
                 return;
@@ -340,7 +343,8 @@ impl Gossip {
         output: &mut Output,
     ) {
         let Some(index) = self.exchanges.position(peer, round) else { return };
-        self.exchanges.outgoing[index].1.add_credit(now + PATIENCE);
+        let (_, exchange) = &mut self.exchanges.outgoing[index];
+        exchange.add_credit(now + PATIENCE);
         self.send_chunks(state, peer, round, output);
     }
 
@@ -396,7 +400,7 @@ impl Gossip {
 
     /// Returns the time that slow links add to [`PATIENCE`], the timeout of an exchange.
     pub(crate) fn exchange_slack(&self, now: Time) -> Duration {
-        self.peers.slack.times(6, now)
+        self.peers.slack.times(CHUNK_ROUND_TRIPS, now)
     }
 
     /// Aborts the incoming and outgoing exchanges for whose peer and deadline `should_abort` returns true.
@@ -434,7 +438,7 @@ impl Gossip {
             }
         };
         let Chunk { number, captured, load: expected, .. } = chunk;
-        let incoming = &mut self.exchanges.incoming[index].1;
+        let (_, incoming) = &mut self.exchanges.incoming[index];
         incoming.writes += new_writes;
         incoming.received(load, expected);
         let Some(captured) = incoming.record_applied(number, captured, now) else {
@@ -450,10 +454,11 @@ impl Gossip {
 
     /// Records the dots of a chunk that were not merged, because this replica accepts them only from the log.
     pub(crate) fn record_refused(&mut self, peer: NodeId, round: RoundId, refused: &VersionVector) {
-        let deltas = self.exchanges.incoming.iter_mut();
-        deltas
-            .filter(|(from, it)| (*from, it.round) == (peer, round))
-            .for_each(|(_, it)| it.refused.merge(refused));
+        for (from, delta) in &mut self.exchanges.incoming {
+            if (*from, delta.round) == (peer, round) {
+                delta.refused.merge(refused);
+            }
+        }
     }
 
     /// Merges the vector of a complete delta as soon as this node holds `awaited` and all of the delta's refused dots.

@@ -44,12 +44,13 @@ impl Gossip {
             return None;
         }
         let peer = self.peers.next_partner(state.rng())?;
-        let directions = self.peers.live(peer).map(|link| (link.accepts_writes, link.sends_writes));
-        let has_round = directions != Some((false, false));
-        if has_round {
+        let link = self.peers.live(peer);
+        let is_closed = link.is_some_and(|link| !link.accepts_writes && !link.sends_writes);
+        let is_open_both_ways = link.is_some_and(|link| link.accepts_writes && link.sends_writes);
+        if !is_closed {
             self.open_timed_rounds(state, now, peer, output);
         }
-        Some(Partner { peer, has_round, needs_handshake: directions != Some((true, true)) })
+        Some(Partner { peer, has_round: !is_closed, needs_handshake: !is_open_both_ways })
     }
 
     /// Applies a new interval and fan-out.

@@ -89,13 +89,19 @@ impl Gossip {
         let is_worth_moving = |rate: f32, current_rate: f32| {
             rate * remaining_bytes > 2.0 * current_rate * total_bytes
         };
-        let rates =
-            nearest.iter().take(CANDIDATES_MAX).filter_map(|(_, it)| Some((measure(*it)?, *it)));
+        let rates = nearest
+            .iter()
+            .take(CANDIDATES_MAX)
+            .filter_map(|(_, peer)| Some((measure(*peer)?, *peer)));
         let (rate, faster) = rates
-            .max_by(|one, other| one.0.total_cmp(&other.0))
-            .filter(|it| is_worth_moving(it.0, source_rate))?;
-        measure(source)
-            .filter(|it| *it < SPARE_RATE_MAX * source_rate && is_worth_moving(rate, *it))?;
+            .max_by(|(one, _), (other, _)| one.total_cmp(other))
+            .filter(|(rate, _)| is_worth_moving(*rate, source_rate))?;
+        // Measure the source too: only if its padding is about as slow as its data is the link the bottleneck.
+        let source_padding_rate = measure(source)?;
+        let is_link_the_bottleneck = source_padding_rate < SPARE_RATE_MAX * source_rate;
+        if !(is_link_the_bottleneck && is_worth_moving(rate, source_padding_rate)) {
+            return None;
+        }
         monitor.has_moved = true;
         self.abort_sync(state, now, source, output);
         Some(faster)
@@ -109,9 +115,8 @@ impl Gossip {
         source: NodeId,
         output: &mut Output,
     ) {
-        for (_, delta) in
-            Vec::from_iter(self.exchanges.incoming.extract_if(.., |it| it.0 == source))
-        {
+        let incoming = self.exchanges.incoming.extract_if(.., |(from, _)| *from == source);
+        for (_, delta) in Vec::from_iter(incoming) {
             self.send_decline(state, source, delta.round, output);
         }
         self.exchanges.forget(source);
