@@ -16,6 +16,9 @@ use crate::protocol::model::estimate::{Quality, Rate, Reading};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
+/// A rate is measured only after transfers have been idle for this many ticks.
+const IDLE_TICKS_BEFORE_MEASURING: u32 = 4;
+
 impl Transfers {
     /// Updates the estimates from the transport's readings, once per [`TICK`]. Returns the pings, loss reports and
     /// padding requests to send.
@@ -29,21 +32,19 @@ impl Transfers {
         let traffic_bytes = readings.iter().map(|(_, it)| it.sent_bytes + it.received_bytes).sum();
         let fastest_rate =
             links.values().filter_map(|it| it.estimate.receiving.at(now)).reduce(f32::max);
-        *is_loaded = load
-            .is_high(traffic_bytes, (fastest_rate.unwrap_or(0.0) * TICK.as_secs_f32()) as u64)
-            || queue_delay.was_busy(now, TICK);
+        let capacity_bytes = (fastest_rate.unwrap_or(0.0) * TICK.as_secs_f32()) as u64;
+        *is_loaded = load.is_high(traffic_bytes, capacity_bytes) || queue_delay.was_busy(now, TICK);
         for (peer, reading) in readings {
-            links
-                .get_mut(peer)
-                .into_iter()
-                .for_each(|it| it.estimate.read(now, *reading, *is_loaded));
+            if let Some(link) = links.get_mut(peer) {
+                link.estimate.read(now, *reading, *is_loaded);
+            }
         }
         let mut actions = Actions::default();
         // A link seems slower, but this node's own traffic may be the cause. Transfers always fill a queue. Whether
         // small messages do depends on the link's rate, so measure the rate if none is known.
         if fastest_rate.is_none()
             && !is_measuring
-            && !queue_delay.was_busy(now, 4 * TICK)
+            && !queue_delay.was_busy(now, IDLE_TICKS_BEFORE_MEASURING * TICK)
             && let Some((peer, link)) = links
                 .iter_mut()
                 .find(|(_, it)| it.estimate.has_unconfirmed_rise() && it.supports_measurement())

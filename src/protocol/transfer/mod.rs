@@ -82,6 +82,9 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 /// Replacing a primary takes over 100 round trips, which behind those queues would outlast the clients' timeout.
 const FAILOVER_TICKS: u8 = 3;
 
+/// A shard's transfers count as continuing if they were seen within this many ticks.
+const CONTINUING_TICKS: u32 = 3;
+
 /// A node's transfers in both directions. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transfers(Arc<Mutex<State>>);
@@ -244,12 +247,12 @@ impl Transfers {
             }
             Frame::Gone(names) => receiving.on_gone(now, from, &names, &mut actions),
             Frame::Want(parts) => {
-                let queue_or_report_gone = |(name, offset): &(PartName, usize)| {
-                    !link.on_want(now, (*name, *offset..name.bytes), None, cache)
-                };
-                let gone = Vec::from_iter(
-                    parts.into_iter().filter(queue_or_report_gone).map(|(name, _)| name),
-                );
+                let mut gone = Vec::new();
+                for (name, offset) in parts {
+                    if !link.on_want(now, (name, offset..name.bytes), None, cache) {
+                        gone.push(name);
+                    }
+                }
                 if !gone.is_empty() {
                     actions.send_control(from, &Frame::Gone(gone));
                 }
@@ -262,14 +265,12 @@ impl Transfers {
             Frame::Forward(name, range) => link.on_forward(now, name, range),
             Frame::Ping(sent) => actions.send_control(from, &Frame::Echo(sent)),
             Frame::Echo(sent) => {
-                let sample = now.since(Time::from_nanos(sent));
-                // An echo sent between two transfers counts as unloaded. Otherwise a steady writer of large values,
-                // such as a camera, would hide every change in a link's round trip.
+                let sent_at = Time::from_nanos(sent);
+                let sample = now.since(sent_at);
+                // A ping that was sent between two transfers counts as unloaded. Otherwise a steady writer of large
+                // values, such as a camera, would hide every change in a link's round trip.
                 let is_busy = *is_loaded || queue_delay.was_busy(now, sample);
-                link.estimate.echo(
-                    sample,
-                    is_busy && !queue_delay.is_between_transfers(Time::from_nanos(sent)),
-                );
+                link.estimate.echo(sample, is_busy && !queue_delay.is_between_transfers(sent_at));
             }
             Frame::Loss(loss) => link.estimate.on_loss_report(loss),
             Frame::WantPadding(request, budget) => link.padding.on_request(now, request, budget),
@@ -282,9 +283,9 @@ impl Transfers {
             }
             Frame::Ack { mark, unwanted, arrived } => {
                 let acknowledged_bytes = link.acknowledge(now, mark, unwanted, queue_delay);
-                arrived.into_iter().for_each(|it| {
-                    trial.on_arrival_report(now, links, from, it, acknowledged_bytes)
-                });
+                if let Some(arrived) = arrived {
+                    trial.on_arrival_report(now, links, from, arrived, acknowledged_bytes);
+                }
             }
             Frame::Done(offer) => {
                 actions.wake = link.confirm(offer);
@@ -352,7 +353,7 @@ impl State {
         if self.paused_ticks > 0 {
             return;
         }
-        let Self { cache, links, receiving, queue_delay: queue, trial, .. } = self;
+        let Self { cache, links, receiving, queue_delay, trial, .. } = self;
         for to in peers {
             let link = links.entry(to).or_default();
             while let Some(frame) = link.next_padding(now).or_else(|| {
@@ -383,14 +384,16 @@ impl State {
     /// Records which shards have active transfers, and broadcasts those that peers may be waiting for.
     fn report_shard_progress(&mut self, now: Time, actions: &mut Actions) {
         let Self { links, receiving, activity, .. } = self;
-        let catching_up =
-            receiving.active_messages(now).filter(|it| matches!(it.1, Kind::Log | Kind::Delta));
+        let catching_up = receiving
+            .active_messages(now)
+            .filter(|(_, kind)| matches!(kind, Kind::Log | Kind::Delta));
         activity.last_fetch.extend(catching_up.map(|(shard, _)| (shard, now)));
         let last_progress = &mut activity.last_progress;
         let outgoing = || links.values().flat_map(|link| link.active_offers(now));
         // A transfer is not reported on its first tick, so a short one causes no broadcast.
-        let was_already_active =
-            |shard: &ShardId| last_progress.get(shard).is_some_and(|at| now.since(*at) <= 3 * TICK);
+        let was_already_active = |shard: &ShardId| {
+            last_progress.get(shard).is_some_and(|at| now.since(*at) <= CONTINUING_TICKS * TICK)
+        };
         // No request waits for a push.
         let awaited =
             outgoing().filter(|(shard, kind)| *kind != Kind::Push && was_already_active(shard));

@@ -28,6 +28,9 @@ pub(crate) const LARGE_BYTES: usize = 64 << 10;
 /// The minimum size of a part of a log entry. Replacing fewer bytes with a name would not save a packet.
 const ENTRY_BYTES_MIN: usize = 768;
 
+/// A value is first searched for by this many leading bytes, which is cheaper than a search for all of it.
+const SEARCH_PREFIX_BYTES: usize = 32;
+
 /// What the sender must know about a queued message in order to report it as pending or to withdraw it.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Subject {
@@ -135,7 +138,7 @@ impl<'a> MessageSplitter<'a> {
     /// Makes the next occurrence of `value` in the message a part. `value` itself points outside the message.
     pub(crate) fn split_occurrence(&mut self, value: &[u8]) {
         let rest = &self.message[self.position..];
-        let guess = memmem::find(rest, &value[..value.len().min(32)]);
+        let guess = memmem::find(rest, &value[..value.len().min(SEARCH_PREFIX_BYTES)]);
         let found = guess
             .filter(|offset| rest[*offset..].starts_with(value))
             .or_else(|| memmem::find(rest, value));
@@ -167,10 +170,8 @@ impl<'a> MessageSplitter<'a> {
                     Bytes::copy_from_slice(bytes)
                 }
             };
-            (
-                message.slice(std::mem::replace(&mut position, range.end)..range.start),
-                make_part(bytes, &to_owned),
-            )
+            let inline_start = std::mem::replace(&mut position, range.end);
+            (message.slice(inline_start..range.start), make_part(bytes, &to_owned))
         }));
         Outline {
             shard: *shard,
@@ -234,11 +235,10 @@ fn large_strings(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
                 Marker::U64 | Marker::I64 | Marker::F64 => (8, false),
                 _ => (0, false),
             };
-            let head = bytes.split_off(..head)?;
+            let prefix = bytes.split_off(..prefix_bytes)?;
             if has_body {
-                let body = bytes.split_off(
-                    ..head.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)),
-                )?;
+                let length = prefix.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
+                let body = bytes.split_off(..length)?;
                 if body.len() >= VALUE_BYTES_MIN {
                     return Some(body);
                 }

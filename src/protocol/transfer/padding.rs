@@ -15,6 +15,9 @@ use super::window::Window;
 use crate::protocol::model::estimate::Rate;
 use crate::protocol::model::time::Time;
 
+/// A padding frame has at most the window's size divided by this, so that several frames are in flight.
+const FRAMES_PER_WINDOW: usize = 4;
+
 /// The limits of one padding request. The peer stops sending when it reaches either.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PaddingBudget {
@@ -69,12 +72,14 @@ impl Padding {
         self.measurement.is_some()
     }
 
+    /// Counts a received padding frame, unless it is late or answers an earlier request.
     pub(super) fn receive(&mut self, now: Time, request: u8, bytes: usize, is_last: bool) {
-        if let Some(it) =
+        if let Some(measurement) =
             self.measurement.as_mut().filter(|it| now < it.deadline && request == self.last_request)
         {
-            it.bytes += bytes as u64;
-            it.deadline = if is_last { now } else { it.deadline.max(now + STALL_TIMEOUT) };
+            measurement.bytes += bytes as u64;
+            measurement.deadline =
+                if is_last { now } else { measurement.deadline.max(now + STALL_TIMEOUT) };
         }
     }
 
@@ -93,7 +98,7 @@ impl Padding {
     pub(super) fn next_frame(&mut self, now: Time, window: &mut Window) -> Option<Frame> {
         let (request, remaining_bytes, until) =
             self.peer_request.take_if(|_| window.in_flight() < window.bytes())?;
-        let length = remaining_bytes.min(window.bytes() / 4);
+        let length = remaining_bytes.min(window.bytes() / FRAMES_PER_WINDOW);
         self.peer_request = (length < remaining_bytes && now < until).then_some((
             request,
             remaining_bytes - length,
@@ -117,14 +122,20 @@ mod tests {
         for (request, ms, is_last) in frames {
             padding.receive(at(*ms), *request, 16_000, *is_last);
         }
-        padding.take_rate(at(9_000)).and_then(|it| it.at(at(9_000))).unwrap() * 8e-6
+        let bytes_per_second =
+            padding.take_rate(at(9_000)).and_then(|it| it.at(at(9_000))).unwrap();
+        let mbit_per_byte = 8e-6;
+        bytes_per_second * mbit_per_byte
     }
 
     #[test]
     fn stale_bunched_and_missing_frames_do_not_inflate_the_rate() {
-        let even = Vec::from_iter((1..=9).map(|it| (2, 128 * it, it == 9)));
+        // 16 kB every 128 ms is 1 Mbit/s.
+        let even = Vec::from_iter((1..=9).map(|number| (2, 128 * number, number == 9)));
         let stale = [&[(1, 50, true)], &even[..]].concat();
-        let bunched = Vec::from_iter(even.iter().map(|it| (it.0, it.1.max(400), it.2)));
+        let bunched = Vec::from_iter(
+            even.iter().map(|&(request, ms, is_last)| (request, u64::max(ms, 400), is_last)),
+        );
         for frames in [even, stale, bunched] {
             assert!((0.99..1.01).contains(&measured_mbit(&frames)), "{frames:?}");
         }

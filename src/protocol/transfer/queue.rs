@@ -13,6 +13,12 @@ use std::sync::Arc;
 
 use super::cache::{Part, PartName};
 
+/// A part may overtake the oldest range if it is at least this many times shorter than that range's part.
+const OVERTAKING_RATIO: usize = 4;
+
+/// The `Rank::offer_id` of a forwarded stripe, which puts it behind all of this node's own parts.
+pub(super) const FORWARDED_OFFER_ID: u64 = u64::MAX;
+
 /// Identifies a range by its part's name and its end offset.
 pub(super) type Key = (PartName, usize);
 
@@ -21,18 +27,27 @@ pub(super) struct Queue {
     /// The ranges that can be sent, sorted by their parts' lengths. `order` has the sending order.
     ready: BTreeMap<Key, QueuedRange>,
     /// The keys of `ready`, ordered by rank.
-    order: BTreeMap<(u64, u64), Key>,
+    order: BTreeMap<Rank, Key>,
     /// The stripes whose next bytes have yet to arrive here.
     suspended: BTreeMap<Key, QueuedRange>,
     /// Whether the last piece sent overtook an older range.
     has_overtaken: bool,
 }
 
+/// A range's place in the sending order, lowest first. A link numbers offers and requests with one counter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Rank {
+    /// For a stripe of this node's own part, the ID of the offer, so that the stripe goes ahead of later values. For an
+    /// unstriped part it equals `request_id`, and for a forwarded stripe it is `FORWARDED_OFFER_ID`.
+    pub(super) offer_id: u64,
+    /// The ID that the peer's request got when it arrived.
+    pub(super) request_id: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct QueuedRange {
-    /// The sending order, lowest first. The first number is the ID of the range's offer or request, or `u64::MAX` for a
-    /// forwarded stripe. The second is the ID of its request.
-    pub(super) rank: (u64, u64),
+    pub(super) rank: Rank,
+    /// The offset of the first byte that is not sent yet.
     pub(super) next_offset: usize,
     pub(super) is_stripe: bool,
     /// Pins the part in the cache. `None` for a forwarded stripe, because its receiver can fall back on the source.
@@ -84,7 +99,9 @@ impl Queue {
     /// is much shorter, so that a small value does not wait for a huge one.
     pub(super) fn front(&self) -> Option<(Key, &QueuedRange)> {
         let (oldest, shortest) = (self.order.values().next()?, self.ready.keys().next()?);
-        let overtakes = !self.has_overtaken && shortest.0.bytes <= oldest.0.bytes / 4;
+        let ((oldest_name, _), (shortest_name, _)) = (oldest, shortest);
+        let overtakes =
+            !self.has_overtaken && shortest_name.bytes <= oldest_name.bytes / OVERTAKING_RATIO;
         let key = *if overtakes { shortest } else { oldest };
         Some((key, self.ready.get(&key)?))
     }
@@ -118,6 +135,8 @@ impl Queue {
     /// Drops the suspended stripes whose part is not arriving here. Requests since the last tick are kept, because a
     /// peer may ask for a stripe before the source has told this node of the part.
     pub(super) fn sweep(&mut self, id_at_last_tick: u64, is_arriving: impl Fn(PartName) -> bool) {
-        self.suspended.retain(|(name, _), it| it.rank.1 > id_at_last_tick || is_arriving(*name));
+        self.suspended.retain(|(name, _), queued| {
+            queued.rank.request_id > id_at_last_tick || is_arriving(*name)
+        });
     }
 }

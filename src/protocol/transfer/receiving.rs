@@ -28,6 +28,12 @@ const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// again.
 const PARKED_BYTES_MAX: usize = 2 * CLIENT_BYTES_MAX;
 
+/// The maximum number of parked messages, from all peers together.
+const PARKED_MESSAGES_MAX: usize = 4 * OFFERS_MAX;
+
+/// After this many stall timeouts without a piece of a part, the part is requested again even from an active source.
+const STALLS_BEFORE_REPEAT: u32 = 3;
+
 /// How long to wait for the last pieces of a forwarded stripe before the next tick requests them from the source.
 const FORWARDER_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -240,7 +246,7 @@ impl Receiving {
         if self.is_retransmission(&parked) {
             return parked.send_done(actions);
         }
-        if self.parked.len() >= 4 * OFFERS_MAX || self.parked_bytes >= PARKED_BYTES_MAX {
+        if self.parked.len() >= PARKED_MESSAGES_MAX || self.parked_bytes >= PARKED_BYTES_MAX {
             return;
         }
         let is_silent = |fetch: &Fetch| {
@@ -299,13 +305,13 @@ impl Receiving {
         let mut unstriped = Vec::new();
         for (name, fetch) in names.iter().filter_map(|it| self.fetches.get_key_value(it)) {
             if let Some(offer) = fetch.striped_offer(&self.parked) {
-                fetch.ranges_from_source().for_each(|it| {
-                    actions.send_control(source, &Frame::WantRange(offer, *name, it))
-                });
+                for range in fetch.ranges_from_source() {
+                    actions.send_control(source, &Frame::WantRange(offer, *name, range));
+                }
             } else {
-                unstriped.extend(
-                    fetch.assembly.incomplete_stripes().map(|it| (*name, it.missing.start)).min(),
-                );
+                let first_gap =
+                    fetch.assembly.incomplete_stripes().map(|stripe| stripe.missing.start).min();
+                unstriped.extend(first_gap.map(|offset| (*name, offset)));
             }
         }
         if !unstriped.is_empty() {
@@ -339,9 +345,9 @@ impl Receiving {
     ) {
         let Piece { name, offset, mark, bytes, is_source_only } = piece;
         let mut fetch = self.fetches.get_mut(&name);
-        let is_wanted = fetch.as_ref().is_some_and(|it| {
-            it.source == from
-                || it.assembly.incomplete_stripes().any(|it| it.forwarder == Some(from))
+        let is_wanted = fetch.as_ref().is_some_and(|fetch| {
+            fetch.source == from
+                || fetch.assembly.incomplete_stripes().any(|stripe| stripe.forwarder == Some(from))
         });
         let added = fetch.as_mut().map_or(0, |it| it.assembly.add(now, offset, &bytes));
         if let Some(fetch) = &fetch {
@@ -349,7 +355,8 @@ impl Receiving {
         }
         self.last_piece_at.insert(from, now);
         if let Some(mark) = mark {
-            let arrived = self.arrived.get(&from).copied().filter(|_| link.supports_measurement());
+            let arrived =
+                self.arrived_bytes.get(&from).copied().filter(|_| link.supports_measurement());
             actions.send_control(
                 from,
                 &Frame::Ack { mark, unwanted: (!is_wanted).then_some(name), arrived },
@@ -470,14 +477,22 @@ impl Receiving {
             let silence = now.since(
                 last_piece_at.map_or(fetch.last_activity, |at| fetch.last_activity.max(*at)),
             );
-            match waiters().find(|it| it.from == fetch.source && silence < it.stall_timeout / 2) {
-                Some(it) if now.since(fetch.last_activity) < 3 * it.stall_timeout => continue,
-                // The source is sending other parts, but a request or a piece of this part may have been lost.
+            let from_active_source = waiters()
+                .find(|parked| parked.from == fetch.source && silence < parked.stall_timeout / 2);
+            match from_active_source {
+                Some(parked)
+                    if now.since(fetch.last_activity)
+                        < STALLS_BEFORE_REPEAT * parked.stall_timeout =>
+                {
+                    continue;
+                }
+                // The source is sending other parts, but a request or a piece of this part may have been lost. Ask the
+                // same source again.
                 Some(_) => {}
                 None => {
-                    let next = waiters()
-                        .map(|it| it.from)
-                        .min_by_key(|peer| (*peer <= fetch.source, *peer));
+                    // Take the peer with the next higher id, wrapping around.
+                    let senders = waiters().map(|parked| parked.from);
+                    let next = senders.min_by_key(|peer| (*peer <= fetch.source, *peer));
                     fetch.source = next.unwrap_or(fetch.source);
                 }
             }

@@ -26,7 +26,7 @@ use super::cache::{Cache, Part, PartName, lifetime};
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
 use super::outline::{LARGE_BYTES, Outline, Subject};
 use super::padding::Padding;
-use super::queue::{Queue, QueuedRange};
+use super::queue::{FORWARDED_OFFER_ID, Queue, QueuedRange, Rank};
 use super::receiving::Receiving;
 use super::stripes::{STRIPED_BYTES_MIN, Striping};
 use super::trial::TrialStats;
@@ -66,6 +66,12 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// size divided by this, or to `SHORT_PIECE_BYTES`, whichever is larger.
 const PIECE_DIVISOR: usize = 32;
 const SHORT_PIECE_BYTES: usize = 16 << 10;
+
+/// A piece of a whole copy has at most the window's size divided by this, so that several pieces are in flight.
+const PIECES_PER_WINDOW: usize = 4;
+
+/// The window gives up on an acknowledgement after this many stall timeouts.
+const STALLS_BEFORE_MARK_EXPIRY: u32 = 3;
 
 /// The time that striping costs in addition to its round trips.
 const STRIPING_OVERHEAD: Duration = Duration::from_millis(4);
@@ -374,7 +380,7 @@ impl Sending {
         if range.is_empty() {
             self.queue.remove((name, range.end));
         } else {
-            self.enqueue(now, (name, range), Some(u64::MAX), None);
+            self.enqueue(now, (name, range), Some(FORWARDED_OFFER_ID), None);
         }
     }
 
@@ -394,10 +400,12 @@ impl Sending {
             self.last_progress = Some(now);
         }
         self.last_id += 1;
-        let rank = (offer.unwrap_or(self.last_id), self.last_id);
+        let rank = Rank { offer_id: offer.unwrap_or(self.last_id), request_id: self.last_id };
         let is_stripe = offer.is_some();
-        self.queue
-            .insert((name, range.end), QueuedRange { rank, next: range.start, is_stripe, part });
+        self.queue.insert(
+            (name, range.end),
+            QueuedRange { rank, next_offset: range.start, is_stripe, part },
+        );
     }
 
     /// Resumes forwarding a part after more of it has arrived. Returns whether the peer was waiting for it.
@@ -419,7 +427,7 @@ impl Sending {
     ) -> Option<Piece> {
         while self.window.in_flight() < self.window.bytes() {
             let (key @ (name, end), queued) = self.queue.front()?;
-            let (offset, is_stripe) = (queued.next, queued.is_stripe);
+            let (offset, is_stripe) = (queued.next_offset, queued.is_stripe);
             let part = queued.part.clone().or_else(|| cache.get(name));
             let available = match &part {
                 Some(part) => part.bytes.get(offset..end),
@@ -431,7 +439,7 @@ impl Sending {
                 continue;
             };
             let remaining = available.len().min(end - offset);
-            let is_in_trial = is_stripe && self.striped_offers.contains(&queued.rank.0);
+            let is_in_trial = is_stripe && self.striped_offers.contains(&queued.rank.offer_id);
             let has_fallen_back = is_in_trial && self.trial_stats.has_fallen_back(now);
             let bytes_max = if is_stripe {
                 SHORT_PIECE_BYTES.max(name.bytes / PIECE_DIVISOR)
@@ -446,11 +454,9 @@ impl Sending {
                     if remaining < piece_bytes + piece_bytes / 2 { remaining } else { piece_bytes };
                 (length, Some(self.window.send_stripe(now, length)))
             } else {
-                let piece_bytes = bytes_max.min(self.window.bytes() / 4);
-                (
-                    remaining.min(piece_bytes),
-                    self.window.send(now, remaining.min(piece_bytes), piece_bytes),
-                )
+                let piece_bytes = bytes_max.min(self.window.bytes() / PIECES_PER_WINDOW);
+                let length = remaining.min(piece_bytes);
+                (length, self.window.send(now, length, piece_bytes))
             };
             let bytes = match &part {
                 Some(part) => part.bytes.slice_ref(&available[..length]),
@@ -510,7 +516,8 @@ impl Sending {
     /// Protects from withdrawal the striped parts that have started sending to other receivers, unless this receiver
     /// lags.
     pub(super) fn mark_started(&mut self, started_parts: &BTreeSet<PartName>) {
-        if self.has_stripes() && self.started_parts().nth(STARTED_PUSHES_MAX - 1).is_none() {
+        let keeps_up = || self.started_parts().nth(STARTED_PUSHES_MAX - 1).is_none();
+        if self.has_stripes() && keeps_up() {
             self.withdrawable.retain(|it| !started_parts.contains(it));
         }
     }
@@ -523,12 +530,12 @@ impl Sending {
         is_kept: impl Fn(Dot) -> bool,
     ) -> BTreeSet<u64> {
         let is_queued_unsent =
-            |name: &PartName| self.withdrawable.contains(name) && self.queue.contains(*name);
+            |name: &PartName| self.withdrawable.contains(name) && self.queue.has_ready_range(*name);
         let is_stale = |(_, open): &(&u64, &OpenOffer)| {
             open.shard == shard
                 && !open.new_parts.is_empty()
                 && open.new_parts.iter().all(is_queued_unsent)
-                && matches!(&it.subject, Subject::Cells(dots) if !dots.iter().any(|it| is_kept(*it)))
+                && matches!(&open.subject, Subject::Cells(dots) if !dots.iter().any(|dot| is_kept(*dot)))
         };
         let stale = BTreeSet::from_iter(self.offers.iter().filter(is_stale).map(|(id, _)| *id));
         for id in &stale {
@@ -553,7 +560,8 @@ impl Sending {
     /// Whether the link is active, and the peer has yet to receive this part.
     pub(super) fn is_sending_part(&self, now: Time, name: PartName) -> bool {
         let mut offered = self.offers.values().flat_map(|it| &it.parts);
-        self.is_active(now) && (self.queue.contains(name) || offered.any(|it| it.name == name))
+        self.is_active(now)
+            && (self.queue.has_ready_range(name) || offered.any(|it| it.name == name))
     }
 
     /// Returns the shard and kind of each open offer, or nothing if the link is not active.
@@ -577,7 +585,7 @@ impl Sending {
     pub(super) fn tick(&mut self, now: Time, receiving: &Receiving) {
         let id_at_last_tick = std::mem::replace(&mut self.id_at_last_tick, self.last_id);
         self.queue.sweep(id_at_last_tick, |name| receiving.assembly(name).is_some());
-        self.window.expire(now, 3 * self.stall_timeout());
+        self.window.expire(now, STALLS_BEFORE_MARK_EXPIRY * self.stall_timeout());
         if self.last_progress.is_some_and(|at| now.since(at) >= OFFER_TIMEOUT) {
             self.queue = Queue::default();
         }

@@ -182,7 +182,8 @@ impl TrialStats {
 
     /// Sets the rate for whole copies to `bytes` per `time`, and starts a new sample.
     pub(super) fn set_rate(&mut self, now: Time, bytes: u64, time: Duration) {
-        self.rate = Some(bytes as f32 / time.as_secs_f32().max(1e-6));
+        let seconds_min = 1e-6;
+        self.rate = Some(bytes as f32 / time.as_secs_f32().max(seconds_min));
         (self.rate_lifetime, self.sample) = (Lifetime::starting_at(now), StripeSample::default());
     }
 }
@@ -206,10 +207,12 @@ impl StripeTrial {
         links: &mut BTreeMap<NodeId, Sending>,
         forwarders: &[NodeId],
     ) {
+        // A probe cannot continue once no striped offer is open.
         let is_idle = !links.values().any(Sending::has_stripes);
         self.probe.take_if(|_| is_idle);
-        let mut forwarder_links =
-            Vec::from_iter(links.iter_mut().filter(|it| forwarders.contains(it.0)).map(|it| it.1));
+        let mut forwarder_links = Vec::from_iter(
+            links.iter_mut().filter(|(peer, _)| forwarders.contains(*peer)).map(|(_, link)| link),
+        );
         if forwarder_links.iter().all(|it| it.recent_rate() >= FAST_RATE / forwarders.len()) {
             for link in forwarder_links.iter_mut().filter(|it| it.trial_stats.rate.is_none()) {
                 link.trial_stats.set_rate(now, link.recent_rate() as u64, Duration::from_secs(1));
@@ -238,7 +241,8 @@ impl StripeTrial {
         trial_stats.arrived += new_bytes;
         trial_stats.fetched += direct;
         if !is_in_trial {
-            return trial_stats.fetching = None;
+            trial_stats.fetching = None;
+            return;
         }
         let period = trial_stats.fetching.get_or_insert(FetchPeriod::new(now, trial_stats.fetched));
         let began = period.began;
@@ -270,14 +274,17 @@ impl StripeTrial {
     /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and restarts the
     /// rounds, because the other receivers then get its share of the sender's port.
     pub(super) fn on_receiver_done(&mut self, now: Time, trial_stats: &mut TrialStats) {
-        let Some(FetchPeriod { began, fetched_before, last_report: last }) =
-            trial_stats.fetching.take()
+        let Some(FetchPeriod { began, fetched_before, last_report }) = trial_stats.fetching.take()
         else {
             return;
         };
         if let Some(round_starts) = &mut self.probe {
             round_starts.clear();
-            trial_stats.set_rate(now, trial_stats.fetched - fetched_before, last.since(began));
+            trial_stats.set_rate(
+                now,
+                trial_stats.fetched - fetched_before,
+                last_report.since(began),
+            );
         }
     }
 
@@ -326,10 +333,10 @@ impl StripeTrial {
             _ => {
                 round_starts.drain(..round_starts.len().saturating_sub(2));
                 round_starts.push(now);
-                links.values_mut().for_each(|it| {
-                    it.trial_stats.fetched_at_round_start =
-                        [it.trial_stats.fetched_at_round_start[1], it.trial_stats.fetched]
-                });
+                for Sending { trial_stats, .. } in links.values_mut() {
+                    let [_, at_last_start] = trial_stats.fetched_at_round_start;
+                    trial_stats.fetched_at_round_start = [at_last_start, trial_stats.fetched];
+                }
             }
         }
     }

@@ -102,9 +102,10 @@ impl ShardTransfers {
         let mut reports = BTreeMap::<_, RequestIds>::new();
         requests.for_each(|(peer, id)| reports.entry(peer).or_default().extend([id]));
         for (peer, ids) in reports {
-            if self.with_state(|state, _| {
+            let supports_reports = self.with_state(|state, _| {
                 state.links.get(&peer).is_some_and(|it| it.supports_reports())
-            }) {
+            });
+            if supports_reports {
                 self.outbox.push(Packet::control(peer, &Frame::Pending(ids)));
             }
         }
@@ -116,7 +117,7 @@ impl ShardTransfers {
         let mut has_withdrawable = false;
         let links = &mut transfers.0.lock().links;
         let started_parts = BTreeSet::from_iter(links.values().flat_map(|it| it.started_parts()));
-        for (peer, link) in links.iter_mut().filter(|it| it.1.supports_reports()) {
+        for (peer, link) in links.iter_mut().filter(|(_, link)| link.supports_reports()) {
             link.mark_started(&started_parts);
             let offers = link.withdraw(*shard, &is_kept);
             if !offers.is_empty() {
@@ -135,7 +136,10 @@ impl ShardTransfers {
     /// Whether a message of one of these kinds is arriving.
     pub(crate) fn is_receiving(&self, kinds: &[Kind], now: Time) -> bool {
         self.with_state(|state, shard| {
-            state.receiving.active_messages(now).any(|it| it.0 == shard && kinds.contains(&it.1))
+            state
+                .receiving
+                .active_messages(now)
+                .any(|(for_shard, kind)| for_shard == shard && kinds.contains(&kind))
         })
     }
 

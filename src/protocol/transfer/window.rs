@@ -21,6 +21,12 @@ use crate::protocol::model::time::Time;
 /// The target queueing delay. It must exceed a busy receiver's pauses, or the link would idle.
 pub(super) const QUEUE_TIME: Duration = Duration::from_millis(20);
 
+/// After a pause this long, the queues have drained and a new burst begins.
+const IDLE_GAP: Duration = QUEUE_TIME.saturating_mul(5);
+
+/// An observed queueing delay is assumed to last for this many times its own length.
+const DELAY_LIFETIME_FACTOR: u32 = 5;
+
 /// The bytes that each link may add to the target queue. Equal shares make the rates of links behind one bottleneck
 /// converge.
 const SHARE_BYTES: usize = 16 << 10;
@@ -69,14 +75,14 @@ impl QueueDelay {
     pub(super) fn observe(&mut self, now: Time, delay: Duration) {
         let delay = delay.clamp(2 * QUEUE_TIME, DELAY_MAX);
         if delay >= self.current(now) {
-            (self.delay, self.until) = (delay, now + 5 * delay);
+            (self.delay, self.until) = (delay, now + DELAY_LIFETIME_FACTOR * delay);
         }
     }
 
     /// Records that a piece was sent, which may fill a queue.
     pub(super) fn record_piece(&mut self, now: Time) {
         self.observe(now, QUEUE_TIME);
-        if self.last_piece.replace(now).is_none_or(|it| now.since(it) > 5 * QUEUE_TIME) {
+        if self.last_piece.replace(now).is_none_or(|previous| now.since(previous) > IDLE_GAP) {
             self.shortest_ack_time = None;
         }
     }
@@ -90,8 +96,10 @@ impl QueueDelay {
 
     /// Whether `time` is shortly after the end of a transfer, but late enough for the queues to have drained.
     pub(super) fn is_between_transfers(&self, time: Time) -> bool {
-        self.last_piece
-            .is_some_and(|it| (it + 2 * self.delay..it + 2 * super::TICK).contains(&time))
+        self.last_piece.is_some_and(|last_piece| {
+            let (drained_at, idle_at) = (last_piece + 2 * self.delay, last_piece + 2 * super::TICK);
+            (drained_at..idle_at).contains(&time)
+        })
     }
 
     /// Whether transfers were using the queues within the last `time`.
@@ -120,7 +128,8 @@ pub(super) struct Window {
     /// The total bytes of `marks`, which count as in flight.
     marked_bytes: usize,
     /// The bytes since the last mark, and when the first of them was sent.
-    unmarked: (usize, Time),
+    unmarked_bytes: usize,
+    unmarked_since: Time,
     last_mark: u64,
     /// The link's smoothed seconds per byte, measured alongside this node's other traffic.
     seconds_per_byte: f32,
@@ -148,7 +157,8 @@ impl Default for Window {
             bytes: INITIAL_WINDOW_BYTES,
             marks: VecDeque::new(),
             marked_bytes: 0,
-            unmarked: (0, Time::START),
+            unmarked_bytes: 0,
+            unmarked_since: Time::START,
             last_mark: 0,
             seconds_per_byte: INITIAL_SECONDS_PER_BYTE,
             bandwidth_delay_bytes: None,
@@ -190,20 +200,23 @@ impl Window {
 
     /// Counts a piece of a stripe, and returns its mark.
     pub(super) fn send_stripe(&mut self, now: Time, bytes: usize) -> u64 {
-        self.mark(now, bytes, bytes >= PIECE_SHARE_BYTES, true)
+        let (is_sample, is_stripe) = (bytes >= PIECE_SHARE_BYTES, true);
+        self.add_mark(now, bytes, is_sample, is_stripe)
     }
 
     /// Counts sent bytes. Returns a mark for the peer to acknowledge once `mark_bytes` were sent in quick succession.
     pub(super) fn send(&mut self, now: Time, bytes: usize, mark_bytes: usize) -> Option<u64> {
-        if now.since(self.unmarked.1) > 5 * QUEUE_TIME {
-            self.unmarked = (0, now);
+        if now.since(self.unmarked_since) > IDLE_GAP {
+            (self.unmarked_bytes, self.unmarked_since) = (0, now);
         }
-        self.unmarked.0 += bytes;
-        if self.unmarked.0 < mark_bytes {
+        self.unmarked_bytes += bytes;
+        if self.unmarked_bytes < mark_bytes {
             return None;
         }
-        let (all, _) = std::mem::replace(&mut self.unmarked, (0, now));
-        Some(self.mark(now, all, bytes > all / 2, false))
+        let covered_bytes = std::mem::take(&mut self.unmarked_bytes);
+        self.unmarked_since = now;
+        let (is_sample, is_stripe) = (bytes > covered_bytes / 2, false);
+        Some(self.add_mark(now, covered_bytes, is_sample, is_stripe))
     }
 
     fn add_mark(&mut self, now: Time, bytes: usize, is_sample: bool, is_stripe: bool) -> u64 {
@@ -235,9 +248,8 @@ impl Window {
         let round_trip = estimate.round_trip().unwrap_or_default();
         let (elapsed, target_delay) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
         self.resize(&mark, elapsed, target_delay);
-        let shortest_ack_time = *queue_delay
-            .shortest_ack_time
-            .insert(queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed)));
+        let shortest_ack_time = queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed));
+        queue_delay.shortest_ack_time = Some(shortest_ack_time);
         self.update_bandwidth_delay(&mark, elapsed, estimate, shortest_ack_time);
         if mark.is_sample {
             // A moving average, in which the new sample weighs a quarter.
