@@ -64,7 +64,6 @@ struct InvitingMember {
     /// The address to name with `--peer`.
     peer: String,
     /// Whether `peer` was detected when the node started, and so may be out of date.
-    // Older releases omit the fields that have a default.
     #[serde(default)]
     is_detected: bool,
     /// Whether the member can be found by mDNS.

@@ -5,8 +5,8 @@
 //!   later run can resume it; see `partial`.
 //! - *In one transaction*: a backup cannot change, so its collections are first collected in a `Transaction`. Only a
 //!   key that exceeds the transaction's limit is written in pages.
-//! - *As a draft*: in strong mode, such a large key of a backup is built under a temporary name and then renamed, if it
-//!   fits into the single write that the rename is.
+//! - *As a draft*: in strong mode, such a large key of a backup is built under a temporary name and then renamed. The
+//!   rename is a single write, so the key must not exceed `WRITE_BYTES_MAX`.
 //!
 //! With `--existing skip`, each write is conditional on the key's absence, and none begins with a `DEL`. In eventual
 //! mode a `DEL` would also delete clients' writes that have not yet reached the target node.
