@@ -106,9 +106,11 @@ fn await_eviction(target: &mut Connection) -> Result<(), Error> {
     let info = target.info()?;
     let peers = info.field("connected_slaves").and_then(|count| count.parse().ok()).unwrap_or(0);
     let ranges = target.slot_ranges();
-    // Wait for as many other replicas as the smallest shard has. A range lists two slots, and then all replicas.
-    let other_replicas =
-        ranges.iter().map(|range| range.len().saturating_sub(2 + 1)).fold(peers, usize::min);
+    // Wait for as many other replicas as the smallest shard has. A range lists its first and last slot, and then all
+    // replicas, one of which has the writes already.
+    let other_replicas_of =
+        |range: &Vec<redis::Value>| range.len().saturating_sub(2).saturating_sub(1);
+    let other_replicas = ranges.iter().map(other_replicas_of).fold(peers, usize::min);
     target.pipeline(&[command("WAIT", (other_replicas, REPLICATION_MILLIS_MAX))])?;
 
     // Ignore errors here: if a shard is down, the check of its keys reports that.
