@@ -1,8 +1,9 @@
 //! The simulator's named fault scenarios, each of which generates a plan from a seed.
 //!
 //! A scenario fixes the kinds of fault. The seed decides everything else: the number of nodes, the gossip strategy, the
-//! links' latency, the writes, and the times of the faults. All of it is drawn into a [`Plan`] before the run. Faults
-//! and load end at `faults_end`, after which the cluster must converge and become idle.
+//! links' latency, the writes, and the times of the faults. All of it is drawn into a [`Plan`] before the run, mostly
+//! as timed `Act`s: clients' requests (`Act::Ask`), faults and repairs. Faults and load end at `faults_end`, after
+//! which the cluster must converge and become idle.
 
 mod deadlines;
 mod deletion;
@@ -28,7 +29,7 @@ pub const NODES_MAX: usize = 256;
 /// The share of requests that are pipelines of several.
 const PIPELINED_SHARE: f64 = 0.1;
 
-/// The share of requests after which the client asks whether a peer has them.
+/// The share of requests after which the client asks whether a peer has its writes, as `WAIT` does.
 const CONFIRMED_SHARE: f64 = 0.2;
 
 /// A named generator of plans with certain kinds of fault.
@@ -38,6 +39,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// What happens in it, in one sentence.
     pub about: &'static str,
+    /// Adds the scenario's load and faults to a plan.
     draw: fn(&mut PlanBuilder),
 }
 
@@ -174,10 +176,11 @@ impl Scenario {
 struct PlanBuilder {
     rng: fastrand::Rng,
     plan: Plan,
+    /// The properties of every link.
     link: Link,
     /// Replaces `link` if present.
     profile: Option<Profile>,
-    /// How many nodes were asked for.
+    /// The number of nodes that the caller has fixed, if any.
     nodes_wanted: Option<usize>,
 }
 
@@ -291,7 +294,7 @@ impl PlanBuilder {
         }
     }
 
-    /// The load that most scenarios have.
+    /// Adds the load that most scenarios have.
     fn usual_load(&mut self) {
         let (writes, keys) = (self.rng.usize(20..200), self.rng.usize(1..40));
         self.load(writes, keys, 20, 0.1, 0.15);
@@ -303,6 +306,7 @@ impl PlanBuilder {
         self.plan.acts.extend([(at, begin), (until, end)]);
     }
 
+    /// Adds crashes, each followed by a restart.
     fn crashes(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.random_time(), self.any_node());
@@ -341,6 +345,7 @@ impl PlanBuilder {
         }
     }
 
+    /// Adds cuts of single links. Half of them are followed within a second by a `Heal`, which ends all cuts.
     fn flaps(&mut self, times: usize) {
         for _ in 0..times {
             let (at, from, to) = (self.random_time(), self.any_node(), self.any_node());
@@ -455,7 +460,7 @@ fn batches(builder: &mut PlanBuilder) {
     builder.crashes(times);
 }
 
-/// More nodes than the fan-out, so that writes are relayed by hubs, some of which die.
+/// More nodes than the fan-out, so that other nodes relay a writer's pushes. Some nodes die.
 fn large(builder: &mut PlanBuilder) {
     builder.nodes(17..40);
     builder.plan.settings.eager = true;
@@ -492,7 +497,7 @@ fn quic(builder: &mut PlanBuilder) {
 /// The links follow a built-in profile, including its partitions, until the faults end, as in `quorumor compare`. Some
 /// nodes also freeze and crash.
 fn netconfig(builder: &mut PlanBuilder) {
-    // Adding a profile here would change the plan of every seed.
+    // Use only the first 8 profiles, because one more would change the plan of every seed.
     let names: Vec<_> = Profile::builtin_names().take(8).collect();
     let name = names[builder.rng.usize(..names.len())];
     builder.profile = Some(Profile::builtin(name).expect("listed as built in"));

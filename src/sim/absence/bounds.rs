@@ -1,8 +1,10 @@
-//! The weaker check for a key of which a replica has dropped state that an absent member needed (the member is *past
-//! the backlog*).
+//! The weaker check of a key's final contents, for a key whose exact contents the model cannot predict.
 //!
-//! By rule 2 of `docs/returning.md`, a write may then survive a delete that it had not seen, or be set aside as an
-//! orphan. Three things still hold:
+//! That happens when a member stays away so long that it is *past the backlog*: a replica has dropped a tombstone or
+//! other state that the member's writes had to merge with. By rule 2 of `docs/returning.md`, a write may then survive a
+//! delete that it had not seen, or be set aside as an orphan.
+//!
+//! An *item* is a string, or one field, member or element of a collection. Three rules still hold:
 //! - An item stays removed if its remover had seen it.
 //! - No write is applied twice.
 //! - An item is present if no command could have removed it.
@@ -11,12 +13,13 @@ use super::command::{Action, Contents, NOT_INTEGER, Type, WRONG_TYPE, pair};
 use super::history::{History, Write};
 use crate::protocol::time::WallTime;
 
-/// One command of a write.
+/// One command of a write. A transaction has several.
 struct Step<'a> {
     /// The position of the write in the history, and of the command in the write.
     position: (usize, usize),
     write: &'a Write,
     action: &'a Action,
+    /// `None` unless the write was acknowledged.
     reply: Option<&'a str>,
 }
 
@@ -53,6 +56,7 @@ fn survivors<'a>(
         let took_effect = |it: &Step<'_>| it.reply.is_some() && !is_set_aside(it);
         steps.iter().any(|it| took_effect(it) && it.follows(step) && it.removes(step))
     };
+    // An acknowledged addition is certain if the key has no orphan, and nothing can have expired, hidden or removed it.
     let is_certain = |step: &Step<'_>| {
         let may_remove = |other: &Step<'_>| match other.action {
             Action::Expire(at) => *at <= wall,
@@ -69,10 +73,13 @@ fn survivors<'a>(
     (certain, possible)
 }
 
+/// Whether `shown` has the additions of all `certain` commands of its type, and nothing beyond those of the `possible`
+/// ones.
 fn is_within_bounds(shown: &Contents, certain: &[&Step<'_>], possible: &[&Step<'_>]) -> bool {
     let items: Vec<_> = shown.value.split(' ').collect();
     match (shown.key_type, shown.value.parse::<i64>()) {
         (None, _) => certain.is_empty(),
+        // A counter must be the value of a surviving `SET`, or 0, plus a sum of increments within the bounds.
         (Some(Type::String), Ok(number)) => {
             let strings = possible.iter().filter(|it| matches!(it.action, Action::Set(_)));
             let may_lack_base = !certain.iter().any(|it| matches!(it.action, Action::Set(_)));
@@ -96,7 +103,7 @@ fn is_within_bounds(shown: &Contents, certain: &[&Step<'_>], possible: &[&Step<'
     }
 }
 
-/// Returns the commands that neither failed nor found nothing to remove.
+/// Returns the history's commands, except those that failed or found nothing to remove.
 fn steps(history: &History) -> Vec<Step<'_>> {
     let mut steps = Vec::new();
     for (number, write) in history.writes.iter().enumerate() {
@@ -114,7 +121,7 @@ fn steps(history: &History) -> Vec<Step<'_>> {
     steps
 }
 
-/// The sum of the increments, which are positive.
+/// Histories use only positive increments, so the sum over more commands is never smaller.
 fn sum(steps: &[&Step<'_>]) -> i64 {
     steps.iter().map(|it| if let Action::Increment(by) = it.action { *by } else { 0 }).sum()
 }
@@ -131,6 +138,7 @@ impl Step<'_> {
         }
     }
 
+    /// Returns the item that the command adds, as a read shows it, or an empty string.
     fn item(&self) -> String {
         match self.action {
             Action::Set(value) | Action::Push(_, value) => value.clone(),
@@ -145,6 +153,8 @@ impl Step<'_> {
             || self.position.0 == other.position.0 && self.position > other.position
     }
 
+    /// Whether this command removes or replaces what `other` added, provided that it takes effect after `other`. A pop
+    /// without a reply may have removed any element.
     fn removes(&self, other: &Self) -> bool {
         match (self.action, other.action) {
             (Action::Set(_) | Action::Delete, _) => true,

@@ -3,6 +3,7 @@
 use crate::protocol::operation::{Answer, Refused};
 use crate::protocol::time::WallTime;
 
+// The text forms of the two errors that the model predicts.
 pub(super) const WRONG_TYPE: &str = "WRONGTYPE";
 pub(super) const NOT_INTEGER: &str = "NOTINTEGER";
 
@@ -12,9 +13,11 @@ pub(super) enum Type {
     Hash,
     Set,
     List,
+    /// A sorted set.
     Sorted,
 }
 
+/// An end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Side {
     Left,
@@ -132,7 +135,7 @@ impl Contents {
     }
 }
 
-/// Formats a name with its value or score, as [`text`] does.
+/// Formats a field or member with its value or score as `name=value`, or as `name` alone if the value is empty.
 pub(super) fn pair(name: &str, value: &str) -> String {
     if value.is_empty() { name.to_owned() } else { format!("{name}={value}") }
 }

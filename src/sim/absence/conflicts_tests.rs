@@ -1,11 +1,11 @@
-//! Checks the nodes' conflict records against explicit sets of the cells that each writer had seen.
+//! Checks the nodes' conflict records against explicit sets of the cells that each writer had seen. There are two
+//! rules:
+//! - If a concurrent write replaces a value, some node must record that value as lost.
+//! - A value must not be recorded as lost to a write whose node had held the value or a successor of it.
 //!
-//! If a causally unrelated write replaces a value, some node must record that value as lost. A value must not be
-//! recorded as lost to a write whose node had held the value or a successor of it.
-//!
-//! Left out: a stale copy of a late value that a writer elsewhere saw and overwrote. The log's writes do not say what
-//! they had seen, so the copy's node cannot distinguish that case from
-//! [`a_late_value_overwritten_through_the_log_is_no_conflict`].
+//! The first rule is not checked for a late value that a writer elsewhere saw and overwrote. Writes through the log do
+//! not say what they had seen, so a node with a stale copy of the value cannot distinguish that case from the one in
+//! `a_late_value_overwritten_through_the_log_is_no_conflict`, and records nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,6 +24,7 @@ const NODES: usize = SERVERS + 2;
 /// Identifies a cell by the stamp of its write and its field.
 type TrackedCellId = (Stamp, Field);
 
+/// A cell that some node has written, with what its writer knew.
 struct TrackedCell {
     dot: Dot,
     content: Content,
@@ -33,6 +34,7 @@ struct TrackedCell {
     past: BTreeSet<TrackedCellId>,
 }
 
+/// What has happened to the cells of one key at all nodes.
 #[derive(Default)]
 struct History {
     cells: BTreeMap<TrackedCellId, TrackedCell>,
@@ -49,6 +51,7 @@ struct History {
 /// Tracks cells and conflict records after every step of a [`Lan`].
 #[derive(Default)]
 pub(super) struct ConflictObserver {
+    /// The keys to check. A test adds each key before it writes the key.
     keys: BTreeMap<String, History>,
     layout: Option<Layout>,
     /// The conflict records of all nodes.
@@ -61,8 +64,8 @@ fn covers((_, field): &TrackedCellId, (_, other): &TrackedCellId) -> bool {
 }
 
 impl History {
-    /// Returns the node's current cells of `key`, and registers new ones. A cell appears first at the node that writes
-    /// it.
+    /// Returns the node's current cells of `key`, and starts to track the new ones. A cell appears first at the node
+    /// that writes it, so that node's state tells what the writer had seen.
     fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<TrackedCellId> {
         let (_, ever_held) = self.held.entry(node).or_default();
         let mut current = BTreeSet::new();
@@ -99,6 +102,7 @@ impl History {
 }
 
 impl ConflictObserver {
+    /// Updates the history of each key after a step of `node`, and panics if the step made a false conflict record.
     pub(super) fn observe(&mut self, world: &World, node: usize) {
         let records =
             Vec::from_iter(world.effects.conflict_records.iter().flat_map(|it| &it.records));
@@ -124,6 +128,8 @@ impl ConflictObserver {
                     history.recorded.insert(loser);
                 }
             }
+            // A value that has disappeared needs a record, unless the node has received a causally later write that
+            // overwrites it.
             for gone in
                 before.difference(&current).filter(|it| history.cells[it].content.value().is_some())
             {
@@ -153,6 +159,8 @@ fn run(seed: u64) -> (usize, usize) {
         let (node, laptop) = (rng.usize(..NODES), rng.usize(SERVERS..NODES));
         match rng.u8(..40) {
             0..30 => {
+                // Every 50 steps two new key numbers are used. Only odd ones get deletes, because a collected tombstone
+                // ends a key's check.
                 let (kind, number) = (["s", "h"][rng.usize(..2)], step / 50 * 2 + rng.usize(..2));
                 let (key, field) = (format!("{kind}{number}"), rng.u8(..3));
                 let line = match (kind, rng.u8(..20)) {
@@ -197,6 +205,7 @@ fn run(seed: u64) -> (usize, usize) {
 #[ignore = "needs the optimised build of tests/run"]
 #[allow(clippy::disallowed_macros, reason = "reports seeds")]
 fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
+    // The counts of `run`, summed separately for the partitioned (even) and the unpartitioned (odd) seeds.
     let mut required = [(0, 0); 2];
     for seed in 0..32 {
         eprintln!("seed {seed}");

@@ -1,11 +1,14 @@
-//! Tests of a key that expires on an offline member, while the servers write a key of the same name in strong mode.
+//! Tests of a key that expires on an offline member (a *laptop*), while the other members (the *servers*, in the
+//! *office*) write a key of the same name in strong mode. The expiry must not affect the servers' key.
 
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND};
 use super::scripted_tests::{LAPTOP, OTHER_LAPTOP, all_conditions};
 use crate::protocol::operation::Mode;
 
+/// What a laptop writes while it is away. `; ` joins the commands of a transaction.
 const OFFLINE_WRITES: [&str; 4] =
     ["RPUSH q l", "HSET s user one; HSET s admin 1", "INCRBY n 50", "SADD own x"];
+/// What a server writes after the laptop's keys have expired. The time 900000 is beyond the end of every test.
 const STRONG_WRITES: [&str; 6] = [
     "RPUSH q o",
     "RPUSH q p",
@@ -14,6 +17,7 @@ const STRONG_WRITES: [&str; 6] = [
     "INCRBY n 1",
     "PEXPIREAT n 900000",
 ];
+/// Each key's value and expiry time after the laptops have returned.
 const EXPECTED: [(&str, &str); 4] =
     [("q", "o p"), ("s", "user=two until 900000"), ("n", "1 until 900000"), ("own", "nil")];
 

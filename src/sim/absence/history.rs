@@ -1,8 +1,13 @@
-//! The writes to one key, and the checks of its replies and contents.
+//! Records the writes to one key, and checks the key's replies and final contents against the `model` of the merge
+//! rules.
+//!
+//! A *view* is the set of writes that a replica had seen. Given a view, the model predicts a command's reply. The
+//! comparison is exact until a replica drops state that an absent member still needs (the member is *past the
+//! backlog*). From then on the key only has to satisfy the weaker `bounds`.
 //!
 //! Requests on a key do not overlap. Strong mode is therefore linearizable if each reply follows from a set of writes
-//! that includes all that earlier strong requests saw or made. A late write joins that set at any time, as another
-//! client's write would, but before its own node's next request.
+//! that includes all that earlier strong requests saw or made. A late write may enter that set at any time, as another
+//! client's write would, but must do so before its own node's next request.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +21,11 @@ use crate::protocol::time::WallTime;
 /// The stamp with which the model runs a request that wrote nothing.
 const LAST_STAMP: Stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
 
+/// The writes to one key. A write is identified by its index in `writes`.
 #[derive(Default)]
 pub(super) struct History {
     pub(super) writes: Vec<Write>,
+    /// The order of the key's list elements, as the cluster chose it.
     pub(super) ranks: Ranks,
     /// The writes that every later request in strong mode must see.
     committed: BTreeSet<usize>,
@@ -33,24 +40,28 @@ pub(super) struct History {
 pub(super) struct View {
     pub(super) node: usize,
     pub(super) is_strong: bool,
-    /// Positions in [`History::writes`].
+    /// The writes that the replica held, as indexes into `History::writes`.
     pub(super) seen: BTreeSet<usize>,
 }
 
 /// The part of a client's request that names one key.
 #[derive(Clone)]
 pub(super) struct Call {
+    /// The node to which the client sent the request.
     pub(super) client: usize,
     pub(super) actions: Vec<Action>,
+    /// The time at which the model runs the actions.
     pub(super) wall: WallTime,
 }
 
+/// A call that changed the key, with the model's prediction for it.
 pub(super) struct Write {
     pub(super) call: Call,
+    /// What the replica that made the write had seen before.
     pub(super) view: View,
     pub(super) stamp: Stamp,
     pub(super) dots: Vec<Dot>,
-    /// `None` unless it was acknowledged.
+    /// The reply to each action, or `None` unless the write was acknowledged.
     pub(super) replies: Option<Vec<String>>,
     /// Whether a replica still lacked this write after it had dropped the backlog for the writer.
     pub(super) is_past_backlog: bool,
@@ -60,6 +71,7 @@ pub(super) struct Write {
     /// The effect that deletes the old key, if this write found it expired.
     expiry_delete: Option<Effect>,
     predicted: Vec<String>,
+    /// What the write changes in the model.
     effects: Vec<Effect>,
 }
 
@@ -69,13 +81,14 @@ impl History {
         !self.has_forgotten && self.orphans.is_empty()
     }
 
-    /// Returns the writes of which a replica `holds` at least one dot. A write's other dots may have been superseded in
-    /// transit.
+    /// Returns the writes of which a replica `holds` at least one dot. One is enough, because a write's other cells may
+    /// have been superseded in transit.
     pub(super) fn seen(&self, holds: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
         self.select(|write| write.dots.iter().any(|dot| holds(*dot)))
     }
 
-    /// Adds a write that a replica has just made.
+    /// Adds a write that a replica has just made. Fails if its stamp is too low, or if the model says that the call
+    /// writes nothing.
     pub(super) fn add(
         &mut self,
         call: Call,
@@ -135,13 +148,13 @@ impl History {
         )
     }
 
-    /// The position of the latest write that a client made.
+    /// Returns the index of the latest write that a client made.
     pub(super) fn latest(&self) -> Option<usize> {
         self.writes.iter().rposition(|it| it.call.actions != [Action::DeleteExpired])
     }
 
-    /// Checks the replies to the latest write. `is_in_every_base` says that the writer takes part in every mode switch,
-    /// so the write is never late.
+    /// Checks and stores the replies to the latest client write. `is_never_late` says that the writer takes part in
+    /// every mode switch, so every later request in strong mode must see the write.
     pub(super) fn acknowledge(
         &mut self,
         replies: Vec<String>,
@@ -163,7 +176,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks the replies to a call that wrote nothing, and ran on one of `views`.
+    /// Checks the replies to a call that wrote nothing. The replica that ran the call is not known, so the replies must
+    /// match any one of `views`.
     pub(super) fn check_read(
         &mut self,
         call: &Call,
@@ -189,6 +203,8 @@ impl History {
             let reasons = Vec::from_iter(reasons).join(", or ");
             return Err(format!("the reply is {replies:?} without a write; {reasons}"));
         };
+        // If the call saw a write in every view that explains the replies, later strong requests must see that write
+        // too.
         let is_certain =
             |at: &&usize| matching.iter().all(|it| it.is_strong && it.seen.contains(at));
         self.committed.extend(first.seen.iter().filter(is_certain));
@@ -217,7 +233,8 @@ impl History {
         }
     }
 
-    /// Whether an orphan of this key is legitimate, because a join may be unable to decide about one of its increments.
+    /// Whether the key may have an orphan. That takes an increment and a member past the backlog, because a join then
+    /// cannot tell which part of a count is new.
     pub(super) fn justifies_orphan(&self) -> bool {
         self.writes.iter().any(Write::increments)
             && (self.has_forgotten || self.writes.iter().any(|it| it.is_past_backlog))
@@ -240,8 +257,11 @@ impl History {
         (0..self.writes.len()).filter(|at| test(&self.writes[*at])).collect()
     }
 
+    /// Prepares a request to the model, at a replica that holds the writes in `seen`.
     fn request(&self, seen: &BTreeSet<usize>, stamp: Stamp, wall: WallTime) -> Request<'_> {
-        // A confirmed expiry is final, also where a later write overtakes the one that recreated the key.
+        // A write is overtaken if the replica lacks it, but holds a write that had seen it. Suppose that an overtaken
+        // write recreated the key after all members had confirmed its expiry. That expiry is final, so the old contents
+        // count as deleted even without the overtaken write.
         let overtaken = seen
             .iter()
             .flat_map(|at| self.writes[*at].view.seen.difference(seen))
@@ -254,6 +274,7 @@ impl History {
 }
 
 impl Write {
+    /// Whether the write removes anything, so that it leaves a tombstone.
     pub(super) fn deletes(&self) -> bool {
         self.effects.iter().any(Effect::is_delete)
     }
@@ -262,6 +283,7 @@ impl Write {
         self.call.actions.iter().any(|it| matches!(it, Action::Increment(_)))
     }
 
+    /// Returns the expiry times that the write sets.
     pub(super) fn expiries(&self) -> impl Iterator<Item = WallTime> {
         self.call
             .actions

@@ -1,4 +1,7 @@
 //! Tests that each check of a key's `History` rejects a wrong result.
+//!
+//! Writes are numbered from 0, and a `seen` argument lists those that the replica holds. With `has_forgotten`, a
+//! replica has dropped state that an absent member needed, so only the weaker `bounds` apply.
 
 use super::command::{Action, Contents, Type};
 use super::history::{Call, History, View};
@@ -11,6 +14,7 @@ fn call(client: usize, line: &str) -> Call {
 }
 
 impl History {
+    /// Adds a write that `node` made in eventual mode and acknowledged with `reply`.
     fn write(
         &mut self,
         node: usize,
@@ -25,11 +29,13 @@ impl History {
         self.acknowledge(vec![reply.to_owned()], false)
     }
 
+    /// Whether a replica in strong mode may give `reply`, without writing, to a client of node `client`.
     fn may_answer(&mut self, client: usize, line: &str, seen: &[usize], reply: &str) -> bool {
         let view = View { node: 0, is_strong: true, seen: seen.iter().copied().collect() };
         self.check_read(&call(client, line), &[view], &[reply.to_owned()]).is_ok()
     }
 
+    /// Whether a converged cluster may return this value for the key.
     fn may_show(&self, key_type: Type, value: &str) -> bool {
         let shown = Contents { key_type: Some(key_type), value: value.to_owned(), expiry: None };
         self.check_contents(&shown, [].into(), WallTime(1)).is_ok()
@@ -55,6 +61,7 @@ fn a_lost_or_doubled_increment_is_rejected_even_past_the_backlog() {
 fn a_wrong_reply_and_a_missing_write_are_rejected() {
     let mut history = History::default();
     history.write(0, "SADD s x", &[], "1").unwrap();
+    // Adding a member again must write, and must reply 0.
     assert!(!history.may_answer(0, "SADD s x", &[0], "0"));
     assert!(history.write(0, "SADD s x", &[0], "1").is_err());
 }
@@ -62,6 +69,7 @@ fn a_wrong_reply_and_a_missing_write_are_rejected() {
 #[test]
 fn a_push_to_the_wrong_end_is_rejected() {
     let mut history = History::default();
+    // The cluster has put b to the left of a.
     history.ranks.extend([("a".to_owned(), vec![2]), ("b".to_owned(), vec![1])]);
     history.write(0, "RPUSH l a", &[], "1").unwrap();
     assert!(history.write(0, "RPUSH l b", &[0], "2").is_err());

@@ -1,7 +1,8 @@
 //! A simulated cluster that is driven one command at a time, with checks after every step.
 //!
 //! Each node is at a numbered *place*, and reaches only the nodes at the same place. The *servers* stay at the place
-//! called the *office*. The *laptops* leave it and return.
+//! called the *office*. The *laptops* leave it and return. A *history* is one run: a sequence of commands, moves,
+//! restarts and mode switches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,11 +53,13 @@ pub(super) const WEEKS: Duration = Duration::from_secs(100);
 /// Nodes 0 to 2 are servers, which stay in the office. The others are laptops.
 pub(super) const SERVERS: usize = 3;
 pub(super) const OFFICE: u8 = 0;
+/// The first place other than the office. Any greater number is a place too.
 pub(super) const HOME: u8 = 1;
 
 /// A key that no history changes. A node that lacks it has a partial store.
 const SENTINEL_KEY: &str = "fixed";
 
+/// The settings of a history.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conditions {
     pub(super) seed: u64,
@@ -64,11 +67,13 @@ pub(super) struct Conditions {
     pub(super) clock: Clock,
     /// `--backlog-size`; `None` is the default, which no history fills.
     pub(super) backlog: Option<usize>,
+    /// The shards and replicas of a partitioned cluster, or `None` for an unpartitioned one.
     pub(super) layout: Option<Layout>,
+    /// The maximum size of one chunk of a delta.
     pub(super) chunk_bytes: usize,
-    /// `--conditional-writes local`.
+    /// `--conditional-writes local`: in eventual mode, a node evaluates conditions such as `NX` on its own data.
     pub(super) decides_locally: bool,
-    /// Whether members retire and fold within seconds, and only 3 vote.
+    /// Whether absent members are retired and origins are folded within seconds. The cluster then has only 3 voters.
     pub(super) has_short_timers: bool,
     /// `--wire-level`.
     pub(super) level: u8,
@@ -105,26 +110,32 @@ pub(super) struct Lan {
     conditions: Conditions,
     /// The place of each node.
     pub(super) places: Vec<u8>,
+    /// Checks replies and data against the merge rules. It also stores the trace, and the first failure of any checker.
     pub(super) oracle: Oracle,
+    /// Checks that no data is lost without a conflict or an orphan.
     pub(super) losses: Losses,
+    /// Checks that requests are answered.
     progress: Progress,
+    /// The mode that node 0 reported during the latest call of `switch`.
     pub(super) mode: Mode,
     /// The `--consistency` with which each node runs.
     flags: Vec<Option<Mode>>,
     /// The reply to each request, by its token.
     replies: Vec<Option<String>>,
+    /// The counts of the run so far. The method `result` adds the remaining fields.
     result: Verdict,
     /// The nodes with an index below this must hold [`SENTINEL_KEY`] after every step.
     sentinel_holders: usize,
-    /// Whether a node has warned of a split before it retired the others.
+    /// Whether a node had a warning of a possible split for its operator when `retire_others` was called on it.
     has_warned_of_split: bool,
-    /// Whether two clusters have met that cannot merge. Only [`Self::reunite`] goes on from there.
+    /// Whether two clusters have met that cannot merge. The history then ends with `reunite`.
     pub(super) is_split: bool,
     #[cfg(test)]
     pub(super) conflict_observer: super::conflicts_tests::ConflictObserver,
 }
 
 impl Lan {
+    /// Starts a cluster with all nodes in the office, waits until it has converged, and writes `SENTINEL_KEY`.
     pub(super) fn new(conditions: Conditions) -> Self {
         let Conditions { laptops, backlog, layout, .. } = conditions;
         let initial_members = SERVERS + laptops;
@@ -211,6 +222,7 @@ impl Lan {
         wall_at(self.world.now())
     }
 
+    /// Returns the result of the run so far. Its `fault` is the first failed check.
     pub(super) fn result(&self) -> Verdict {
         let (fault, lasted) = (self.oracle.fault.clone(), self.world.now().since(Time::START));
         Verdict { fault, lasted, tally: *self.world.tally(), ..self.result.clone() }
@@ -255,6 +267,7 @@ impl Lan {
         result.steps += 1;
         #[cfg(test)]
         self.conflict_observer.observe(world, node);
+        // A longer journal means that the step may have written.
         if world.frames(node) > position {
             oracle.observe_writes(world, node, position);
             losses.observe_origins(world, node);
@@ -277,13 +290,16 @@ impl Lan {
                     result.conflicts += 1;
                     losses.conflicts.insert(records::text(&conflict.key));
                 }
+                // A resync has started.
                 Event::Rebuilding { why } => {
                     oracle.record(world, None, format!("node {node} begins a join: {why:?}"));
                     oracle.observe_keys(world);
                 }
+                // The node has met a member of another strong cluster.
                 Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
                     self.is_split = true;
                 }
+                // The node has joined a peer's full copy with its own data.
                 Event::Rebuilt { .. } => oracle.observe_keys(world),
                 Event::Collected { .. } | Event::Expired { .. } if oracle.may_forget => {
                     losses.has_forgotten = true;
@@ -325,6 +341,7 @@ impl Lan {
         self.advance_until(time, |_| false);
     }
 
+    /// Performs a fault or an operator's action, and tells the checkers of it. `Act::End` is a graceful shutdown.
     pub(super) fn act(&mut self, act: Act) {
         self.trace(&format!("{act:?}"));
         if let Act::Crash(node) | Act::End(node) = act {
@@ -344,6 +361,7 @@ impl Lan {
         }
     }
 
+    /// Crashes a node and starts it again.
     pub(super) fn restart(&mut self, node: usize) {
         self.act(Act::Crash(node));
         self.act(Act::Restart(node));
@@ -359,7 +377,8 @@ impl Lan {
             }
         }
         self.world.set_places(&self.places);
-        // A node that still asks for strong mode holds its clients until the operator corrects its flag.
+        // A node that runs with `--consistency strong` after the cluster has switched back would hold its clients'
+        // requests. Restart it with the current flag, as its operator would.
         for node in nodes.iter().filter(|_| place == OFFICE) {
             if self.flags[*node] == Some(Mode::Strong)
                 && self.world.setup.consistency_flag != Some(Mode::Strong)
@@ -412,7 +431,8 @@ impl Lan {
                 None => host.home().map_or(self.mode, Shard::mode),
                 Some(_) => host.stored().table.mode,
             };
-            // A node with a changed flag reports strong mode while it still waits for it.
+            // A node with a changed flag already reports strong mode while it waits for the switch, so also check that
+            // no node holds requests.
             let is_held = by_flag
                 && self
                     .world
@@ -445,13 +465,14 @@ impl Lan {
         append
     }
 
-    /// Starts the spare machine from a backup.
+    /// Starts the spare machine, which is the last node and not a member yet, from a backup.
     pub(super) fn start_spare_from(&mut self, backup: &Append) {
         let spare = self.places.len() - 1;
         self.world.nodes[spare].disk.append(ShardId(0), backup);
         self.act(Act::Restart(spare));
     }
 
+    /// Counts the orphans at all replicas.
     pub(super) fn orphans(&self) -> usize {
         self.world.replicas().map(|(.., shard)| shard.orphans().count()).sum()
     }
@@ -476,6 +497,7 @@ impl Lan {
         let parsed = Vec::from_iter(lines.iter().map(|it| Line::new(database, it, self.wall())));
         match parsed[0].keys.first() {
             Some(key) => self.progress.on_request(&self.world, &self.places, token, node, key),
+            // A command without a key is a flush, which deletes the sentinel key too.
             None => self.sentinel_holders = 0,
         }
         self.losses.on_request(token, parsed);
@@ -546,6 +568,7 @@ impl Lan {
         let group = |shard: &Shard| shard.hard_state().initial_config.as_ref().map(|it| it.id);
         let diagnose =
             |world: &World, shard: &Shard| Diagnoser::new(shard, None, world.now()).conclude(None);
+        // A node must advise reuniting the cluster, and name exactly the nodes of the other side.
         let misses_split = |(_, shard): &(usize, &Shard)| {
             let diagnosis = diagnose(&self.world, shard);
             let words = Vec::from_iter(diagnosis.situation.split([' ', ',']));
@@ -560,6 +583,7 @@ impl Lan {
         {
             return self.fail(&format!("node {node} does not name the split: {diagnosis}"));
         }
+        // Keep node 0's cluster, and restart the other side's nodes with empty disks.
         let kept = self.world.shard(0).and_then(group);
         let given_up = self.world.shards().filter(|(_, it)| group(it) != kept);
         let given_up = Vec::from_iter(given_up.map(|(node, _)| node));
@@ -579,6 +603,7 @@ impl Lan {
         }
     }
 
+    /// Runs the world for `time` without any checker.
     fn advance_unobserved(&mut self, time: Duration) {
         let end = self.world.now() + time;
         while let Some(event) = self.world.next_event(end) {
@@ -587,6 +612,7 @@ impl Lan {
         }
     }
 
+    /// Runs the checks that apply only to a converged cluster.
     fn compare(&mut self) {
         self.oracle.compare(&self.world);
         if let Err((key, what)) = self.losses.check(&self.world) {

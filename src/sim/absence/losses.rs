@@ -1,13 +1,16 @@
 //! Checks that no data is lost silently.
 //!
-//! A converged cluster may lack content that a single [`Redis`] server would have, or show content that would have
-//! expired there, only if a node has counted a conflict on that key or shows an orphan of it. The check also reads each
-//! key as of just after its future expiry times.
+//! The checker replays all answered requests on a model of a single Redis server, and compares the converged cluster
+//! with it. The cluster may lack content that Redis would have, or show content that would have expired there, only if
+//! a node has counted a conflict on that key or has an orphan of it. To check TTLs too, each key is also read as of
+//! just after each of its future expiry times.
 //!
-//! Left out: keys with a request whose outcome is unknown, and expired content once a replica has dropped state that no
-//! longer fitted into the backlog. By rule 2 of `docs/returning.md`, a write then survives an expiry that it had not
-//! seen, and the expiry may have left no trace. A TTL or a value likewise survives a dropped `DEL`, `PERSIST` or
-//! `RENAME` that had not seen it.
+//! A key with a request of unknown outcome is not compared with the model.
+//!
+//! The check is weaker once a replica has *forgotten* a delete or an expiry, that is, dropped it because the backlog
+//! was full. By rule 2 of `docs/returning.md`, a write then survives an expiry that it had not seen, and the expiry may
+//! have left no trace. So expired content is accepted. A TTL or a value may likewise survive a forgotten `DEL`,
+//! `PERSIST` or `RENAME` that had not seen it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -23,9 +26,10 @@ use crate::sim::records;
 use crate::sim::requests::ClientReply;
 use crate::sim::world::World;
 
+/// The checker for silent losses.
 #[derive(Default)]
 pub(super) struct Losses {
-    /// In the order in which they were sent. Requests on one key do not overlap.
+    /// All requests, in the order in which they were sent. Requests on one key do not overlap.
     requests: BTreeMap<Token, Request>,
     /// The node of each origin.
     writers: BTreeMap<Origin, usize>,
@@ -47,6 +51,7 @@ struct Request {
 }
 
 struct Reply {
+    /// The answer to each command. Empty if the request was refused.
     answers: Vec<Answer>,
     /// The node that wrote in eventual mode, and the end of its journal at the reply.
     written: Option<(usize, usize)>,
@@ -56,6 +61,7 @@ struct Reply {
 
 impl Losses {
     /// Whether a command on this key would run after all earlier ones, and clearly before or after each expiry time.
+    /// Only such commands have a result that the model can predict.
     pub(super) fn can_predict(&self, key: &str, WallTime(now): WallTime) -> bool {
         let (before, after) = EXPIRY_MARGINS_MS;
         !self.has_pending_request(key) && !self.expires_within(key, now - after..=now + before)
@@ -80,7 +86,8 @@ impl Losses {
                 (all.clone(), *written)
             }
             ClientReply::Answer(answer, written) => (vec![answer.clone()], *written),
-            // A flush that one shard refuses may have run in another.
+            // A flush that one shard refuses may have run in another, so it counts as executed. The model lets any
+            // flush spare any key.
             ClientReply::Refused(_) if lines[0].keys.is_empty() => (vec![Answer::Ok], None),
             ClientReply::Refused(_) | ClientReply::NeedsStrong => (Vec::new(), None),
             ClientReply::Unknown | ClientReply::Unexpected(_) => return,
@@ -142,7 +149,8 @@ impl Losses {
         Ok(())
     }
 
-    /// Checks that the replicas agree on `key`, and that they match one of `values` if given.
+    /// Checks that the replicas agree on `key`, now and after each future expiry time. If `values` lists the model's
+    /// possible values, the replicas must match one of them at all these times.
     fn check_key(
         &self,
         world: &World,
@@ -172,6 +180,7 @@ impl Losses {
                 Some(format!("at {} the cluster {what}: it shows {shown:?}", wall.0))
             })
         };
+        // This is `None` as soon as one possible value has no difference.
         let differences: Option<Vec<_>> = values.into_iter().flatten().map(difference).collect();
         match differences.and_then(|all| all.into_iter().next()) {
             Some(what) => Err(format!("no conflict and no orphan, but {what}")),

@@ -1,4 +1,5 @@
-//! Tests which histories count a conflict, and that the check for silent losses can fail.
+//! Tests which histories count a conflict, and that the check for silent losses can fail. In most tests a *laptop*
+//! leaves the other members (the *office*), both sides write the same key, and the laptop returns.
 
 use super::lan::{Conditions, DAYS, HOME, Lan, SECOND, WEEKS};
 use super::scripted_tests::LAPTOP;
@@ -13,6 +14,7 @@ fn lan(layout: Option<Layout>) -> Lan {
 }
 
 impl Lan {
+    /// Sends commands, inserting `key` as the first argument of each.
     fn send_each(&mut self, node: usize, key: &str, commands: &[&str]) {
         for command in commands {
             let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
@@ -33,6 +35,7 @@ impl Lan {
 /// Separates a laptop from the office, runs `rows` and rejoins them. The laptop writes first, and the office writes
 /// once the laptop's TTLs have run out. Node `ahead` gets the higher stamps.
 fn write_while_apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> Lan {
+    // Both sides share this counter before one increments it and the other resets it.
     lan.send_each(LAPTOP, "reset", &["INCRBY 1"]);
     lan.leave(&[LAPTOP]);
     if mode == Mode::Strong {
@@ -47,6 +50,7 @@ fn write_while_apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> La
     lan
 }
 
+/// Writes that must count as a conflict.
 const CONFLICTS: [Row; 8] = [
     ("queue", &["RPUSH l", "EXPIRE"], &["RPUSH o", "RPUSH p"]),
     ("session", &["HSET admin 1", "EXPIRE"], &["HSET user two", "EXPIRE"]),
@@ -58,6 +62,7 @@ const CONFLICTS: [Row; 8] = [
     ("word", &["SET word"], &["INCRBY 1"]),
 ];
 
+/// Writes that merge without a conflict.
 const MERGES: [Row; 4] = [
     ("count", &["INCRBY 5"], &["INCRBY 1"]),
     ("list", &["RPUSH l"], &["RPUSH o"]),
@@ -125,7 +130,8 @@ fn nodes_that_recreate_the_same_expired_key_count_no_conflict() {
     assert_eq!((lan.result().conflicts, lan.result().fault.map(|it| it.what)), (0, None));
 }
 
-/// The laptop gets the cells by origin, and so not in the order in which they were written.
+/// The returning laptop receives the cells grouped by origin, and so not in the order in which they were written. That
+/// must not look like a conflict.
 #[test]
 fn causally_ordered_writes_count_no_conflict() {
     let mut lan = lan(None);
@@ -138,6 +144,7 @@ fn causally_ordered_writes_count_no_conflict() {
         lan.rejoin_and_check();
         lan.move_to(&[LAPTOP], HOME);
         lan.advance(2 * SECOND);
+        // Key number n gets the first n + 1 commands, each from another server than the one before.
         for (step, command) in commands.into_iter().enumerate() {
             for key in step..commands.len() {
                 lan.send_each((step + key) % 3, &format!("key{key}"), &[command]);

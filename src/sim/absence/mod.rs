@@ -1,19 +1,20 @@
 //! Simulates members that leave and return, and checks the cluster against a model of the manual's merge rules.
 //!
-//! A `lan` has servers in an office, and laptops that move between the office and other places. The `oracle` observes
-//! which writes a replica had seen when it ran a command. From that and the `command` alone, the `model` predicts the
-//! reply and the data. A key's `history` compares the predictions with the cluster's results, and checks that strong
-//! mode is linearizable.
+//! The simulated cluster (`lan`) has *servers*, which stay in an *office*, and *laptops*, which move between the office
+//! and other places. A *history* is one run of commands, moves, restarts and mode switches. `random` generates the
+//! histories of `quorumor simulate`. There are three checks:
 //!
-//! The comparison is exact, with or without mode switches. The exception is a key of which a replica has dropped state
-//! that no longer fitted into the backlog: it only has to satisfy the weaker `bounds`. `random` generates the histories
-//! of `quorumor simulate`. `progress` says which requests must be answered, and which switches must finish.
+//! - **The merge rules.** `oracle` observes which writes a replica had seen when it ran a command. From that and the
+//!   command alone, `model` predicts the reply and the data. `history` compares the predictions with the cluster's
+//!   results, key by key, and checks that strong mode is linearizable. The comparison is exact, with or without mode
+//!   switches. The exception is a key of which a replica has dropped state because the backlog was full: it only has to
+//!   satisfy the weaker check in `bounds`.
+//! - **No silent loss.** `losses` is independent of the merge rules. It compares the cluster with a model of a single
+//!   Redis server (`redis`), and requires a conflict or an orphan for any lost data.
+//! - **Progress.** `progress` says which requests must be answered, and which switches must finish.
 //!
-//! `losses` is independent of the merge rules. It compares the cluster with a model of a single Redis server (`redis`),
-//! and requires a conflict or an orphan for any lost data. Histories with commands that the `model` lacks have only
-//! this check and `progress`.
-//!
-//! A history in which two separate strong clusters meet ends there, with a check of the nodes' diagnoses
+//! `command` lists the commands that `model` supports. Histories with other commands get only the last two checks. A
+//! history in which two separate strong clusters meet ends there, with a check of the nodes' diagnoses
 //! (`Lan::reunite`).
 //!
 //! Left out: streams, scripts, two pending requests on one key, and commands within seconds of their key's expiry.

@@ -1,10 +1,12 @@
-//! The merge rules of `docs/redis.md` and `docs/expiry.md`, for one key.
+//! An independent model of the merge rules in `docs/redis.md` and `docs/expiry.md`, for one key. It predicts what the
+//! simulated cluster must reply.
 //!
-//! A command acts as in Redis on the value that its replica shows, and leaves [`Effect`]s. That value is a function
-//! of the effects that the replica has seen. Nothing is ever collected, and no code is shared with the store.
+//! A command acts as in Redis on the value that its replica shows, and leaves `Effect`s, which stand for the store's
+//! cells. That value is the merge of the effects that the replica has seen. Nothing is ever collected, and no code is
+//! shared with the store.
 //!
-//! The manual leaves the order of concurrent pushes open. The model takes it from the cluster, as [`Ranks`], and
-//! checks that each push lands beyond the elements that its replica showed.
+//! The manual leaves the order of concurrent pushes open. The model takes it from the cluster, as `Ranks`, and checks
+//! that each push lands beyond the elements that its replica showed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +22,11 @@ pub(super) type Ranks = BTreeMap<String, Vec<u8>>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Order(Stamp, usize);
 
+/// One change that a command made to the key.
 #[derive(Clone, Debug)]
 pub(super) struct Effect {
     order: Order,
-    /// When the key was last written again after an expiry, as its writer saw it, or 0.
+    /// The time up to which the writer knew of the key's expiries, or 0 if it knew of none. See `Change::Recreate`.
     expired_at: WallTime,
     change: Change,
 }
@@ -32,12 +35,13 @@ pub(super) struct Effect {
 enum Change {
     /// Writes or clears a part. The higher stamp wins.
     Assign(Part, Option<String>),
-    /// The sum of one writer's increments from `since` on. A concurrent `SET` or `DEL` that is ordered after the first
-    /// of them discards them all.
+    /// The sum of one writer's increments from `since` on. A `SET` or `DEL` that is ordered after `since` discards the
+    /// whole sum.
     Count { since: Order, sum: i64 },
-    /// Removes a part up to the version that the writer had seen.
+    /// Removes a set member or list element, unless it has a later version than the one that the writer had seen.
     Retract(Part, Order),
-    /// Marks the first write after the key expired at this time.
+    /// Marks the first write after the key expired at this time. It discards earlier effects whose writers did not know
+    /// of that expiry. So writers that recreate the key concurrently keep each other's writes.
     Recreate(WallTime),
 }
 
@@ -47,15 +51,19 @@ enum Part {
     /// The string. Assigning it replaces all parts with a lower stamp.
     Whole,
     Expiry,
+    /// One origin's increments.
     Count(Origin),
     /// A hash field, or a member of a sorted set.
     Field(Type, String),
+    /// A set member, as one origin added it.
     Member(String, Origin),
+    /// A list element.
     Element(String),
 }
 
 /// One request on one key.
 pub(super) struct Request<'a> {
+    /// The effects that the replica has seen.
     pub(super) seen: Vec<&'a Effect>,
     pub(super) ranks: &'a Ranks,
     /// Higher than the stamps of all effects in `seen`.
@@ -63,12 +71,12 @@ pub(super) struct Request<'a> {
     pub(super) wall: WallTime,
 }
 
-/// The parts that have a value.
+/// The key's merged value: each part that is present, with the effect that wrote it.
 #[derive(Default)]
 struct Value<'a>(BTreeMap<Part, &'a Effect>);
 
 impl Request<'_> {
-    /// Returns the replies and the effects.
+    /// Runs the actions as one transaction. Returns their replies and effects.
     pub(super) fn run(&self, actions: &[Action]) -> (Vec<String>, Vec<Effect>) {
         let (mut replies, mut effects) = (Vec::new(), Vec::<Effect>::new());
         let mut expired_at = self.seen.iter().map(|it| it.expired_at).max().unwrap_or_default();
@@ -106,6 +114,7 @@ impl Request<'_> {
         (replies, effects)
     }
 
+    /// Runs one action on `value`. Appends what it writes to `changes`, and returns its reply.
     fn perform(
         &self,
         action: &Action,
@@ -161,6 +170,8 @@ impl Request<'_> {
                     Side::Left => list.first().is_none_or(|it| rank < self.ranks.get(it)),
                     Side::Right => list.last().is_none_or(|it| rank > self.ranks.get(it)),
                 };
+                // For a misplaced element, predict a reply that no real one equals, so that the check fails with this
+                // text.
                 let remark = if is_outermost { "" } else { ", with the element at that end" };
                 format!("{}{remark}", list.len() + 1)
             }
@@ -197,6 +208,7 @@ impl Request<'_> {
             _ => Change::Retract(part.clone(), effect.order),
         };
         changes.extend(found.into_iter().map(removal));
+        // Removing the last item removes the TTL too.
         if rest.is_empty() && value.expiry().is_some() {
             changes.push(Change::Assign(Part::Expiry, None));
         }
@@ -209,6 +221,7 @@ impl Request<'_> {
 }
 
 impl<'a> Value<'a> {
+    /// Applies `effects` in their order, and returns the parts that remain.
     fn merge(mut effects: Vec<&'a Effect>) -> Self {
         effects.sort_by_key(|it| it.order);
         let mut parts = BTreeMap::<Part, &Effect>::new();
@@ -259,6 +272,7 @@ impl<'a> Value<'a> {
         self.0.get(&Part::Expiry)?.value().parse().ok().map(WallTime)
     }
 
+    /// Returns the string, with all writers' increments added to it.
     fn string(&self) -> Option<String> {
         let base = self.0.get(&Part::Whole).map(|it| it.value());
         let sums = self.0.values().filter_map(|it| Some(it.count()?.1));
@@ -274,6 +288,7 @@ impl<'a> Value<'a> {
             self.parts(key_type).map(|(part, it)| (part.name(), it.value())).collect();
         let mut items = Vec::from_iter(items);
         match key_type {
+            // The store sorts members by length first.
             Type::Set => items.sort_by_key(|(name, _)| name.len()),
             Type::List => items.sort_by_cached_key(|(name, _)| ranks.get(*name)),
             Type::Sorted => items.sort_by_key(|(_, score)| score.parse::<i64>().ok()),
@@ -284,10 +299,12 @@ impl<'a> Value<'a> {
 }
 
 impl Effect {
+    /// Returns the assigned value, or an empty string.
     fn value(&self) -> &str {
         if let Change::Assign(_, Some(value)) = &self.change { value } else { "" }
     }
 
+    /// Returns `since` and `sum` of a `Change::Count`.
     fn count(&self) -> Option<(Order, i64)> {
         if let Change::Count { since, sum } = self.change { Some((since, sum)) } else { None }
     }

@@ -1,7 +1,9 @@
-//! Builds the [`History`] of each key by observing a simulated cluster, and reports mismatches with the model.
+//! Builds the `History` of each key by observing a simulated cluster, and reports mismatches with the model of the
+//! merge rules. A mismatch is stored as a `Fault`, which means a failed check.
 //!
-//! A write's stamp and dots come from the first journal that has them, so a write is known even if its client gets no
-//! reply. The writes that a replica has seen come from its version vector and fold record.
+//! A *call* is the part of a request that names one key. A replica's *view* of a key is the set of writes to it that
+//! the replica has seen, according to its version vector and fold record. A write's stamp and dots come from the first
+//! journal that has them, so a write is known even if its client gets no reply.
 //!
 //! A replica *forgets* a delete, an expiry or a count when it collects, purges or folds it. A member is *past the
 //! backlog* once the others no longer keep such state for it.
@@ -32,8 +34,8 @@ use crate::sim::records;
 use crate::sim::requests::{ClientReply, Command};
 use crate::sim::world::World;
 
-/// The margins before and after an expiry within which a request may run on either side of it. The request may be held
-/// for 5 s, and the log's clock may lag.
+/// The margins (before, after) around an expiry time. A request that is sent within them may run on either side of the
+/// expiry, because it may be held for 5 s, and the log's clock may lag.
 pub(super) const EXPIRY_MARGINS_MS: (u64, u64) = (7_000, 1_000);
 
 /// How much of a run was compared with the model.
@@ -51,6 +53,7 @@ pub(crate) struct Coverage {
     pub(crate) keys_lossless: usize,
 }
 
+/// The checker for the merge rules. It also keeps the trace and the first failure of the other checkers.
 #[derive(Default)]
 pub(super) struct Oracle {
     keys: BTreeMap<String, History>,
@@ -60,18 +63,21 @@ pub(super) struct Oracle {
     pub(super) may_forget: bool,
     /// The tombstones that joins have made for forgotten deletes.
     join_tombstones: BTreeSet<Dot>,
+    /// How many replies had to match the model exactly.
     replies_exact: usize,
     /// The run's trace: the time, the key if the line concerns only one, and the text.
     pub(super) trace: Vec<(Time, Option<String>, String)>,
+    /// The first failed check.
     pub(super) fault: Option<Fault>,
 }
 
+/// A call that was sent and may still run.
 struct PendingKeyCall {
     token: Token,
     call: Call,
-    /// The positions of its commands in a transaction.
+    /// The positions of the call's commands in their transaction, or `None` outside a transaction.
     positions: Option<Vec<usize>>,
-    /// Every view of the key, since the call was sent, of the replicas that could have run it.
+    /// The views on which the call may have run: those that any replica able to serve it has had since it was sent.
     views: Vec<View>,
     has_written: bool,
 }
@@ -80,18 +86,19 @@ struct PendingKeyCall {
 #[derive(Default)]
 struct JournaledWrite {
     dots: Vec<Dot>,
-    /// The dots that the same step merged after this write.
+    /// The dots that the same step merged after this write. The writer had not seen them.
     later: VersionVector,
-    /// Those of the later dots that came as cells.
+    /// The dots of known cells that the same step journaled after this write, unless this write covers them.
     later_cells: VersionVector,
-    /// The cells that it replaces.
+    /// The dots that the write's cells had seen, and so replace.
     covered: Seen,
+    /// Whether any of its cells is not a tombstone.
     has_value: bool,
     /// Whether it has a cell that replaces an expired key.
     replaces_expired: bool,
     /// Whether it emptied the key, or found it empty.
     starts_empty: bool,
-    /// Whether it marks an expiry.
+    /// Whether it has an end marker: a cell that covers what the key held before it expired.
     marks_expiry: bool,
 }
 
@@ -167,8 +174,8 @@ impl Oracle {
         }
     }
 
-    /// Whether the manual determines the result of a request on this key now. It does not while another request is
-    /// pending, close to an expiry, or while a partly overwritten write arrives in pieces.
+    /// Whether the documented merge rules determine the result of a request on this key now. They do not while another
+    /// request is pending, close to an expiry, or while a replica holds only some of a write's dots.
     pub(super) fn can_predict(&self, world: &World, key: &str) -> bool {
         let (now, (before, after)) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS);
         let is_unsettled = |write: &Write| {
@@ -207,7 +214,8 @@ impl Oracle {
         }
     }
 
-    /// Records a node's view of each key with a pending call, if the node `reaches` the call's client.
+    /// Adds a node's current view to each pending call that the node may serve. `reaches` says whether the node reaches
+    /// a given client's node.
     pub(super) fn observe_views(
         &mut self,
         world: &World,
@@ -231,7 +239,11 @@ impl Oracle {
         }
     }
 
-    /// Finds the new writes in a node's journal from position `from` on.
+    /// Adds the new writes that a step has appended to a node's journal, from frame `from` on, to their keys'
+    /// histories.
+    ///
+    /// One step may write and then merge other nodes' writes. The order of the journal tells which of those the writer
+    /// had not seen.
     pub(super) fn observe_writes(&mut self, world: &World, node: usize, from: usize) {
         let mut new = BTreeMap::<_, JournaledWrite>::new();
         let (mut earlier, mut purged) = (VersionVector::default(), BTreeSet::new());
@@ -240,16 +252,19 @@ impl Oracle {
                 if let Ok(Record::Purged(keys)) = &record {
                     purged.extend(keys.iter().map(|(key, _)| key.clone()));
                 }
+                // `Held` adds dots to the version vector.
                 if let Ok(Record::Held(held)) = &record {
                     new.values_mut().for_each(|it| it.later.merge(&held.without(&earlier)));
                     earlier.merge(held);
                 }
+                // `Lost` is a cell that lost its merge.
                 let Ok(Record::Cell(it) | Record::Lost(it)) = record else { continue };
                 let (key, dot) =
                     (records::text(&it.cell.key), Dot { origin: it.stamp.origin, seq: it.seq });
                 let Some(history) = self.keys.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
-                    // A join journals some of the replica's own cells again.
+                    // The cell belongs to a known write. It came from a peer, or a join has journaled one of the
+                    // replica's own cells again.
                     let before = new.values_mut().filter(|it| !it.covered.contains(dot));
                     before.for_each(|it| _ = it.later_cells.insert(dot));
                     if earlier.insert(dot) {
@@ -287,18 +302,18 @@ impl Oracle {
         else {
             return Ok(());
         };
-        // By rule 2 of `docs/returning.md`, a join removes the cells that a forgotten delete had seen, and writes a
-        // tombstone for that. The model ignores this tombstone, so it must change nothing beyond the delete.
         let log = shard.ledger().opened.as_ref().map(|it| it.origin);
         let is_gone = |dot: &Dot| holds(shard, *dot) && shard.store().stamp(*dot).is_none();
         let is_forgotten = |it: &Write| {
             (it.deletes() || it.increments() || it.expiries().next().is_some())
                 && it.dots.iter().any(is_gone)
         };
+        // Clients' writes have the replica's origin or the log's. Only a join writes tombstones under another origin.
         let is_by_join =
             !write.has_value && ![Some(shard.config().origin), log].contains(&Some(stamp.origin));
         if is_by_join && write.marks_expiry {
-            // A join in the same step records its whole vector, and brings the writes of later epochs.
+            // The join has deleted a key that expired offline. The same step records the peer's whole vector and merges
+            // the writes of later epochs, so exclude those from what the delete had seen.
             let mut seen =
                 history.seen(|dot| holds(shard, dot) && !write.later_cells.contains(dot));
             seen.retain(|at| history.writes[*at].stamp < stamp);
@@ -308,6 +323,9 @@ impl Oracle {
             self.record(world, Some(key), line);
             return added;
         }
+        // By rule 2 of `docs/returning.md`, a join removes the cells that a forgotten delete had seen, and writes a
+        // tombstone for that. The model ignores this tombstone, so the check fails if it changes anything beyond the
+        // delete.
         let is_known = write.dots.iter().all(|dot| self.join_tombstones.contains(dot));
         if is_by_join && (is_known || self.may_forget && history.writes.iter().any(is_forgotten)) {
             self.join_tombstones.extend(write.dots);
@@ -344,8 +362,8 @@ impl Oracle {
         );
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = pending.call.clone();
-        // A request whose outcome was unknown may run at any time up to the log's clock, which the same step may have
-        // advanced.
+        // A request whose outcome was unknown may run long after it was sent, when its key has expired. If the write
+        // found the key empty, run the model at the log's clock, which the same step may have advanced.
         if view.is_strong && starts_empty {
             call.wall = call.wall.max(shard.ledger().wall);
         }
@@ -355,7 +373,9 @@ impl Oracle {
             view.seen
         );
         let added = history.add(call, view, stamp, dots);
-        // No backlog is kept for an old copy of a data directory, although its node is a member.
+        // A node that was restored from an old copy of its data directory is a member, but no backlog is kept for that
+        // copy. So the writer is past the backlog if another replica has collected dots that the writer lacks, or has a
+        // later fold.
         let has_forgotten = |(_, other): (_, &Shard)| {
             !shard.state().context().covers(other.horizon())
                 || other.vector().fold_order() > shard.vector().fold_order()
@@ -389,6 +409,7 @@ impl Oracle {
                 ClientReply::Answer(answer, _) => self.check_reply(&key, &pending, answer),
                 ClientReply::Unexpected(what) => Err(format!("the reply is {what}")),
                 ClientReply::Unknown => {
+                    // The call may still run, so it stays pending unless it has already written.
                     self.pending.extend((!pending.has_written).then(|| (key.clone(), pending)));
                     Ok(())
                 }
@@ -432,6 +453,7 @@ impl Oracle {
         }
     }
 
+    /// Like `observe_keys` for one key. Fails the check if the key has an orphan that its history does not justify.
     fn observe_key(&mut self, world: &World, key: &str) {
         for (node, shard) in replicas(world, key) {
             let Some(history) = self.keys.get_mut(key) else { return };
@@ -459,6 +481,7 @@ impl Oracle {
         self.observe_keys(world);
         let wall = wall_at(world.now());
         let check = |key: &str, history: &History| {
+            // The first replica is compared with the model, and the others with the first.
             let mut first = None;
             for (node, shard) in serving(world, key) {
                 let shown = contents(shard, key, wall);
@@ -538,12 +561,13 @@ pub(super) fn contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
     Contents::read(&records::text(name), |line| {
         let prepared = Command::new(line.split(' ')).in_database(database).plain();
         let task = prepared.task(wall).expect("the reads are valid");
+        // `dice` is the seed of random commands, which these reads are not.
         text(&task.read_store(shard.store(), Moment { wall, dice: 0 }).answer)
     })
 }
 
-/// Records whether a replica lacks a write that has to merge with a delete, an expiry or a count that the replica has
-/// forgotten.
+/// Sets `has_forgotten` if the replica still lacks a write, but has forgotten a delete, an expiry or a count that this
+/// write has to merge with. Also marks the missing writes whose writers are past the backlog.
 fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: WallTime) {
     let seen = history.seen(|dot| holds(shard, dot));
     for late in (0..history.writes.len()).filter(|at| !seen.contains(at)) {
@@ -558,7 +582,8 @@ fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: Wal
                 (is_folded || shard.horizon().contains(*dot)) && shard.store().stamp(*dot).is_none()
             };
             let is_collected = write.dots.iter().any(is_gone);
-            // A purgeable key is forgotten in the very step that merges the late write.
+            // A purgeable key counts as purged, because the replica purges it in the very step that merges the missing
+            // write.
             let is_purged = write.expiries().any(|at| at <= wall)
                 && (is_collected
                     || late.is_past_backlog
@@ -579,6 +604,7 @@ fn replicas<'a>(world: &'a World, key: &'a str) -> impl Iterator<Item = (usize, 
     (0..world.nodes.len()).filter_map(|node| Some((node, replica(world, node, key)?)))
 }
 
+/// Whether the replica has seen `dot`, by its version vector or its fold record. The cell itself may be gone.
 fn holds(shard: &Shard, dot: Dot) -> bool {
     shard.state().context().contains(dot)
 }

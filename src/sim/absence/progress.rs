@@ -23,12 +23,13 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// A new link is usable after this many round trips, in which its ends exchange handshakes and the placement table.
 const OPENING_ROUND_TRIPS: u32 = 5;
 
+/// The liveness checker.
 #[derive(Default)]
 pub(super) struct Progress {
     owed: BTreeMap<Token, OwedRequest>,
     /// The time from which a link is usable, by node, peer and connection.
     usable_at: BTreeMap<(usize, usize, u32), Time>,
-    /// When the last link to a node that left or stopped is known to be down.
+    /// The time by which all nodes have detected the loss of the last node that left or stopped.
     loss_noticed: Time,
     /// How many answers were owed and came.
     pub(super) answered: usize,
@@ -38,7 +39,8 @@ struct OwedRequest {
     node: usize,
     key: String,
     sent_at: Time,
-    /// Whether it may be routed without a ticket, so that the loss of its replica leaves the outcome unknown.
+    /// Whether the request may be routed without a ticket. It then cannot be sent again, so the loss of its replica
+    /// leaves the outcome unknown.
     lacks_ticket: bool,
 }
 
@@ -64,7 +66,8 @@ impl Progress {
         };
         let is_linked = |it: usize| places[it] == OFFICE && (it == node || is_usable(it));
         if is_linked(node) && has_majority(world, world.shard_of(key), is_linked) {
-            // A write takes its mode from the cluster, and a returning node may have missed a switch.
+            // A routed write has a ticket only in strong mode. A returning node may have missed a switch, so ask node
+            // 0, a server, too.
             let is_strong =
                 [node, 0].iter().all(|it| world.settled_mode(*it) == Some(Mode::Strong));
             let lacks_ticket = world.setup.layout.is_some() && !is_strong;
@@ -84,12 +87,14 @@ impl Progress {
     /// Records that a node has left its place or has stopped. Requests that depended on it are no longer owed an
     /// answer.
     pub(super) fn on_node_lost(&mut self, world: &World, places: &[u8], node: usize) {
+        // The simulator adds a jitter of up to an eighth to the detection time.
         self.loss_noticed = world.now() + world.plan().detection * 9 / 8;
         let stays = |it: usize| it != node && places[it] == OFFICE;
         self.owed
             .retain(|_, it| stays(it.node) && has_majority(world, world.shard_of(&it.key), stays));
     }
 
+    /// Stops tracking a request. Returns `Some` if the request was owed an answer and `outcome` is none.
     pub(super) fn on_reply(
         &mut self,
         now: Time,
@@ -105,6 +110,7 @@ impl Progress {
         None
     }
 
+    /// Returns the oldest request that is owed an answer, if it has waited for longer than `WAIT_MAX`.
     pub(super) fn overdue(&self, now: Time) -> Option<Unserved> {
         let oldest = self.owed.values().next().filter(|it| now.since(it.sent_at) > WAIT_MAX)?;
         Some(oldest.unserved(now, "no reply"))
@@ -126,8 +132,9 @@ pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
     shards.all(|id| has_majority(world, id, |node| places[node] == OFFICE))
 }
 
-/// Whether the nodes that are present are a majority of a shard's holders, and in strong mode of its voters. During a
-/// voter change, the former voters still decide the slots up to the change.
+/// Whether the present nodes are a majority of a shard's holders, and in strong mode of its voters, by the records of
+/// every present node. During a voter change, the former voters still decide the slots up to the change, so every such
+/// set needs a majority.
 fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
     let is_majority_present = |all: Vec<NodeId>| {
         all.is_empty()

@@ -1,4 +1,6 @@
-//! Generates random histories: the scenarios `laptops` and `laptops-losses` of `quorumor simulate`.
+//! Generates random histories: the scenarios `laptops` and `laptops-losses` of `quorumor simulate`. In a history,
+//! clients send commands while *laptops* leave the *servers* in the *office* and return, nodes restart, and the mode is
+//! switched.
 //!
 //! Odd seeds have default settings and switch the mode while laptops are away. Even seeds vary the clock, the backlog
 //! and the size of deltas, retire absent members within seconds, and restore old data directories. One seed in 16 runs
@@ -26,9 +28,11 @@ use crate::sim::trial::Verdict;
 
 pub(crate) const SCENARIOS: [Scenario; 2] = [Scenario::Merges, Scenario::Losses];
 
+/// The number of random actions in a history.
 const STEPS: usize = 50;
 
-/// Keys get new names after this many steps, because one conflict exempts a key from the loss check permanently.
+/// In `Scenario::Losses`, keys get new names after this many steps, because one conflict exempts a key from the loss
+/// check permanently.
 const GENERATION_STEPS: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +63,8 @@ impl Scenario {
     }
 }
 
-/// Runs one history. `nodes` includes the 3 servers, and is raised to 4.
+/// Runs one history, and appends its trace to `story` if given. `nodes` counts the 3 servers and the laptops, of which
+/// there is always at least one.
 pub(crate) fn run(
     scenario: Scenario,
     seed: u64,
@@ -112,6 +117,7 @@ pub(crate) fn run(
     (driver.lan.result(), driver.lan.coverage())
 }
 
+/// Draws the actions of a history, and performs them on the cluster.
 struct Driver {
     scenario: Scenario,
     /// The number in the names of new keys.
@@ -124,9 +130,11 @@ struct Driver {
     splits: bool,
     /// Whether backups and copies of data directories are restored.
     restores: bool,
+    /// A backup that was taken and is not restored yet.
     backup: Option<Append>,
+    /// The laptop whose data directory was copied and is not rolled back yet.
     copied: Option<usize>,
-    /// Makes each value unique.
+    /// Rises with each command, so that each written value is unique.
     values: usize,
 }
 
@@ -153,6 +161,7 @@ impl Driver {
         self.lan.rejoin_and_check();
     }
 
+    /// Performs one random action. The size of a range is the action's weight.
     fn step(&mut self) {
         let (node, laptop) = (self.rng.usize(..self.nodes), self.rng.usize(SERVERS..self.nodes));
         let place = self.lan.places[laptop];
@@ -165,6 +174,7 @@ impl Driver {
                 let together = (SERVERS..self.nodes).filter(|it| self.lan.places[*it] == place);
                 let laptops = if self.rng.bool() { together.collect() } else { vec![laptop] };
                 self.come_back(&laptops);
+                // Sometimes interrupt the merge: the laptop leaves again, or a node restarts.
                 match self.rng.u8(..6) {
                     0 | 1 => self.lan.move_to(&[laptop], place),
                     2 => self.lan.restart(laptop),
@@ -180,6 +190,7 @@ impl Driver {
                 self.lan.advance(2 * SECOND);
                 self.lan.retire_others(laptop);
             }
+            // The node after the laptops is the spare machine, which can be started from a backup once.
             38 if self.restores && !self.switches && self.lan.world.host(self.nodes).is_none() => {
                 match self.backup.take() {
                     None => self.backup = Some(self.lan.back_up(node)),
@@ -191,6 +202,7 @@ impl Driver {
         }
     }
 
+    /// Switches to the other mode while requests are in flight at every node.
     fn toggle_mode(&mut self) {
         for node in 0..self.nodes {
             self.send(node, Duration::ZERO);
@@ -229,8 +241,9 @@ impl Driver {
                 self.copied = Some(laptop);
             }
             Some(laptop) => {
-                // No backlog is kept for a copy.
+                // No backlog is kept for a copy, so the others may have dropped state that the restored node needs.
                 self.lan.oracle.may_forget = true;
+                // Shut down, replace the disk by the copy, and start.
                 [Act::End, Act::BringBack, Act::Restart]
                     .into_iter()
                     .for_each(|act| self.lan.act(act(laptop)));
@@ -256,7 +269,8 @@ impl Driver {
         for _ in 0..count {
             let key = format!("{}{{{tag}}}", FAMILIES[family].name);
             let line = self.command(&FAMILIES[family], &key, count == 1);
-            // An element that its own transaction removes has no rank.
+            // The model learns a list element's position from its cell. An element that its own transaction removes
+            // leaves no cell, so such transactions are avoided.
             let has_pushed = lines.iter().any(|it| matches!(Action::parse(it).1, Action::Push(..)));
             let (key, action) = Action::parse(&line);
             let removes_pushed = has_pushed && matches!(action, Action::Set(_) | Action::Delete);
@@ -272,11 +286,13 @@ impl Driver {
         }
     }
 
+    /// Sends commands for `Scenario::Losses`, including some that the model of the merge rules lacks.
     fn send_any(&mut self, node: usize, timeout: Duration) {
         let database = Database::try_from(i64::from(self.rng.u8(..4) == 0)).unwrap_or_default();
         if self.rng.u8(..100) == 0 {
             return self.flush(node, database);
         }
+        // One request in four uses the previous key names.
         let generation = self.generation.saturating_sub(usize::from(self.rng.u8(..4) == 0));
         let name = |family: &KeyFamily| format!("{}{{{generation}}}", family.name);
         let (mut lines, family) = (Vec::new(), &FAMILIES[self.rng.usize(..FAMILIES.len())]);
@@ -305,7 +321,8 @@ impl Driver {
             ["FLUSHDB", "FLUSHDB", "FLUSHALL"][self.rng.usize(..3)],
             ["SYNC", "ASYNC"][self.rng.usize(..2)],
         );
-        // A flush runs in the background, beside other requests, only if it has many keys to delete.
+        // A flush runs in the background, beside other requests, only if it has many keys to delete. So create enough
+        // keys first.
         if how == "ASYNC" && self.lan.mode == Mode::Strong && database == Database::DEFAULT {
             let pairs = (0..=AT_ONCE_MAX).map(|it| format!(" many{it}{{0}} 1"));
             self.lan.run_unmodelled(0, &[&format!("MSET{}", String::from_iter(pairs))]);
@@ -342,12 +359,14 @@ impl Driver {
     }
 }
 
-/// Keys that get the same commands.
+/// Keys that share a name prefix and get the same mix of commands.
 struct KeyFamily {
     name: &'static str,
+    /// The types whose commands the keys get.
     types: &'static [Type],
-    /// Whether they get `SET` and `DEL`.
+    /// Whether the keys get `SET` and `DEL`.
     is_replaced: bool,
+    /// Whether the keys get TTLs.
     expires: bool,
 }
 

@@ -20,6 +20,7 @@ fn random_histories_match_the_model() {
             );
             failed.push(seed);
         } else if seed % 2 == 1 {
+            // Odd seeds have the default backlog and switch the mode, so every key must have matched the model exactly.
             assert!(coverage.answers_owed > 0, "seed {seed}: {coverage}");
             assert!(result.switches > 0, "seed {seed} has no switch");
             assert!(
@@ -42,7 +43,8 @@ fn random_histories_lose_nothing_silently() {
     }
 }
 
-/// A laptop retires the servers, and both sides restart with `--consistency strong`.
+/// In these seeds a laptop retires the servers, and both sides restart with `--consistency strong`. The two clusters
+/// then meet.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn random_histories_report_a_split_cluster() {

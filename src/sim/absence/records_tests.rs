@@ -1,4 +1,5 @@
-//! Tests that a conflict is recorded exactly when a write is no longer visible to a read of the whole key.
+//! Tests that a conflict is recorded exactly when a write is no longer visible to a read of the whole key. In most
+//! tests a *laptop* leaves the other members (the *office*), both sides write the same key, and the laptop returns.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::sim::records::text;
 
 const NODES: usize = SERVERS + 2;
 
-/// The command that creates a key before the partition.
+/// The commands, one per case, that create a key before the partition. With the empty one, the key is absent.
 const BEFORE: [&str; 7] =
     ["", "SET old", "INCRBY 100", "HSET f old g old", "SADD old", "RPUSH old", "ZADD 9 m"];
 
@@ -58,6 +59,7 @@ impl Lan {
 
     /// Returns each key's conflict records, as the commands' names: "winner > loser".
     fn listed_conflicts(&self) -> BTreeMap<String, Vec<String>> {
+        // `Told` is a decoded cell, and its `change` names the command that writes such a cell.
         let name = |side: &Side| Told::of(&side.field, &side.content).change;
         let distinct =
             self.conflict_observer.records.iter().map(|it| ((it.key.clone(), it.loser.dot()), it));
@@ -76,6 +78,8 @@ fn shows(read: &Contents, command: &str) -> bool {
         read.key_type == Some(key_type) && read.value.split(' ').any(|it| it == item)
     };
     let number = read.value.parse::<i64>().ok().filter(|_| read.key_type == Some(Type::String));
+    // The increments are 1000 and 2000, and `SET` writes less than 1000. So the thousands are a bit set of the
+    // surviving increments.
     let is_part = |part: i64| number.is_some_and(|it| (it / 1_000) & part != 0);
     match Vec::from_iter(command.split(' '))[..] {
         ["SET", value] => {
@@ -94,8 +98,8 @@ fn shows(read: &Contents, command: &str) -> bool {
     }
 }
 
-/// Runs every pair of writes concurrently on every type of key, after restarts and a fold. Node `ahead` gets the higher
-/// stamps.
+/// Runs every pair of writes concurrently on every type of key, after restarts and a fold. Asserts that the conflict
+/// records list exactly the writes that a read no longer shows. Node `ahead` gets the higher stamps.
 fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
     let mut lan = lan(layout, 1);
     let pairs = WRITES.into_iter().flat_map(|one| WRITES.map(|other| [one, other]));
@@ -107,7 +111,9 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
     [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
     lan.advance(DAYS);
     lan.leave(&[LAPTOP]);
+    // Raise the Lamport counter of `ahead`.
     (0..5_000).for_each(|it| lan.write(ahead, &format!("busy{}", it % 16), &["SET 1"]));
+    // For each case, the commands of the laptop and of the office. A command that changed nothing is `None`.
     let mut written = Vec::new();
     for (number, (_, pair)) in cases.iter().enumerate() {
         let sides = [(LAPTOP, pair[0].replace('#', "1")), (0, pair[1].replace('#', "2"))];
@@ -154,6 +160,7 @@ fn lost_writes_are_listed_for_either_stamp_order_and_with_shards() {
     }
 }
 
+/// Both sides run the same commands, as the same script would. Only a write whose effect differs is listed.
 #[test]
 fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
     let fields = String::from_iter((0..12).map(|it| format!(" f{it} v")));
@@ -170,6 +177,7 @@ fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
     rows.iter().for_each(|(key, ..)| lan.write(1, key, &[&hash]));
     lan.rejoin_and_check();
     lan.leave(&[LAPTOP]);
+    // Give the office the higher stamps.
     (0..200).for_each(|_| lan.write(0, "busy", &["SET 1"]));
     for (key, laptop, office) in rows {
         lan.write(LAPTOP, key, laptop);

@@ -1,5 +1,5 @@
 //! A model of a single Redis server that runs the acknowledged commands in real-time order. It has no merge rules,
-//! stamps or replicas.
+//! stamps or replicas. `losses` compares the simulated cluster with it.
 //!
 //! A command does what its reply said: a pop removes the element that it returned, and a `DEL` that found nothing
 //! removes nothing. Where no reply shows what happened, a key has several possible [`Value`]s:
@@ -15,22 +15,26 @@ use crate::protocol::model::database::Database;
 use crate::protocol::operation::Answer;
 use crate::protocol::time::WallTime;
 
-/// A key's contents, and the items of it that have expired.
+/// A key's contents, and the items of it that have expired. An *item* is a string, or one field, member or element.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Value {
     key_type: Option<Type>,
     /// Fields, members and elements with their values or scores. A string has the empty name.
     items: BTreeMap<String, String>,
+    /// The expiry time, in milliseconds of wall time.
     expiry: Option<u64>,
+    /// The expired items, as a read shows them. An expired string is the empty item.
     expired: BTreeSet<(Type, String)>,
 }
 
-/// A command with the stored names of its keys.
+/// A command that a client has sent.
 #[derive(Clone, Debug)]
 pub(super) struct Line {
+    /// The names under which replicas keep the command's keys. A flush has none.
     pub(super) keys: Vec<String>,
     database: Database,
     arguments: Vec<String>,
+    /// When the command was sent.
     wall: WallTime,
 }
 
@@ -65,7 +69,8 @@ impl Line {
         matches!(&*self.arguments[0], "DEL" | "PERSIST")
     }
 
-    /// Returns the range of expiry times that the command may have set, if its reply came at `wall`.
+    /// Returns the range of expiry times that the command may have set, if its reply came at `wall`. A relative TTL
+    /// starts at some time between the request and the reply.
     pub(super) fn expiries(&self, wall: WallTime) -> Option<RangeInclusive<u64>> {
         Some(self.expiry(self.wall)?..=self.expiry(wall)?)
     }
@@ -95,6 +100,7 @@ impl Redis {
         if matches!(reply, Answer::Refused(_) | Answer::Nil) {
             return;
         }
+        // Applies `change` to each possible value of `key`, and returns the previous values.
         let mut update = |key: &str, change: &dyn Fn(Value) -> Vec<Value>, is_certain: bool| {
             let values = self.0.entry(key.to_owned()).or_insert_with(|| [Value::default()].into());
             let before: Vec<_> = values.iter().map(|it| it.at(line.wall)).collect();
@@ -105,10 +111,12 @@ impl Redis {
         let delete = |value: Value| vec![value.deleted()];
         match &line.keys[..] {
             [key] => _ = update(key, &|value| value.run(line, &text(reply)), is_certain),
+            // `RENAME`.
             [from, to] => {
                 let moved = update(from, &delete, is_certain);
                 update(to, &|_| moved.clone(), is_certain);
             }
+            // A flush. It may have missed any key, so the old values stay possible.
             _ => {
                 for (_, values) in self.0.iter_mut().filter(|(key, _)| line.touches(key)) {
                     values
@@ -134,7 +142,8 @@ impl Value {
     /// Returns an item of `shown` that should have expired by `wall`.
     pub(super) fn expired_item(&self, shown: &Contents, wall: WallTime) -> Option<String> {
         let (value, key_type) = (self.at(wall), shown.key_type?);
-        // Increments cannot be identified, so any difference in a string may be expired content.
+        // Increments cannot be identified, so once a string has expired, any unexpected value of it may be expired
+        // content.
         let name =
             |item: &str| if key_type == Type::String { String::new() } else { item.to_owned() };
         let has_expired = |item: &&str| {
@@ -166,10 +175,12 @@ impl Value {
         value
     }
 
+    /// Returns the value after a `DEL`. It still remembers its expired items.
     fn deleted(self) -> Self {
         Self { expired: self.expired, ..Self::default() }
     }
 
+    /// Returns the possible values after a command on this key that got `reply`.
     fn run(self, line: &Line, reply: &str) -> Vec<Self> {
         let expiry = line.expiry(line.wall);
         let value = match line.arguments()[..] {
@@ -202,6 +213,7 @@ impl Value {
         vec![value]
     }
 
+    /// Adds or replaces an item, unless the key has another type.
     fn put(mut self, key_type: Type, name: &str, value: &str) -> Self {
         if *self.key_type.get_or_insert(key_type) == key_type {
             self.items.insert(name.to_owned(), value.to_owned());
@@ -212,6 +224,8 @@ impl Value {
         self
     }
 
+    /// Removes an item. If that empties the key, the replica may have held other items, so the TTL may or may not
+    /// remain.
     fn remove(mut self, key_type: Type, name: &str) -> Vec<Self> {
         if self.key_type == Some(key_type) {
             self.items.remove(name);

@@ -1,5 +1,9 @@
-//! Scripted histories of laptops that leave the servers' office and return. [`Lan::rejoin_and_check`] compares every replica with
-//! the model, and each test also asserts its expected values.
+//! Scripted histories of members (*laptops*) that leave the others (the *servers*, in the *office*) and return.
+//! `Lan::rejoin_and_check` compares every replica with the model of the merge rules, and each test also asserts its
+//! expected values.
+//!
+//! Nodes 0 to 2 are the servers. `DAYS` is long enough to retire a laptop and collect tombstones, and `WEEKS` to purge
+//! expired keys too. With a backlog of 0 the servers keep none of that for a laptop, so its return needs a join.
 
 use std::time::Duration;
 
@@ -14,6 +18,7 @@ use crate::sim::plan::Act;
 pub(super) const LAPTOP: usize = 3;
 pub(super) const OTHER_LAPTOP: usize = 4;
 
+/// Returns conditions in which absent members are retired within seconds, and a delta takes many small messages.
 fn short_timers() -> Conditions {
     Conditions { has_short_timers: true, chunk_bytes: 300, ..Conditions::default() }
 }
@@ -25,15 +30,15 @@ fn unpartitioned() -> impl Iterator<Item = Conditions> {
     })
 }
 
-/// Returns the conditions of `unpartitioned`, with and without shards. Every node holds every shard at first, so that a
-/// laptop can write any key.
+/// Returns the `unpartitioned_conditions`, each with and without shards. Every node holds every shard at first, so that
+/// a laptop can write any key.
 pub(super) fn all_conditions() -> impl Iterator<Item = Conditions> {
     let layout = Some(Layout::new(2, 5).unwrap());
     unpartitioned().flat_map(move |it| [it, Conditions { layout, ..it }])
 }
 
 impl Lan {
-    /// Panics if the oracle has found a failure, or with the history of `key` unless `holds`.
+    /// Panics if a check has failed earlier, or if `condition` is false. The message includes the trace of `key`.
     #[track_caller]
     fn ensure(&mut self, holds: bool, key: Option<&str>, what: &str) {
         if !holds {
@@ -74,6 +79,7 @@ impl Lan {
         self.world.replicas().map(|(.., shard)| metric(shard)).sum()
     }
 
+    /// Waits until the cluster has converged, moves `laptops` home, and waits until the links have timed out.
     pub(super) fn leave(&mut self, laptops: &[usize]) {
         self.rejoin_and_check();
         self.move_to(laptops, HOME);
@@ -87,6 +93,7 @@ impl Lan {
         self.advance(DAYS);
     }
 
+    /// Asserts each key's `value_and_expiry`, and that no check has failed and no replica has an orphan.
     #[track_caller]
     pub(super) fn assert_values(&mut self, values: &[(&str, &str)]) {
         for (key, value) in values {
@@ -155,7 +162,7 @@ fn an_offline_write_keeps_its_stamp() {
         lan.run_all(0, &["DEL deleted"]);
         lan.advance_until_fold();
         lan.rejoin_and_check();
-        // A write survives a forgotten delete that it had not seen.
+        // With a backlog of 0 the delete's tombstone is collected, and the laptop's write survives it.
         let deleted = if conditions.backlog.is_none() { "nil" } else { "day1" };
         lan.assert_values(&[("deleted", deleted), ("edited", "day2")]);
         assert!(lan.sum_over_replicas(|it| it.counters().conflicts) > 0);
@@ -178,7 +185,7 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
         lan.advance_until_fold();
         lan.advance(WEEKS);
         lan.rejoin_and_check();
-        // A forgotten expiry counts as a delete.
+        // With a backlog of 0 the servers purge the expired keys, and a purged expiry counts as a delete.
         let (hash, kept) = if conditions.backlog.is_none() { ("nil", "1") } else { ("b=2", "nil") };
         lan.assert_values(&[("n", "5"), ("hash", hash), ("kept", kept)]);
     }
@@ -199,7 +206,8 @@ fn an_increment_never_brings_back_a_deleted_count() {
         lan.advance_until_fold();
         lan.rejoin_and_check();
         assert!(["nil", "5"].contains(&&*lan.shown("n")), "{} in {conditions:?}", lan.shown("n"));
-        // Hybrid stamps do not always show that a count began offline. The count then becomes an orphan.
+        // Hybrid stamps do not always show that a count began offline. With a backlog of 0 the count then becomes an
+        // orphan, so skip that case.
         if conditions.clock == Clock::Lamport || conditions.backlog.is_none() {
             assert_eq!(lan.shown("new"), "2", "{conditions:?}");
         }
@@ -252,6 +260,7 @@ fn deletes_last_when_both_sides_retire_each_other() {
         lan.retire_others(0);
         lan.retire_others(LAPTOP);
         (0..20).for_each(|key| lan.run_all(deleter, &[&format!("DEL k{key}")]));
+        // The other side deletes a key too.
         lan.run_all(LAPTOP - deleter, &["SET other 1", "DEL other"]);
         lan.advance_until_fold();
         lan.rejoin_and_check();
@@ -343,9 +352,12 @@ fn a_backup_seeds_a_member_after_a_fold() {
     lan.advance_until_fold();
     lan.start_spare_from(&backup);
     lan.rejoin_and_check();
+    // Node 5 is the spare.
     assert_eq!((lan.run(5, "GET n"), lan.run(5, "GET gone")), ("2".to_owned(), "nil".to_owned()));
 }
 
+/// The laptop's hash has the higher stamp, and hides the servers' counter. A fold merges the counts, which must stay
+/// hidden.
 #[test]
 fn a_fold_does_not_uncover_a_hidden_counter() {
     let mut lan = Lan::new(short_timers());

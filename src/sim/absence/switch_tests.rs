@@ -1,5 +1,8 @@
-//! Tests in which laptops write offline, the servers switch to strong mode, and the laptops return. None may leave an
-//! orphan.
+//! Tests in which two members (*laptops*) write offline, the others (the *servers*, in the *office*) switch to strong
+//! mode, and the laptops return with late writes.
+//!
+//! Node 0 is a server. `rejoin_and_check` brings all laptops back and compares every replica with the model of the
+//! merge rules. `assert_values` also asserts that no orphan is left.
 
 use std::time::Duration;
 
@@ -61,11 +64,12 @@ fn a_laptop_retires_the_servers_and_both_sides_switch() {
         lan.leave(&[LAPTOP]);
         lan.switch_to(Mode::Strong);
         lan.retire_others(LAPTOP);
-        // `restart` crashes the node, which would lose the roster entries that are not synced yet.
+        // `restart` crashes the node, which would lose the roster entries that are not synced yet. So wait for the
+        // sync.
         lan.advance(2 * SECOND);
         lan.restart(LAPTOP);
         lan.advance(5 * SECOND);
-        // `--consistency strong` alone would wait for three nodes.
+        // `--consistency strong` alone would wait for three nodes, so request the switch explicitly.
         lan.world.request_switch(LAPTOP, &SwitchOrder::to(Mode::Strong));
         lan.advance(DAYS);
         lan.rejoin_and_check();
@@ -90,7 +94,8 @@ impl Lan {
         self.run_all(0, strong);
     }
 
-    /// Queues jobs offline, switches, and returns the jobs when the first laptop has a link again.
+    /// Pushes jobs at an offline laptop, switches the servers to strong mode, and brings that laptop back until it has
+    /// a link. Returns the jobs.
     fn return_with_jobs(&mut self) -> Vec<String> {
         let jobs: Vec<_> = (0..JOBS).map(|job| format!("job{job}")).collect();
         self.leave(&[LAPTOP, OTHER_LAPTOP]);
@@ -259,6 +264,7 @@ fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> La
 fn a_key_that_is_recreated_during_a_flush_starts_empty(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.run_unmodelled(0, &["HSET hash old 1", "INCRBY n 100"]);
+    // A flush runs in the background only if it has many keys to delete.
     let filler: String = (0..1_100).map(|key| format!(" {{hash}}{key} 1")).collect();
     lan.run_unmodelled(0, &[&format!("MSET{filler}")]);
     lan.diverge(&[], &["SET offline 1"], &[]);

@@ -1,7 +1,7 @@
 //! Tests of keys that change their type during a partition: every lost value must have a conflict record.
 //!
-//! The check uses no merge rule. A write is lost if it was visible on its side before the partition healed, and is not
-//! visible afterwards.
+//! The cluster is partitioned into two or three *sides*. The check uses no merge rule. A write is lost if it was
+//! visible on its side before the partition healed, and is not visible afterwards.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ use crate::sim::records::text;
 const KEYS: usize = 150;
 const ROUNDS: usize = 6;
 
-/// `#` is a number below 1,000 that is unique to the write. `%` is a unique power of two, so a sum shows which
-/// increments it includes.
+/// The commands, without their key. `#` is a number below 1,000 that is unique to the write. `%` is a unique power of
+/// two, so the thousands of a counter show which increments it includes.
 const COMMANDS: [&str; 13] = [
     "SET v#",
     "SET #",
@@ -35,6 +35,7 @@ const COMMANDS: [&str; 13] = [
 ];
 
 struct Write {
+    /// The index of the writer's side, or `BEFORE_PARTITION`.
     side: usize,
     command: String,
     action: Action,
@@ -63,7 +64,7 @@ impl Write {
     /// Whether this write takes the place of an `earlier` one, which then needs no record of its own.
     fn supersedes(&self, earlier: &Self) -> bool {
         let is_superseded = match (&earlier.action, &self.action) {
-            // A counter's record has its node's total.
+            // A counter's record has its node's total, which includes that node's earlier increments.
             (Action::Increment(_), Action::Increment(_)) => {
                 self.stamp.origin == earlier.stamp.origin
             }
@@ -94,7 +95,7 @@ fn write(
     let number = writes.len() + 1;
     let mut commands = std::iter::repeat_with(|| COMMANDS[rng.usize(..COMMANDS.len())])
         .map(|it| it.replace('#', &number.to_string()).replace('%', &(1u64 << number).to_string()));
-    // The second draw makes collections of several elements likelier.
+    // Draw again if the first command is for another type. That makes collections of several elements likelier.
     let command = commands.next().filter(|it| !is_other_type(it)).or_else(|| commands.next());
     let command = command.unwrap();
     let delete = is_other_type(&command).then(|| "DEL".to_owned());
@@ -152,7 +153,8 @@ fn run(seed: u64) -> (usize, Vec<String>) {
             let Some(before) = before.get(write.side) else { continue };
             let is_superseded = writes.iter().any(|it| it.supersedes(write));
             let is_lost = write.shows_in(before) && !is_superseded && !write.shows_in(&after);
-            // Otherwise the key passes through states in which other writes are hidden.
+            // With three sides or small chunks, the key passes through intermediate states that hide a write. That
+            // write may get a record although it is visible in the end.
             let is_exact = !has_three_sides && !has_small_chunks && write.action != Action::Delete;
             count += usize::from(is_lost);
             let what = match listed.contains(&write.stamp) {
@@ -202,6 +204,8 @@ fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
     lan.leave(&[SERVERS]);
     lan.write(SERVERS, "large", &["HSET a 1 b 2 c 3"]);
     lan.write(SERVERS, "small", &["HSET d 4 e 5"]);
+    // Writes to `busy` only raise a node's stamps. In `large` the set hides the hash. In `small` the field `top` keeps
+    // the hash visible, until it is deleted below.
     lan.write(0, "busy", &["SET 1"; 20]);
     lan.write(0, "small", &["SADD m"]);
     lan.write(0, "large", &[&format!("SADD{members}")]);

@@ -1,13 +1,13 @@
 //! Checks that an acknowledged write is lost only to a greater stamp, or with the last node that held it.
 //!
 //! A write that only one node held, and not on its disk, is lost when that node crashes. To allow exactly this loss,
-//! the checker keeps a *floor* for each key: the lowest stamp that a node may show at the end. An acknowledgement
-//! raises the floor to the write's stamp. A crash lowers it to the greatest stamp that has reached a running node or a
-//! disk, according to the oracle's record of deliveries rather than the nodes' own state. A write that was only in
+//! the checker keeps a *floor* for each key: the lowest stamp that a read may return at the end. An acknowledgement
+//! raises the floor to the write's stamp. A crash resets it to the greatest stamp that has reached a running node or a
+//! disk, according to the `Oracle` (the reference model) rather than the nodes' own state. A write that was only in
 //! flight at that time may or may not arrive.
 //!
-//! A delete may have been collected. The key is then absent, or has a value that the delete had not seen and that a
-//! node brought when it joined later.
+//! A key may also end below its floor if the tombstone of a delete was collected. The key is then absent, or has a
+//! value that the delete had not seen and that a node brought when it joined later.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::oracle::{Oracle, OracleWrite};
 use crate::protocol::stamp::Stamp;
 use crate::sim::world::World;
 
-/// The checker's state. See the module's documentation.
+/// The checker `acknowledged`. Keys are identified by the oracle's numbers.
 #[derive(Debug, Default)]
 pub(super) struct DurabilityChecker {
     /// The lowest stamp that each key may have at the end.
@@ -33,9 +33,10 @@ impl DurabilityChecker {
         }
     }
 
-    /// Lowers the floors after a crash. The oracle must already have dropped the writes that the node lost.
+    /// Resets the floors after a crash. The oracle must already have dropped the writes that the node lost.
     pub(super) fn on_crash(&mut self, world: &World, oracle: &Oracle) {
         let nodes = 0..world.plan().nodes;
+        // A stopped node still holds data only if it has a disk.
         let others: Vec<_> =
             nodes.filter(|node| world.has_disks() || world.shard(*node).is_some()).collect();
         let before = std::mem::take(&mut self.floors);

@@ -2,8 +2,8 @@
 //! this.
 //!
 //! The check runs when the confirmation arrives. By then each of those cells, or a greater version, must have reached
-//! the peer according to the oracle. A confirmation from an incarnation that has since ended is not checked, because
-//! its data may have been lost.
+//! the peer according to the `Oracle` (the reference model). A confirmation is not checked if the peer has restarted or
+//! resynced since the query, because its data may have been lost.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::world::World;
 
-/// Tracks the queries in flight. See the module's documentation.
+/// The checker `answer`. It tracks the queries in flight.
 #[derive(Debug, Default)]
 pub(super) struct ConfirmationChecker {
     queried: BTreeMap<Token, ConfirmationQuery>,
@@ -28,6 +28,7 @@ struct ConfirmationQuery {
     incarnation: u32,
     /// How often the peer had resynced by then.
     resyncs: u64,
+    /// The asking node's last dot, or `None` if it had not written yet.
     dot: Option<Dot>,
 }
 

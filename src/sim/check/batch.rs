@@ -1,9 +1,9 @@
 //! Checks that a multi-key write is atomic: if one of its cells is visible at a node, so is every other cell that no
 //! greater write has superseded.
 //!
-//! The greater write may not have reached this node yet, because a node that has superseded a cell sends the remaining
-//! cells and the replacement separately. But a message must never carry one cell of a write and omit another that is
-//! not superseded.
+//! The greater write need not have reached this node yet, because a sender that has superseded a cell sends the
+//! remaining cells and the replacement separately. So a cell may be missing if the `Oracle` (the reference model) knows
+//! of a greater write to its key anywhere. Otherwise a message must never carry one cell of a write and omit another.
 //!
 //! The check runs after each step, on the writes that the step delivered. That suffices, because a key's stamp can only
 //! increase afterwards.

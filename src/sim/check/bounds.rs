@@ -1,8 +1,8 @@
 //! Checks resource limits, and that no node raises a false alarm.
 //!
-//! *bounds* limits the concurrent exchanges in either direction, and so their memory. *alarm* relies on all simulated
-//! nodes running the same correct code without memory corruption: no peer may be quarantined, equal vectors must have
-//! equal fingerprints, and no message may be refused.
+//! The checker `bounds` limits a node's concurrent exchanges of deltas in either direction, and so their memory. The
+//! checker `alarm` relies on all simulated nodes running the same correct code without memory corruption: no peer may
+//! be quarantined, equal vectors must have equal fingerprints, and no message may be refused.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<
 }
 
 /// Returns the first few cells that only one of two nodes has. Skips keys that expired so long ago that either node may
-/// have purged them.
+/// have purged them, and keys in which a write may have survived a collected delete.
 fn difference(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     let cells = |shard: &Shard| -> BTreeSet<String> {
         let store = shard.store();
@@ -43,7 +43,8 @@ fn difference(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     cells(one).symmetric_difference(&cells(other)).take(DIFFERENCES_LISTED_MAX).cloned().collect()
 }
 
-/// Checks that a node has not reported, quarantined or refused a peer in the last step.
+/// Checks that a node has not reported a fingerprint mismatch, quarantined a peer or refused a message in the last
+/// step.
 pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Result<(), Fault> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     for event in &world.output().events {
@@ -52,8 +53,8 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
                 let other = world.node(*peer);
                 let differences =
                     world.shard(other).map_or_else(Vec::new, |it| difference(shard, it, oracle));
-                // One node merged a write while it had the tombstone, and the other after collecting it. Repair
-                // resolves that.
+                // The nodes differ only where one merged a write while it had a tombstone, and the other after
+                // collecting that tombstone. Repair resolves this, so the alarm is expected.
                 if differences.is_empty()
                     && oracle.keys().any(|(_, key)| oracle.may_have_survivor(key))
                 {
@@ -68,6 +69,7 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
                 let text = format!("quarantines n{}: {why}", world.node(*peer) + 1);
                 return Err(Fault::at(node, "alarm", text));
             }
+            // The node takes a peer for a member of another strong cluster.
             Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
                 return Err(Fault::at(node, "alarm", format!("meets another cluster: {event:?}")));
             }

@@ -1,8 +1,8 @@
 //! Checks that a node reports a conflict exactly when it merges two concurrent writes to a key.
 //!
 //! Two writes are concurrent if neither writer had seen the other write. A node merges them when one is its current
-//! version and the other arrives. The oracle predicts the conflicts of a step from explicit sets of the writes that
-//! each writer had seen, and the step's events must match the prediction.
+//! version and the other arrives. The `Oracle` (the reference model) predicts the conflicts of a step from explicit
+//! sets of the writes that each writer had seen, and the step's events must match the prediction.
 
 use super::Fault;
 use super::oracle::Oracle;
@@ -12,8 +12,11 @@ use crate::sim::world::World;
 
 /// Compares the conflicts that a step reported with the predicted ones.
 ///
-/// A key is exempt once any node has collected a delete of it, because not all nodes still know which writers had seen
-/// that delete. A join takes a peer's winners without their losers, so those losers are exempt for the same reason.
+/// Three kinds of conflict are exempt:
+/// - Any on a key of which some node has collected a delete, because not all nodes still know which writers had seen
+///   that delete.
+/// - Any on a key that may have a TTL (`is_ending`), because the oracle does not model TTLs.
+/// - One whose loser a node may know only from a join, because a join takes a peer's winners without their losers.
 pub(super) fn check(
     world: &World,
     node: usize,

@@ -1,7 +1,10 @@
 //! The invariant checkers for simulated runs in eventual mode, kept separate from the world that they check.
 //!
-//! [`Checks`] inspects every step of a world before and after it is performed, and maintains a reference model
-//! (`oracle`). A node *shows* the version of a key that a read there returns.
+//! `Checks` inspects every step of a world (a `Happening`) twice. Before the step, it predicts the step's effects in a
+//! reference model, the `Oracle`. After the step, it compares the node with that model. A violation is reported as a
+//! `Fault`, under one of the names below.
+//!
+//! A node *shows* the version of a key that a read there returns.
 //!
 //! | checker | invariant | module |
 //! |---|---|---|
@@ -14,7 +17,7 @@
 //! | conflict | a node reports a conflict exactly when it merges two concurrent writes | `conflict` |
 //! | acknowledged | an acknowledged write is lost only with the last node that held it | `acknowledged` |
 //! | answer | a peer that confirms a write holds it | `answer` |
-//! | resurrection | a node that holds a delete shows no value that the delete had seen | `resurrection` |
+//! | resurrection | a node that holds a delete never shows a value that causally precedes the delete | `resurrection` |
 //! | collected | at the end, no tombstone is left | `same` |
 //! | expired | at the end, no expired key is left | `same` |
 //! | same | at the end, all nodes have the same cells, summaries and counts | `same` |
@@ -55,10 +58,10 @@ use oracle::Oracle;
 use shown::VisibilityChecker;
 use vector::VectorChecker;
 
-/// Mutes only the part of the checker *invented* that inspects messages.
+/// A name for `Checks::muted` that mutes the checker `invented` for messages, but not for stores.
 const INVENTED_IN_MESSAGES: &str = "invented in messages";
 
-/// An invariant violation that a checker found, as opposed to an injected fault.
+/// An invariant violation that a checker found. Despite the name, it is not an injected fault such as a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// The virtual time of the violation.
@@ -94,12 +97,14 @@ pub struct Checks {
 /// The inputs and expected results of a step, computed before it is performed.
 #[derive(Debug, Default)]
 struct ExpectedStep {
+    /// The node to check after the step, if any.
     node: Option<usize>,
     requests: Vec<(Token, ClientRequest)>,
-    /// The keys that the step may change.
+    /// The keys that the step may change, by the oracle's numbers.
     touched: Vec<usize>,
     /// The writes that the step delivers or makes, as indexes of the oracle's records.
     writes: Vec<usize>,
+    /// The dots that the step's message has delivered so far, to recognize one that it repeats.
     dots: BTreeSet<Dot>,
     conflicts: Vec<Conflict>,
     /// The node that stops or is rolled back in this step.
@@ -110,10 +115,12 @@ struct ExpectedStep {
 }
 
 impl Fault {
+    /// Returns a violation at `node`. `Checks::unless_muted` fills in the time.
     fn at(node: usize, checker: &'static str, what: String) -> Self {
         Self { at: Time::START, node: Some(node), checker, what }
     }
 
+    /// Returns a violation that concerns no single node.
     fn anywhere(checker: &'static str, what: String) -> Self {
         Self { at: Time::START, node: None, checker, what }
     }
@@ -156,12 +163,12 @@ impl Checks {
         }
     }
 
-    /// How many acknowledged writes were lost with the last node that had them.
+    /// How many cells of acknowledged writes were lost with the last node that had them, including overwritten cells.
     pub fn writes_died(&self) -> usize {
         self.acknowledged.cells_lost()
     }
 
-    /// How many writes were acknowledged.
+    /// How many client writes the oracle has recorded, including those whose replies have not reached their clients.
     pub fn writes(&self) -> usize {
         self.oracle.records().len()
     }
@@ -184,6 +191,7 @@ impl Checks {
             self.on_crash(world, node);
         }
         let result = self.check_step(world);
+        // A write counts as acknowledged only once its reply has gone out to the client.
         for token in world.released() {
             if let Some(record) = self.unacknowledged.remove(token) {
                 self.acknowledged.add(&self.oracle.records()[record]);
@@ -238,7 +246,7 @@ impl Checks {
         self.unless_muted(world, self.acknowledged.check(world, &self.oracle))
     }
 
-    /// Checks the messages sent in an idle period after convergence.
+    /// Checks that gossip was idle in a period after convergence.
     ///
     /// # Errors
     /// When nodes sent anything but the opening messages of rounds.
@@ -257,7 +265,9 @@ impl Checks {
         }
         for event in &world.output().events {
             match event {
+                // The node has written a roster entry or its expiry watermark.
                 Event::Enrolled { dot, .. } | Event::Claimed { dot } => self.oracle.reserve(*dot),
+                // The node has joined a peer's full copy, which may change any key.
                 Event::Rebuilt { .. } => {
                     self.oracle.join(node, shard);
                     self.shown.forget(node);
@@ -274,6 +284,7 @@ impl Checks {
         self.oracle.reload_survivors(node, shard, &self.expected.touched);
     }
 
+    /// Fills `expected` for a step that is about to be performed, and delivers the writes of its message to the oracle.
     fn predict(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
         self.expected = ExpectedStep::default();
         match happening {
@@ -317,6 +328,7 @@ impl Checks {
             {
                 self.expected.stopped_node = Some(*node);
             }
+            // The stopped node's disk is replaced by an older copy, which loses writes as a crash does.
             Happening::Act(Act::BringBack(node)) if world.shard(*node).is_none() => {
                 self.expected.stopped_node = Some(*node);
             }
@@ -338,6 +350,7 @@ impl Checks {
     ) -> Result<(), Fault> {
         let Some(shard) = world.shard(node) else { return Ok(()) };
         for write in writes {
+            // The oracle models neither internal keys nor keys that may have a TTL (`is_ending`).
             if write.cells.iter().any(|cell| cell.key.is_reserved()) {
                 self.oracle.reserve(write.dot());
                 continue;
@@ -363,7 +376,8 @@ impl Checks {
             }
             self.expected.writes.push(number);
             let origin = write.stamp.origin;
-            // The dots that a write covers count as held with it, so their cells are not merged later.
+            // A write also marks the `covers` dots before it as received, so the node skips their cells if they arrive
+            // later in this message.
             let covered = write.seq.saturating_sub(u64::from(write.covers))..write.seq;
             self.expected.dots.extend(covered.map(|seq| Dot { origin, seq }));
             for (seq, cell) in (write.seq..).zip(&write.cells) {
@@ -381,7 +395,8 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks the reply to a client's request, and records its write in the oracle.
+    /// Checks the reply to a client's request, and records its write in the oracle. The write stays unacknowledged
+    /// until the reply goes out to the client.
     fn acknowledge(
         &mut self,
         world: &World,
@@ -389,6 +404,7 @@ impl Checks {
         token: Token,
         request: &ClientRequest,
     ) -> Result<(), Fault> {
+        // `Ask` is the query behind `WAIT`: does the peer hold this node's writes?
         if let ClientRequest::Ask(peer) = request {
             self.answers.queried(world, node, token, *peer);
             return Ok(());
@@ -451,7 +467,7 @@ impl Checks {
                     }
                 }
             }
-            // The oracle does not model these requests. `strong_check` checks those of strong mode.
+            // The oracle does not model these requests (`Note` is `HSET`). `strong_check` checks those of strong mode.
             ClientRequest::Ask(_)
             | ClientRequest::Get(_)
             | ClientRequest::SetAbsent(..)

@@ -6,7 +6,8 @@
 //! writes to the key that its node had merged, together with their own pasts. The oracle has no version vectors,
 //! compression or deltas, so it is an independent check of them.
 //!
-//! Keys and writes are identified by numbers, which are indexes into the oracle's lists.
+//! Keys and writes are identified by numbers, which are indexes into the oracle's lists. Internal writes, and writes to
+//! keys that may have a TTL, are *excluded*: the oracle only remembers their dots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -32,6 +33,7 @@ pub(super) struct OracleWrite {
 #[derive(Debug)]
 pub(super) struct CellRecord {
     pub(super) dot: Dot,
+    /// The key's number.
     pub(super) key: usize,
     /// The position in the key's history.
     position: usize,
@@ -43,7 +45,7 @@ pub(super) struct CellRecord {
 /// The expected state of a node.
 #[derive(Clone, Debug, Default)]
 struct NodeModel {
-    /// For each key, the greatest write that reached the node.
+    /// For each key's number, the number of the greatest write that reached the node.
     visible: BTreeMap<usize, usize>,
     /// For each key, the writes that the node has merged, with their causal pasts.
     known: BTreeMap<usize, WriteBitSet>,
@@ -58,14 +60,17 @@ pub(super) struct Oracle {
     keys: Vec<Key>,
     /// The number of writes to each key.
     write_counts: Vec<usize>,
+    /// All client writes, in the order in which they were made.
     records: Vec<OracleWrite>,
+    /// The number of the write with each stamp.
     by_stamp: BTreeMap<Stamp, usize>,
     /// For each dot, the number of its write and the index of its cell in that write.
     by_dot: BTreeMap<Dot, (usize, usize)>,
+    /// The expected state of each node.
     models: Vec<NodeModel>,
     /// For each key, the writes that deleted it.
     deletions: BTreeMap<usize, Vec<usize>>,
-    /// Deletions that were collected anywhere.
+    /// The dots of the deletes whose tombstones any node has collected.
     collected: BTreeSet<Dot>,
     /// The dots that are not modelled, such as those of the store's internal cells.
     reserved: BTreeSet<Dot>,
@@ -73,7 +78,7 @@ pub(super) struct Oracle {
     checkpoints: Vec<Vec<(usize, NodeModel)>>,
     /// Whether any node has joined a copy. From then on a write may survive a delete that had not seen it.
     has_joined: bool,
-    /// The writes, by key and stamp, that a node held after a join without showing them.
+    /// The writes, by key and stamp, whose dots a node held after a join while it showed another version or none.
     lost_in_join: BTreeSet<(usize, Stamp)>,
 }
 
@@ -148,7 +153,7 @@ impl Oracle {
         record.cell(key).map(|cell| (record, cell))
     }
 
-    /// Marks a dot as that of an internal cell, which is not checked.
+    /// Excludes a dot from the checks, because its cell is internal.
     pub(super) fn reserve(&mut self, dot: Dot) {
         self.reserved.insert(dot);
     }
@@ -168,7 +173,8 @@ impl Oracle {
 
     /// Whether the node has collected a delete of `key` with at least this stamp, and so may have no cell for the key.
     pub(super) fn is_collected(&self, shard: &Shard, key: usize, stamp: Stamp) -> bool {
-        // A node that never had a peer drops its horizon when it joins.
+        // A node that never had a peer drops its horizon when it joins. So after any join, a delete also counts as
+        // collected if the node holds its dot and some node has collected it.
         let is_gone = |dot| {
             shard.horizon().contains(dot)
                 || self.has_joined && self.collected.contains(&dot) && shard.vector().contains(dot)
@@ -230,8 +236,8 @@ impl Oracle {
         self.models[node].has_joined && shard.vector().contains(dot)
     }
 
-    /// Records the arrival of a cell of a full copy. A node that began empty merges it at once, which can reveal a
-    /// conflict.
+    /// Records the arrival of a cell of a full copy, and returns the conflict that the node should report. Only a node
+    /// that began empty merges the cell at once (`is_merged`). Any other node's model changes in `on_join`.
     pub(super) fn on_copied_cell(
         &mut self,
         node: usize,
@@ -243,8 +249,8 @@ impl Oracle {
         is_merged.then(|| self.deliver(node, number, key, true))?
     }
 
-    /// Resets a node's model to its actual contents after a join. `vector` and `resurrection` then check those
-    /// contents.
+    /// Resets a node's model to its actual contents after a join, whose result the oracle does not predict. The
+    /// checkers `vector` and `resurrection` then check those contents.
     pub(super) fn join(&mut self, node: usize, shard: &Shard) {
         (self.has_joined, self.models[node].has_joined) = (true, true);
         (0..self.keys.len()).for_each(|key| self.reload(node, shard, key));
@@ -257,8 +263,8 @@ impl Oracle {
         }
     }
 
-    /// Resets a node's model to its actual contents, for those `keys` that [may have a
-    /// survivor](Self::may_have_survivor).
+    /// Resets a node's model to its actual contents, for those `keys` whose value the oracle cannot predict (see
+    /// `may_have_survivor`).
     pub(super) fn reload_survivors(&mut self, node: usize, shard: &Shard, keys: &[usize]) {
         for &key in keys {
             if self.may_have_survivor(&self.keys[key]) {
@@ -267,12 +273,14 @@ impl Oracle {
         }
     }
 
-    /// Whether a join may have brought a write that survives a collected delete of this key. Stamps then no longer
-    /// determine the visible value, and only `resurrection`, `acknowledged` and `same` check the key.
+    /// Whether a join may have brought a *survivor*: a write that outlives a collected delete of this key, although the
+    /// delete had the greater stamp. Stamps then no longer determine the visible value, and only the checkers
+    /// `resurrection`, `acknowledged` and `same` check the key.
     pub(super) fn may_have_survivor(&self, key: &Key) -> bool {
         self.has_joined && self.was_collected(key)
     }
 
+    /// Sets a node's model of `key` to the version that the node really shows.
     fn reload(&mut self, node: usize, shard: &Shard, key: usize) {
         self.models[node].visible.remove(&key);
         let shown = shard.reader().stamp(&self.keys[key]);
@@ -338,7 +346,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// The write with this stamp.
+    /// Returns the number of the write with this stamp.
     pub(super) fn by_stamp(&self, stamp: Stamp) -> Option<usize> {
         self.by_stamp.get(&stamp).copied()
     }
@@ -403,6 +411,7 @@ impl Oracle {
         conflict
     }
 
+    /// Returns the conflict between write `number` and the node's current version of `key`, if the two are concurrent.
     fn conflict(&self, node: usize, number: usize, key: usize) -> Option<Conflict> {
         let new = &self.records[number];
         let (old, old_cell) = self.shown(node, key)?;

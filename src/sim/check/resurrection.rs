@@ -9,7 +9,7 @@ use super::Fault;
 use super::oracle::Oracle;
 use crate::sim::world::World;
 
-/// Checks `keys` at one node.
+/// Checks `keys`, which are the oracle's key numbers, at one node.
 pub(super) fn check(
     world: &World,
     node: usize,
@@ -19,6 +19,7 @@ pub(super) fn check(
     let Some(shard) = world.shard(node) else { return Ok(()) };
     let reader = shard.reader();
     for &key in keys {
+        // The flag is `true` for a value, and `false` for a tombstone.
         let Some((stamp, true)) = reader.stamp(oracle.key(key)) else { continue };
         let Some(number) = oracle.by_stamp(stamp) else { continue };
         let Some(shown) = oracle.record(number).cell(key) else { continue };

@@ -1,8 +1,8 @@
 //! Checks at the end of a run that the nodes have converged, and that gossip is then idle.
 //!
-//! *same* compares stamps, values and tombstones key by key, and then also the hashes that the nodes themselves
-//! compare. *quiet* checks the traffic after convergence: nodes only open rounds that find no difference, and no
-//! exchange is left unfinished.
+//! The convergence check (`same`) compares stamps, values and tombstones key by key, and then also the hashes that the
+//! nodes themselves compare. The idle check (`quiet`) looks at the traffic after convergence: nodes only open rounds
+//! that find no difference, and no exchange is left unfinished.
 
 use super::Fault;
 use super::oracle::Oracle;
@@ -20,7 +20,7 @@ pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
     for (node, other) in shards {
         for (number, key) in oracle.keys() {
             let (expected, actual) = (content(one, key), content(other, key));
-            // One of the two may have collected a deletion that the other still has.
+            // One of the two nodes may have collected a tombstone that the other still has. That is no difference.
             let collected = match (&expected, &actual) {
                 (None, Some((stamp, Content::Tombstone))) => {
                     oracle.is_collected(one, number, *stamp)
@@ -47,7 +47,7 @@ pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Checks that a scan returns exactly the visible keys, each once, and that the store's key count agrees.
+/// Checks that a scan returns exactly the readable keys, each once, and that the store's key count agrees.
 fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> {
     let mut scanned = Vec::new();
     let mut cursor = 0;
@@ -58,6 +58,7 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
         }
     }
     let counted = scanned.len();
+    // The oracle does not list the keys that may have a TTL (`is_ending`), so only their count is compared.
     scanned.retain(|key| !is_ending(key));
     scanned.sort_unstable();
     let reader = shard.reader();
@@ -83,8 +84,9 @@ fn content(shard: &Shard, key: &[u8]) -> Option<(Stamp, Content)> {
     Some((stamp, value.unwrap_or(Content::Tombstone)))
 }
 
-/// Checks the messages sent since the tally was last reset, and that no exchange, tombstone, expired key or resync
-/// remains.
+/// Checks that the nodes have sent only the first messages of rounds since the tally was last reset, and that no
+/// exchange is unfinished. If the cluster uses a roster, no tombstone, expired key or resync may remain either, except
+/// at nodes that keep a backlog.
 pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
     for (kind, count) in world.tally().kinds() {
         if kind != "open" && count.messages > 0 {

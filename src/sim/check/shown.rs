@@ -1,10 +1,10 @@
 //! Checks the version of a key that a node *shows*, that is, returns to a read.
 //!
-//! After every step that may have changed a key, the node's version is compared with the oracle's and with the node's
-//! previous one. Three checkers share that read:
-//! - *shown*: the version is exactly the greatest write that reached the node.
-//! - *order*: its stamp only increases. An undone delete gets a message of its own.
-//! - *invented*: its value is the one that was written with this stamp.
+//! After every step that may have changed a key, the node's version is compared with its previous one, and with that of
+//! the `Oracle` (the reference model). Three checkers share that read:
+//! - `shown`: the version is exactly the greatest write that reached the node.
+//! - `order`: its stamp only increases. An undone delete gets a message of its own.
+//! - `invented`: its value is the one that was written with this stamp.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::protocol::stamp::Stamp;
 use crate::protocol::time::WallTime;
 use crate::sim::world::World;
 
-/// The checker's state. See the module's documentation.
+/// The state of the three checkers. Keys are identified by the oracle's numbers.
 #[derive(Debug)]
 pub(super) struct VisibilityChecker {
     /// For each node and key, the last stamp shown, and whether it was a value rather than a tombstone.
@@ -68,6 +68,7 @@ impl VisibilityChecker {
                     return Err(Fault::at(node, "shown", text));
                 }
             }
+            // At time 0 no key has expired.
             let content = reader.string(name, WallTime(0), |value| value.map(Content::from));
             let content = content.unwrap_or(Content::Tombstone);
             if content != cell.content {
@@ -79,7 +80,8 @@ impl VisibilityChecker {
     }
 }
 
-/// Fails if a key has disappeared or its stamp has decreased.
+/// Fails if a key has disappeared or its stamp has decreased. A flag is `true` for a value, and `false` for a
+/// tombstone.
 fn check_monotonic(
     before: Option<(Stamp, bool)>,
     current: Option<(Stamp, bool)>,

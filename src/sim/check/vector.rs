@@ -10,9 +10,10 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::version::VersionVector;
 use crate::sim::world::World;
 
-/// Holds each node's vector as of its last check. See the module's documentation.
+/// The checker `vector`.
 #[derive(Debug)]
 pub(super) struct VectorChecker {
+    /// Each node's vector as of its last check.
     last: Vec<VersionVector>,
 }
 
@@ -46,6 +47,7 @@ impl VectorChecker {
         for (origin, ranges) in current.minus(before) {
             for seq in ranges.into_iter().flat_map(|(first, last)| first..=last) {
                 let dot = Dot { origin, seq };
+                // The oracle, which is the reference model, does not track internal writes or keys with TTLs.
                 if oracle.is_reserved(dot) {
                     continue;
                 }

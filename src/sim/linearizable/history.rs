@@ -52,7 +52,8 @@ pub enum Answer {
 /// An operation's position in the total order, as reported by the node that executed it.
 ///
 /// Two writes never share a witness, so if log entries are batches, the index counts operations. A read has the witness
-/// of the last write before it.
+/// of the last write before it. With witnesses the checker verifies this one order, instead of searching for any valid
+/// order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Witness {
     /// The epoch of the log.
@@ -162,7 +163,7 @@ impl History {
         self.operations.push(operation);
     }
 
-    /// Appends another history that was recorded with the same clock. Its ids are not valid in this one.
+    /// Appends another history that was recorded with the same clock. The ids of `other` are not valid in this history.
     pub fn join(&mut self, other: Self) {
         self.operations.extend(other.operations);
     }

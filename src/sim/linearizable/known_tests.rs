@@ -1,4 +1,6 @@
-//! Tests the linearizability checker on fixed histories whose result is known.
+//! Tests the linearizability checker on fixed histories whose result is known. The checker has three methods: `witness`
+//! verifies the order that the nodes reported, `zones` handles only reads and unique writes, and `search` tries all
+//! orders.
 
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ impl HistoryBuilder {
         self
     }
 
+    /// Adds an operation whose outcome is unknown.
     fn unknown(mut self, client: usize, sent: u64, action: Action) -> Self {
         self.0.ask(client, "k", action, at(sent));
         self
@@ -35,6 +38,7 @@ impl HistoryBuilder {
         self.answered(client, span, Action::Read, Answer::Value(value))
     }
 
+    /// Adds an increment by 1 that was answered with `sum`.
     fn add(self, client: usize, span: (u64, u64), sum: i64) -> Self {
         self.answered(client, span, Action::Increment(1), Answer::Sum(sum))
     }
@@ -60,7 +64,7 @@ impl HistoryBuilder {
         self.unknown(client, sent, Action::Write(value.to_owned()))
     }
 
-    /// Checks the history, and asserts that search and zones agree if both apply.
+    /// Checks the history, and asserts that the methods `search` and `zones` agree if both apply.
     fn verdict(&self) -> Verdict {
         let operations: Vec<&Operation> = self.0.operations().iter().collect();
         let found = search::check(&operations, Budget::default());
@@ -261,7 +265,6 @@ fn deletions() {
         .assert_linearizable();
 }
 
-/// Values can be written twice, appended to, and counted.
 #[test]
 fn other_actions() {
     HistoryBuilder::default()
@@ -309,6 +312,7 @@ fn a_refused_write_must_not_show() {
 /// An operation with a witness: (action, answer), (epoch, index) and (sent, answered).
 type Witnessed = ((Action, Answer), (u64, u64), (u64, u64));
 
+/// Checks operations on one key by their witnesses: the log positions that the nodes reported for them.
 fn by_witness(witnessed: &[Witnessed]) -> Verdict {
     let mut history = History::default();
     for (client, operation) in witnessed.iter().enumerate() {
@@ -321,7 +325,6 @@ fn by_witness(witnessed: &[Witnessed]) -> Verdict {
     witness::check(&operations).expect("all have witnesses")
 }
 
-/// Witnesses must be unique and consistent with real time, and their order must reproduce the answers.
 #[test]
 fn witnesses() {
     let write = |value: &str| (Action::Write(value.to_owned()), Answer::Done);
@@ -347,6 +350,8 @@ fn witnesses() {
 /// An unknown operation needs no witness to explain an answer, but must have been sent by then.
 #[test]
 fn witnesses_and_unknown_outcomes() {
+    // Three increments with witnesses, of which the last is answered with `sum` at 25 ms, and two of unknown outcome
+    // that were sent at `sent`.
     let check = |sent: u64, sum: i64| {
         let mut history = History::default();
         for index in 0..3 {

@@ -1,5 +1,5 @@
-//! Property tests of the linearizability checker: every algorithm accepts the histories of a single copy, and agrees
-//! with brute force.
+//! Property tests of the linearizability checker: each of its algorithms (`witness`, `zones` and `search`) accepts the
+//! histories of a single copy, and agrees with brute force.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::protocol::time::Time;
 struct HistoryParameters {
     clients: usize,
     operations: usize,
-    /// Whether it has only reads, and writes of unique values.
+    /// Whether the history has only reads, and writes of unique values, so that `zones` applies.
     is_plain: bool,
     /// One in this many operations has an unknown outcome.
     unknown_one_in: u64,

@@ -18,7 +18,7 @@
 //!   that the witnesses' order is wrong. A history that exceeds the budget is reported as undecided.
 //! - Equal times count as overlapping, so a coarse clock makes the check weaker, but never wrong.
 //!
-//! Fixed histories in `known_tests`, and property tests against brute force in `corruption_tests`, show that each algorithm
+//! Fixed histories in `known_tests`, and property tests against brute force in `law_tests`, show that each algorithm
 //! accepts valid histories and rejects invalid ones.
 //!
 //! # What is left out

@@ -51,7 +51,8 @@ struct Attempt {
     value: Value,
     /// Whether the last operation was an unknown one, which must not be overwritten next.
     ends_with_unknown: bool,
-    /// The operation that set the value: an index into `Search::answered`, continued by `Search::unknown_groups`.
+    /// The operation that set the value: an index into `Search::answered`, or that list's length plus an index into
+    /// `Search::unknown_groups`.
     changed_by: Option<usize>,
 }
 
@@ -61,7 +62,7 @@ struct Search<'a> {
     answered: Vec<&'a Operation>,
     /// The unknown operations, grouped by action. Each group is sorted by invocation time.
     unknown_groups: Vec<Vec<&'a Operation>>,
-    /// A number for each value seen, for use in fingerprints.
+    /// A number for each value seen, for use in `state_key`.
     values: BTreeMap<Value, usize>,
 }
 
@@ -127,14 +128,17 @@ impl<'a> Search<'a> {
             if Some(&answer) != operation.answer() {
                 continue;
             }
+            // The first pruning rule: an operation that changes nothing is the only successor.
             let Some(value) = value else {
                 stack.push(attempt.with_placed(*index, None));
                 return;
             };
+            // The second rule: an unknown operation must not be overwritten at once.
             if !(attempt.ends_with_unknown && matches!(operation.action, Action::Write(_))) {
                 matching.push((*index, value));
             }
         }
+        // An unknown operation may come next if it was sent by the earliest answer among the candidates.
         let deadline = next.iter().map(|index| self.answered[*index].done_by()).min();
         for (number, group) in self.unknown_groups.iter().enumerate() {
             let used = attempt.used.get(&number).copied().unwrap_or_default();
@@ -181,6 +185,7 @@ impl<'a> Search<'a> {
         next
     }
 
+    /// Encodes all that determines the rest of the search, so that equal states are visited once.
     fn fingerprint(&mut self, attempt: &Attempt) -> Vec<usize> {
         let fresh = self.values.len();
         let value = *self.values.entry(attempt.value.clone()).or_insert(fresh);
@@ -216,10 +221,13 @@ impl<'a> Search<'a> {
 }
 
 impl Attempt {
+    /// How many answered operations are placed.
     fn placed(&self) -> usize {
         self.base + self.extras.len()
     }
 
+    /// Returns this state with the answered operation `index` placed next. `value` is the key's new value, if it
+    /// changes.
     fn with_placed(&self, index: usize, value: Option<Value>) -> Self {
         let mut next = self.clone();
         next.ends_with_unknown = false;

@@ -32,6 +32,7 @@ impl History {
     }
 }
 
+/// Returns `None` unless the key has only reads and writes of unique values.
 fn stale_reads_of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<'a>>> {
     let sources: BTreeMap<Option<&str>, ValueSource<'_>> = zones::sources(operations)?;
     // For each acknowledgement time, the most recently sent of the writes acknowledged by then.

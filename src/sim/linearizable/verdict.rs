@@ -40,6 +40,7 @@ impl Verdict {
         matches!(self, Self::Violated(_))
     }
 
+    /// Returns a violation whose evidence is `operations`, without duplicates.
     pub(super) fn violated(why: String, operations: &[&Operation]) -> Self {
         let mut named: Vec<&Operation> = Vec::new();
         for operation in operations {

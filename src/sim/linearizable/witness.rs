@@ -34,8 +34,10 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
             None => unknown.push(*operation),
         }
     }
+    // Each entry is (witness, whether the operation changed nothing, operation).
     answered.sort_by_key(|(witness, is_read, it)| (*witness, *is_read, it.asked));
     for pair in answered.windows(2) {
+        // Only two changes must not share a witness.
         let [(one, false, first), (other, false, second)] = pair else { continue };
         if one == other {
             let why = format!("two changes claim the same place, {one}");
@@ -44,7 +46,8 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     }
     unknown.retain(|it| it.action != Action::Read);
     unknown.sort_by_key(|it| it.asked);
-    // An append's answer is only a length, which does not reveal the previous value.
+    // An append's answer is only a length, which does not reveal the previous value. So an unknown operation may have
+    // taken effect unnoticed, and a later mismatch proves nothing.
     let is_append = |it: &&Operation| matches!(it.action, Action::Append(_));
     let is_ambiguous = !unknown.is_empty() && answered.iter().any(|(_, _, it)| is_append(it));
     Replay { value: None, changed_by: None, latest: None, unknown, is_ambiguous }.run(&answered)
@@ -58,12 +61,13 @@ fn changes(answer: &Answer) -> bool {
 /// The state of a sequential replay.
 struct Replay<'a> {
     value: Value,
+    /// The operation that set `value`.
     changed_by: Option<&'a Operation>,
     /// The most recently sent of the operations replayed so far.
     latest: Option<&'a Operation>,
     /// The unknown operations that are not applied yet, in the order sent.
     unknown: Vec<&'a Operation>,
-    /// Whether an answer had several explanations, or may have had.
+    /// Whether an answer had several explanations, or may have had. A failed replay then proves nothing.
     is_ambiguous: bool,
 }
 
@@ -76,6 +80,7 @@ enum Explanation {
 }
 
 impl<'a> Replay<'a> {
+    /// Replays the answered operations in the given order. Returns `None` if the result is ambiguous.
     fn run<W>(mut self, answered: &[(W, bool, &'a Operation)]) -> Option<Verdict> {
         for (_, _, operation) in answered {
             let (mut next, mut answer) = model::apply(&self.value, &operation.action);
@@ -134,6 +139,7 @@ impl<'a> Replay<'a> {
     /// Searches breadth-first for the fewest unknown operations after which `operation` gets its recorded answer.
     fn explain(&self, operation: &Operation) -> Explanation {
         let deadline = operation.done_by();
+        // All sequences of one length, each with the value after it.
         let mut level: Vec<(Value, Vec<usize>)> = vec![(self.value.clone(), Vec::new())];
         let mut tried = 0;
         while !level.is_empty() {

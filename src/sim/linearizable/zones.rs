@@ -1,10 +1,10 @@
 //! Checks linearizability by the zone algorithm, for a key that has only reads and writes of unique values.
 //!
-//! A write and the reads of its value are a *cluster*. A cluster's operations are contiguous in any valid order, so the
-//! question is whether the clusters can be ordered. Let `first` be the earliest answer in a cluster and `last` the
-//! latest invocation. A must precede B if some operation of A was answered before some operation of B was sent: if
-//! first(A) < last(B). An order exists exactly if no two clusters must precede each other, and no read was answered
-//! before its write was sent. (Any longer cycle implies a cycle of two.)
+//! A write and the reads of its value are a *cluster* (not one of nodes). A cluster's operations are contiguous in any
+//! valid order, so the question is whether the clusters can be ordered. Let `first` be the earliest answer in a cluster
+//! and `last` the latest invocation. Cluster A must precede B if some operation of A was answered before some operation
+//! of B was sent: if first(A) < last(B). An order exists exactly if no two clusters must precede each other, and no
+//! read was answered before its write was sent. (Any longer cycle implies a cycle of two.)
 //!
 //! A cluster's *zone* is the interval between `first` and `last`. If first < last, it is a *forward* zone, throughout
 //! which the key has that value. Otherwise it is a *backward* zone, and the value need only exist at one instant in it.
@@ -38,7 +38,7 @@ pub(super) enum ValueSource<'a> {
 #[derive(Clone, Copy, Debug)]
 struct ValueCluster<'a> {
     source: ValueSource<'a>,
-    /// The time of the earliest answer, and its operation.
+    /// The time of the earliest answer, and its operation. `None` for the initial state.
     first: Option<(Time, Option<&'a Operation>)>,
     /// The time of the latest invocation, and its operation.
     last: (Time, Option<&'a Operation>),

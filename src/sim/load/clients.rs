@@ -1,5 +1,9 @@
 //! Tracks the requests of a load simulation and validates their replies. Each write has a unique value, and most have a
 //! unique key.
+//!
+//! An *answer* is a successful reply, as opposed to a refusal or "outcome unknown". Each request is *owed* some kind of
+//! reply, depending on the health of its node. Requests are numbered in the order sent, and the number is also the
+//! token.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,6 +25,7 @@ pub struct Key {
     number: usize,
     /// The number of the request that first wrote the key. It determines the name.
     first: usize,
+    /// The size of the value.
     pub(super) bytes: usize,
 }
 
@@ -41,6 +46,7 @@ pub struct Answered {
 /// The reply that a request must get, from the weakest requirement to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum OwedReply {
+    /// The node is down, so the request may get no reply.
     Nothing,
     /// Any reply, including "outcome unknown".
     Reply,
@@ -54,14 +60,16 @@ pub(super) struct Request {
     pub(super) is_read: bool,
     pub(super) sent_at: Time,
     pub(super) owed: OwedReply,
-    /// The repeating client that sent it.
+    /// The number of the repeating client that sent the request, or `None` for a single request.
     pub(super) client: Option<u32>,
 }
 
 #[derive(Clone, Copy)]
 enum Outcome {
+    /// There is no reply yet, or the reply was "outcome unknown".
     Unknown,
     Refused,
+    /// The time of the answer, and the dot if the request wrote.
     Answered(Time, Option<Dot>),
 }
 
@@ -73,9 +81,9 @@ pub(super) struct Requests {
     pending: BTreeSet<usize>,
     /// How many requests had been sent when the cluster last converged.
     settled: usize,
-    /// Since when the cluster is in strong mode, unless a switch runs.
+    /// Since when the cluster is in strong mode. `None` in eventual mode and during a switch.
     pub(super) strong_since: Option<Time>,
-    /// Until when a node may route a shard's writes to a failed replica.
+    /// For each (node, shard), the time until which that node may route the shard's writes to a failed replica.
     pub(super) broken_routes: BTreeMap<(usize, ShardId), Time>,
 }
 
@@ -131,6 +139,7 @@ impl Requests {
         lacking.map(|(node, ..)| node).collect()
     }
 
+    /// Records a new request, and returns the token and the command to submit.
     pub(super) fn register(&mut self, request: Request) -> (Token, Command) {
         let (number, key) = (self.all.len(), request.key);
         let command = if request.is_read {
@@ -191,6 +200,7 @@ impl Requests {
         Ok(&self.all[number].0)
     }
 
+    /// Whether the write of `key` has an unknown outcome and is owed no further reply, so that it may never arrive.
     pub(super) fn is_given_up(&self, key: Key) -> bool {
         matches!(self.all[key.number].1, Outcome::Unknown) && !self.pending.contains(&key.number)
     }
@@ -216,6 +226,7 @@ impl Requests {
 
     /// Checks that the replicas of a converged cluster have every acknowledged write, and no refused one.
     pub(super) fn check_contents(&mut self, world: &World) -> Result<(), String> {
+        // `dice` is the seed of random commands, which a `GET` is not.
         let moment = Moment { wall: wall_at(world.now()), dice: 0 };
         let replicas: Vec<_> = world.placed_replicas().collect();
         let mut keys = BTreeSet::new();
@@ -241,6 +252,8 @@ impl Requests {
         Ok(())
     }
 
+    /// Whether a `SET` got `OK`, or a `GET` got its value. A `GET` may also get nil, unless the write was acknowledged
+    /// before it and either strong mode orders the two, or the cluster has converged since the write.
     fn is_valid_answer(&self, request: &Request, answer: &Answer) -> bool {
         if !request.is_read {
             return *answer == Answer::Ok;

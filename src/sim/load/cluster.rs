@@ -1,6 +1,9 @@
-//! A simulated cluster to which a script applies load and faults, and whose progress is checked at every step.
+//! A simulated cluster to which a script applies load and faults, and whose progress is checked at every step. A failed
+//! check is returned as a `Fault`.
 //!
-//! The cluster is *at rest* when its links are up and drained and its replicas have converged.
+//! An *answer* is a successful reply. A request at a healthy node is *owed* an answer, and one at a failed or returning
+//! node is owed less (`OwedReply`). The cluster is *at rest* when its links are up and drained and its replicas have
+//! converged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +45,8 @@ const RECOVERY_TIME: Duration = Duration::from_secs(3);
 const NORMAL_TIME_MAX: Duration = Duration::from_millis(200);
 const NORMAL_ROUND_TRIPS_MAX: u32 = 10;
 
-/// How often a wait polls its condition, and how often an edit of the placement table is repeated.
+/// How often a wait polls its condition, and how often a switch is requested again in a partitioned cluster, where it
+/// is an edit of the placement table.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const EDIT_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -63,6 +67,7 @@ pub struct Conditions {
     pub seed: u64,
     /// `--wire-level`.
     pub level: u8,
+    /// The scenario's name, for the result.
     pub(super) name: &'static str,
     profile: Profile,
 }
@@ -78,13 +83,15 @@ pub struct Cluster {
     owed: Vec<OwedReply>,
     meter: Meter,
     trace: Trace,
+    /// The counts of the run so far.
     verdict: Verdict,
 }
 
+/// A client that repeats one request, with a pause after each reply.
 #[derive(Clone, Copy, Debug)]
 struct Client {
     node: usize,
-    /// The size of its values; `None` reads the last small write.
+    /// The size of the values that it writes. With `None` it reads the last small write instead.
     bytes: Option<usize>,
     pause: Duration,
 }
@@ -108,6 +115,7 @@ impl Cluster {
     /// Starts the nodes; [`Cluster::form`] comes next.
     pub fn new(conditions: Conditions) -> Self {
         let Conditions { nodes, voters, layout, seed, name, level, profile } = conditions;
+        // A partitioned cluster also has the control shard.
         let shards = 1 + layout.map_or(0, Layout::shards);
         let (meter, mut trace) = (Meter::new(&profile, nodes, shards), Trace::default());
         let flags = layout.map_or(format!("--voters {voters}"), |it| it.to_string());
@@ -165,7 +173,7 @@ impl Cluster {
         self.world.replicas().any(|(at, _, it)| at == node && it.has_vote())
     }
 
-    /// The size of a value × (nodes − 1) / the lowest rate.
+    /// How long it takes to send a value of this size to every other node, one copy after another, at the lowest rate.
     pub fn transfer_time(&self, bytes: usize) -> Duration {
         self.meter.transfer_time(bytes)
     }
@@ -259,6 +267,7 @@ impl Cluster {
         let shards = held.iter().filter(|(node, _)| *node == lost).map(|(_, id)| *id);
         let routes = shards.flat_map(|id| (0..self.owed.len()).map(move |node| (node, id)));
         let until = self.now() + DETECTION;
+        // Only a node without its own replica of a shard routes that shard's writes.
         self.requests.broken_routes =
             routes.filter(|it| !held.contains(it)).map(|it| (it, until)).collect();
     }
@@ -272,6 +281,7 @@ impl Cluster {
     /// Replaces a node by one without data.
     pub fn wipe(&mut self, node: usize) {
         self.crash(node);
+        // The node must fetch all values again, so allow for that traffic.
         self.meter.offer(self.requests.written().map(|it| it.bytes).sum());
         self.world.perform(Happening::Act(Act::Wipe(node)));
     }
@@ -316,7 +326,7 @@ impl Cluster {
         let order = SwitchOrder { without, ..SwitchOrder::to(to) };
         let layout = self.world.setup.layout;
         if layout.is_some() && !order.without.is_empty() {
-            // The replicas of a member that is left out move away, and back at its return.
+            // The replicas of a member that is left out move away, and back at its return. Allow for that traffic.
             self.meter.offer(self.requests.written().map(|it| it.bytes).sum());
         }
         self.requests.strong_since = None;
@@ -333,7 +343,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Runs the simulation for `time`.
+    /// Runs the simulation for `time`, with checks after every step.
     pub fn pass(&mut self, time: Duration) -> Result<(), Fault> {
         let end = self.now() + time;
         while let Some(event) = self.world.next_event(end) {
@@ -371,6 +381,7 @@ impl Cluster {
         self.pass(RECOVERY_TIME)?;
         let received = self.meter.received.clone();
         self.requests.check_contents(&self.world).map_err(|what| self.fault(&what))?;
+        // Service must be normal: a small write and a read at each node finish quickly.
         self.owed.fill(OwedReply::Answer);
         for node in 0..self.owed.len() {
             let key = self.set(node, SMALL_BYTES)?;
@@ -381,6 +392,7 @@ impl Cluster {
         if let Some(slow) = self.requests.pending().next() {
             return Err(self.fault(&format!("{slow} is slow, although the links are idle")));
         }
+        // Find a second in which no log grows, and check that the links were idle during it.
         for _ in 0..=UPKEEP_SECONDS_MAX {
             let slots = self.world.slots();
             self.meter.reset(self.now());
@@ -418,6 +430,7 @@ impl Cluster {
         Fault { at: self.now(), node: None, checker: "progress", what }
     }
 
+    /// Sets the reply that a node owes, and disconnects the node unless it owes at least an answer or a refusal.
     fn set_owed(&mut self, node: usize, owed: OwedReply) {
         self.owed[node] = owed;
         self.requests.lower_owed(node, owed);
@@ -494,6 +507,8 @@ impl Cluster {
         self.check_step().map_err(|what| self.fault(&what))
     }
 
+    /// Validates the last step's replies and schedules their clients' next requests. Then checks that no request is
+    /// overdue, and that the traffic is within its limit.
     fn check_step(&mut self) -> Result<(), String> {
         let now = self.now();
         for (token, reply) in std::mem::take(&mut self.world.effects.client_replies) {

@@ -6,10 +6,14 @@ use crate::protocol::profile::Profile;
 #[derive(Clone, Copy, Debug)]
 pub struct Links {
     rate: u32,
+    /// Whether `rate` is that of one medium that all nodes share.
     is_shared: bool,
+    /// Whether `rate` is that of each node's *port*: its outgoing network interface.
     has_ports: bool,
     is_wireless: bool,
+    /// A node whose links have another rate, and that rate.
     slow: Option<(usize, u32)>,
+    /// A node whose port has another rate, and that rate.
     other_port: Option<(usize, u32)>,
 }
 

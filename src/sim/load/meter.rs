@@ -1,4 +1,7 @@
-//! Counts the bytes that clients offer and that nodes send, and turns them into time on the links.
+//! Counts the bytes of clients' requests (the *offered* load) and the bytes that the nodes send.
+//!
+//! The offered load extends the time limits of a load simulation, and bounds its traffic. The sent bytes tell when the
+//! links have drained.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -23,11 +26,12 @@ const IDLE_BYTES_MAX: usize = 1_000;
 /// A one-time allowance per peer and shard, for the empty log slots and handshakes of switches, failovers and moves.
 const CONTROL_BYTES_MAX: usize = 100_000;
 
-/// The traffic since the cluster was last at rest.
+/// The traffic since the cluster last converged and became idle.
 pub(super) struct Meter {
     since: Time,
     /// The rate of the shared medium, if any. All rates are in bytes per second.
     medium: Option<NonZeroU64>,
+    /// The rate at which each node can send over all its links together.
     ports: Ports,
     slowest: Option<NonZeroU64>,
     /// The number of directed links times the number of shards.
@@ -41,9 +45,12 @@ pub(super) struct Meter {
     free_at: BTreeMap<Wire, Time>,
 }
 
+/// A part of the network that sends one frame at a time.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Wire {
+    /// The link from one node to another.
     Link(usize, usize),
+    /// A node's outgoing network interface.
     Port(usize),
     Medium,
 }
@@ -94,7 +101,7 @@ impl Meter {
         }
     }
 
-    /// How long one copy for each other node takes at the lowest rate.
+    /// How long it takes to send one copy of `bytes` to each other node, at the lowest rate.
     pub(super) fn transfer_time(&self, bytes: usize) -> Duration {
         time_at(self.slowest, bytes * self.peers())
     }
@@ -135,12 +142,14 @@ impl Meter {
         self.received.len() - 1
     }
 
+    /// Keeps `wire` busy for `time` after the frames that it has queued already.
     fn occupy(&mut self, now: Time, wire: Wire, time: Duration) {
         let free_at = self.free_at.entry(wire).or_default();
         *free_at = now.max(*free_at) + time;
     }
 }
 
+/// How long `bytes` take at `rate`. Without a rate they take no time.
 fn time_at(rate: Option<NonZeroU64>, bytes: usize) -> Duration {
     rate.map_or(Duration::ZERO, |it| Duration::from_secs_f64(bytes as f64 / it.get() as f64))
 }

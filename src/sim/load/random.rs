@@ -1,10 +1,11 @@
 //! Random scripts: the scenarios `pictures` and `shards-pictures` of `quorumor simulate`. A *picture* is a large value.
 //!
-//! A seed determines the links, the size of a picture, and a few episodes, such as a failover or an overload. Every
-//! node has clients with small requests during an episode, and the cluster must converge after it. Some runs end with
-//! an outage during a steady stream of pictures. Runs at the previous release's wire level do not, because a voter
-//! there loses the replies in skipped slots. Odd seeds end with the failure of a node that forwards a picture, and half
-//! of them have ports of unequal rates.
+//! A seed determines the links, the size of a picture, and a few *episodes*, such as a failover or an overload. Every
+//! node has clients with small requests during an episode, and the cluster must converge after it. A failed check is
+//! returned as a `Fault`.
+//!
+//! Some runs then have an outage during a steady stream of pictures. Odd seeds end with the failure of a node that
+//! forwards a picture, and in half of them each node has an uplink rate, with one node's rate drawn separately.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -40,7 +41,8 @@ const BURST_WRITES_MAX: usize = 1_000;
 
 /// The size of each picture in a steady stream.
 const STREAM_BYTES: usize = 1_000_000;
-/// How many milliseconds the stream runs before an outage. The log is truncated after about 10 s.
+/// How many milliseconds the stream runs before an outage. The range straddles the log's first truncation, after about
+/// 10 s.
 const STREAM_LEAD: Range<u32> = 5_000..12_000;
 
 /// Random loads on one layout.
@@ -68,13 +70,17 @@ pub const SCENARIOS: &[Scenario] = &[
     },
 ];
 
+/// Draws the episodes of a run, and performs them on the cluster.
 struct Script {
     cluster: Cluster,
     rng: fastrand::Rng,
     nodes: usize,
     mode: Mode,
     bytes: usize,
+    /// Whether the run may have an outage during a stream. Below wire level 26 it may not, because a voter there loses
+    /// the replies in the log slots that it skips.
     has_stream: bool,
+    /// Whether the run ends with `forwarder_fault`.
     loses_forwarder: bool,
     /// Whether a random node's links get extra delay in each episode.
     varies_delays: bool,
@@ -200,6 +206,7 @@ impl Script {
         self.cluster.await_replies()
     }
 
+    /// Writes a picture, and reads it at two random nodes.
     fn post_and_view(&mut self) -> Result<(), Fault> {
         self.begin("posts");
         let key = self.post()?;
@@ -207,6 +214,7 @@ impl Script {
         (0..2).try_for_each(|_| self.cluster.get(self.rng.usize(..self.nodes), key))
     }
 
+    /// Switches the mode while a picture is in flight.
     fn toggle(&mut self) -> Result<(), Fault> {
         self.begin("a toggle");
         let key = self.post()?;
@@ -237,7 +245,7 @@ impl Script {
         self.cluster.pass(1_000 * MS)
     }
 
-    /// A laptop writes offline, and mostly misses a switch to strong mode.
+    /// A node writes pictures while it is cut off, and in most runs misses a switch to strong mode.
     fn late_writes(&mut self) -> Result<(), Fault> {
         if self.mode == Mode::Strong {
             self.switch(Mode::Eventual)?;
@@ -268,6 +276,7 @@ impl Script {
         Ok(())
     }
 
+    /// Traces the start of an episode, and starts a writer and a reader of small values at every node.
     fn begin(&mut self, episode: &str) {
         self.cluster.trace_step(format!(
             "{episode}, with values of {} bytes in {} mode",

@@ -7,13 +7,13 @@ use crate::protocol::time::Time;
 use crate::sim::story::Story;
 use crate::sim::world::World;
 
-/// Smaller requests and messages are left out.
+/// Requests and messages below this size are not traced.
 pub(super) const BYTES_MIN: usize = 10_000;
 
 /// How many of the last lines a failure report includes with their details.
 const RECENT_LINES: usize = 30;
 
-/// How much of a message is shown.
+/// How many bytes of a message's `Debug` text are traced.
 const HEAD_BYTES: usize = 60;
 
 #[derive(Default)]
@@ -23,10 +23,12 @@ pub(super) struct Trace {
 }
 
 impl Trace {
+    /// Adds a step of the script. A failure report includes all of these.
     pub(super) fn step(&mut self, now: Time, line: String) {
         self.lines.push((now, line));
     }
 
+    /// Adds a detail. A failure report includes only the recent ones.
     pub(super) fn detail(&mut self, now: Time, line: &str) {
         self.lines.push((now, format!("  {line}")));
     }
@@ -34,6 +36,7 @@ impl Trace {
     /// Records a node's notable events and large messages of the last step.
     pub(super) fn observe(&mut self, world: &World, node: usize) {
         for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
+            // `Rebuilding` and `Rebuilt` are the start and the end of a resync.
             if let Event::Strong(_) | Event::Rebuilding { .. } | Event::Rebuilt { .. } = event {
                 self.detail(world.now(), &format!("node {node}, shard {shard}: {event:?}"));
             }
@@ -47,7 +50,7 @@ impl Trace {
         }
     }
 
-    /// All steps, and the last details.
+    /// Returns the text for a failure report: all steps, and the last details.
     pub(super) fn summary(&self) -> String {
         let recent = self.lines.len().saturating_sub(RECENT_LINES);
         let (old, recent) = self.lines.split_at(recent);

@@ -15,9 +15,11 @@ pub(super) const READ_ONLY: &str = "fixed";
 pub(super) const DELETE_ONLY: &str = "doomed";
 /// Used by one client only.
 pub(super) const OWN: &str = "own";
+/// Only incremented by 1, by all clients.
 pub(super) const COUNTER: &str = "counter";
 
-/// The number of keys of each kind. `OWN_KEYS` is per client.
+/// The number of keys with each prefix. `PRELOADED_KEYS` is for `READ_ONLY` and `DELETE_ONLY`, `OWN_KEYS` is per
+/// client, and `SHARED_KEYS` is for counters and for the keys that all clients set.
 pub(super) const PRELOADED_KEYS: usize = 16;
 const OWN_KEYS: usize = 4;
 const SHARED_KEYS: usize = 6;
@@ -27,7 +29,7 @@ pub(super) type Request = (Vec<String>, Action);
 
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    /// A request's token is the index of its first record.
+    /// All requests with their outcomes, one record per key. A request's token is the index of its first record.
     pub(super) records: Records,
     clients: Vec<Client>,
 }
@@ -35,6 +37,7 @@ pub(super) struct Clients {
 #[derive(Debug)]
 struct Client {
     node: usize,
+    /// The node's incarnation when the client connected. The connection ends with it.
     incarnation: u32,
     /// How many replies it waits for.
     waiting: usize,
@@ -54,7 +57,7 @@ impl Clients {
         world.still_runs(node, incarnation).then_some(node)
     }
 
-    /// A random pipeline. Every value is written once.
+    /// Draws a pipeline. No two writes have the same value.
     pub(super) fn random_pipeline(&self, client: usize, rng: &mut fastrand::Rng) -> Vec<Request> {
         let own = format!("{OWN}{client}.{}", rng.usize(..OWN_KEYS));
         let length = if rng.bool() { 1 } else { rng.usize(2..7) };
@@ -82,6 +85,7 @@ impl Clients {
         (0..length).map(request).collect()
     }
 
+    /// Records `requests`, and submits them as one pipeline at the client's node.
     pub(super) fn send(&mut self, world: &mut World, client: usize, requests: &[Request]) {
         self.clients[client].waiting += requests.len();
         let (pipeline, mut commands) = (self.records.all.len(), Vec::new());
@@ -90,6 +94,7 @@ impl Clients {
             self.records.on_request(world.now(), token, client, pipeline, keys, action);
             let command = match action {
                 Action::Write(value) => Command::new(["SET", key, value]),
+                // An injected bug, to test the checkers: the reply is that of `DEL`, but the key stays.
                 Action::Delete
                     if world.setup.has(Defect::SkipsDeletes) && key.starts_with(DELETE_ONLY) =>
                 {

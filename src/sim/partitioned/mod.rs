@@ -1,8 +1,10 @@
-//! The scenarios and checkers for partitioned clusters, which run in the same [`World`](super::world::World) as others.
+//! The scenarios and checkers for partitioned clusters. They run in the same [`World`](super::world::World) as
+//! unpartitioned ones.
 //!
-//! - `scenario` generates a `script` from a seed; `trial` runs it and returns the result.
-//! - `clients` send pipelines; the `operator` drains and retires nodes, and switches the mode.
-//! - `check` has the invariants; a [`Defect`] shows that each can fail.
+//! - `scenario` generates a `script`, the description of one run, from a seed. `trial` runs the script and returns the
+//!   result.
+//! - `clients` send pipelines. The `operator` drains and retires nodes, and switches the mode.
+//! - `check` has the invariants. A [`Defect`] is an injected bug, which shows that a check can fail.
 //! - [`traffic()`] counts messages per write in clusters of up to thousands of nodes.
 //!
 //! Left out: nodes without a data directory, and expiry.

@@ -27,24 +27,26 @@ pub(super) struct Operator {
     /// The mode that was asked for last.
     pub(super) mode: Option<Mode>,
     leaving: BTreeMap<usize, Departure>,
-    /// The nodes that were destroyed.
+    /// The nodes that were lost with their disks, which the operator must retire.
     lost: BTreeSet<usize>,
     /// Every node that was retired or told to leave.
     pub(super) dismissed: BTreeSet<usize>,
+    /// Whether the operator has retired any node.
     pub(super) has_retired: bool,
 }
 
+/// How far a node has come with leaving the cluster.
 #[derive(Clone, Copy, Debug)]
 enum Departure {
+    /// Its replicas are being moved away.
     Draining,
-    /// The node left the control shard at `since`, and all others have known that since `known`.
-    Left {
-        since: Time,
-        known: Option<Time>,
-    },
+    /// The node left the control shard at `since`. Since `known_since` it has had no vote there, and all others have
+    /// known of its departure.
+    Left { since: Time, known: Option<Time> },
 }
 
 impl Operator {
+    /// Begins to drain `node`, so that it can be stopped.
     pub(super) fn leave(&mut self, node: usize) {
         self.dismissed.insert(node);
         self.leaving.insert(node, Departure::Draining);
@@ -96,8 +98,8 @@ impl Operator {
     }
 }
 
-/// Begins a switch. With an even seed, it first makes the checks of `quorumor mode`; a changed `--consistency`
-/// flag has none.
+/// Asks `node` to begin a switch. With an even seed, it first makes the checks of `quorumor mode`. An odd seed skips
+/// them, as a changed `--consistency` flag does.
 fn switch(world: &mut World, at: usize, order: &SwitchOrder) {
     let Some((overview, reports)) = survey(world, at) else { return };
     let is_possible = switching::refusal(&overview, order).is_none()
@@ -137,6 +139,7 @@ impl Departure {
                     (0..world.plan().nodes).filter(|it| *it != at && !world.is_gone(*it));
                 let may_stop = !control(at).is_some_and(Shard::has_vote)
                     && others.all(|other| control(other).is_some_and(knows_departure));
+                // Wait for one more sync, so that the others know of the departure durably.
                 if may_stop && known.is_some_and(|known| now.since(known) > SYNC_INTERVAL) {
                     return true;
                 }

@@ -1,4 +1,5 @@
-//! The fault scenarios of partitioned clusters. The seed decides sizes, settings and times.
+//! The fault scenarios of partitioned clusters. A scenario fixes the kinds of fault and of operator command, and the
+//! seed decides sizes, settings and times.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -27,8 +28,9 @@ pub struct Scenario {
     pub name: &'static str,
     /// What happens in it, in one sentence.
     pub about: &'static str,
-    /// The lowest replication factor that survives it.
+    /// The lowest replication factor that survives the scenario.
     replicas_min: usize,
+    /// Adds the scenario's faults and commands to a script.
     draw: fn(&mut ScriptBuilder),
 }
 
@@ -142,12 +144,13 @@ impl Scenario {
         let mut script = self.script(seed, None);
         script.setup.defect = Some(defect);
         if defect == Defect::DiscardsOrphans {
-            // Only old wire levels set aside every write that missed a switch.
+            // Only old wire levels turn every write that missed a switch into an orphan, so the bug needs one to show.
             script.setup.level = LEVEL_22;
         }
         trial::run(&script, None)
     }
 
+    /// Generates the script for `seed`.
     fn script(&self, seed: u64, nodes: Option<usize>) -> Script {
         let mut rng = fastrand::Rng::with_seed(seed ^ XxHash3_64::oneshot(self.name.as_bytes()));
         let replicas = [1, 2, 3, 3][rng.usize(..4)].max(self.replicas_min);
@@ -176,7 +179,7 @@ impl Scenario {
         setup.draw_wrong_clock(plan);
         setup.draw_delays(plan);
         if *starts_unformed {
-            // Two seed nodes on different sides of a cut could each start a cluster.
+            // Two seed nodes on different sides of a cut could each start a cluster, so use only one.
             setup.seeds = 1;
         }
         builder.script
@@ -213,6 +216,7 @@ impl ScriptBuilder {
         self
     }
 
+    /// Adds new nodes, which start in the first half of the run. `Act::Restart` also starts a node for the first time.
     fn joins(&mut self, count: RangeInclusive<usize>) {
         for _ in 0..self.rng.usize(count) {
             let at = self.random_time() / 2;
@@ -234,6 +238,7 @@ impl ScriptBuilder {
         self
     }
 
+    /// Adds crashes at random times and after steps of moves, and sometimes a crash of all nodes at once.
     fn crashes(&mut self) -> &mut Self {
         self.script.move_crash_probability = [0.05, 0.2, 0.5][self.rng.usize(..3)];
         for _ in 0..self.rng.usize(1..4) {
@@ -249,6 +254,7 @@ impl ScriptBuilder {
         self
     }
 
+    /// Adds temporary faults: a cut link, two isolated nodes, or a frozen node.
     fn cuts(&mut self) -> &mut Self {
         for _ in 0..self.rng.usize(1..5) {
             let (at, one, other) = (self.random_time(), self.node(), self.node());
@@ -267,6 +273,7 @@ impl ScriptBuilder {
         self
     }
 
+    /// Adds switches that alternate between the modes.
     fn switches(&mut self) -> &mut Self {
         let mut times: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.random_time()).collect();
         times.sort_unstable();
@@ -287,6 +294,7 @@ impl ScriptBuilder {
         self
     }
 
+    /// An initial member is isolated and retired, and the others then switch to strong mode.
     fn missed_switch(&mut self) {
         self.joins(2..=2);
         let (at, node) =
@@ -300,17 +308,20 @@ impl ScriptBuilder {
         ]);
     }
 
+    /// An initial member is lost with its disk while other nodes join.
     fn loss(&mut self) {
         self.joins(1..=3);
         let (at, node) =
             (self.random_time() / 2, self.rng.usize(..self.script.setup.initial_members));
-        // With fewer copies the loss needs `quorumor recover`.
+        // With fewer copies the loss would need `quorumor recover`, so skip it.
         if self.script.layout.replicas() >= 3 {
             self.script.orders.push((at, OperatorOrder::Destroy(node)));
         }
     }
 
-    /// Two nodes are lost at once in eventual mode. The control shard survives that with five voters.
+    /// The cluster starts in strong mode and switches to eventual mode. Then two nodes are lost at once, a third
+    /// leaves, and strong mode is requested again. There are at least 6 nodes, so that the control shard has five
+    /// voters and survives the loss.
     fn lost_voters(&mut self) {
         let initial_members = self.script.setup.initial_members;
         self.strong()
@@ -333,6 +344,7 @@ impl ScriptBuilder {
         self.script.plan.faults_end += lost_at;
     }
 
+    /// A node or a link stays down for 40 s while other nodes join, so that moves have to wait.
     fn blockage(&mut self) {
         self.joins(1..=2);
         let (at, one, other) = (self.random_time() / 2, self.node(), self.node());
@@ -341,12 +353,13 @@ impl ScriptBuilder {
         self.script.plan.faults_end = at + 40_000 * MS;
     }
 
+    /// Schedules `begin` at `at`, and `end` up to 4 s later.
     fn outage(&mut self, at: Duration, begin: Act, end: Act) {
         let until = at + MS * self.rng.u32(..4_000);
         self.script.plan.acts.extend([(at, begin), (until, end)]);
     }
 
-    /// Cuts the links between these nodes and all others.
+    /// Returns the act that cuts the links between these nodes and all others.
     fn isolation(&self, side: Vec<usize>) -> Act {
         let to = (0..self.script.plan.nodes).filter(|node| !side.contains(node)).collect();
         Act::Cut { from: side, to, one_way: false }
@@ -381,6 +394,7 @@ mod tests {
         }
     }
 
+    /// With the injected bug, the cells that a fold merges are not journaled. A checker must notice that.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_fold_that_a_restart_undoes_is_noticed() {
@@ -407,6 +421,7 @@ mod tests {
         assert_caught("shards-away", InjectedBug::StartsTtlsEarly, "lease");
     }
 
+    /// Asserts that `checker` reports the injected `bug` for some seed, and that this seed passes without the bug.
     fn assert_caught(scenario: &str, bug: InjectedBug, checker: &str) {
         let scenario = Scenario::named(scenario).unwrap();
         let is_caught = |seed: &u64| {

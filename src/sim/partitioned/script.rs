@@ -10,13 +10,15 @@ use crate::protocol::profile::Link;
 use crate::sim::plan::{Act, Plan, Settings, Wires};
 use crate::sim::setup::Setup;
 
-/// A run. Its times count from the start of the load.
+/// A run. Its times count from the start of the clients' load.
 #[derive(Clone, Debug)]
 pub(super) struct Script {
     /// The links, joins and faults. Its `nodes` includes those that join later.
     pub(super) plan: Plan,
+    /// The nodes' settings beyond those of the plan.
     pub(super) setup: Setup,
     pub(super) layout: Layout,
+    /// The operator's goals, each with the time at which it is given.
     pub(super) orders: Vec<(Duration, OperatorOrder)>,
     /// The probability that a step of a move is followed by a crash of one of the shard's nodes.
     pub(super) move_crash_probability: f64,
@@ -42,6 +44,7 @@ impl Script {
         let settings =
             Settings { roster: true, durability: Durability::Interval, ..Settings::default() };
         let plan = Plan::idle(name, seed, nodes, settings, Wires::Uniform(Arc::new(link)));
+        // Even seeds keep no backlog, so that a retired member has to resync when it returns.
         let backlog_size = seed.is_multiple_of(2).then_some(0);
         let setup =
             Setup { layout: Some(layout), has_startup: true, backlog_size, ..Setup::plain(&plan) };
@@ -55,7 +58,7 @@ impl Script {
         }
     }
 
-    /// Whether only joins, leaves and switches happen.
+    /// Whether only joins, leaves and switches happen. A join is an `Act::Restart` of a node that has never run.
     pub(super) fn is_fault_free(&self) -> bool {
         self.move_crash_probability == 0.0
             && !self.starts_unformed

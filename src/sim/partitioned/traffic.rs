@@ -64,7 +64,7 @@ impl Traffic {
 ///
 /// The real planner computes the placement beforehand. The nodes have no control shard, and only the links
 /// that replicas and these writes need. So the result says nothing about the cost of the control shard or of a
-/// full mesh at this size. With more nodes than replicas in all, some nodes only forward.
+/// full mesh at this size. If there are more nodes than replicas of all shards together, some nodes only forward.
 ///
 /// # Errors
 /// When there are fewer nodes than copies of a shard, or more than 2,000.
@@ -80,6 +80,7 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
     (0..nodes).for_each(|at| world.start(at));
     let mut rng = fastrand::Rng::with_seed(seed);
     let writes: Vec<_> = (0..WRITES).map(|it| (rng.usize(..nodes), format!("key{it}"))).collect();
+    // Connect only what is needed: each shard's replicas to each other, and to the nodes that write to the shard.
     for (shard, placement) in stored.table.placements() {
         let replicas = || placement.nodes().map(number_of);
         let writers = writes.iter().filter(|(_, key)| layout.shard_of(key.as_bytes()) == shard);
@@ -111,7 +112,7 @@ fn plan_table(nodes: usize, layout: Layout) -> StoredTable {
     stored
 }
 
-/// Returns how many writes were acknowledged since the last call.
+/// Runs the world for `time`. Returns how many writes were acknowledged since the last call.
 fn run_for(world: &mut World, time: Duration) -> u64 {
     let (end, mut acknowledged) = (world.now() + time, 0);
     loop {

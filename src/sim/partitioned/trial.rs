@@ -1,5 +1,8 @@
 //! Runs one script on a partitioned cluster: forms and preloads the cluster, applies load and faults, waits until it is
 //! at rest (converged, with no move or switch pending), reads every key and checks the results.
+//!
+//! The generic `Trial` runs the world and calls the hooks of `PartitionedChecker`, which it holds in its field
+//! `checks`. A checker's `Violation` is returned as a `Fault`.
 
 mod trace;
 
@@ -53,13 +56,14 @@ const THINK_TIME_MAX: Duration = Duration::from_millis(80);
 const MOVE_CRASH_DELAY_MAX: Duration = Duration::from_millis(150);
 const MOVE_CRASH_TIME_MAX: Duration = Duration::from_millis(1_500);
 
+/// The clients, the operator and the checkers' state of one run.
 struct PartitionedChecker<'a> {
     script: &'a Script,
     rng: fastrand::Rng,
     clients: Clients,
     /// The next pipeline, if it is not to be a random one.
     queued: Option<Vec<Request>>,
-    /// The incarnation of each node that has a client.
+    /// For each node, the incarnation to which its latest client is connected. A restarted node gets a new client.
     client_incarnations: BTreeMap<usize, u32>,
     operator: Operator,
     /// The newest table that any node has seen.
@@ -142,6 +146,7 @@ impl TrialChecker for PartitionedChecker<'_> {
 }
 
 impl PartitionedChecker<'_> {
+    /// Records that a node is about to crash. `observe` then finds the writes whose last copy it had.
     fn on_crash(&mut self, world: &World, at: usize, may_lose: bool) {
         let shards =
             world.host(at).filter(|_| may_lose).into_iter().flat_map(|it| it.data_shards());
@@ -157,6 +162,7 @@ impl PartitionedChecker<'_> {
         }
     }
 
+    /// Sends a client's next pipeline. While its node is frozen, the client waits instead.
     fn send_next(&mut self, world: &mut World, client: usize) {
         match (self.clients.node_of(world, client), self.queued.take()) {
             (Some(_), Some(requests)) => self.clients.send(world, client, &requests),
@@ -188,10 +194,12 @@ impl Trial<'_, PartitionedChecker<'_>> {
         }
         self.run_until(self.world.faults_end())?;
         self.checks.is_under_load = false;
+        // A wrong reply is reported before a failure to come to rest, which it may explain.
         let rested = self.wait_until(Self::check_rest);
         replies::check(script, &self.checks.clients.records).map_err(|it| self.violated(it))?;
         rested?;
         self.record_convergence();
+        // Read every key at every node.
         let records = &self.checks.clients.records.all;
         let keys: BTreeSet<_> = records.iter().map(|it| it.key().to_owned()).collect();
         let reads: Vec<_> = keys.into_iter().map(|key| (vec![key], Action::Read)).collect();
@@ -225,6 +233,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         self.wait_until(Self::check_answered)
     }
 
+    /// Runs the world until `check` passes, and fails with its reason after `TIMEOUT`.
     fn wait_until(&mut self, check: fn(&Self) -> Result<(), String>) -> Result<(), Fault> {
         self.wait_for(TIMEOUT, POLL_INTERVAL, |trial| check(trial).is_ok())?;
         check(self).map_err(|why| self.violated(("rest", why)))
@@ -234,6 +243,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         if self.world.owes_reply() { Err("a request has no reply".to_owned()) } else { Ok(()) }
     }
 
+    /// Fails with the reason why the cluster is not at rest, or why the operator or a client still waits.
     fn check_rest(&self) -> Result<(), String> {
         let PartitionedChecker { script, operator, latest, .. } = &self.checks;
         rest::check(&self.world, script.layout, &latest.table)?;
@@ -246,7 +256,8 @@ impl Trial<'_, PartitionedChecker<'_>> {
         }
     }
 
-    /// Checks the final reads, which begin at record `last`, and the stream.
+    /// Checks the final reads, which begin at the record `first_final_read`, and the Redis stream that `sim::streams`
+    /// appends to.
     fn check_outcome(&mut self, last: usize) -> Result<(), Violation> {
         let (world, PartitionedChecker { script, clients, latest, .. }) =
             (&self.world, &mut self.checks);
@@ -264,8 +275,10 @@ impl Trial<'_, PartitionedChecker<'_>> {
         self.fault(None, checker, what)
     }
 
+    /// Lets the operator repeat its commands, stops the nodes that have left, and checks one node's status.
     fn operate(&mut self) -> Result<(), Violation> {
         let nodes = 0..self.world.plan().nodes;
+        // Other nodes may dial a node once it has durably joined the cluster.
         for at in nodes.clone() {
             let has_joined = |control: Shard| control.members().count() > 1;
             if !self.world.nodes[at].is_known
@@ -299,6 +312,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         }
     }
 
+    /// Processes the results of a step: lost writes, restarted nodes, replies, new tables and deleted replicas.
     fn observe(&mut self, replies: Vec<(Token, ClientReply)>) -> Result<(), Violation> {
         let (world, state) = (&mut self.world, &mut self.checks);
         let at_risk = std::mem::take(&mut state.at_risk);
@@ -319,6 +333,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
             }
         }
         for (event, (at, shard)) in world.output().events.iter().zip(&world.effects.sources) {
+            // The replica has written the roster entry with which it leaves.
             if let Event::Enrolled { state: State::Left, .. } = event
                 && let Some(replica) = world.host(*at).and_then(|host| host.shard(*shard))
             {
@@ -340,6 +355,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
 
     fn on_reply(&mut self, token: Token, mut reply: ClientReply) -> Result<(), Violation> {
         let (records, first) = (&mut self.checks.clients.records, token.0 as usize);
+        // An injected bug, to test the checkers.
         if self.world.setup.has(Defect::AnswersNilForErrors)
             && !matches!(reply, ClientReply::Answer(..))
             && records.all[first].operation.action == Action::Read

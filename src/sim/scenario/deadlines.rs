@@ -1,8 +1,8 @@
 //! The scenario `deadlines`, in which keys expire.
 //!
-//! The values of such keys depend on clocks, so the oracle does not model them. The checkers require that no node
-//! reports corruption because a peer has purged different keys, that all nodes converge, and that every expired key is
-//! purged in the end.
+//! The values of such keys depend on clocks, so the checkers' reference model leaves them out. The checkers require
+//! that no node reports corruption because a peer has purged different keys, that all nodes converge, and that every
+//! expired key is purged in the end.
 
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ impl PlanBuilder {
     pub(super) fn expiry_load(&mut self, requests: usize, keys: usize) {
         for number in 0..requests {
             let (at, node) = (self.random_time(), self.any_node());
+            // The prefix `ending` tells the checkers that the key may have a TTL. `Note` is `HSET`.
             let key = format!("ending{}", self.rng.usize(..keys)).into_bytes();
             let set_field = ClientRequest::Note(key.clone(), format!("f{number}").into_bytes());
             let ttl = SCENARIO_TTL_MAX.mul_f64(self.rng.f64());

@@ -1,4 +1,7 @@
 //! Scenarios that try to resurrect deleted data: by absence, retirement, old copies of disks and resyncs.
+//!
+//! Each function draws one scenario of `SCENARIOS`, and has its name. `settings.interval` is the time between a node's
+//! anti-entropy rounds, and `detection` how long a cut link takes to time out.
 
 use super::{MS, PlanBuilder};
 use crate::protocol::config::Durability;
@@ -145,7 +148,8 @@ pub(super) fn returns(builder: &mut PlanBuilder) {
 }
 
 impl PlanBuilder {
-    /// Moves the requests into a few bursts, so that a light load has as many races as a heavy one.
+    /// Moves all acts so far, which must be requests, into a few bursts, so that a light load has as many races as a
+    /// heavy one.
     pub(super) fn make_load_bursty(&mut self) {
         let moments: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.random_time()).collect();
         for (at, _) in &mut self.plan.acts {
@@ -183,10 +187,12 @@ impl PlanBuilder {
         times.sort_unstable();
         let [copied, brought_back, others_restart, healed] = times[..] else { return };
         self.act(copied, Act::Copy(node));
-        // The writes after the copy belong either to a new incarnation or to the copy's own.
+        // With a restart here, the writes after the copy belong to a new incarnation. Without one they belong to the
+        // incarnation that the copy records.
         if self.rng.bool() {
             self.stop_then(copied, node, Act::Restart(node));
         }
+        // `BringBack` replaces the stopped node's disk by the copy.
         self.stop_then(brought_back, node, Act::BringBack(node));
         self.act(brought_back + 10 * MS, Act::Restart(node));
         let alone = self.rng.bool();

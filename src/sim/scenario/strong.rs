@@ -1,8 +1,11 @@
 //! Fault scenarios for clusters in strong mode, and for clusters that switch modes.
 //!
-//! Clients at all nodes send requests on a few keys, of the kinds that the linearizability checker supports; see
-//! [`strong_check`](crate::sim::strong_check). In scenarios that switch, each key is written once or through one node only, and a
-//! write that was acknowledged in either mode must survive.
+//! In the scenarios that stay in strong mode, clients at all nodes send requests on a few keys, of the kinds that the
+//! linearizability checker supports; see `sim::strong_check`. In scenarios that switch, each key is written once or
+//! through one node only, and a write that was acknowledged in either mode must survive.
+//!
+//! Some acts have short names: `Ask` sends a client's requests, `Rebuild` starts a resync, `BringBack` replaces a disk
+//! by an earlier `Copy`, and `Go` stops a node after its `Leave`.
 
 use std::time::Duration;
 
@@ -120,6 +123,7 @@ impl PlanBuilder {
         self.plan.nodes = self.nodes_wanted.unwrap_or(voters + learners);
         let voters = voters.min(self.plan.nodes);
         let settings = &mut self.plan.settings;
+        // `is_judged` requires the whole history to be linearizable. `set_up_in_either_mode` turns it off.
         settings.strong = Some(StrongSettings { starts, voters, is_judged: starts });
         settings.durability =
             if self.rng.bool() { Durability::Always } else { Durability::Interval };
@@ -185,6 +189,7 @@ impl PlanBuilder {
         }
     }
 
+    /// Adds requests for a random mode, at random times and nodes.
     pub(super) fn switches(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.random_time(), self.any_node());
@@ -280,8 +285,8 @@ fn log_long(builder: &mut PlanBuilder) {
     builder.restarts(restarts);
 }
 
-/// Bursts of writes at one node, during which the primary asks only a majority. Each burst has a crash, followed by
-/// reads at random nodes.
+/// Bursts of writes at one node. Slots then commit back to back, so the primary asks only a majority of the voters.
+/// Each burst has a crash, followed by reads at random nodes.
 fn log_busy(builder: &mut PlanBuilder) {
     const WRITES: u32 = 300;
     const PAUSE: Duration = Duration::from_micros(500);
@@ -363,6 +368,7 @@ fn log_grows(builder: &mut PlanBuilder) {
     at += 3_000 * MS;
     others.push(0);
     builder.rng.shuffle(&mut others);
+    // All nodes but a random one leave.
     for node in others.into_iter().skip(1) {
         builder.act(at, Act::Leave(node));
         at += MS * builder.rng.u32(2_000..5_000);
@@ -376,7 +382,7 @@ fn log_grows(builder: &mut PlanBuilder) {
     builder.restarts(restarts);
 }
 
-/// A minority of the voters comes back without its disk, or with an old one.
+/// One node after another loses its voter membership: it comes back without its disk, with an old one, or retired.
 fn log_voters(builder: &mut PlanBuilder) {
     builder.strong(true);
     builder.slow_disks();
@@ -384,7 +390,7 @@ fn log_voters(builder: &mut PlanBuilder) {
     builder.linearizable_load(requests);
     let voters = builder.plan.settings.strong.map_or(1, |strong| strong.voters);
     if voters < 3 {
-        // No other node could replace the data of a sole voter.
+        // No other node could replace the data of a sole voter, so add no fault.
         return;
     }
     // One loss at a time: each node is a voter again well before the next loss.
@@ -409,7 +415,8 @@ fn toggle(builder: &mut PlanBuilder) {
 /// Switches both ways under crashes, pauses, cuts and message loss.
 fn toggle_crash(builder: &mut PlanBuilder) {
     toggle(builder);
-    // Many requests have no effect, because the cluster is already in that mode or their node is down.
+    // Add more switches, because many requests have no effect: the cluster is already in that mode, or their node is
+    // down.
     let more = builder.rng.usize(10..30);
     builder.switches(more);
     // This scenario does not test the loss of unsynced eventual writes.
@@ -502,7 +509,7 @@ fn voters_brief(builder: &mut PlanBuilder) {
     let faults = if loss == VoterLoss::Records { 0 } else { builder.rng.usize(..4) };
     for _ in 0..faults {
         match builder.rng.usize(..5) {
-            // After a disk is lost, both remaining voters are needed.
+            // After a disk is lost, both remaining voters are needed, so none may leave.
             3 if loss != VoterLoss::Disk => builder.departure(),
             4 => {
                 // A non-voting node starts with an empty disk meanwhile.
@@ -514,6 +521,7 @@ fn voters_brief(builder: &mut PlanBuilder) {
                     builder.act(at, Act::Restart(node));
                 }
             }
+            // Kinds 0 to 2 leave out the resync.
             which => builder.common_fault(which % 3),
         }
     }
@@ -571,7 +579,7 @@ impl PlanBuilder {
         }
     }
 
-    /// Makes the run cheap: it lasts seconds instead of minutes, and messages are not decoded.
+    /// Makes the run cheap: its faults end within seconds, and messages are not encoded.
     pub(super) fn shorten(&mut self) {
         self.plan.settings.interval = MS * [200, 500][self.rng.usize(..2)];
         self.plan.faults_end = MS * self.rng.u32(1_000..6_000);
@@ -586,8 +594,8 @@ impl PlanBuilder {
         self.make_load_bursty();
     }
 
-    /// Adds one of the four faults that the short scenarios share: a restart, a partition, a one-way partition or a
-    /// resync.
+    /// Adds one of the four faults that the short scenarios share. `kind` is 0 for a restart, 1 for a partition, 2 for
+    /// a one-way partition, and 3 for a resync.
     pub(super) fn common_fault(&mut self, which: usize) {
         match which {
             0 => self.restarts(1),
@@ -597,7 +605,7 @@ impl PlanBuilder {
         }
     }
 
-    /// A member leaves.
+    /// Makes a random member leave the cluster.
     fn departure(&mut self) {
         let (at, node) = (self.random_time(), self.any_node());
         self.outage(at, Act::Leave(node), Act::Go(node), 10..2_000);

@@ -1,8 +1,11 @@
 //! One scenario for each hazard in a switch to strong mode.
 //!
 //! All begin in eventual mode, with clients that write, delete, read and take locks. A switch to strong mode follows,
-//! and possibly further switches. The steps of the first switch trigger the faults; see [`turns`](crate::sim::turns).
-//! In triggered acts, node 0 means the node that the trigger selects.
+//! and possibly further switches.
+//!
+//! The time of a switch's step is not known in advance, so most faults are added as *triggers* (`Turn`s; see
+//! [`turns`](crate::sim::turns)). A trigger fires on a message of its `Step`, and its acts' times count from then. In
+//! those acts, node 0 means the participant that the trigger selects (`Whom`).
 
 use std::time::Duration;
 
@@ -89,6 +92,7 @@ pub const SWITCHING: &[Scenario] = &[
 /// A value size at which the log is truncated long before the faults end.
 const TRIMMED_VALUE_BYTES: usize = 400_000;
 
+/// The messages that can fire a trigger: the requests to fence and to drain, and their replies.
 const STEPS: [Step; 4] = [Step::Fence, Step::Fenced, Step::Drain, Step::Drained];
 
 impl PlanBuilder {
@@ -168,6 +172,7 @@ impl PlanBuilder {
     }
 }
 
+/// Slow links that reorder messages, so that writes from before a fence arrive after it.
 fn straggler(builder: &mut PlanBuilder) {
     builder.switching();
     builder.link.latency = MS * builder.rng.u32(5..200);
@@ -176,6 +181,7 @@ fn straggler(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// Disks are slow, and a member crashes just after it is told to fence, before that is durable.
 fn unsynced(builder: &mut PlanBuilder) {
     builder.switching();
     (0..builder.plan.nodes).for_each(|node| builder.act(Duration::ZERO, Act::SlowDisk(node)));
@@ -188,6 +194,8 @@ fn unsynced(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// A member crashes during the switch, and restarts while it is cut off. Its clients then try to write, although its
+/// epoch may have ended.
 fn old_epoch(builder: &mut PlanBuilder) {
     builder.switching();
     let crash_at = builder.short_delay(100);
@@ -205,6 +213,7 @@ fn old_epoch(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// The primary, or the voter that drives the switch, crashes or freezes at a random step.
 fn primary(builder: &mut PlanBuilder) {
     builder.switching();
     for _ in 0..builder.rng.usize(1..4) {
@@ -221,6 +230,7 @@ fn primary(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// Links lose, duplicate and reorder messages, including the replies of fenced members.
 fn answers(builder: &mut PlanBuilder) {
     builder.switching();
     builder.link.loss = 0.3 * builder.rng.f64();
@@ -229,12 +239,13 @@ fn answers(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// A write with a huge Lamport counter arrives (`Act::Tell`). Writes of the next epoch to its key must still win.
 fn counter(builder: &mut PlanBuilder) {
     builder.switching();
     let (at, node, counter) =
         (builder.random_time(), builder.any_node(), 1 << builder.rng.u32(10..43));
     builder.act(at, Act::Tell { node, counter, value: b"late".to_vec() });
-    // A node that has drained writes nothing before the next epoch begins.
+    // A node that has drained writes nothing before the next epoch begins, so these writes belong to that epoch.
     let mut acts = Vec::new();
     for number in 0..builder.rng.usize(1..5) {
         let set = ClientRequest::Set(b"late".to_vec(), format!("later{number}").into_bytes());
@@ -244,6 +255,7 @@ fn counter(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// Writes spread slowly, without pushes. Clients try to take locks as soon as the voters have drained.
 fn locks(builder: &mut PlanBuilder) {
     builder.switching();
     builder.plan.settings.eager = false;
@@ -262,6 +274,7 @@ fn locks(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// Keys are deleted and their tombstones collected around the switch, while a member is away or down.
 fn deletes(builder: &mut PlanBuilder) {
     builder.switching();
     builder.plan.settings.retire_after = MS * [1_000, 100_000][builder.rng.usize(..2)];
@@ -285,18 +298,22 @@ fn deletes(builder: &mut PlanBuilder) {
     builder.end_after_last_act();
 }
 
+/// A heavier load with reads at all nodes, across several switches.
 fn reads(builder: &mut PlanBuilder) {
     builder.switching();
     let more = builder.rng.usize(50..200);
     builder.mixed_load(more);
     builder.switches(3);
     let which = builder.rng.usize(..6);
+    // Half of the runs get a restart or a partition.
     if which < 3 {
         builder.common_fault(which);
     }
     builder.end_after_last_act();
 }
 
+/// A member is cut off and left out of the switch. It returns with late writes, and crashes just afterwards, once or
+/// twice.
 fn orphans(builder: &mut PlanBuilder) {
     builder.switching();
     builder.link.duplicate = 0.5 * builder.rng.f64();
@@ -316,6 +333,7 @@ fn orphans(builder: &mut PlanBuilder) {
     builder.end_after_last_act();
 }
 
+/// A new member joins at a step of the switch, and another may leave at a step.
 fn members(builder: &mut PlanBuilder) {
     builder.switching_among(4);
     // The last node is not yet a member when the others form the cluster.
@@ -328,7 +346,8 @@ fn members(builder: &mut PlanBuilder) {
     builder.act(Duration::ZERO, Act::Crash(joiner));
     builder.act(Duration::ZERO, Act::Wipe(joiner));
     let step = builder.random_step();
-    // `Restart` starts the nodes that are down, and does not affect the others.
+    // The joiner's number relative to the trigger is not known, so restart every node. That affects only those that are
+    // down.
     let acts = (0..=joiner).map(|node| (MS * builder.rng.u32(..50), Act::Restart(node))).collect();
     builder.add_trigger(step, Whom::Member, acts);
     if builder.rng.bool() {
@@ -343,6 +362,7 @@ fn members(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// A member crashes during the switch. Large writes then make the others truncate the log before it returns.
 fn trimmed(builder: &mut PlanBuilder) {
     builder.switching();
     builder.plan.settings.delta_bytes_max = 1_000_000;
@@ -362,6 +382,7 @@ fn trimmed(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// Half of the nodes, rounded up, crash while the voters drain, and stay down for up to 20 s.
 fn majority(builder: &mut PlanBuilder) {
     builder.switching();
     let step = [Step::Drain, Step::Drained][builder.rng.usize(..2)];
@@ -377,6 +398,7 @@ fn majority(builder: &mut PlanBuilder) {
     builder.more_switches();
 }
 
+/// One node gets another value than the others under the same dot (`Act::Tell`), so their fingerprints differ.
 fn diverged_voters(builder: &mut PlanBuilder) {
     builder.switching();
     let corrupt_node = builder.any_node();

@@ -11,6 +11,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Enough keys to hit every shard.
 const WRITES: usize = 24;
 
+/// Returns what `node` would tell its operator about whether it serves, and what to do.
 fn diagnose(cluster: &Cluster, node: usize) -> Diagnosis {
     let (host, world) = (cluster.world.host(node).unwrap(), &cluster.world);
     let (home, stored) = (host.home().unwrap(), host.stored());
@@ -25,6 +26,7 @@ fn diagnose(cluster: &Cluster, node: usize) -> Diagnosis {
     diagnoser.conclude(None)
 }
 
+/// Whether `node` really serves: it answers writes to every shard.
 fn serves(cluster: &mut Cluster, node: usize) -> bool {
     let since = cluster.now();
     cluster.set_owed(node, OwedReply::AnswerOrRefusal);
@@ -56,6 +58,7 @@ fn starting_the_nodes_that_a_diagnosis_names_restores_service() {
         cluster.pass(SETTLE_TIME).unwrap();
         let diagnosis = diagnose(&cluster, at);
         assert_eq!(diagnosis.is_serving(), serves(&mut cluster, at), "seed {seed}: {diagnosis}");
+        // The advice is to start any `count` of the `named` nodes.
         let Some(Step::Start(count, mut named)) = diagnosis.step.clone() else {
             assert_eq!(diagnosis.service, Service::Degraded, "seed {seed}: {diagnosis}");
             continue;

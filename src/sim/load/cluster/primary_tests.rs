@@ -5,7 +5,8 @@ use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// On a quiet link every acknowledgement is 5 ms late, which hides all or part of a small drop in latency.
+/// On a quiet link every acknowledgement is 5 ms late, which hides all or part of a small drop in latency. The
+/// preferred primary must still notice that its extra delay has ended.
 #[test]
 fn the_preferred_primary_returns_after_a_small_delay_has_ended() {
     for delay in [2 * MS, 3 * MS] {

@@ -1,4 +1,5 @@
-//! Checks that acknowledged writes keep enough copies when a replica is deleted, and tracks those that a crash loses.
+//! Checks that acknowledged writes keep enough copies when a replica is deleted, and that only the operator removes
+//! nodes from the placement table. Also marks the writes whose last copy a crash has lost.
 
 use super::Violation;
 use crate::protocol::cluster::layout::Layout;
@@ -12,8 +13,11 @@ use crate::sim::partitioned::operator::Operator;
 use crate::sim::records::Record;
 use crate::sim::world::{World, number_of};
 
-/// Checks the deletion of a replica against the latest table. `required` is the replica's vector when it left the roster.
-/// Any later writes came from replicas that stay.
+/// Checks that `replica` may be deleted: it has no orphans, enough other replicas serve according to `table`, and each
+/// of them has a durable copy of its writes.
+///
+/// `required` is the replica's vector when it left the roster. Only those writes count, because any later ones came
+/// from replicas that stay.
 pub(in crate::sim::partitioned) fn check_deletion(
     world: &World,
     layout: Layout,
@@ -30,13 +34,14 @@ pub(in crate::sim::partitioned) fn check_deletion(
     }
     let serving = table.placement(id).into_iter().flat_map(|placement| placement.serving());
     let serving: Vec<_> = serving.filter(|node| *node != me).map(number_of).collect();
+    // After a retirement the cluster may have too few nodes for all copies.
     let wanted = if operator.has_retired { 1 } else { layout.replicas() };
     if serving.len() < wanted {
         return fail(format!("while only {} other replicas serve", serving.len()));
     }
     for at in serving.into_iter().filter(|at| !world.is_gone(*at)) {
         let copy = world.durable_copy(at, id);
-        // A resyncing replica has set its cells aside, so its vector does not include them.
+        // Skip a resyncing replica (`is_filling`). It has set its cells aside, so its vector does not include them.
         if copy.as_ref().is_some_and(Shard::is_filling) {
             continue;
         }
@@ -79,7 +84,7 @@ pub(in crate::sim::partitioned) fn mark_lost_writes(
     }
 }
 
-/// Checks that the nodes which a new table drops were dismissed by the operator.
+/// Checks that each node which a new table drops was retired or told to leave by the operator.
 pub(in crate::sim::partitioned) fn check_dropped_nodes(
     before: &Table,
     after: &Table,

@@ -10,14 +10,15 @@ fn must_survive(record: &Record, orphans: &Orphans) -> bool {
     record.is_acknowledged() && !record.is_lost_in_crash && !orphans.has(record)
 }
 
-/// Checks the reads from `records[last]` on, which were made with the cluster at rest.
+/// Checks the final reads, which begin at `records[first_final_read]`, against the earlier writes. These reads were
+/// made after the cluster had converged.
 pub(in crate::sim::partitioned) fn check(
     records: &[Record],
     first_final_read: usize,
     orphans: &Orphans,
 ) -> Result<(), Violation> {
     let keys = by_key(&records[..first_final_read]);
-    // Counters come last, because a register's failure is more useful: it names the lost write.
+    // Counters come last, because the failure of any other key is more useful: it names the lost write.
     let mut reads: Vec<_> = records[first_final_read..].iter().collect();
     reads.sort_by_key(|read| read.key().starts_with(COUNTER));
     for read in reads {
@@ -32,6 +33,8 @@ pub(in crate::sim::partitioned) fn check(
     Ok(())
 }
 
+/// Checks that a counter includes every increment that must survive, and at most those that may have run. Each
+/// increment adds 1.
 fn check_counter(
     read: &Record,
     shown: Option<&str>,
@@ -56,6 +59,7 @@ fn check_register(
 ) -> Result<(), Violation> {
     let stamp = |record: &Record| record.written.map(|(stamp, _)| stamp);
     let certain = || history.iter().filter(|it| must_survive(it, orphans));
+    // Nothing sets a `DELETE_ONLY` key again, so it must stay absent after a successful delete.
     let has_deleted = |it: &&&Record| it.operation.answer() == Some(&Answer::Changed(true));
     if read.key().starts_with(DELETE_ONLY)
         && shown.is_some()
@@ -63,6 +67,7 @@ fn check_register(
     {
         return Err(("resurrection", format!("{read}, after {delete}")));
     }
+    // The value must be that of the greatest certain write, of a greater one, or of one whose stamp does not settle it.
     let winner = certain().filter(|it| it.written.is_some()).max_by_key(|it| stamp(it));
     let may_win = |it: &Record| {
         it.is_unknown()
@@ -75,6 +80,7 @@ fn check_register(
         return Ok(());
     }
     Err(match winner {
+        // The winner is a delete.
         Some(it) if it.stored_value() == Some(None) => {
             ("resurrection", format!("{read}, after {it}"))
         }

@@ -7,9 +7,11 @@ use crate::sim::partitioned::script::Script;
 use crate::sim::periods;
 use crate::sim::records::{Record, Records, by_key};
 
-/// The limit on linearizability search steps for one key. A key that needs more counts as undecided.
+/// The limit on linearizability search steps for one key. A key that needs more is undecided, and passes.
 const SEARCH_BUDGET: Budget = Budget { steps: 50_000 };
 
+/// Checks all replies so far. A key's prefix says how it is used: `READ_ONLY` keys are set once before the faults, and
+/// each `OWN` key belongs to one client.
 pub(in crate::sim::partitioned) fn check(
     script: &Script,
     records: &Records,
@@ -30,6 +32,7 @@ pub(in crate::sim::partitioned) fn check(
         }
     }
     if !script.setup.is_always_strong {
+        // A run with mode switches must be linearizable within each period of strong mode.
         return periods::check(&records.all).map_err(|what| ("linearizable", what));
     }
     match records.history().check(SEARCH_BUDGET) {
@@ -38,6 +41,7 @@ pub(in crate::sim::partitioned) fn check(
     }
 }
 
+/// Checks that every successful read of a key that was set once returns that value.
 fn check_never_nil(records: &[&Record]) -> Result<(), Violation> {
     let stored = records.iter().find_map(|record| record.stored_value()).flatten();
     match records.iter().find(|record| record.read_value().is_some_and(|shown| shown != stored)) {
@@ -65,9 +69,10 @@ fn check_pipeline_order(records: &[&Record]) -> Result<(), Violation> {
     Ok(())
 }
 
+/// Checks that each read of a key with a single client returns that client's last write.
 fn reads_own_writes(records: &[&Record]) -> Result<(), Violation> {
     let mut last: Option<&Record> = None;
-    // A client whose node leaves gets no reply to its last pipeline.
+    // A client whose node leaves gets no reply to its last pipeline, so stop there.
     for record in records.iter().copied().take_while(|record| record.is_acknowledged()) {
         match (record.read_value(), last) {
             (None, _) => last = Some(record),

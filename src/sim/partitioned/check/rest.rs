@@ -40,7 +40,8 @@ pub(in crate::sim::partitioned) fn check(
             require(load == 0, || format!("n{name} is not drained"))?;
             continue;
         }
-        // Visitors together hold only a minority of each shard, so they do not count for the balance.
+        // Visitors are new nodes that may leave again soon. Together they hold only a minority of each shard, so if
+        // there are several, they do not count for the balance.
         let is_exempt = table.visitors().len() > 1 && table.visitors().contains(&id_of(at));
         if !is_exempt {
             loads.insert(load);
@@ -75,6 +76,7 @@ fn unready_reason(world: &World, at: usize) -> Option<String> {
         .or_else(|| readiness::voters_starting(&overview, &reports))
 }
 
+/// Fails with the reason why the replicas of shard `id` are incomplete, still have work to do, or differ.
 fn check_replicas(
     world: &World,
     layout: Layout,
@@ -99,7 +101,7 @@ fn check_replicas(
         ensure(shard.store().tombstones() == 0 || keeps_backlog(shard), "has tombstones")?;
         ensure(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
         if mode == Mode::Strong {
-            // A replica without a vote knows the primary only from its last handshake.
+            // A replica without a vote knows the primary only from its last handshake, so check only voters.
             let has_best_primary = !shard.has_vote() || is_best(world, placement, status.primary);
             ensure(has_best_primary, "follows another primary than the best one")?;
             ensure(status.voters.len() == (copies - 1) | 1, "has another number of voters")?;
@@ -109,7 +111,8 @@ fn check_replicas(
     require(summaries.windows(2).all(|it| it[0] == it[1]), || "its replicas differ".to_owned())
 }
 
-/// Whether the primary is the preferred one, or is near a majority while the preferred one is over twice as far.
+/// Whether `primary` is the preferred one, which is the first serving replica, or reaches a majority in less than half
+/// the preferred one's time.
 fn is_best(world: &World, placement: &Placement, primary: Option<NodeId>) -> bool {
     let cost = |node: NodeId| {
         let others = placement.serving().filter(|it| *it != node);

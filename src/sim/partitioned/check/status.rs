@@ -1,4 +1,7 @@
-//! Checks what `quorumor shards` would say against what the nodes hold.
+//! Compares what `quorumor shards` would report with the simulated nodes' real state. There are two checks:
+//! - `tolerance`: if the report says *at rest* (no move or mode switch is running or due, and no shard has a problem),
+//!   every shard really has all its copies and voters.
+//! - `explained`: if a shard's move or switch stalls, the report names a cause, which is a `Trouble`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +31,7 @@ pub(in crate::sim::partitioned) struct StatusChecker {
 }
 
 impl StatusChecker {
+    /// Runs both checks on the status that the node `observer` reports now.
     pub(in crate::sim::partitioned) fn check(
         &mut self,
         world: &World,
@@ -41,7 +45,7 @@ impl StatusChecker {
             }
         }
         let mut troubles = troubles(&overview, &reports);
-        // These notices only report work in progress, and do not explain a stall.
+        // These troubles only report work in progress, and do not explain a stall.
         troubles.retain(|it, _| {
             !matches!(
                 it,
@@ -71,7 +75,7 @@ impl StatusChecker {
     }
 }
 
-/// Returns node `at`'s overview of the cluster, and the reports of the nodes that it reaches.
+/// Returns the overview of the cluster that the node `observer` has, and the reports of the nodes that it reaches.
 pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(Overview, Reports)> {
     let (node, setup) = (world.host(at)?, &world.setup);
     let (stored, flag) = (node.stored(), setup.consistency_flag.unwrap_or_default());
@@ -81,6 +85,8 @@ pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(O
         let now = world.clock(number_of(*id));
         let replica = |(id, shard)| {
             let mut report = ReplicaReport::of(shard, now, wall_at(now));
+            // `owes_vote` says that the replica has yet to become a voter. This injected bug hides that, to test the
+            // checker.
             report.owes_vote &= !setup.has(Defect::HidesVoters);
             (id, report)
         };
@@ -88,11 +94,12 @@ pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(O
         Some((*id, NodeReport::new(node.shard(CONTROL)?, version, replicas.collect(), None)))
     };
     let mut reports = Reports(overview.up.iter().filter_map(report).collect());
+    // This injected bug drops the other nodes' reports, and with them the news of their missing links.
     reports.0.retain(|node, _| *node == id_of(at) || !setup.has(Defect::HidesLinks));
     Some((overview, reports))
 }
 
-/// Checks that a shard has its `wanted` copies, and enough voters to survive the loss of one in three.
+/// Checks that a shard has its `wanted` copies, not counting resyncing ones (`is_filling`), and enough voters.
 fn check_tolerance(
     world: &World,
     wanted: usize,

@@ -1,4 +1,4 @@
-//! The lines that `--trace` prints for a partitioned run.
+//! Formats the lines that `--trace` prints for a partitioned run. Node 0 is printed as `n1`.
 
 use std::fmt::Write;
 
@@ -23,6 +23,8 @@ pub(super) fn order(order: OperatorOrder) -> String {
 pub(super) fn events(world: &World) -> Vec<String> {
     let line = |(event, (at, shard)): (&Event, &(usize, ShardId))| {
         let what = match event {
+            // `Enrolled` is a new roster entry, `Renewed` a new origin, and `Rebuilding` and `Rebuilt` the start and
+            // end of a resync.
             Event::Enrolled { node, state, .. } => format!("lists {} as {state:?}", name(*node)),
             Event::Strong(event) => format!("{event:?}"),
             Event::Renewed { .. } | Event::Rebuilding { .. } | Event::Rebuilt { .. } => {
@@ -35,6 +37,7 @@ pub(super) fn events(world: &World) -> Vec<String> {
     world.output().events.iter().zip(&world.effects.sources).filter_map(line).collect()
 }
 
+/// Describes what has changed from the placement table `before` to `table`.
 pub(super) fn table(before: &Table, table: &Table) -> String {
     let mut text = format!("table {} ({})", table.version, table.mode);
     for (node, entry) in table.nodes.iter().filter(|_| table.nodes != before.nodes) {
