@@ -164,7 +164,7 @@ impl Scenario {
 
     /// Generates the plan for `seed`. Unless `nodes` is given, the seed also decides the number of nodes.
     pub fn plan(&self, seed: u64, nodes: Option<usize>) -> Plan {
-        let name = XxHash3_64::oneshot(self.name.as_bytes());
+        let name_hash = XxHash3_64::oneshot(self.name.as_bytes());
         let mut builder =
             PlanBuilder::new(self.name, seed, fastrand::Rng::with_seed(seed ^ name), nodes);
         (self.draw)(&mut builder);
@@ -225,7 +225,7 @@ impl PlanBuilder {
     }
 
     /// Draws the number of nodes from `range`, unless the caller has fixed it.
-    fn nodes(&mut self, range: std::ops::Range<usize>) {
+    fn draw_node_count(&mut self, range: std::ops::Range<usize>) {
         let drawn = self.rng.usize(range);
         self.plan.nodes = self.nodes_wanted.unwrap_or(drawn);
     }
@@ -256,9 +256,9 @@ impl PlanBuilder {
     fn load(&mut self, writes: usize, keys: usize, value_bytes: usize, batch: f64, delete: f64) {
         for number in 0..writes {
             let (at, node) = (self.random_time(), self.any_node());
-            let pipelined = if self.rng.f64() < PIPELINED_SHARE { self.rng.usize(2..6) } else { 1 };
+            let length = if self.rng.f64() < PIPELINED_SHARE { self.rng.usize(2..6) } else { 1 };
             let request = |part| self.request(number * 8 + part, keys, value_bytes, batch, delete);
-            let mut requests: Vec<_> = (0..pipelined).map(request).collect();
+            let mut requests: Vec<_> = (0..length).map(request).collect();
             if self.plan.nodes > 1 && self.rng.f64() < CONFIRMED_SHARE {
                 let other = (node + self.rng.usize(1..self.plan.nodes)) % self.plan.nodes;
                 requests.push(ClientRequest::Ask(other));
@@ -278,13 +278,13 @@ impl PlanBuilder {
         let key_count = if self.rng.f64() < batch { self.rng.usize(2..8) } else { 1 };
         let names: Vec<Vec<u8>> =
             (0..key_count).map(|_| format!("k{}", self.rng.usize(..keys)).into_bytes()).collect();
-        if self.rng.f64() < delete {
+        if self.rng.f64() < delete_share {
             return ClientRequest::Delete(names);
         }
-        let padding = self.rng.usize(..=value_bytes);
-        let value = |part: usize| format!("v{number}.{part}{}", "x".repeat(padding)).into_bytes();
+        let padding = self.rng.usize(..=padding_max);
+        let value = |index: usize| format!("v{number}.{index}{}", "x".repeat(padding)).into_bytes();
         let mut pairs: Vec<_> =
-            names.into_iter().enumerate().map(|(part, key)| (key, value(part))).collect();
+            names.into_iter().enumerate().map(|(index, key)| (key, value(index))).collect();
         match pairs.len() {
             1 => {
                 let (key, value) = pairs.remove(0);
@@ -295,31 +295,31 @@ impl PlanBuilder {
     }
 
     /// Adds the load that most scenarios have.
-    fn usual_load(&mut self) {
+    fn add_usual_load(&mut self) {
         let (writes, keys) = (self.rng.usize(20..200), self.rng.usize(1..40));
         self.load(writes, keys, 20, 0.1, 0.15);
     }
 
     /// Schedules `begin` at `at`, and `end` after a delay that is drawn from `millis`.
-    fn outage(&mut self, at: Duration, begin: Act, end: Act, millis: std::ops::Range<u32>) {
+    fn add_outage(&mut self, at: Duration, begin: Act, end: Act, millis: std::ops::Range<u32>) {
         let until = at + MS * self.rng.u32(millis);
         self.plan.acts.extend([(at, begin), (until, end)]);
     }
 
     /// Adds crashes, each followed by a restart.
-    fn crashes(&mut self, times: usize) {
+    fn add_crashes(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.random_time(), self.any_node());
-            self.outage(at, Act::Crash(node), Act::Restart(node), 1..2_000);
+            self.add_outage(at, Act::Crash(node), Act::Restart(node), 1..2_000);
         }
     }
 
     /// Adds graceful shutdowns or crashes, each followed by a restart from disk.
-    fn restarts(&mut self, times: usize) {
+    fn add_restarts(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.random_time(), self.any_node());
             let stop = if self.rng.bool() { Act::End(node) } else { Act::Crash(node) };
-            self.outage(at, stop, Act::Restart(node), 1..2_000);
+            self.add_outage(at, stop, Act::Restart(node), 1..2_000);
         }
     }
 
@@ -334,19 +334,19 @@ impl PlanBuilder {
         for _ in 0..times {
             let (at, from) = (self.random_time(), self.some_nodes());
             let to = (0..self.plan.nodes).filter(|node| !from.contains(node)).collect();
-            self.outage(at, Act::Cut { from, to, one_way }, Act::Heal, 10..4_000);
+            self.add_outage(at, Act::Cut { from, to, one_way }, Act::Heal, 10..4_000);
         }
     }
 
-    fn pauses(&mut self, times: usize) {
+    fn add_pauses(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.random_time(), self.any_node());
-            self.outage(at, Act::Pause(node), Act::Resume(node), 10..3_000);
+            self.add_outage(at, Act::Pause(node), Act::Resume(node), 10..3_000);
         }
     }
 
     /// Adds cuts of single links. Half of them are followed within a second by a `Heal`, which ends all cuts.
-    fn flaps(&mut self, times: usize) {
+    fn add_flaps(&mut self, times: usize) {
         for _ in 0..times {
             let (at, from, to) = (self.random_time(), self.any_node(), self.any_node());
             let one_way = self.rng.bool();
@@ -361,7 +361,7 @@ impl PlanBuilder {
 
 /// The baseline: healthy links and a moderate load.
 fn calm(builder: &mut PlanBuilder) {
-    builder.usual_load();
+    builder.add_usual_load();
 }
 
 /// Nodes with disks shut down or crash, sometimes right after a write or all at once. A write that was durable when it
@@ -370,9 +370,9 @@ fn disks(builder: &mut PlanBuilder) {
     builder.plan.settings.durability =
         if builder.rng.bool() { Durability::Always } else { Durability::Interval };
     builder.link.loss = 0.1 * builder.rng.f64();
-    builder.usual_load();
+    builder.add_usual_load();
     let times = builder.rng.usize(1..8);
-    builder.restarts(times);
+    builder.add_restarts(times);
     if builder.rng.bool() {
         let at = builder.random_time();
         (0..builder.plan.nodes).for_each(|node| builder.act(at, Act::Crash(node)));
@@ -382,65 +382,65 @@ fn disks(builder: &mut PlanBuilder) {
 /// Up to half of all messages never arrive, of every kind: pushes, digests, chunks, credit.
 fn lossy(builder: &mut PlanBuilder) {
     builder.link.loss = 0.5 * builder.rng.f64();
-    builder.usual_load();
+    builder.add_usual_load();
 }
 
 /// Up to half of all messages arrive twice: applying must be idempotent, exchanges must not mix.
 fn duplicates(builder: &mut PlanBuilder) {
     builder.link.duplicate = 0.5 * builder.rng.f64();
     builder.link.loss = [0.0, 0.1][builder.rng.usize(..2)];
-    builder.usual_load();
+    builder.add_usual_load();
 }
 
 /// Messages overtake each other: chunks before the ones they follow, old digests after new ones.
 fn reorder(builder: &mut PlanBuilder) {
     builder.link.latency += 20 * MS;
     builder.link.reorder = 0.5 * builder.rng.f64();
-    builder.usual_load();
+    builder.add_usual_load();
 }
 
 /// The cluster splits into two sides that both keep writing, and heals, possibly several times.
 fn split(builder: &mut PlanBuilder) {
-    builder.nodes(2..9);
+    builder.draw_node_count(2..9);
     let times = builder.rng.usize(1..4);
     builder.splits(times, false);
-    builder.usual_load();
+    builder.add_usual_load();
 }
 
 /// Links fail in one direction only, which naive failure detection gets wrong.
 fn one_way(builder: &mut PlanBuilder) {
     let times = builder.rng.usize(1..4);
     builder.splits(times, true);
-    builder.usual_load();
+    builder.add_usual_load();
 }
 
 /// Links flap, mostly for less than the detection time.
 fn flapping(builder: &mut PlanBuilder) {
     let times = builder.rng.usize(10..60);
-    builder.flaps(times);
-    builder.usual_load();
+    builder.add_flaps(times);
+    builder.add_usual_load();
 }
 
 /// Nodes freeze, as under a debugger or in a long garbage collection, and then process all queued inputs at once.
 fn pause(builder: &mut PlanBuilder) {
     let times = builder.rng.usize(1..5);
-    builder.pauses(times);
-    builder.usual_load();
+    builder.add_pauses(times);
+    builder.add_usual_load();
 }
 
 /// One or two nodes crash, lose their data, and restart under a new origin.
 fn crash(builder: &mut PlanBuilder) {
     let times = builder.rng.usize(1..3);
-    builder.crashes(times);
-    builder.usual_load();
+    builder.add_crashes(times);
+    builder.add_usual_load();
 }
 
 /// Nodes die and come back all the time, sometimes all of them at once.
 fn churn(builder: &mut PlanBuilder) {
     let times = builder.rng.usize(5..20);
-    builder.crashes(times);
+    builder.add_crashes(times);
     builder.link.loss = [0.0, 0.2][builder.rng.usize(..2)];
-    builder.usual_load();
+    builder.add_usual_load();
 }
 
 /// All nodes write the same few keys over slow links, so nearly every write is concurrent with another.
@@ -457,24 +457,24 @@ fn batches(builder: &mut PlanBuilder) {
     let (writes, keys) = (builder.rng.usize(30..200), builder.rng.usize(3..15));
     builder.load(writes, keys, 20, 0.7, 0.2);
     let times = builder.rng.usize(..3);
-    builder.crashes(times);
+    builder.add_crashes(times);
 }
 
 /// More nodes than the fan-out, so that other nodes relay a writer's pushes. Some nodes die.
 fn large(builder: &mut PlanBuilder) {
-    builder.nodes(17..40);
+    builder.draw_node_count(17..40);
     builder.plan.settings.eager = true;
     builder.plan.settings.interval = MS * 500;
     builder.link.loss = [0.0, 0.1][builder.rng.usize(..2)];
     let (writes, times) = (builder.rng.usize(10..60), builder.rng.usize(..3));
     builder.load(writes, 20, 20, 0.1, 0.1);
-    builder.crashes(times);
+    builder.add_crashes(times);
 }
 
 /// Without pushes and with tiny chunks, exchanges take so long that cells are overwritten and nodes crash during them.
 /// This exposes bugs in which a vector contains dots whose cells never arrived.
 fn bulk(builder: &mut PlanBuilder) {
-    builder.nodes(2..6);
+    builder.draw_node_count(2..6);
     builder.plan.settings.eager = false;
     builder.plan.settings.delta_bytes_max = [1, 60, 200][builder.rng.usize(..3)];
     builder.link.latency += 5 * MS;
@@ -484,7 +484,7 @@ fn bulk(builder: &mut PlanBuilder) {
     let batch = [0.0, 0.3][builder.rng.usize(..2)];
     builder.load(writes, keys, 20, batch, 0.1);
     let times = builder.rng.usize(1..5);
-    builder.crashes(times);
+    builder.add_crashes(times);
 }
 
 /// The faults of `mixed` with QUIC-like delivery: retransmission, ordered streams and closing connections.
@@ -502,10 +502,10 @@ fn netconfig(builder: &mut PlanBuilder) {
     let name = names[builder.rng.usize(..names.len())];
     builder.profile = Some(Profile::builtin(name).expect("listed as built in"));
     builder.plan.delivery = Delivery::Reliable;
-    builder.usual_load();
+    builder.add_usual_load();
     let (crashes, pauses) = (builder.rng.usize(..3), builder.rng.usize(..3));
-    builder.crashes(crashes);
-    builder.pauses(pauses);
+    builder.add_crashes(crashes);
+    builder.add_pauses(pauses);
 }
 
 /// A random mix of all the faults above.
@@ -518,11 +518,11 @@ fn mixed(builder: &mut PlanBuilder) {
     let (writes, keys) = (rng.usize(20..250), rng.usize(1..60));
     let (batch, delete) = (0.4 * rng.f64(), 0.3 * rng.f64());
     builder.load(writes, keys, 30, batch, delete);
-    builder.crashes(times[0]);
+    builder.add_crashes(times[0]);
     builder.splits(times[1], false);
     builder.splits(times[2], true);
-    builder.pauses(times[3]);
-    builder.flaps(10 * times[4]);
+    builder.add_pauses(times[3]);
+    builder.add_flaps(10 * times[4]);
 }
 
 impl std::fmt::Debug for Scenario {

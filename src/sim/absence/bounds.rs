@@ -9,12 +9,12 @@
 //! - No write is applied twice.
 //! - An item is present if no command could have removed it.
 
-use super::command::{Action, Contents, NOT_INTEGER, Type, WRONG_TYPE, pair};
+use super::command::{Action, Contents, NOT_INTEGER, Type, WRONG_TYPE, format_item};
 use super::history::{History, Write};
 use crate::protocol::time::WallTime;
 
 /// One command of a write. A transaction has several.
-struct Step<'a> {
+struct WriteCommand<'a> {
     /// The position of the write in the history, and of the command in the write.
     position: (usize, usize),
     write: &'a Write,
@@ -42,40 +42,55 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
 /// Returns the commands whose additions certainly survived, and those whose additions possibly did.
 fn survivors<'a>(
     history: &History,
-    steps: &'a [Step<'a>],
+    commands: &'a [WriteCommand<'a>],
     wall: WallTime,
-) -> (Vec<&'a Step<'a>>, Vec<&'a Step<'a>>) {
-    let is_orphan = |step: &Step<'_>| history.orphans.contains(&step.write.stamp);
+) -> (Vec<&'a WriteCommand<'a>>, Vec<&'a WriteCommand<'a>>) {
+    let is_orphan = |command: &WriteCommand<'_>| history.orphans.contains(&command.write.stamp);
     // An offline write that an orphan has replaced has no cell of its own, and is set aside with the orphan.
-    let is_set_aside = |step: &Step<'_>| {
-        is_orphan(step)
-            || step.write.is_past_backlog
-                && steps.iter().any(|it| is_orphan(it) && it.follows(step) && it.removes(step))
+    let is_set_aside = |command: &WriteCommand<'_>| {
+        is_orphan(command)
+            || command.write.is_past_backlog
+                && commands.iter().any(|other| {
+                    is_orphan(other) && other.follows(command) && other.removes(command)
+                })
     };
-    let is_removed = |step: &Step<'_>| {
-        let took_effect = |it: &Step<'_>| it.reply.is_some() && !is_set_aside(it);
-        steps.iter().any(|it| took_effect(it) && it.follows(step) && it.removes(step))
+    let is_removed = |command: &WriteCommand<'_>| {
+        let took_effect = |other: &WriteCommand<'_>| other.reply.is_some() && !is_set_aside(other);
+        commands
+            .iter()
+            .any(|other| took_effect(other) && other.follows(command) && other.removes(command))
     };
     // An acknowledged addition is certain if the key has no orphan, and nothing can have expired, hidden or removed it.
-    let is_certain = |step: &Step<'_>| {
-        let may_remove = |other: &Step<'_>| match other.action {
+    let is_certain = |command: &WriteCommand<'_>| {
+        let may_remove = |other: &WriteCommand<'_>| match other.action {
             Action::Expire(at) => *at <= wall,
-            _ if other.added_type().is_some_and(|key_type| Some(key_type) != step.added_type()) => {
+            _ if other
+                .added_type()
+                .is_some_and(|key_type| Some(key_type) != command.added_type()) =>
+            {
                 true
             }
-            _ => other.position != step.position && !step.follows(other) && other.removes(step),
+            _ => {
+                other.position != command.position
+                    && !command.follows(other)
+                    && other.removes(command)
+            }
         };
-        step.reply.is_some() && history.orphans.is_empty() && !steps.iter().any(may_remove)
+        command.reply.is_some() && history.orphans.is_empty() && !commands.iter().any(may_remove)
     };
     let possible: Vec<_> =
-        steps.iter().filter(|it| it.added_type().is_some() && !is_removed(it)).collect();
+        commands.iter().filter(|it| it.added_type().is_some() && !is_removed(it)).collect();
     let certain: Vec<_> = possible.iter().copied().filter(|it| is_certain(it)).collect();
     (certain, possible)
 }
 
 /// Whether `shown` has the additions of all `certain` commands of its type, and nothing beyond those of the `possible`
 /// ones.
-fn is_within_bounds(shown: &Contents, certain: &[&Step<'_>], possible: &[&Step<'_>]) -> bool {
+fn is_within_bounds(
+    shown: &Contents,
+    certain: &[&WriteCommand<'_>],
+    possible: &[&WriteCommand<'_>],
+) -> bool {
     let items: Vec<_> = shown.value.split(' ').collect();
     match (shown.key_type, shown.value.parse::<i64>()) {
         (None, _) => certain.is_empty(),
@@ -85,7 +100,10 @@ fn is_within_bounds(shown: &Contents, certain: &[&Step<'_>], possible: &[&Step<'
             let may_lack_base = !certain.iter().any(|it| matches!(it.action, Action::Set(_)));
             let mut bases =
                 strings.map(|it| it.item().parse().unwrap_or(0)).chain(may_lack_base.then_some(0));
-            bases.any(|base: i64| (sum(certain)..=sum(possible)).contains(&(number - base)))
+            bases.any(|base: i64| {
+                (sum_of_increments(certain)..=sum_of_increments(possible))
+                    .contains(&(number - base))
+            })
         }
         (key_type, _) => {
             let is_written = |item: &str| {
@@ -94,7 +112,7 @@ fn is_within_bounds(shown: &Contents, certain: &[&Step<'_>], possible: &[&Step<'
             let shows_only_possible = items
                 .iter()
                 .enumerate()
-                .all(|(at, item)| is_written(item) && !items[..at].contains(item));
+                .all(|(index, item)| is_written(item) && !items[..index].contains(item));
             let shows_all_certain = certain
                 .iter()
                 .all(|it| it.added_type() != key_type || items.contains(&&*it.item()));
@@ -104,29 +122,29 @@ fn is_within_bounds(shown: &Contents, certain: &[&Step<'_>], possible: &[&Step<'
 }
 
 /// Returns the history's commands, except those that failed or found nothing to remove.
-fn steps(history: &History) -> Vec<Step<'_>> {
-    let mut steps = Vec::new();
+fn commands(history: &History) -> Vec<WriteCommand<'_>> {
+    let mut commands = Vec::new();
     for (number, write) in history.writes.iter().enumerate() {
         for (index, action) in write.call.actions.iter().enumerate() {
             let reply = write.replies.as_ref().map(|all| &*all[index]);
-            steps.push(Step { position: (number, index), write, action, reply });
+            commands.push(WriteCommand { position: (number, index), write, action, reply });
         }
     }
-    steps.retain(|it| {
+    commands.retain(|command| {
         !matches!(
-            (it.action, it.reply),
+            (command.action, command.reply),
             (_, Some(WRONG_TYPE | NOT_INTEGER)) | (Action::Delete | Action::Remove(..), Some("0"))
         )
     });
-    steps
+    commands
 }
 
 /// Histories use only positive increments, so the sum over more commands is never smaller.
-fn sum(steps: &[&Step<'_>]) -> i64 {
-    steps.iter().map(|it| if let Action::Increment(by) = it.action { *by } else { 0 }).sum()
+fn sum_of_increments(commands: &[&WriteCommand<'_>]) -> i64 {
+    commands.iter().map(|it| if let Action::Increment(by) = it.action { *by } else { 0 }).sum()
 }
 
-impl Step<'_> {
+impl WriteCommand<'_> {
     /// Returns the type of the value that the command adds to, or `None` if it adds nothing.
     fn added_type(&self) -> Option<Type> {
         match self.action {
@@ -142,7 +160,7 @@ impl Step<'_> {
     fn item(&self) -> String {
         match self.action {
             Action::Set(value) | Action::Push(_, value) => value.clone(),
-            Action::Put(_, name, value) => pair(name, value),
+            Action::Put(_, name, value) => format_item(name, value),
             _ => String::new(),
         }
     }

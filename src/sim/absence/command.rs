@@ -91,7 +91,9 @@ impl Action {
             ("RPUSH", &[element]) => Self::Push(Side::Right, element.into()),
             ("LPOP", []) => Self::Pop(Side::Left),
             ("RPOP", []) => Self::Pop(Side::Right),
-            ("PEXPIREAT", [at]) => Self::Expire(WallTime(at.parse().expect("a time is a number"))),
+            ("PEXPIREAT", [deadline]) => {
+                Self::Expire(WallTime(deadline.parse().expect("a time is a number")))
+            }
             ("PERSIST", []) => Self::Persist,
             ("TYPE", []) => Self::ReadType,
             ("PEXPIRETIME", []) => Self::ReadExpiry,
@@ -136,12 +138,12 @@ impl Contents {
 }
 
 /// Formats a field or member with its value or score as `name=value`, or as `name` alone if the value is empty.
-pub(super) fn pair(name: &str, value: &str) -> String {
+pub(super) fn format_item(name: &str, value: &str) -> String {
     if value.is_empty() { name.to_owned() } else { format!("{name}={value}") }
 }
 
 /// Formats a reply in the form that the model predicts.
-pub(super) fn text(answer: &Answer) -> String {
+pub(super) fn reply_text(answer: &Answer) -> String {
     match answer {
         Answer::Ok => "OK".to_owned(),
         Answer::Nil => "nil".to_owned(),
@@ -149,11 +151,14 @@ pub(super) fn text(answer: &Answer) -> String {
         Answer::Double(number) => number.to_string(),
         Answer::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Answer::Status(status) => status.clone(),
-        Answer::Array(all) | Answer::Set(all) => Vec::from_iter(all.iter().map(text)).join(" "),
-        Answer::Map(all) | Answer::Pairs(all) => {
-            Vec::from_iter(all.chunks_exact(2).map(|it| pair(&text(&it[0]), &text(&it[1]))))
-                .join(" ")
+        Answer::Array(all) | Answer::Set(all) => {
+            Vec::from_iter(all.iter().map(reply_text)).join(" ")
         }
+        Answer::Map(all) | Answer::Pairs(all) => Vec::from_iter(
+            all.chunks_exact(2)
+                .map(|entry| format_item(&reply_text(&entry[0]), &reply_text(&entry[1]))),
+        )
+        .join(" "),
         Answer::Refused(Refused::WrongKind) => WRONG_TYPE.to_owned(),
         Answer::Refused(Refused::NotInteger) => NOT_INTEGER.to_owned(),
         other => format!("{other:?}"),

@@ -29,14 +29,14 @@ struct TrackedCell {
     dot: Dot,
     content: Content,
     /// The cells that this one overwrote at its node, and transitively those that they overwrote.
-    seen: BTreeSet<TrackedCellId>,
+    overwritten: BTreeSet<TrackedCellId>,
     /// All cells of the same key that causally precede this one.
     past: BTreeSet<TrackedCellId>,
 }
 
 /// What has happened to the cells of one key at all nodes.
 #[derive(Default)]
-struct History {
+struct KeyHistory {
     cells: BTreeMap<TrackedCellId, TrackedCell>,
     /// By node: its cells after the last step, and all that it has held since its start.
     held: BTreeMap<usize, (BTreeSet<TrackedCellId>, BTreeSet<TrackedCellId>)>,
@@ -52,46 +52,48 @@ struct History {
 #[derive(Default)]
 pub(super) struct ConflictObserver {
     /// The keys to check. A test adds each key before it writes the key.
-    keys: BTreeMap<String, History>,
+    keys: BTreeMap<String, KeyHistory>,
     layout: Option<Layout>,
     /// The conflict records of all nodes.
     pub(super) records: Vec<Record>,
 }
 
 /// Whether a write of the first cell overwrites the second.
-fn covers((_, field): &TrackedCellId, (_, other): &TrackedCellId) -> bool {
+fn overwrites((_, field): &TrackedCellId, (_, other): &TrackedCellId) -> bool {
     field.is_whole_key() || field == other
 }
 
-impl History {
+impl KeyHistory {
     /// Returns the node's current cells of `key`, and starts to track the new ones. A cell appears first at the node
     /// that writes it, so that node's state tells what the writer had seen.
     fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<TrackedCellId> {
         let (_, ever_held) = self.held.entry(node).or_default();
         let mut current = BTreeSet::new();
         for (stamp, dot, cell) in shard.store().cells_of(key.as_bytes()) {
-            let name = (stamp, cell.field);
-            if !self.cells.contains_key(&name) {
-                let (mut seen, mut past) = (BTreeSet::new(), BTreeSet::new());
-                for (other, written) in &self.cells {
-                    if ever_held.contains(other) && covers(&name, other) {
-                        seen.extend(
-                            written
-                                .seen
+            let id = (stamp, cell.field);
+            if !self.cells.contains_key(&id) {
+                let (mut overwritten, mut past) = (BTreeSet::new(), BTreeSet::new());
+                for (other_id, other) in &self.cells {
+                    if ever_held.contains(other_id) && overwrites(&id, other_id) {
+                        overwritten.extend(
+                            other
+                                .overwritten
                                 .iter()
-                                .chain([other])
-                                .filter(|it| covers(&name, it))
+                                .chain([other_id])
+                                .filter(|it| overwrites(&id, it))
                                 .cloned(),
                         );
                     }
-                    if shard.state().context().contains(written.dot) {
-                        past.extend(written.past.iter().chain([other]).cloned());
+                    if shard.state().context().contains(other.dot) {
+                        past.extend(other.past.iter().chain([other_id]).cloned());
                     }
                 }
-                self.cells
-                    .insert(name.clone(), TrackedCell { dot, content: cell.content, seen, past });
+                self.cells.insert(
+                    id.clone(),
+                    TrackedCell { dot, content: cell.content, overwritten, past },
+                );
             }
-            current.insert(name);
+            current.insert(id);
         }
         ever_held.extend(current.iter().cloned());
         let is_collected =
@@ -106,9 +108,9 @@ impl ConflictObserver {
     pub(super) fn observe(&mut self, world: &World, node: usize) {
         let records =
             Vec::from_iter(world.effects.conflict_records.iter().flat_map(|it| &it.records));
-        self.records.extend(records.iter().map(|(it, _)| it.clone()));
+        self.records.extend(records.iter().map(|(record, _)| record.clone()));
         for (key, history) in &mut self.keys {
-            let id = self.layout.unwrap_or(Layout::ONE).shard_of(key.as_bytes());
+            let shard_id = self.layout.unwrap_or(Layout::ONE).shard_of(key.as_bytes());
             let Some((.., shard)) = world.replicas().find(|it| (it.0, it.1) == (node, id)) else {
                 history.held.remove(&node);
                 continue;
@@ -119,10 +121,11 @@ impl ConflictObserver {
             if history.has_collected {
                 continue;
             }
-            for (record, _) in records.iter().filter(|(it, _)| *it.key == *key.as_bytes()) {
+            for (record, _) in records.iter().filter(|(record, _)| *record.key == *key.as_bytes()) {
                 let [winner, loser] =
                     [&record.winner, &record.loser].map(|it| (it.stamp, it.field.clone()));
-                let is_seen = history.cells.get(&winner).is_some_and(|it| it.seen.contains(&loser));
+                let is_seen =
+                    history.cells.get(&winner).is_some_and(|it| it.overwritten.contains(&loser));
                 assert!(!is_seen, "node {node}: the winner had seen the loser in {record:?}");
                 if history.cells.get(&loser).is_some_and(|it| it.content == record.loser.content) {
                     history.recorded.insert(loser);
@@ -133,10 +136,10 @@ impl ConflictObserver {
             for gone in
                 before.difference(&current).filter(|it| history.cells[it].content.value().is_some())
             {
-                let is_successor = |(name, it): (&TrackedCellId, &TrackedCell)| {
-                    covers(name, gone)
-                        && it.past.contains(gone)
-                        && shard.state().context().contains(it.dot)
+                let is_successor = |(id, cell): (&TrackedCellId, &TrackedCell)| {
+                    overwrites(id, gone)
+                        && cell.past.contains(gone)
+                        && shard.state().context().contains(cell.dot)
                 };
                 if !history.cells.iter().any(is_successor) {
                     history
@@ -190,9 +193,9 @@ fn run(seed: u64) -> (usize, usize) {
     assert_eq!(lan.result().fault.map(|it| it.what), None);
     let mut counts = (0, 0);
     for (key, history) in lan.conflict_observer.keys.iter().filter(|(_, it)| !it.has_collected) {
-        let is_overwritten = |name| history.cells.values().any(|it| it.seen.contains(name));
-        for (name, is_late) in
-            history.replaced.iter().filter(|(name, is_late)| !(**is_late && is_overwritten(*name)))
+        let is_overwritten = |id| history.cells.values().any(|it| it.overwritten.contains(id));
+        for (id, is_late) in
+            history.replaced.iter().filter(|(id, is_late)| !(**is_late && is_overwritten(*id)))
         {
             assert!(history.recorded.contains(name), "no record of {name:?} of {key}");
             counts = (counts.0 + 1, counts.1 + usize::from(*is_late));
@@ -212,7 +215,7 @@ fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
         let ((all, late), sum) = (run(seed), &mut required[seed as usize % 2]);
         *sum = (sum.0 + all, sum.1 + late);
     }
-    assert!(required.iter().all(|(all, late)| *all > 100 && *late > 5), "{required:?}");
+    assert!(required.iter().all(|(lost, late)| *lost > 100 && *late > 5), "{required:?}");
 }
 
 #[test]

@@ -22,12 +22,14 @@ const EXPECTED: [(&str, &str); 4] =
     [("q", "o p"), ("s", "user=two until 900000"), ("n", "1 until 900000"), ("own", "nil")];
 
 /// Returns a cluster in strong mode whose two absent laptops hold the same expired keys.
-fn expired_offline(conditions: Conditions) -> Lan {
+fn lan_with_keys_expired_offline(conditions: Conditions) -> Lan {
     let mut lan = Lan::new(conditions);
     lan.leave(&[LAPTOP, OTHER_LAPTOP]);
     lan.run_all(LAPTOP, &OFFLINE_WRITES);
-    let at = lan.wall().0 + 10_000;
-    EXPECTED.iter().for_each(|(key, _)| lan.run_all(LAPTOP, &[&format!("PEXPIREAT {key} {at}")]));
+    let deadline = lan.wall().0 + 10_000;
+    EXPECTED
+        .iter()
+        .for_each(|(key, _)| lan.run_all(LAPTOP, &[&format!("PEXPIREAT {key} {deadline}")]));
     lan.switch_to(Mode::Strong);
     lan.advance(DAYS);
     lan.run_all(0, &STRONG_WRITES);
@@ -36,7 +38,7 @@ fn expired_offline(conditions: Conditions) -> Lan {
 
 #[test]
 fn a_key_expired_offline_does_not_affect_strong_writes() {
-    let mut lan = expired_offline(Conditions::default());
+    let mut lan = lan_with_keys_expired_offline(Conditions::default());
     lan.rejoin_and_check();
     lan.assert_values(&EXPECTED);
 }
@@ -47,7 +49,7 @@ fn a_key_expired_offline_has_no_effect_after_folds_restarts_and_a_switch_back() 
     for (conditions, mode) in
         all_conditions().zip([Mode::Eventual, Mode::Strong, Mode::Eventual].into_iter().cycle())
     {
-        let mut lan = expired_offline(conditions);
+        let mut lan = lan_with_keys_expired_offline(conditions);
         lan.switch_to(mode);
         lan.advance_until_fold();
         lan.move_to(&[LAPTOP], OFFICE);

@@ -70,7 +70,7 @@ pub(super) struct Write {
     pub(super) replaces_expired: bool,
     /// The effect that deletes the old key, if this write found it expired.
     expiry_delete: Option<Effect>,
-    predicted: Vec<String>,
+    predicted_replies: Vec<String>,
     /// What the write changes in the model.
     effects: Vec<Effect>,
 }
@@ -83,8 +83,8 @@ impl History {
 
     /// Returns the writes of which a replica `holds` at least one dot. One is enough, because a write's other cells may
     /// have been superseded in transit.
-    pub(super) fn seen(&self, holds: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
-        self.select(|write| write.dots.iter().any(|dot| holds(*dot)))
+    pub(super) fn writes_held(&self, holds: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
+        self.writes_where(|write| write.dots.iter().any(|dot| holds(*dot)))
     }
 
     /// Adds a write that a replica has just made. Fails if its stamp is too low, or if the model says that the call
@@ -97,8 +97,8 @@ impl History {
         dots: Vec<Dot>,
     ) -> Result<(), String> {
         view.seen = self.required_writes(&call, &view);
-        let request = self.request(&view.seen, stamp, call.wall);
-        let (predicted, effects) = request.run(&call.actions);
+        let model_request = self.model_request(&view.seen, stamp, call.wall);
+        let (predicted_replies, effects) = request.run(&call.actions);
         let expiry_delete = request.run(&[Action::DeleteExpired]).1.pop();
         let higher = view.seen.iter().copied().find(|at| self.writes[*at].stamp >= stamp);
         let has_no_effect = effects.is_empty();
@@ -112,13 +112,13 @@ impl History {
             is_past_backlog,
             replaces_expired: true,
             expiry_delete,
-            predicted,
+            predicted_replies,
             effects,
         });
-        match higher {
+        match seen_with_higher_stamp {
             _ if !self.is_exact() => Ok(()),
-            Some(at) => {
-                Err(format!("the stamp is not above that of write {at}, which it had seen"))
+            Some(index) => {
+                Err(format!("the stamp is not above that of write {index}, which it had seen"))
             }
             None if has_no_effect => {
                 Err("the command wrote, but changes nothing in the model".to_owned())
@@ -149,7 +149,7 @@ impl History {
     }
 
     /// Returns the index of the latest write that a client made.
-    pub(super) fn latest(&self) -> Option<usize> {
+    pub(super) fn latest_client_write(&self) -> Option<usize> {
         self.writes.iter().rposition(|it| it.call.actions != [Action::DeleteExpired])
     }
 
@@ -158,21 +158,21 @@ impl History {
     pub(super) fn acknowledge(
         &mut self,
         replies: Vec<String>,
-        is_in_every_base: bool,
+        is_never_late: bool,
     ) -> Result<(), String> {
-        let at = self.latest().ok_or("no write is known")?;
-        let Write { view, predicted, .. } = &self.writes[at];
-        if self.is_exact() && replies != *predicted {
+        let index = self.latest_client_write().ok_or("no write is known")?;
+        let Write { view, predicted_replies, .. } = &self.writes[index];
+        if self.is_exact() && replies != *predicted_replies {
             return Err(format!(
-                "the reply is {replies:?}; the model has {predicted:?} after {:?}",
+                "the reply is {replies:?}; the model has {predicted_replies:?} after {:?}",
                 view.seen
             ));
         }
         if view.is_strong {
             self.committed.extend(&view.seen);
         }
-        self.committed.extend((view.is_strong || is_in_every_base).then_some(at));
-        self.writes[at].replies = Some(replies);
+        self.committed.extend((view.is_strong || is_never_late).then_some(index));
+        self.writes[index].replies = Some(replies);
         Ok(())
     }
 
@@ -190,7 +190,7 @@ impl History {
         let check = |view: &View| {
             let seen = self.required_writes(call, view);
             let (predicted, effects) =
-                self.request(&seen, LAST_STAMP, call.wall).run(&call.actions);
+                self.model_request(&seen, LAST_STAMP, call.wall).run(&call.actions);
             match (predicted == replies, effects.is_empty()) {
                 (true, true) => Ok(()),
                 (true, false) => Err("the model has a write".to_owned()),
@@ -206,7 +206,7 @@ impl History {
         // If the call saw a write in every view that explains the replies, later strong requests must see that write
         // too.
         let is_certain =
-            |at: &&usize| matching.iter().all(|it| it.is_strong && it.seen.contains(at));
+            |index: &&usize| matching.iter().all(|it| it.is_strong && it.seen.contains(index));
         self.committed.extend(first.seen.iter().filter(is_certain));
         Ok(())
     }
@@ -222,7 +222,7 @@ impl History {
         if !self.is_exact() {
             return bounds::check(self, shown, wall);
         }
-        seen.extend(self.select(|it| it.replies.is_some()));
+        seen.extend(self.writes_where(|it| it.replies.is_some()));
         let request = self.request(&seen, LAST_STAMP, wall);
         let expected =
             Contents::read("key", |line| request.run(&[Action::parse(line).1]).0.concat());
@@ -246,29 +246,35 @@ impl History {
         let mut required = view.seen.clone();
         if view.is_strong && self.is_exact() {
             required.extend(&self.committed);
-            required.extend(self.select(|it| {
-                it.replies.is_some() && it.call.client == call.client && it.view.node == call.client
+            required.extend(self.writes_where(|write| {
+                write.replies.is_some()
+                    && write.call.client == call.client
+                    && write.view.node == call.client
             }));
         }
         required
     }
 
-    fn select(&self, test: impl Fn(&Write) -> bool) -> BTreeSet<usize> {
-        (0..self.writes.len()).filter(|at| test(&self.writes[*at])).collect()
+    fn writes_where(&self, test: impl Fn(&Write) -> bool) -> BTreeSet<usize> {
+        (0..self.writes.len()).filter(|index| test(&self.writes[*index])).collect()
     }
 
     /// Prepares a request to the model, at a replica that holds the writes in `seen`.
-    fn request(&self, seen: &BTreeSet<usize>, stamp: Stamp, wall: WallTime) -> Request<'_> {
+    fn model_request(&self, seen: &BTreeSet<usize>, stamp: Stamp, wall: WallTime) -> Request<'_> {
         // A write is overtaken if the replica lacks it, but holds a write that had seen it. Suppose that an overtaken
         // write recreated the key after all members had confirmed its expiry. That expiry is final, so the old contents
         // count as deleted even without the overtaken write.
         let overtaken = seen
             .iter()
-            .flat_map(|at| self.writes[*at].view.seen.difference(seen))
-            .map(|at| &self.writes[*at]);
-        let confirmed =
+            .flat_map(|index| self.writes[*index].view.seen.difference(seen))
+            .map(|index| &self.writes[*index]);
+        let confirmed_expiries =
             overtaken.filter(|it| !it.replaces_expired).flat_map(|it| &it.expiry_delete);
-        let seen = seen.iter().flat_map(|at| &self.writes[*at].effects).chain(confirmed).collect();
+        let seen = seen
+            .iter()
+            .flat_map(|index| &self.writes[*index].effects)
+            .chain(confirmed_expiries)
+            .collect();
         Request { seen, ranks: &self.ranks, stamp, wall }
     }
 }
@@ -288,6 +294,6 @@ impl Write {
         self.call
             .actions
             .iter()
-            .filter_map(|it| if let Action::Expire(at) = it { Some(*at) } else { None })
+            .filter_map(|it| if let Action::Expire(deadline) = it { Some(*deadline) } else { None })
     }
 }

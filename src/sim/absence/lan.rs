@@ -11,7 +11,7 @@ use super::losses::Losses;
 use super::oracle::{Coverage, Oracle};
 use super::progress::{self, Progress, Unserved};
 use super::random::Scenario;
-use super::redis::Line;
+use super::redis::SentCommand;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::{
@@ -119,7 +119,7 @@ pub(super) struct Lan {
     /// The mode that node 0 reported during the latest call of `switch`.
     pub(super) mode: Mode,
     /// The `--consistency` with which each node runs.
-    flags: Vec<Option<Mode>>,
+    consistency_flags: Vec<Option<Mode>>,
     /// The reply to each request, by its token.
     replies: Vec<Option<String>>,
     /// The counts of the run so far. The method `result` adds the remaining fields.
@@ -149,7 +149,7 @@ impl Lan {
             losses: Losses::default(),
             progress: Progress::default(),
             mode: Mode::Eventual,
-            flags: vec![None; initial_members + 1],
+            consistency_flags: vec![None; initial_members + 1],
             replies: Vec::new(),
             sentinel_holders: 0,
             has_warned_of_split: false,
@@ -237,7 +237,7 @@ impl Lan {
     }
 
     fn trace(&mut self, what: &str) {
-        self.oracle.record(&self.world, None, what.to_owned());
+        self.oracle.add_to_trace(&self.world, None, what.to_owned());
     }
 
     /// Runs the world for `time`, or until `is_done`.
@@ -261,15 +261,15 @@ impl Lan {
     /// Performs a step at a node, and passes its results to the checkers.
     fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
         let Self { world, oracle, losses, places, result, .. } = self;
-        let position = world.frames(node);
+        let frames_before = world.frames(node);
         world.begin_step();
         perform(world);
         result.steps += 1;
         #[cfg(test)]
         self.conflict_observer.observe(world, node);
         // A longer journal means that the step may have written.
-        if world.frames(node) > position {
-            oracle.observe_writes(world, node, position);
+        if world.frames(node) > frames_before {
+            oracle.observe_writes(world, node, frames_before);
             losses.observe_origins(world, node);
         }
         oracle.observe_views(world, node, |client| places[client] == places[node]);
@@ -292,7 +292,7 @@ impl Lan {
                 }
                 // A resync has started.
                 Event::Rebuilding { why } => {
-                    oracle.record(world, None, format!("node {node} begins a join: {why:?}"));
+                    oracle.add_to_trace(world, None, format!("node {node} begins a join: {why:?}"));
                     oracle.observe_keys(world);
                 }
                 // The node has met a member of another strong cluster.
@@ -321,7 +321,7 @@ impl Lan {
             if self.conditions.scenario == Scenario::Losses {
                 losses
                     .keys(*token)
-                    .for_each(|key| oracle.record(world, key, format!("  -> {reply}")));
+                    .for_each(|key| oracle.add_to_trace(world, key, format!("  -> {reply}")));
             }
             unserved = unserved.or(progress.on_reply(world.now(), *token, reply));
         }
@@ -351,7 +351,7 @@ impl Lan {
             self.losses.on_crash(&self.world, *node);
         }
         if let Act::Restart(node) = act {
-            self.flags[node] = self.world.setup.consistency_flag;
+            self.consistency_flags[node] = self.world.setup.consistency_flag;
         }
         match act {
             Act::Restart(node) | Act::End(node) | Act::Retire { node, .. } => {
@@ -380,7 +380,7 @@ impl Lan {
         // A node that runs with `--consistency strong` after the cluster has switched back would hold its clients'
         // requests. Restart it with the current flag, as its operator would.
         for node in nodes.iter().filter(|_| place == OFFICE) {
-            if self.flags[*node] == Some(Mode::Strong)
+            if self.consistency_flags[*node] == Some(Mode::Strong)
                 && self.world.setup.consistency_flag != Some(Mode::Strong)
             {
                 self.restart(*node);
@@ -434,10 +434,9 @@ impl Lan {
             // A node with a changed flag already reports strong mode while it waits for the switch, so also check that
             // no node holds requests.
             let is_held = by_flag
-                && self
-                    .world
-                    .shards()
-                    .any(|(node, it)| self.places[node] == OFFICE && it.posture() == Posture::Held);
+                && self.world.shards().any(|(node, shard)| {
+                    self.places[node] == OFFICE && shard.posture() == Posture::Held
+                });
             if self.world.settled_mode(0) == Some(to) && !is_held {
                 self.result.switches += 1;
                 return true;
@@ -494,7 +493,8 @@ impl Lan {
     ) -> Option<String> {
         let lines: Vec<_> = line.split("; ").collect();
         let token = Token(self.replies.len() as u64);
-        let parsed = Vec::from_iter(lines.iter().map(|it| Line::new(database, it, self.wall())));
+        let parsed =
+            Vec::from_iter(lines.iter().map(|it| SentCommand::new(database, it, self.wall())));
         match parsed[0].keys.first() {
             Some(key) => self.progress.on_request(&self.world, &self.places, token, node, key),
             // A command without a key is a flush, which deletes the sentinel key too.
@@ -507,7 +507,7 @@ impl Lan {
                 let what = format!("node {node}, database {}: {line}", database.index());
                 self.losses
                     .keys(token)
-                    .for_each(|key| self.oracle.record(&self.world, key, what.clone()));
+                    .for_each(|key| self.oracle.add_to_trace(&self.world, key, what.clone()));
             }
         }
         for (other, place) in self.places.iter().enumerate() {
@@ -544,7 +544,7 @@ impl Lan {
             settled_polls =
                 if self.world.unsettled_reason().is_none() { settled_polls + 1 } else { 0 };
             if settled_polls == 4 {
-                return self.compare();
+                return self.check_converged();
             }
         }
         let what =
@@ -565,17 +565,18 @@ impl Lan {
         }
         self.move_to(&Vec::from_iter(0..self.places.len()), OFFICE);
         self.advance_unobserved(DAYS);
-        let group = |shard: &Shard| shard.hard_state().initial_config.as_ref().map(|it| it.id);
+        let cluster_id = |shard: &Shard| shard.hard_state().initial_config.as_ref().map(|it| it.id);
         let diagnose =
             |world: &World, shard: &Shard| Diagnoser::new(shard, None, world.now()).conclude(None);
         // A node must advise reuniting the cluster, and name exactly the nodes of the other side.
         let misses_split = |(_, shard): &(usize, &Shard)| {
             let diagnosis = diagnose(&self.world, shard);
             let words = Vec::from_iter(diagnosis.situation.split([' ', ',']));
-            let is_right = |(_, other): (usize, &Shard)| {
-                words.contains(&&*other.config().name) == (group(other) != group(shard))
+            let is_named_iff_on_other_side = |(_, other): (usize, &Shard)| {
+                words.contains(&&*other.config().name) == (cluster_id(other) != cluster_id(shard))
             };
-            diagnosis.step != Some(Step::Reunite) || !self.world.shards().all(is_right)
+            diagnosis.step != Some(Step::Reunite)
+                || !self.world.shards().all(is_named_iff_on_other_side)
         };
         let misdiagnosed = self.world.shards().find(misses_split);
         if let Some((node, diagnosis)) =
@@ -584,16 +585,16 @@ impl Lan {
             return self.fail(&format!("node {node} does not name the split: {diagnosis}"));
         }
         // Keep node 0's cluster, and restart the other side's nodes with empty disks.
-        let kept = self.world.shard(0).and_then(group);
-        let given_up = self.world.shards().filter(|(_, it)| group(it) != kept);
+        let kept_id = self.world.shard(0).and_then(cluster_id);
+        let given_up = self.world.shards().filter(|(_, it)| cluster_id(it) != kept_id);
         let given_up = Vec::from_iter(given_up.map(|(node, _)| node));
         for act in [Act::End, Act::Wipe, Act::Restart] {
             given_up.iter().for_each(|node| self.world.perform(Happening::Act(act(*node))));
         }
         self.advance_unobserved(DAYS);
-        let mut diagnosis = self.world.shards().map(|(_, it)| diagnose(&self.world, it));
-        let trouble = diagnosis.find(|it| it.service != Service::Normal).map(|it| it.to_string());
-        drop(diagnosis);
+        let mut diagnoses = self.world.shards().map(|(_, it)| diagnose(&self.world, it));
+        let trouble = diagnoses.find(|it| it.service != Service::Normal).map(|it| it.to_string());
+        drop(diagnoses);
         if let Some(trouble) = trouble.or_else(|| self.world.unsettled_reason()) {
             self.oracle.fail_with_stall(
                 &self.world,
@@ -613,7 +614,7 @@ impl Lan {
     }
 
     /// Runs the checks that apply only to a converged cluster.
-    fn compare(&mut self) {
+    fn check_converged(&mut self) {
         self.oracle.compare(&self.world);
         if let Err((key, what)) = self.losses.check(&self.world) {
             self.oracle.fail_with_loss(&self.world, &key, &what);

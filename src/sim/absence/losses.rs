@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::oracle::{EXPIRY_MARGINS_MS, contents, serving};
-use super::redis::{Line, Redis, Value};
+use super::oracle::{EXPIRY_MARGINS_MS, read_contents, serving_replicas};
+use super::redis::{Redis, SentCommand, Value};
 use crate::protocol::id::Origin;
 use crate::protocol::operation::Answer;
 use crate::protocol::time::WallTime;
@@ -45,7 +45,7 @@ pub(super) struct Losses {
 
 struct Request {
     /// The request's commands. More than one form a transaction.
-    lines: Vec<Line>,
+    commands: Vec<SentCommand>,
     /// `None` while the outcome is unknown.
     reply: Option<Reply>,
 }
@@ -54,7 +54,7 @@ struct Reply {
     /// The answer to each command. Empty if the request was refused.
     answers: Vec<Answer>,
     /// The node that wrote in eventual mode, and the end of its journal at the reply.
-    written: Option<(usize, usize)>,
+    journal_position: Option<(usize, usize)>,
     /// Whether that node crashed before it had synced its journal up to that position.
     may_be_lost: bool,
 }
@@ -64,45 +64,47 @@ impl Losses {
     /// Only such commands have a result that the model can predict.
     pub(super) fn can_predict(&self, key: &str, WallTime(now): WallTime) -> bool {
         let (before, after) = EXPIRY_MARGINS_MS;
-        !self.has_pending_request(key) && !self.expires_within(key, now - after..=now + before)
+        !self.has_pending_request(key) && !self.may_expire_within(key, now - after..=now + before)
     }
 
-    pub(super) fn on_request(&mut self, token: Token, lines: Vec<Line>) {
-        self.requests.insert(token, Request { lines, reply: None });
+    pub(super) fn on_request(&mut self, token: Token, commands: Vec<SentCommand>) {
+        self.requests.insert(token, Request { commands, reply: None });
     }
 
     /// Returns the keys of a request, each once. `None` stands for a flush, which affects all keys.
     pub(super) fn keys(&self, token: Token) -> impl Iterator<Item = Option<&str>> {
-        let lines = self.requests.get(&token).into_iter().flat_map(|it| &it.lines);
-        let keys = lines.flat_map(|it| [it.keys.first(), it.keys.last()]);
+        let commands = self.requests.get(&token).into_iter().flat_map(|it| &it.commands);
+        let keys = commands.flat_map(|it| [it.keys.first(), it.keys.last()]);
         BTreeSet::from_iter(keys.map(|it| it.map(String::as_str))).into_iter()
     }
 
     pub(super) fn on_reply(&mut self, world: &World, token: Token, outcome: &ClientReply) {
         let wall = wall_at(world.now());
-        let Some(Request { lines, reply }) = self.requests.get_mut(&token) else { return };
-        let (answers, stamp) = match outcome {
-            ClientReply::Answer(Answer::Array(all), written) if lines.len() > 1 => {
+        let Some(Request { commands, reply }) = self.requests.get_mut(&token) else { return };
+        let (answers, written) = match outcome {
+            ClientReply::Answer(Answer::Array(all), written) if commands.len() > 1 => {
                 (all.clone(), *written)
             }
             ClientReply::Answer(answer, written) => (vec![answer.clone()], *written),
             // A flush that one shard refuses may have run in another, so it counts as executed. The model lets any
             // flush spare any key.
-            ClientReply::Refused(_) if lines[0].keys.is_empty() => (vec![Answer::Ok], None),
+            ClientReply::Refused(_) if commands[0].keys.is_empty() => (vec![Answer::Ok], None),
             ClientReply::Refused(_) | ClientReply::NeedsStrong => (Vec::new(), None),
             ClientReply::Unknown | ClientReply::Unexpected(_) => return,
         };
-        for line in lines.iter().take(answers.len()) {
-            let (Some(first), Some(last)) = (line.keys.first(), line.keys.last()) else { continue };
+        for command in commands.iter().take(answers.len()) {
+            let (Some(first), Some(last)) = (command.keys.first(), command.keys.last()) else {
+                continue;
+            };
             let mut expiries = self.expiries.get(first).cloned().unwrap_or_default();
             expiries.retain(|_| first != last);
-            expiries.extend(line.expiries(wall));
+            expiries.extend(command.expiries(wall));
             self.expiries.entry(last.clone()).or_default().extend(expiries);
         }
         let origin = stamp.filter(|(it, _)| !it.epoch.is_strong()).map(|(it, _)| it.origin);
         let writer = origin.and_then(|it| self.writers.get(&it).copied());
-        let written = writer.map(|node| (node, world.nodes[node].disk.end()));
-        *reply = Some(Reply { answers, written, may_be_lost: false });
+        let journal_position = writer.map(|node| (node, world.nodes[node].disk.end()));
+        *reply = Some(Reply { answers, journal_position, may_be_lost: false });
     }
 
     /// Records the origins under which a node writes now. A node can take new origins while it runs.
@@ -115,7 +117,7 @@ impl Losses {
     pub(super) fn on_crash(&mut self, world: &World, node: usize) {
         let is_unsynced = |(writer, end)| writer == node && end > world.nodes[node].disk.durable();
         for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {
-            reply.may_be_lost |= reply.written.is_some_and(is_unsynced);
+            reply.may_be_lost |= reply.journal_position.is_some_and(is_unsynced);
         }
     }
 
@@ -125,14 +127,14 @@ impl Losses {
         let mut exempt: BTreeSet<_> = orphans.map(|it| records::text(&it.cell.key)).collect();
         exempt.extend(self.conflicts.iter().cloned());
         let mut redis = Redis::default();
-        for Request { lines, reply } in self.requests.values() {
+        for Request { commands, reply } in self.requests.values() {
             let Some(reply) = reply else { continue };
-            for (line, answer) in lines.iter().zip(&reply.answers) {
-                let may_be_forgotten = self.has_forgotten && line.deletes();
-                redis.run(line, answer, !reply.may_be_lost && !may_be_forgotten);
+            for (command, answer) in commands.iter().zip(&reply.answers) {
+                let may_be_forgotten = self.has_forgotten && command.deletes();
+                redis.run(command, answer, !reply.may_be_lost && !may_be_forgotten);
                 // A conflict on a key explains what is missing under its new name. Past the backlog, a write that the
                 // `RENAME` had not seen stays under the old name.
-                if let ([from, to], Answer::Ok) = (&line.keys[..], answer)
+                if let ([from, to], Answer::Ok) = (&command.keys[..], answer)
                     && (exempt.contains(from) || self.has_forgotten)
                 {
                     exempt.insert(to.clone());
@@ -158,16 +160,19 @@ impl Losses {
         values: Option<&BTreeSet<Value>>,
     ) -> Result<(), String> {
         let (now, margin) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS.1);
-        let later = self.expiries.get(key).into_iter().flatten().map(|it| it.end() + margin + 1);
-        let times = [now].into_iter().chain(later.filter(|at| *at > now));
+        let after_expiries =
+            self.expiries.get(key).into_iter().flatten().map(|it| it.end() + margin + 1);
+        let times = [now].into_iter().chain(after_expiries.filter(|time| *time > now));
         let mut readings = Vec::new();
-        for at in times.filter(|at| !self.expires_within(key, at - margin..=at + margin)) {
-            let mut all = serving(world, key).map(|(_, shard)| contents(shard, key, WallTime(at)));
+        for time in times.filter(|time| !self.may_expire_within(key, time - margin..=time + margin))
+        {
+            let mut all = serving_replicas(world, key)
+                .map(|(_, shard)| read_contents(shard, key, WallTime(time)));
             let shown = all.next().ok_or("no node has a replica")?;
             if let Some(other) = all.find(|it| *it != shown) {
                 return Err(format!("one node shows {shown:?}, and another {other:?}"));
             }
-            readings.push((WallTime(at), shown));
+            readings.push((WallTime(time), shown));
         }
         let difference = |value: &Value| {
             readings.iter().find_map(|(wall, shown)| {
@@ -191,10 +196,10 @@ impl Losses {
     /// Whether a request on `key` has no known outcome.
     fn has_pending_request(&self, key: &str) -> bool {
         let pending = self.requests.values().filter(|it| it.reply.is_none());
-        pending.flat_map(|it| &it.lines).any(|line| line.touches(key))
+        pending.flat_map(|it| &it.commands).any(|command| command.touches(key))
     }
 
-    fn expires_within(&self, key: &str, times: RangeInclusive<u64>) -> bool {
+    fn may_expire_within(&self, key: &str, times: RangeInclusive<u64>) -> bool {
         let mut expiries = self.expiries.get(key).into_iter().flatten();
         expiries.any(|it| it.start() <= times.end() && times.start() <= it.end())
     }

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::command::{Action, NOT_INTEGER, Side, Type, WRONG_TYPE, pair};
+use super::command::{Action, NOT_INTEGER, Side, Type, WRONG_TYPE, format_item};
 use crate::protocol::id::Origin;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::WallTime;
@@ -27,7 +27,7 @@ struct Order(Stamp, usize);
 pub(super) struct Effect {
     order: Order,
     /// The time up to which the writer knew of the key's expiries, or 0 if it knew of none. See `Change::Recreate`.
-    expired_at: WallTime,
+    expired_until: WallTime,
     change: Change,
 }
 
@@ -79,7 +79,8 @@ impl Request<'_> {
     /// Runs the actions as one transaction. Returns their replies and effects.
     pub(super) fn run(&self, actions: &[Action]) -> (Vec<String>, Vec<Effect>) {
         let (mut replies, mut effects) = (Vec::new(), Vec::<Effect>::new());
-        let mut expired_at = self.seen.iter().map(|it| it.expired_at).max().unwrap_or_default();
+        let mut expired_until =
+            self.seen.iter().map(|it| it.expired_until).max().unwrap_or_default();
 
         for action in actions {
             let mut value = Value::merge(self.seen.iter().copied().chain(&effects).collect());
@@ -92,9 +93,9 @@ impl Request<'_> {
                     let at = value
                         .0
                         .values()
-                        .map(|it| WallTime(it.expired_at.0 + 1))
+                        .map(|it| WallTime(it.expired_until.0 + 1))
                         .fold(at, WallTime::max);
-                    (value, expired_at) = (Value::default(), self.wall.max(at));
+                    (value, expired_until) = (Value::default(), self.wall.max(at));
                     changes.extend(
                         (creates || *action == Action::DeleteExpired)
                             .then_some(Change::Recreate(at)),
@@ -109,7 +110,11 @@ impl Request<'_> {
             }
             let order = Order(self.stamp, replies.len());
             replies.push(self.perform(action, &value, order, &mut changes));
-            effects.extend(changes.into_iter().map(|change| Effect { order, expired_at, change }));
+            effects.extend(changes.into_iter().map(|change| Effect {
+                order,
+                expired_until,
+                change,
+            }));
         }
         (replies, effects)
     }
@@ -123,13 +128,13 @@ impl Request<'_> {
         changes: &mut Vec<Change>,
     ) -> String {
         let (visible, writer) = (value.visible_type(), self.stamp.origin);
-        if visible.zip(action.required_type()).is_some_and(|(is, needed)| is != needed) {
+        if visible.zip(action.required_type()).is_some_and(|(actual, needed)| actual != needed) {
             return WRONG_TYPE.to_owned();
         }
-        let flag = |is: bool| u8::from(is).to_string();
+        let one_or_zero = |is_true: bool| u8::from(is_true).to_string();
         let mut assign_if = |applies: bool, part, new| {
             changes.extend(applies.then_some(Change::Assign(part, new)));
-            flag(applies)
+            one_or_zero(applies)
         };
         match action {
             Action::Set(new) => {
@@ -137,11 +142,11 @@ impl Request<'_> {
                 "OK".to_owned()
             }
             Action::Delete => assign_if(visible.is_some(), Part::Whole, None),
-            Action::Expire(at) if *at <= self.wall => {
+            Action::Expire(deadline) if *deadline <= self.wall => {
                 assign_if(visible.is_some(), Part::Whole, None)
             }
-            Action::Expire(at) => {
-                assign_if(visible.is_some(), Part::Expiry, Some(at.0.to_string()))
+            Action::Expire(deadline) => {
+                assign_if(visible.is_some(), Part::Expiry, Some(deadline.0.to_string()))
             }
             Action::Persist => assign_if(value.expiry().is_some(), Part::Expiry, None),
             Action::DeleteExpired => String::new(),
@@ -149,8 +154,8 @@ impl Request<'_> {
                 let Ok(before) = value.string().map_or(Ok(0), |it| it.parse::<i64>()) else {
                     return NOT_INTEGER.to_owned();
                 };
-                let own = value.0.get(&Part::Count(writer)).and_then(|it| it.count());
-                let (since, sum) = own.unwrap_or((order, 0));
+                let own_count = value.0.get(&Part::Count(writer)).and_then(|it| it.count());
+                let (since, sum) = own_count.unwrap_or((order, 0));
                 changes.push(Change::Count { since, sum: sum + by });
                 (before + by).to_string()
             }
@@ -160,9 +165,11 @@ impl Request<'_> {
                     _ => Part::Field(*key_type, name.clone()),
                 };
                 changes.push(Change::Assign(part, Some(new.clone())));
-                flag(value.parts(*key_type).all(|(part, _)| part.name() != name))
+                one_or_zero(value.parts(*key_type).all(|(part, _)| part.name() != name))
             }
-            Action::Remove(key_type, name) => flag(self.remove(value, *key_type, name, changes)),
+            Action::Remove(key_type, name) => {
+                one_or_zero(self.remove(value, *key_type, name, changes))
+            }
             Action::Push(side, element) => {
                 changes.push(Change::Assign(Part::Element(element.clone()), Some(String::new())));
                 let (list, rank) = (value.items(Type::List, self.ranks), self.ranks.get(element));
@@ -186,7 +193,9 @@ impl Request<'_> {
             Action::Read(key_type) => value.items(*key_type, self.ranks).join(" "),
             Action::ReadType => visible.map_or("none", Type::name).to_owned(),
             Action::ReadExpiry if visible.is_none() => "-2".to_owned(),
-            Action::ReadExpiry => value.expiry().map_or("-1".to_owned(), |at| at.0.to_string()),
+            Action::ReadExpiry => {
+                value.expiry().map_or("-1".to_owned(), |deadline| deadline.0.to_string())
+            }
         }
     }
 
@@ -199,7 +208,7 @@ impl Request<'_> {
         changes: &mut Vec<Change>,
     ) -> bool {
         let (found, rest): (Vec<_>, Vec<_>) =
-            value.parts(key_type).partition(|(it, _)| it.name() == name);
+            value.parts(key_type).partition(|(part, _)| part.name() == name);
         if found.is_empty() {
             return false;
         }
@@ -226,11 +235,12 @@ impl<'a> Value<'a> {
         effects.sort_by_key(|it| it.order);
         let mut parts = BTreeMap::<Part, &Effect>::new();
         let mut recreations = Vec::new();
-        let mut replaced = None;
+        let mut whole_assigned_at = None;
         for effect in effects {
             match &effect.change {
                 Change::Assign(part, _) => {
-                    replaced = replaced.max((*part == Part::Whole).then_some(effect.order));
+                    whole_assigned_at =
+                        whole_assigned_at.max((*part == Part::Whole).then_some(effect.order));
                     parts.insert(part.clone(), effect);
                 }
                 Change::Count { .. } => {
@@ -250,7 +260,7 @@ impl<'a> Value<'a> {
                 && Some(since) >= replaced
                 && recreations
                     .iter()
-                    .all(|(order, expiry)| since >= *order || effect.expired_at >= *expiry)
+                    .all(|(order, expiry)| since >= *order || effect.expired_until >= *expiry)
         });
         Self(parts)
     }
@@ -294,7 +304,7 @@ impl<'a> Value<'a> {
             Type::Sorted => items.sort_by_key(|(_, score)| score.parse::<i64>().ok()),
             Type::String | Type::Hash => {}
         }
-        items.into_iter().map(|(name, value)| pair(name, value)).collect()
+        items.into_iter().map(|(name, value)| format_item(name, value)).collect()
     }
 }
 

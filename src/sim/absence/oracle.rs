@@ -14,7 +14,7 @@ use std::ops::AddAssign;
 
 use serde::Serialize;
 
-use super::command::{Action, Contents, text};
+use super::command::{Action, Contents, reply_text};
 use super::history::{Call, History, View, Write};
 use super::lan::SERVERS;
 use crate::protocol::model::cell::{CellWrite, Seen};
@@ -87,9 +87,9 @@ struct PendingKeyCall {
 struct JournaledWrite {
     dots: Vec<Dot>,
     /// The dots that the same step merged after this write. The writer had not seen them.
-    later: VersionVector,
+    merged_later: VersionVector,
     /// The dots of known cells that the same step journaled after this write, unless this write covers them.
-    later_cells: VersionVector,
+    cells_merged_later: VersionVector,
     /// The dots that the write's cells had seen, and so replace.
     covered: Seen,
     /// Whether any of its cells is not a tombstone.
@@ -118,7 +118,7 @@ impl JournaledWrite {
 }
 
 impl Oracle {
-    pub(super) fn record(&mut self, world: &World, key: Option<&str>, what: String) {
+    pub(super) fn add_to_trace(&mut self, world: &World, key: Option<&str>, what: String) {
         if self.fault.is_none() {
             self.trace.push((world.now(), key.map(str::to_owned), what));
         }
@@ -180,9 +180,9 @@ impl Oracle {
         let (now, (before, after)) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS);
         let is_unsettled = |write: &Write| {
             let is_partial = |(_, shard): (_, &Shard)| {
-                write.dots.windows(2).any(|it| holds(shard, it[0]) != holds(shard, it[1]))
+                write.dots.windows(2).any(|pair| holds(shard, pair[0]) != holds(shard, pair[1]))
             };
-            write.expiries().any(|at| at.0 < now + before && now < at.0 + after)
+            write.expiries().any(|deadline| deadline.0 < now + before && now < deadline.0 + after)
                 || replicas(world, key).any(is_partial)
         };
         !self.pending.contains_key(key)
@@ -197,13 +197,13 @@ impl Oracle {
         client: usize,
         lines: &[&str],
     ) {
-        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        let mut actions_by_key = BTreeMap::<_, Vec<_>>::new();
         for (position, (key, action)) in lines.iter().map(|it| Action::parse(it)).enumerate() {
-            parts.entry(key).or_default().push((position, action));
+            actions_by_key.entry(key).or_default().push((position, action));
         }
-        for (key, part) in parts {
-            self.record(world, Some(key), format!("node {client}: {}", lines.join("; ")));
-            let (positions, actions) = part.into_iter().unzip();
+        for (key, key_actions) in actions_by_key {
+            self.add_to_trace(world, Some(key), format!("node {client}: {}", lines.join("; ")));
+            let (positions, actions) = key_actions.into_iter().unzip();
             let call = Call { client, actions, wall: wall_at(world.now()) };
             let positions = (lines.len() > 1).then_some(positions);
             self.keys.entry(key.to_owned()).or_default();
@@ -230,7 +230,7 @@ impl Oracle {
             let forwards = replica(world, pending.call.client, key)
                 .is_some_and(|it| it.state().epoch().is_strong());
             let may_serve = view.is_strong
-                || forwards
+                || client_forwards
                 || node == pending.call.client
                 || world.setup.layout.is_some();
             if may_serve && !pending.views.contains(&view) {
@@ -245,8 +245,8 @@ impl Oracle {
     /// One step may write and then merge other nodes' writes. The order of the journal tells which of those the writer
     /// had not seen.
     pub(super) fn observe_writes(&mut self, world: &World, node: usize, from: usize) {
-        let mut new = BTreeMap::<_, JournaledWrite>::new();
-        let (mut earlier, mut purged) = (VersionVector::default(), BTreeSet::new());
+        let mut new_writes = BTreeMap::<_, JournaledWrite>::new();
+        let (mut merged_dots, mut purged) = (VersionVector::default(), BTreeSet::new());
         for piece in world.nodes[node].disk.records(from) {
             for record in record::read(piece, &mut None) {
                 if let Ok(Record::Purged(keys)) = &record {
@@ -254,34 +254,43 @@ impl Oracle {
                 }
                 // `Held` adds dots to the version vector.
                 if let Ok(Record::Held(held)) = &record {
-                    new.values_mut().for_each(|it| it.later.merge(&held.without(&earlier)));
-                    earlier.merge(held);
+                    new_writes
+                        .values_mut()
+                        .for_each(|write| write.merged_later.merge(&held.without(&merged_dots)));
+                    merged_dots.merge(held);
                 }
                 // `Lost` is a cell that lost its merge.
-                let Ok(Record::Cell(it) | Record::Lost(it)) = record else { continue };
+                let Ok(Record::Cell(recorded) | Record::Lost(recorded)) = record else { continue };
                 let (key, dot) =
                     (records::text(&it.cell.key), Dot { origin: it.stamp.origin, seq: it.seq });
                 let Some(history) = self.keys.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
                     // The cell belongs to a known write. It came from a peer, or a join has journaled one of the
                     // replica's own cells again.
-                    let before = new.values_mut().filter(|it| !it.covered.contains(dot));
-                    before.for_each(|it| _ = it.later_cells.insert(dot));
-                    if earlier.insert(dot) {
-                        new.values_mut().for_each(|it| _ = it.later.insert(dot));
+                    let not_covering =
+                        new_writes.values_mut().filter(|write| !write.covered.contains(dot));
+                    not_covering.for_each(|write| _ = write.cells_merged_later.insert(dot));
+                    if merged_dots.insert(dot) {
+                        new_writes
+                            .values_mut()
+                            .for_each(|write| _ = write.merged_later.insert(dot));
                     }
                     continue;
                 }
                 if let (Role::List, Some(element)) =
-                    (Role::of(&it.cell.field), it.cell.content.value())
+                    (Role::of(&recorded.cell.field), recorded.cell.content.value())
                 {
-                    history.ranks.insert(records::text(element), it.cell.field.to_vec());
+                    history.ranks.insert(records::text(element), recorded.cell.field.to_vec());
                 }
-                let was_purged = purged.contains(&it.cell.key);
-                new.entry((it.stamp, key)).or_default().add_cell(dot, &it.cell, was_purged);
+                let was_purged = purged.contains(&recorded.cell.key);
+                new_writes.entry((recorded.stamp, key)).or_default().add_cell(
+                    dot,
+                    &recorded.cell,
+                    was_purged,
+                );
             }
         }
-        for ((stamp, key), write) in new {
+        for ((stamp, key), write) in new_writes {
             if let Err(what) = self.add_write(world, node, &key, stamp, write) {
                 self.fail(world, Some(&key), &what);
             }
@@ -302,25 +311,25 @@ impl Oracle {
         else {
             return Ok(());
         };
-        let log = shard.ledger().opened.as_ref().map(|it| it.origin);
+        let log_origin = shard.ledger().opened.as_ref().map(|it| it.origin);
         let is_gone = |dot: &Dot| holds(shard, *dot) && shard.store().stamp(*dot).is_none();
-        let is_forgotten = |it: &Write| {
-            (it.deletes() || it.increments() || it.expiries().next().is_some())
-                && it.dots.iter().any(is_gone)
+        let is_forgotten = |write: &Write| {
+            (write.deletes() || write.increments() || write.expiries().next().is_some())
+                && write.dots.iter().any(is_gone)
         };
         // Clients' writes have the replica's origin or the log's. Only a join writes tombstones under another origin.
-        let is_by_join =
-            !write.has_value && ![Some(shard.config().origin), log].contains(&Some(stamp.origin));
+        let is_by_join = !write.has_value
+            && ![Some(shard.config().origin), log_origin].contains(&Some(stamp.origin));
         if is_by_join && write.marks_expiry {
             // The join has deleted a key that expired offline. The same step records the peer's whole vector and merges
             // the writes of later epochs, so exclude those from what the delete had seen.
             let mut seen =
-                history.seen(|dot| holds(shard, dot) && !write.later_cells.contains(dot));
+                history.seen(|dot| holds(shard, dot) && !write.cells_merged_later.contains(dot));
             seen.retain(|at| history.writes[*at].stamp < stamp);
             let line = format!("  write {} at node {node} ends {seen:?}", history.writes.len());
             let (view, wall) = (View { node, is_strong: false, seen }, wall_at(world.now()));
             let added = history.add_expiry_delete(view, wall, stamp, write.dots);
-            self.record(world, Some(key), line);
+            self.add_to_trace(world, Some(key), line);
             return added;
         }
         // By rule 2 of `docs/returning.md`, a join removes the cells that a forgotten delete had seen, and writes a
@@ -343,7 +352,7 @@ impl Oracle {
         stamp: Stamp,
         write: JournaledWrite,
     ) -> Result<(), String> {
-        let JournaledWrite { dots, later, replaces_expired, starts_empty, .. } = write;
+        let JournaledWrite { dots, merged_later, replaces_expired, starts_empty, .. } = write;
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
         else {
             return Ok(());
@@ -352,7 +361,7 @@ impl Oracle {
             return Err(format!("node {node} wrote {stamp} without a command"));
         };
         pending.has_written = true;
-        let mut seen = history.seen(|dot| holds(shard, dot) && !later.contains(dot));
+        let mut seen = history.seen(|dot| holds(shard, dot) && !merged_later.contains(dot));
         let before = pending.views.iter().rfind(|it| it.node == node);
         seen.extend(
             before
@@ -384,7 +393,7 @@ impl Oracle {
             write.replaces_expired = replaces_expired;
             write.is_past_backlog = self.may_forget && replicas(world, key).any(has_forgotten);
         }
-        self.record(world, Some(key), line);
+        self.add_to_trace(world, Some(key), line);
         self.observe_key(world, key);
         added
     }
@@ -397,13 +406,13 @@ impl Oracle {
         outcome: &ClientReply,
     ) -> String {
         let reply = match outcome {
-            ClientReply::Answer(answer, _) => text(answer),
+            ClientReply::Answer(answer, _) => reply_text(answer),
             ClientReply::Refused(_) | ClientReply::NeedsStrong => format!("refused: {outcome}"),
             ClientReply::Unknown | ClientReply::Unexpected(_) => format!("unknown: {outcome}"),
         };
         let calls: Vec<_> = self.pending.extract_if(.., |_, it| it.token == token).collect();
         for (key, pending) in calls {
-            self.record(world, Some(&key), format!("  -> {reply}"));
+            self.add_to_trace(world, Some(&key), format!("  -> {reply}"));
             self.observe_key(world, &key);
             let checked = match outcome {
                 ClientReply::Answer(answer, _) => self.check_reply(&key, &pending, answer),
@@ -428,10 +437,11 @@ impl Oracle {
         answer: &Answer,
     ) -> Result<(), String> {
         let replies = match (&pending.positions, answer) {
-            (None, answer) => vec![text(answer)],
-            (Some(positions), Answer::Array(all)) => {
-                positions.iter().map(|at| all.get(*at).map(text).unwrap_or_default()).collect()
-            }
+            (None, answer) => vec![reply_text(answer)],
+            (Some(positions), Answer::Array(all)) => positions
+                .iter()
+                .map(|index| all.get(*index).map(reply_text).unwrap_or_default())
+                .collect(),
             (Some(_), other) => return Err(format!("the transaction's reply is {other:?}")),
         };
         let history = self.keys.get_mut(key).expect("a key with an open call has a history");
@@ -470,7 +480,11 @@ impl Oracle {
                 history.orphans.insert(orphan.stamp);
             }
             if was_exact && !history.is_exact() {
-                self.record(world, Some(key), format!("node {node} has forgotten a part of {key}"));
+                self.add_to_trace(
+                    world,
+                    Some(key),
+                    format!("node {node} has forgotten a part of {key}"),
+                );
             }
         }
     }
@@ -483,8 +497,8 @@ impl Oracle {
         let check = |key: &str, history: &History| {
             // The first replica is compared with the model, and the others with the first.
             let mut first = None;
-            for (node, shard) in serving(world, key) {
-                let shown = contents(shard, key, wall);
+            for (node, shard) in serving_replicas(world, key) {
+                let shown = read_contents(shard, key, wall);
                 match &first {
                     Some(first) if *first == shown => {}
                     Some(first) => {
@@ -492,7 +506,7 @@ impl Oracle {
                     }
                     None => history.check_contents(
                         first.insert(shown),
-                        view(node, shard, history).seen,
+                        view_of(node, shard, history).seen,
                         wall,
                     )?,
                 }
@@ -547,7 +561,7 @@ impl fmt::Display for Coverage {
 }
 
 /// Returns the replicas of a key, except those that are kept only for their orphans.
-pub(super) fn serving<'a>(
+pub(super) fn serving_replicas<'a>(
     world: &'a World,
     key: &'a str,
 ) -> impl Iterator<Item = (usize, &'a Shard)> {
@@ -556,13 +570,13 @@ pub(super) fn serving<'a>(
 }
 
 /// Reads a key as a `READONLY` client does.
-pub(super) fn contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
+pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
     let (database, name) = Database::split(key.as_bytes());
     Contents::read(&records::text(name), |line| {
         let prepared = Command::new(line.split(' ')).in_database(database).plain();
         let task = prepared.task(wall).expect("the reads are valid");
         // `dice` is the seed of random commands, which these reads are not.
-        text(&task.read_store(shard.store(), Moment { wall, dice: 0 }).answer)
+        reply_text(&task.read_store(shard.store(), Moment { wall, dice: 0 }).answer)
     })
 }
 
@@ -584,14 +598,14 @@ fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: Wal
             let is_collected = write.dots.iter().any(is_gone);
             // A purgeable key counts as purged, because the replica purges it in the very step that merges the missing
             // write.
-            let is_purged = write.expiries().any(|at| at <= wall)
+            let is_purged = write.expiries().any(|deadline| deadline <= wall)
                 && (is_collected
-                    || late.is_past_backlog
+                    || missing.is_past_backlog
                         && shard.store().is_purgeable_at(key.as_bytes(), shard.config().node));
             let forgot_delete = is_concurrent && is_collected && write.deletes();
             let forgot_increment = is_folded && write.increments();
-            let affects_late_write = is_concurrent || late.is_past_backlog;
-            forgot_delete || affects_late_write && (is_purged || forgot_increment)
+            let affects_missing_write = is_concurrent || missing.is_past_backlog;
+            forgot_delete || affects_missing_write && (is_purged || forgot_increment)
         });
     }
 }
@@ -609,10 +623,10 @@ fn holds(shard: &Shard, dot: Dot) -> bool {
     shard.state().context().contains(dot)
 }
 
-fn view(node: usize, shard: &Shard, history: &History) -> View {
+fn view_of(node: usize, shard: &Shard, history: &History) -> View {
     View {
         node,
         is_strong: shard.state().epoch().is_strong(),
-        seen: history.seen(|dot| holds(shard, dot)),
+        writes_held: history.writes_held(|dot| holds(shard, dot)),
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Progress {
     /// The time from which a link is usable, by node, peer and connection.
     usable_at: BTreeMap<(usize, usize, u32), Time>,
     /// The time by which all nodes have detected the loss of the last node that left or stopped.
-    loss_noticed: Time,
+    loss_detected_at: Time,
     /// How many answers were owed and came.
     pub(super) answered: usize,
 }
@@ -61,10 +61,12 @@ impl Progress {
         key: &str,
     ) {
         let is_usable = |peer: usize| {
-            let at = self.usable_at.get(&(node, peer, world.network.connection(node, peer)));
-            world.network.is_connected(node, peer) && at.is_some_and(|at| *at <= world.now())
+            let usable_at = self.usable_at.get(&(node, peer, world.network.connection(node, peer)));
+            world.network.is_connected(node, peer)
+                && usable_at.is_some_and(|usable_at| *usable_at <= world.now())
         };
-        let is_linked = |it: usize| places[it] == OFFICE && (it == node || is_usable(it));
+        let is_linked =
+            |other: usize| places[other] == OFFICE && (other == node || is_usable(other));
         if is_linked(node) && has_majority(world, world.shard_of(key), is_linked) {
             // A routed write has a ticket only in strong mode. A returning node may have missed a switch, so ask node
             // 0, a server, too.
@@ -80,18 +82,19 @@ impl Progress {
 
     /// Records that a node has learned of a new link.
     pub(super) fn on_link_up(&mut self, world: &World, node: usize, peer: usize) {
-        let at = world.now() + world.network.round_trip(node, peer) * OPENING_ROUND_TRIPS;
-        self.usable_at.insert((node, peer, world.network.connection(node, peer)), at);
+        let usable_at = world.now() + world.network.round_trip(node, peer) * OPENING_ROUND_TRIPS;
+        self.usable_at.insert((node, peer, world.network.connection(node, peer)), usable_at);
     }
 
     /// Records that a node has left its place or has stopped. Requests that depended on it are no longer owed an
     /// answer.
     pub(super) fn on_node_lost(&mut self, world: &World, places: &[u8], node: usize) {
         // The simulator adds a jitter of up to an eighth to the detection time.
-        self.loss_noticed = world.now() + world.plan().detection * 9 / 8;
-        let stays = |it: usize| it != node && places[it] == OFFICE;
-        self.owed
-            .retain(|_, it| stays(it.node) && has_majority(world, world.shard_of(&it.key), stays));
+        self.loss_detected_at = world.now() + world.plan().detection * 9 / 8;
+        let stays = |other: usize| other != node && places[other] == OFFICE;
+        self.owed.retain(|_, request| {
+            stays(request.node) && has_majority(world, world.shard_of(&request.key), stays)
+        });
     }
 
     /// Stops tracking a request. Returns `Some` if the request was owed an answer and `outcome` is none.
@@ -104,7 +107,7 @@ impl Progress {
         let owed = self.owed.remove(&token)?;
         match outcome {
             ClientReply::Answer(..) | ClientReply::NeedsStrong => self.answered += 1,
-            ClientReply::Unknown if owed.lacks_ticket && owed.sent_at <= self.loss_noticed => {}
+            ClientReply::Unknown if owed.lacks_ticket && owed.sent_at <= self.loss_detected_at => {}
             _ => return Some(owed.unserved(now, &outcome.to_string())),
         }
         None
@@ -136,9 +139,9 @@ pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
 /// every present node. During a voter change, the former voters still decide the slots up to the change, so every such
 /// set needs a majority.
 fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
-    let is_majority_present = |all: Vec<NodeId>| {
-        all.is_empty()
-            || 2 * all.iter().filter(|it| is_present(number_of(**it))).count() > all.len()
+    let is_majority_present = |members: Vec<NodeId>| {
+        members.is_empty()
+            || 2 * members.iter().filter(|it| is_present(number_of(**it))).count() > members.len()
     };
     world.hosts().filter(|(node, _)| is_present(*node)).all(|(_, host)| {
         let status = host.shard(shard).map(|it| it.strong_status());
@@ -148,9 +151,10 @@ fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> boo
             None => (0..world.setup.initial_members).map(|node| world.id(node)).collect(),
         };
         let is_strong = status.as_ref().is_some_and(|it| it.mode == Mode::Strong);
-        let deciding = host.shard(shard).filter(|_| is_strong).map(|it| it.deciding_voters());
+        let deciding_voter_sets =
+            host.shard(shard).filter(|_| is_strong).map(|it| it.deciding_voters());
         is_majority_present(holders)
             && is_majority_present(voters.map(|it| it.node).collect())
-            && deciding.into_iter().flatten().all(is_majority_present)
+            && deciding_voter_sets.into_iter().flatten().all(is_majority_present)
     })
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::command::{Action, Type};
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS, WEEKS};
 use super::oracle::Coverage;
-use super::redis::Line;
+use super::redis::SentCommand;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::flush::AT_ONCE_MAX;
@@ -33,7 +33,7 @@ const STEPS: usize = 50;
 
 /// In `Scenario::Losses`, keys get new names after this many steps, because one conflict exempts a key from the loss
 /// check permanently.
-const GENERATION_STEPS: usize = 8;
+const STEPS_PER_KEY_SUFFIX: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scenario {
@@ -90,7 +90,7 @@ pub(crate) fn run(
             ..conditions
         };
     }
-    let switches = is_default || rng.u8(..3) == 0;
+    let switches_mode = is_default || rng.u8(..3) == 0;
     if scenario == Scenario::Losses {
         conditions.durability =
             if rng.u8(..4) == 0 { Durability::Always } else { Durability::default() };
@@ -98,15 +98,15 @@ pub(crate) fn run(
     }
     let mut driver = Driver {
         scenario,
-        generation: 0,
+        key_suffix: 0,
         lan: Lan::new(conditions),
         nodes: SERVERS + laptops,
-        switches,
-        splits: !is_default && layout.is_none() && rng.u8(..4) == 0,
-        restores: !is_default && layout.is_none(),
+        switches_mode,
+        may_split: !is_default && layout.is_none() && rng.u8(..4) == 0,
+        may_restore: !is_default && layout.is_none(),
         backup: None,
-        copied: None,
-        values: 0,
+        copied_laptop: None,
+        value_counter: 0,
         rng,
     };
     driver.run();
@@ -121,21 +121,21 @@ pub(crate) fn run(
 struct Driver {
     scenario: Scenario,
     /// The number in the names of new keys.
-    generation: usize,
+    key_suffix: usize,
     lan: Lan,
     rng: fastrand::Rng,
     nodes: usize,
-    switches: bool,
+    switches_mode: bool,
     /// Whether laptops retire the servers. With `--consistency strong`, they can then start a second strong cluster.
-    splits: bool,
+    may_split: bool,
     /// Whether backups and copies of data directories are restored.
-    restores: bool,
+    may_restore: bool,
     /// A backup that was taken and is not restored yet.
     backup: Option<Append>,
     /// The laptop whose data directory was copied and is not rolled back yet.
-    copied: Option<usize>,
+    copied_laptop: Option<usize>,
     /// Rises with each command, so that each written value is unique.
-    values: usize,
+    value_counter: usize,
 }
 
 impl Driver {
@@ -143,11 +143,11 @@ impl Driver {
         self.send_requests(0, 15);
         let first_switch = self.rng.usize(..STEPS / 2);
         for step in 0..STEPS {
-            if self.switches && step == first_switch {
+            if self.switches_mode && step == first_switch {
                 self.leave_together();
                 self.toggle_mode();
             }
-            self.generation = step / GENERATION_STEPS;
+            self.key_suffix = step / STEPS_PER_KEY_SUFFIX;
             self.step();
             if self.lan.is_split {
                 return;
@@ -185,19 +185,22 @@ impl Driver {
             25 | 26 => self.lan.restart(node),
             27..31 => self.lan.advance(SECOND * self.rng.u32(..4)),
             31..34 => self.lan.advance(if self.rng.u8(..8) == 0 { WEEKS } else { DAYS }),
-            34..37 if self.switches => self.toggle_mode(),
-            37 if self.splits && place != OFFICE => {
+            34..37 if self.switches_mode => self.toggle_mode(),
+            37 if self.may_split && place != OFFICE => {
                 self.lan.advance(2 * SECOND);
                 self.lan.retire_others(laptop);
             }
             // The node after the laptops is the spare machine, which can be started from a backup once.
-            38 if self.restores && !self.switches && self.lan.world.host(self.nodes).is_none() => {
+            38 if self.may_restore
+                && !self.switches_mode
+                && self.lan.world.host(self.nodes).is_none() =>
+            {
                 match self.backup.take() {
                     None => self.backup = Some(self.lan.back_up(node)),
                     Some(backup) => self.lan.start_spare_from(&backup),
                 }
             }
-            39 if self.restores => self.copy_or_roll_back(laptop),
+            39 if self.may_restore => self.copy_or_roll_back(laptop),
             _ => {}
         }
     }
@@ -231,14 +234,14 @@ impl Driver {
 
     /// Copies a laptop's data directory, or restores the copy once the other nodes hold all writes that it lacks.
     fn copy_or_roll_back(&mut self, laptop: usize) {
-        if self.copied.is_some() {
+        if self.copied_laptop.is_some() {
             self.lan.rejoin_and_check();
         }
-        match self.copied.take() {
+        match self.copied_laptop.take() {
             _ if self.lan.orphans() > 0 => {}
             None => {
                 self.lan.act(Act::Copy(laptop));
-                self.copied = Some(laptop);
+                self.copied_laptop = Some(laptop);
             }
             Some(laptop) => {
                 // No backlog is kept for a copy, so the others may have dropped state that the restored node needs.
@@ -293,13 +296,13 @@ impl Driver {
             return self.flush(node, database);
         }
         // One request in four uses the previous key names.
-        let generation = self.generation.saturating_sub(usize::from(self.rng.u8(..4) == 0));
+        let key_suffix = self.key_suffix.saturating_sub(usize::from(self.rng.u8(..4) == 0));
         let name = |family: &KeyFamily| format!("{}{{{generation}}}", family.name);
         let (mut lines, family) = (Vec::new(), &FAMILIES[self.rng.usize(..FAMILIES.len())]);
         let (key, other) = (name(family), name(&FAMILIES[self.rng.usize(..FAMILIES.len())]));
         for _ in 0..[1, 1, 1, 1, 2, 3][self.rng.usize(..6)] {
             let usual = self.command(family, &key, true);
-            let set = format!("SET {key} {}000", self.values);
+            let set = format!("SET {key} {}000", self.value_counter);
             lines.push(match self.rng.u8(..16) {
                 0 if family.is_replaced => format!("{set} NX"),
                 1 if family.expires => format!("{set} EX {}", self.rng.u8(8..40)),
@@ -309,7 +312,7 @@ impl Driver {
             });
         }
         let wall = self.lan.wall();
-        let mut keys = lines.iter().flat_map(|it| Line::new(database, it, wall).keys);
+        let mut keys = lines.iter().flat_map(|it| SentCommand::new(database, it, wall).keys);
         if keys.all(|key| self.lan.losses.can_predict(&key, wall)) {
             self.lan.request_in_database(database, node, &lines.join("; "), timeout);
         }
@@ -317,22 +320,23 @@ impl Driver {
 
     /// Sends a flush and waits for the reply, because it must not overlap later commands.
     fn flush(&mut self, node: usize, database: Database) {
-        let (name, how) = (
+        let (name, sync_option) = (
             ["FLUSHDB", "FLUSHDB", "FLUSHALL"][self.rng.usize(..3)],
             ["SYNC", "ASYNC"][self.rng.usize(..2)],
         );
         // A flush runs in the background, beside other requests, only if it has many keys to delete. So create enough
         // keys first.
-        if how == "ASYNC" && self.lan.mode == Mode::Strong && database == Database::DEFAULT {
+        if sync_option == "ASYNC" && self.lan.mode == Mode::Strong && database == Database::DEFAULT
+        {
             let pairs = (0..=AT_ONCE_MAX).map(|it| format!(" many{it}{{0}} 1"));
             self.lan.run_unmodelled(0, &[&format!("MSET{}", String::from_iter(pairs))]);
         }
-        self.lan.request_in_database(database, node, &format!("{name} {how}"), DAYS);
+        self.lan.request_in_database(database, node, &format!("{name} {sync_option}"), DAYS);
     }
 
     fn command(&mut self, family: &KeyFamily, key: &str, may_pop: bool) -> String {
-        self.values += 1;
-        let Self { rng, values: value, lan, .. } = self;
+        self.value_counter += 1;
+        let Self { rng, value_counter: value, lan, .. } = self;
         let name = rng.u8(..3);
         let (key_type, side) =
             (family.types[rng.usize(..family.types.len())], ["L", "R"][rng.usize(..2)]);

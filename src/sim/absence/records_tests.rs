@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::command::{Contents, Type};
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS};
-use super::oracle::{contents, serving};
+use super::oracle::{read_contents, serving_replicas};
 use super::scripted_tests::LAPTOP;
 use crate::protocol::change::Told;
 use crate::protocol::cluster::layout::Layout;
@@ -15,7 +15,7 @@ use crate::sim::records::text;
 const NODES: usize = SERVERS + 2;
 
 /// The commands, one per case, that create a key before the partition. With the empty one, the key is absent.
-const BEFORE: [&str; 7] =
+const INITIAL_COMMANDS: [&str; 7] =
     ["", "SET old", "INCRBY 100", "HSET f old g old", "SADD old", "RPUSH old", "ZADD 9 m"];
 
 /// The commands that one side runs during the partition. `#` is 1 at the laptop and 2 at the office.
@@ -53,19 +53,23 @@ impl Lan {
     }
 
     pub(super) fn read(&self, node: usize, key: &str) -> Contents {
-        let (_, shard) = serving(&self.world, key).find(|(at, _)| *at == node).unwrap();
-        contents(shard, key, self.wall())
+        let (_, shard) =
+            serving_replicas(&self.world, key).find(|(owner, _)| *owner == node).unwrap();
+        read_contents(shard, key, self.wall())
     }
 
     /// Returns each key's conflict records, as the commands' names: "winner > loser".
     fn listed_conflicts(&self) -> BTreeMap<String, Vec<String>> {
         // `Told` is a decoded cell, and its `change` names the command that writes such a cell.
         let name = |side: &Side| Told::of(&side.field, &side.content).change;
-        let distinct =
-            self.conflict_observer.records.iter().map(|it| ((it.key.clone(), it.loser.dot()), it));
+        let distinct = self
+            .conflict_observer
+            .records
+            .iter()
+            .map(|record| ((record.key.clone(), record.loser.dot()), record));
         let mut listed = BTreeMap::<_, Vec<_>>::new();
-        for ((key, _), it) in BTreeMap::from_iter(distinct) {
-            let pair = format!("{} > {}", name(&it.winner), name(&it.loser));
+        for ((key, _), record) in BTreeMap::from_iter(distinct) {
+            let pair = format!("{} > {}", name(&record.winner), name(&record.loser));
             listed.entry(text(&key)).or_default().push(pair);
         }
         listed
@@ -80,12 +84,13 @@ fn shows(read: &Contents, command: &str) -> bool {
     let number = read.value.parse::<i64>().ok().filter(|_| read.key_type == Some(Type::String));
     // The increments are 1000 and 2000, and `SET` writes less than 1000. So the thousands are a bit set of the
     // surviving increments.
-    let is_part = |part: i64| number.is_some_and(|it| (it / 1_000) & part != 0);
+    let includes_increment =
+        |thousands: i64| number.is_some_and(|it| (it / 1_000) & thousands != 0);
     match Vec::from_iter(command.split(' '))[..] {
         ["SET", value] => {
             has(Type::String, value) || number.is_some_and(|it| Ok(it % 1_000) == value.parse())
         }
-        ["INCRBY", by] => is_part(by.parse::<i64>().unwrap() / 1_000),
+        ["INCRBY", by] => includes_increment(by.parse::<i64>().unwrap() / 1_000),
         ["DEL"] => read.key_type.is_none(),
         ["HSET", field, value] => has(Type::Hash, &format!("{field}={value}")),
         ["HDEL", field] => {
@@ -103,7 +108,8 @@ fn shows(read: &Contents, command: &str) -> bool {
 fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
     let mut lan = lan(layout, 1);
     let pairs = WRITES.into_iter().flat_map(|one| WRITES.map(|other| [one, other]));
-    let cases = Vec::from_iter(pairs.flat_map(|pair| BEFORE.map(|before| (before, pair))));
+    let cases =
+        Vec::from_iter(pairs.flat_map(|pair| INITIAL_COMMANDS.map(|before| (before, pair))));
     let key = |number: usize| format!("k{number}");
     for (number, (before, _)) in cases.iter().enumerate() {
         lan.write(number % NODES, &key(number), &[before]);
@@ -125,7 +131,7 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
     }
     lan.restart(0);
     lan.rejoin_and_check();
-    let (listed, mut faults, mut lost) = (lan.listed_conflicts(), Vec::new(), 0);
+    let (listed, mut mismatches, mut lost) = (lan.listed_conflicts(), Vec::new(), 0);
     for (number, ((before, _), sides)) in cases.iter().zip(&written).enumerate() {
         let read = lan.read(1, &key(number));
         let name = |it: &str| it.split(' ').next().unwrap().to_lowercase();
@@ -140,10 +146,10 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
         lost += expected.len();
         let found = listed.get(&key(number)).cloned().unwrap_or_default();
         if found != expected {
-            faults.push(format!("{before}: {sides:?} reads {read:?}, and lists {found:?}"));
+            mismatches.push(format!("{before}: {sides:?} reads {read:?}, and lists {found:?}"));
         }
     }
-    assert!(faults.is_empty() && lost > 200, "{lost} lost\n{}", faults.join("\n"));
+    assert!(mismatches.is_empty() && lost > 200, "{lost} lost\n{}", mismatches.join("\n"));
 }
 
 #[test]

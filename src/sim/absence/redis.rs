@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::command::{Contents, Type, pair, text};
+use super::command::{Contents, Type, format_item, reply_text};
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::Answer;
 use crate::protocol::time::WallTime;
@@ -29,7 +29,7 @@ pub(super) struct Value {
 
 /// A command that a client has sent.
 #[derive(Clone, Debug)]
-pub(super) struct Line {
+pub(super) struct SentCommand {
     /// The names under which replicas keep the command's keys. A flush has none.
     pub(super) keys: Vec<String>,
     database: Database,
@@ -42,16 +42,17 @@ pub(super) struct Line {
 #[derive(Default)]
 pub(super) struct Redis(pub(super) BTreeMap<String, BTreeSet<Value>>);
 
-impl Line {
+impl SentCommand {
     /// Parses a command that was sent at `wall`.
     pub(super) fn new(database: Database, line: &str, wall: WallTime) -> Self {
         let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        let count = match &*arguments[0] {
+        let key_count = match &*arguments[0] {
             "FLUSHALL" | "FLUSHDB" => 0,
             "RENAME" => 2,
             _ => 1,
         };
-        let keys = arguments[1..=count].iter().map(|name| stored_name(database, name)).collect();
+        let keys =
+            arguments[1..=key_count].iter().map(|name| stored_name(database, name)).collect();
         Self { keys, database, arguments, wall }
     }
 
@@ -78,7 +79,7 @@ impl Line {
     /// Returns the expiry time that the command sets if it runs at `wall`.
     fn expiry(&self, wall: WallTime) -> Option<u64> {
         match self.arguments()[..] {
-            ["PEXPIREAT", _, at] => at.parse().ok(),
+            ["PEXPIREAT", _, deadline] => deadline.parse().ok(),
             ["SET", .., "EX", seconds] => Some(wall.0 + 1_000 * seconds.parse::<u64>().ok()?),
             _ => None,
         }
@@ -96,21 +97,21 @@ pub(super) fn stored_name(database: Database, name: &str) -> String {
 
 impl Redis {
     /// Runs a command that got this reply. Unless it `is_certain`, it may also have had no effect.
-    pub(super) fn run(&mut self, line: &Line, reply: &Answer, is_certain: bool) {
+    pub(super) fn run(&mut self, command: &SentCommand, reply: &Answer, is_certain: bool) {
         if matches!(reply, Answer::Refused(_) | Answer::Nil) {
             return;
         }
         // Applies `change` to each possible value of `key`, and returns the previous values.
         let mut update = |key: &str, change: &dyn Fn(Value) -> Vec<Value>, is_certain: bool| {
             let values = self.0.entry(key.to_owned()).or_insert_with(|| [Value::default()].into());
-            let before: Vec<_> = values.iter().map(|it| it.at(line.wall)).collect();
+            let before: Vec<_> = values.iter().map(|it| it.as_of(command.wall)).collect();
             *values = before.iter().cloned().flat_map(change).collect();
             values.extend(before.iter().filter(|_| !is_certain).cloned());
             before
         };
         let delete = |value: Value| vec![value.deleted()];
-        match &line.keys[..] {
-            [key] => _ = update(key, &|value| value.run(line, &text(reply)), is_certain),
+        match &command.keys[..] {
+            [key] => _ = update(key, &|value| value.apply(command, &reply_text(reply)), is_certain),
             // `RENAME`.
             [from, to] => {
                 let moved = update(from, &delete, is_certain);
@@ -118,9 +119,10 @@ impl Redis {
             }
             // A flush. It may have missed any key, so the old values stay possible.
             _ => {
-                for (_, values) in self.0.iter_mut().filter(|(key, _)| line.touches(key)) {
-                    values
-                        .extend(Vec::from_iter(values.iter().map(|it| it.at(line.wall).deleted())));
+                for (_, values) in self.0.iter_mut().filter(|(key, _)| command.touches(key)) {
+                    values.extend(Vec::from_iter(
+                        values.iter().map(|it| it.as_of(command.wall).deleted()),
+                    ));
                 }
             }
         }
@@ -130,46 +132,47 @@ impl Redis {
 impl Value {
     /// Returns an item that should exist at `wall` but is missing from `shown`.
     pub(super) fn missing_item(&self, shown: &Contents, wall: WallTime) -> Option<String> {
-        let value = self.at(wall);
+        let value = self.as_of(wall);
         let is_shown = |item: &String| match value.key_type {
             _ if shown.key_type != value.key_type => false,
-            Some(Type::String) => shown.value == *item || is_above(&shown.value, item),
+            Some(Type::String) => shown.value == *item || is_greater_count(&shown.value, item),
             _ => shown.value.split(' ').any(|it| it == item),
         };
-        value.texts().find(|item| !is_shown(item))
+        value.item_texts().find(|item| !is_shown(item))
     }
 
     /// Returns an item of `shown` that should have expired by `wall`.
     pub(super) fn expired_item(&self, shown: &Contents, wall: WallTime) -> Option<String> {
-        let (value, key_type) = (self.at(wall), shown.key_type?);
+        let (value, key_type) = (self.as_of(wall), shown.key_type?);
         // Increments cannot be identified, so once a string has expired, any unexpected value of it may be expired
         // content.
         let name =
             |item: &str| if key_type == Type::String { String::new() } else { item.to_owned() };
         let has_expired = |item: &&str| {
-            value.expired.contains(&(key_type, name(item))) && value.texts().all(|it| it != *item)
+            value.expired.contains(&(key_type, name(item)))
+                && value.item_texts().all(|it| it != *item)
         };
         shown.value.split(' ').find(has_expired).map(str::to_owned)
     }
 
     /// The items as a read shows them.
-    fn texts(&self) -> impl Iterator<Item = String> {
+    fn item_texts(&self) -> impl Iterator<Item = String> {
         let text = |(name, value): (&String, &String)| match self.key_type {
             Some(Type::String) => value.clone(),
-            _ => pair(name, value),
+            _ => format_item(name, value),
         };
         self.items.iter().map(text)
     }
 
     /// Returns the value as of `wall`, after applying its TTL.
-    fn at(&self, wall: WallTime) -> Self {
-        if self.expiry.is_none_or(|at| at > wall.0) {
+    fn as_of(&self, wall: WallTime) -> Self {
+        if self.expiry.is_none_or(|deadline| deadline > wall.0) {
             return self.clone();
         }
         let mut value = self.clone().deleted();
         match self.key_type {
             Some(Type::String) => _ = value.expired.insert((Type::String, String::new())),
-            Some(key_type) => value.expired.extend(self.texts().map(|item| (key_type, item))),
+            Some(key_type) => value.expired.extend(self.item_texts().map(|item| (key_type, item))),
             None => {}
         }
         value
@@ -181,9 +184,9 @@ impl Value {
     }
 
     /// Returns the possible values after a command on this key that got `reply`.
-    fn run(self, line: &Line, reply: &str) -> Vec<Self> {
-        let expiry = line.expiry(line.wall);
-        let value = match line.arguments()[..] {
+    fn apply(self, command: &SentCommand, reply: &str) -> Vec<Self> {
+        let expiry = command.expiry(command.wall);
+        let value = match command.arguments()[..] {
             ["DEL" | "HDEL" | "SREM" | "ZREM" | "PEXPIREAT" | "PERSIST", ..] if reply == "0" => {
                 self
             }
@@ -218,7 +221,7 @@ impl Value {
         if *self.key_type.get_or_insert(key_type) == key_type {
             self.items.insert(name.to_owned(), value.to_owned());
             if key_type != Type::String {
-                self.expired.remove(&(key_type, pair(name, value)));
+                self.expired.remove(&(key_type, format_item(name, value)));
             }
         }
         self
@@ -239,6 +242,6 @@ impl Value {
 }
 
 /// Whether `count` is greater than `other`, and so includes it: histories use only positive increments.
-fn is_above(count: &str, other: &str) -> bool {
+fn is_greater_count(count: &str, other: &str) -> bool {
     matches!((count.parse::<i64>(), other.parse::<i64>()), (Ok(count), Ok(other)) if count > other)
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, WEEKS};
-use super::oracle::{contents, serving};
+use super::oracle::{read_contents, serving_replicas};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
@@ -24,7 +24,7 @@ fn short_timers() -> Conditions {
 }
 
 /// Returns conditions with the default backlog and with none, each with both clocks.
-fn unpartitioned() -> impl Iterator<Item = Conditions> {
+fn unpartitioned_conditions() -> impl Iterator<Item = Conditions> {
     [None, Some(0)].into_iter().flat_map(|backlog| {
         [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions { backlog, clock, ..short_timers() })
     })
@@ -34,14 +34,14 @@ fn unpartitioned() -> impl Iterator<Item = Conditions> {
 /// a laptop can write any key.
 pub(super) fn all_conditions() -> impl Iterator<Item = Conditions> {
     let layout = Some(Layout::new(2, 5).unwrap());
-    unpartitioned().flat_map(move |it| [it, Conditions { layout, ..it }])
+    unpartitioned_conditions().flat_map(move |it| [it, Conditions { layout, ..it }])
 }
 
 impl Lan {
     /// Panics if a check has failed earlier, or if `condition` is false. The message includes the trace of `key`.
     #[track_caller]
-    fn ensure(&mut self, holds: bool, key: Option<&str>, what: &str) {
-        if !holds {
+    fn ensure(&mut self, condition: bool, key: Option<&str>, what: &str) {
+        if !condition {
             self.oracle.fail(&self.world, key, what);
         }
         if let Some(fault) = &self.oracle.fault {
@@ -67,8 +67,10 @@ impl Lan {
 
     /// Returns the value and expiry of a key at its first replica.
     #[track_caller]
-    pub(super) fn shown(&mut self, key: &str) -> String {
-        let shown = serving(&self.world, key).next().map(|(_, it)| contents(it, key, self.wall()));
+    pub(super) fn value_and_expiry(&mut self, key: &str) -> String {
+        let shown = serving_replicas(&self.world, key)
+            .next()
+            .map(|(_, it)| read_contents(it, key, self.wall()));
         self.ensure(shown.is_some(), Some(key), "no replica");
         let shown = shown.unwrap();
         shown.value + &shown.expiry.map(|at| format!(" until {at}")).unwrap_or_default()
@@ -113,7 +115,7 @@ impl Lan {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_interrupted_return_leaves_the_store_complete() {
-    for conditions in unpartitioned() {
+    for conditions in unpartitioned_conditions() {
         let mut lan = Lan::new(conditions);
         (0..40).for_each(|key| lan.run_all(0, &[&format!("SET k{key} 1")]));
         lan.leave(&[LAPTOP]);
@@ -205,18 +207,22 @@ fn an_increment_never_brings_back_a_deleted_count() {
         lan.run_all(LAPTOP, &["INCRBY n 5", "INCRBY new 1", "INCRBY new 1"]);
         lan.advance_until_fold();
         lan.rejoin_and_check();
-        assert!(["nil", "5"].contains(&&*lan.shown("n")), "{} in {conditions:?}", lan.shown("n"));
+        assert!(
+            ["nil", "5"].contains(&&*lan.value_and_expiry("n")),
+            "{} in {conditions:?}",
+            lan.value_and_expiry("n")
+        );
         // Hybrid stamps do not always show that a count began offline. With a backlog of 0 the count then becomes an
         // orphan, so skip that case.
         if conditions.clock == Clock::Lamport || conditions.backlog.is_none() {
-            assert_eq!(lan.shown("new"), "2", "{conditions:?}");
+            assert_eq!(lan.value_and_expiry("new"), "2", "{conditions:?}");
         }
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn strong_mode_removes_a_member_that_a_laptop_added() {
+fn strong_mode_removes_a_set_member_that_a_laptop_added() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
         lan.leave(&[LAPTOP]);
@@ -250,8 +256,8 @@ fn offline_increments_of_twelve_laptops_add_up() {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn deletes_last_when_both_sides_retire_each_other() {
-    for (conditions, deleter) in unpartitioned().flat_map(|it| [(it, 0), (it, LAPTOP)]) {
+fn deletes_persist_when_both_sides_retire_each_other() {
+    for (conditions, deleter) in unpartitioned_conditions().flat_map(|it| [(it, 0), (it, LAPTOP)]) {
         let mut lan = Lan::new(conditions);
         (0..20).for_each(|key| lan.run_all(0, &[&format!("SET k{key} 1")]));
         lan.switch_to(Mode::Strong);

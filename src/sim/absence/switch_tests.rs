@@ -17,18 +17,18 @@ const JOBS: usize = 60;
 
 /// Defines two tests for each function: without shards and with them.
 macro_rules! in_both_layouts {
-    ($($story:ident),* $(,)?) => {$(
-        mod $story {
+    ($($test_fn:ident),* $(,)?) => {$(
+        mod $test_fn {
             #[test]
             #[ignore = "needs the optimised build of tests/run"]
             fn unpartitioned() {
-                super::$story(&|| super::cluster(None));
+                super::$test_fn(&|| super::cluster(None));
             }
 
             #[test]
             #[ignore = "needs the optimised build of tests/run"]
             fn partitioned() {
-                super::$story(&|| super::cluster(super::Layout::new(2, 5).ok()));
+                super::$test_fn(&|| super::cluster(super::Layout::new(2, 5).ok()));
             }
         }
     )*};
@@ -163,7 +163,7 @@ fn both_sides_add_to_a_new_or_drained_key(cluster: &dyn Fn() -> Lan) {
         lan.run_all(0, &["RPUSH {t}list b", "HSET {t}hash b 2", "SADD {t}set b"]);
         lan.rejoin_and_check();
         lan.assert_values(&[("{t}hash", "a=1 b=2"), ("{t}set", "a b"), ("{t}done", "1")]);
-        assert!(["a b", "b a"].contains(&&*lan.shown("{t}list")));
+        assert!(["a b", "b a"].contains(&&*lan.value_and_expiry("{t}list")));
     }
 }
 
@@ -255,7 +255,7 @@ fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> La
         lan.run_all(1, &[&format!("HSET {key} new 2")]);
         lan.advance(SECOND);
     }
-    assert_eq!(kept(&lan), 0);
+    assert_eq!(stored_keys(&lan), 0);
     lan.rejoin_and_check();
     keys[1..].iter().for_each(|key| lan.assert_values(&[(key, "new=2")]));
     assert_eq!(lan.sum_over_replicas(|it| it.counters().damage), 0);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::command::{Action, Contents, Type, pair};
+use super::command::{Action, Contents, Type, format_item};
 use super::lan::{Conditions, HOME, Lan, SECOND, SERVERS};
 use super::oracle::serving;
 use crate::protocol::cluster::layout::Layout;
@@ -54,7 +54,7 @@ impl Write {
                 has(Type::String, value) || number.is_some_and(|it| Ok(it % 1_000) == value.parse())
             }
             Action::Increment(by) => number.is_some_and(|it| (it / 1_000) & (by / 1_000) != 0),
-            Action::Put(key_type, name, value) => has(*key_type, &pair(name, value)),
+            Action::Put(key_type, name, value) => has(*key_type, &format_item(name, value)),
             Action::Push(_, element) => has(Type::List, element),
             Action::Delete => read.key_type.is_none(),
             _ => false,
@@ -78,7 +78,7 @@ impl Write {
 }
 
 /// Runs a random command, after a `DEL` if the key has another type. Adds the commands that change the key to `writes`.
-fn write(
+fn write_at_random(
     lan: &mut Lan,
     rng: &mut fastrand::Rng,
     (side, node): (usize, usize),
@@ -90,8 +90,9 @@ fn write(
         Action::parse(format!("{name} {key} {rest}").trim_end()).1
     };
     let key_type = lan.read(node, key).key_type;
-    let is_other_type =
-        |it: &str| parse(it).required_type().zip(key_type).is_some_and(|(needs, is)| needs != is);
+    let is_other_type = |it: &str| {
+        parse(it).required_type().zip(key_type).is_some_and(|(needs, actual)| needs != actual)
+    };
     let number = writes.len() + 1;
     let mut commands = std::iter::repeat_with(|| COMMANDS[rng.usize(..COMMANDS.len())])
         .map(|it| it.replace('#', &number.to_string()).replace('%', &(1u64 << number).to_string()));
@@ -103,7 +104,8 @@ fn write(
         let before = lan.read(node, key);
         lan.write(node, key, &[&command]);
         if lan.read(node, key) != before {
-            let (_, shard) = serving(&lan.world, key).find(|(at, _)| *at == node).unwrap();
+            let (_, shard) =
+                serving_replicas(&lan.world, key).find(|(owner, _)| *owner == node).unwrap();
             let stamp = shard.store().cells_of(key.as_bytes()).iter().map(|it| it.0).max().unwrap();
             writes.push(Write { side, action: parse(&command), command, stamp });
         }
@@ -133,7 +135,7 @@ fn run(seed: u64) -> (usize, Vec<String>) {
             rng.shuffle(&mut keys);
             for (key, writes) in &mut keys[..KEYS / 2] {
                 let node = rng.usize(nodes.clone());
-                write(&mut lan, &mut rng, (side, node), key, writes);
+                write_at_random(&mut lan, &mut rng, (side, node), key, writes);
             }
         }
         lan.advance(SECOND / 2);
@@ -144,8 +146,8 @@ fn run(seed: u64) -> (usize, Vec<String>) {
     lan.rejoin_and_check();
     assert_eq!(lan.result().fault.map(|it| it.what), None, "seed {seed}");
 
-    let (mut count, mut faults) = (0, Vec::new());
-    for ((key, writes), before) in keys.iter().zip(reads) {
+    let (mut lost_count, mut mismatches) = (0, Vec::new());
+    for ((key, writes), before) in keys.iter().zip(reads_before_healing) {
         let after = lan.read(0, key);
         let records = lan.conflict_observer.records.iter().filter(|it| *it.key == *key.as_bytes());
         let listed = BTreeSet::from_iter(records.map(|it| it.loser.stamp));
@@ -155,28 +157,31 @@ fn run(seed: u64) -> (usize, Vec<String>) {
             let is_lost = write.shows_in(before) && !is_superseded && !write.shows_in(&after);
             // With three sides or small chunks, the key passes through intermediate states that hide a write. That
             // write may get a record although it is visible in the end.
-            let is_exact = !has_three_sides && !has_small_chunks && write.action != Action::Delete;
-            count += usize::from(is_lost);
+            let forbids_extra_record =
+                !has_three_sides && !has_small_chunks && write.action != Action::Delete;
+            lost_count += usize::from(is_lost);
             let what = match listed.contains(&write.stamp) {
                 false if is_lost => "is lost without a record",
-                true if is_exact && write.shows_in(&after) => "has a record, but is not lost",
+                true if forbids_extra_record && write.shows_in(&after) => {
+                    "has a record, but is not lost"
+                }
                 _ => continue,
             };
             let mut all = Vec::from_iter(writes.iter().map(|it| (it.stamp, it.side, &it.command)));
             all.sort();
             let all = Vec::from_iter(all.iter().map(|(_, side, it)| (*side as isize, it)));
-            faults.push(format!(
+            mismatches.push(format!(
                 "seed {seed}, {key}: {} of side {} {what}; {all:?} leave {:?}",
                 write.command, write.side, after.value
             ));
         }
     }
-    (count, faults)
+    (lost_count, mismatches)
 }
 
 fn assert_lists_every_loss(seeds: impl Iterator<Item = u64>) {
-    let (counts, faults): (Vec<_>, Vec<_>) = seeds.map(run).unzip();
-    let faults = faults.concat();
+    let (counts, mismatches): (Vec<_>, Vec<_>) = seeds.map(run).unzip();
+    let mismatches = mismatches.concat();
     assert!(faults.is_empty(), "{} faults, {counts:?} lost:\n{}", faults.len(), faults.join("\n"));
     assert!(counts.iter().all(|count| *count > KEYS / 2), "{counts:?}");
 }
@@ -194,7 +199,7 @@ fn every_lost_value_is_listed_with_shards_three_sides_and_small_chunks() {
 
 #[test]
 fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
-    let listed = |lan: &mut Lan| {
+    let take_listed_fields = |lan: &mut Lan| {
         let records = std::mem::take(&mut lan.conflict_observer.records);
         let fields = records.iter().filter(|it| Role::of(&it.loser.field) == Role::Hash);
         BTreeSet::from_iter(fields.map(|it| text(role::name(&it.loser.field))))
@@ -213,11 +218,11 @@ fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
     lan.write(SERVERS, "small", &["HSET top 6"]);
     lan.rejoin_and_check();
     assert_eq!(lan.read(0, "small").key_type, Some(Type::Hash));
-    assert_eq!(Vec::from_iter(listed(&mut lan)), ["a", "b", "c"]);
+    assert_eq!(Vec::from_iter(take_listed_fields(&mut lan)), ["a", "b", "c"]);
 
     (0..SERVERS).for_each(|node| lan.write(node, "large", &["SADD more", "SREM m1"]));
     lan.write(1, "small", &["HDEL top"]);
     lan.rejoin_and_check();
     assert_eq!(lan.read(0, "small").value, "m");
-    assert_eq!(Vec::from_iter(listed(&mut lan)), ["d", "e"]);
+    assert_eq!(Vec::from_iter(take_listed_fields(&mut lan)), ["d", "e"]);
 }

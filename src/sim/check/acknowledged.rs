@@ -37,11 +37,11 @@ impl DurabilityChecker {
     pub(super) fn on_crash(&mut self, world: &World, oracle: &Oracle) {
         let nodes = 0..world.plan().nodes;
         // A stopped node still holds data only if it has a disk.
-        let others: Vec<_> =
+        let holders: Vec<_> =
             nodes.filter(|node| world.has_disks() || world.shard(*node).is_some()).collect();
         let before = std::mem::take(&mut self.floors);
         for (key, floor) in &before {
-            let shown = others.iter().filter_map(|other| oracle.shown(*other, *key));
+            let shown = holders.iter().filter_map(|node| oracle.shown(*node, *key));
             if let Some(surviving) = shown.map(|(record, _)| record.stamp).max() {
                 self.floors.insert(*key, surviving);
             }

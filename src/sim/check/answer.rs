@@ -17,7 +17,7 @@ use crate::sim::world::World;
 /// The checker `answer`. It tracks the queries in flight.
 #[derive(Debug, Default)]
 pub(super) struct ConfirmationChecker {
-    queried: BTreeMap<Token, ConfirmationQuery>,
+    pending: BTreeMap<Token, ConfirmationQuery>,
 }
 
 /// A query whether `peer` holds a node's writes up to `dot`.
@@ -34,11 +34,11 @@ struct ConfirmationQuery {
 
 impl ConfirmationChecker {
     /// Records that a node asks a peer whether it holds all of the node's writes.
-    pub(super) fn queried(&mut self, world: &World, node: usize, token: Token, peer: usize) {
+    pub(super) fn on_query(&mut self, world: &World, node: usize, token: Token, peer: usize) {
         let dot = world.last_dot(node);
         let incarnation = world.incarnation(peer);
         let resyncs = resyncs(world, peer);
-        self.queried.insert(token, ConfirmationQuery { peer, incarnation, resyncs, dot });
+        self.pending.insert(token, ConfirmationQuery { peer, incarnation, resyncs, dot });
     }
 
     /// Checks the confirmations that a node received in the last step.
@@ -51,7 +51,7 @@ impl ConfirmationChecker {
         for (token, reply) in &world.output().reply {
             let Reply::Answer { covers, .. } = reply else { continue };
             let Some(ConfirmationQuery { peer, incarnation, resyncs: resyncs_before, dot }) =
-                self.queried.remove(token)
+                self.pending.remove(token)
             else {
                 let text = "got an answer to a question that nobody asked".to_owned();
                 return Err(Fault::at(node, "answer", text));
@@ -59,9 +59,9 @@ impl ConfirmationChecker {
             let is_same_incarnation =
                 world.incarnation(peer) == incarnation && resyncs(world, peer) == resyncs_before;
             let Some(shard) = world.shard(peer) else { continue };
-            let Some(dot) = dot.filter(|_| *covers && is_same_incarnation) else { continue };
+            let Some(dot) = dot.filter(|_| *is_confirmed && peer_kept_data) else { continue };
             for dot in (1..=dot.seq).map(|seq| Dot { seq, ..dot }) {
-                let Some((stamp, cell)) = oracle.find(dot) else { continue };
+                let Some((stamp, cell)) = oracle.cell_with_dot(dot) else { continue };
                 let shown = oracle.shown(peer, cell.key).map(|(record, _)| record.stamp);
                 if shown.is_none_or(|shown| shown < stamp)
                     && !oracle.is_collected(shard, cell.key, stamp)
@@ -76,6 +76,6 @@ impl ConfirmationChecker {
     }
 }
 
-fn resyncs(world: &World, node: usize) -> u64 {
+fn resync_count(world: &World, node: usize) -> u64 {
     world.shard(node).map_or(0, |shard| shard.counters().rebuilds)
 }

@@ -30,7 +30,7 @@ pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<
 
 /// Returns the first few cells that only one of two nodes has. Skips keys that expired so long ago that either node may
 /// have purged them, and keys in which a write may have survived a collected delete.
-fn difference(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
+fn differing_cells(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     let cells = |shard: &Shard| -> BTreeSet<String> {
         let store = shard.store();
         let is_comparable = |key: &Key| {
@@ -51,8 +51,9 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
         match event {
             Event::Damage { peer, hash } => {
                 let other = world.node(*peer);
-                let differences =
-                    world.shard(other).map_or_else(Vec::new, |it| difference(shard, it, oracle));
+                let differences = world
+                    .shard(other)
+                    .map_or_else(Vec::new, |it| differing_cells(shard, it, oracle));
                 // The nodes differ only where one merged a write while it had a tombstone, and the other after
                 // collecting that tombstone. Repair resolves this, so the alarm is expected.
                 if differences.is_empty()

@@ -36,8 +36,8 @@ pub(super) fn check(
     for conflict in reported {
         let Conflict { key, winner, loser } = conflict;
         match missing.iter().position(|predicted| *predicted == conflict) {
-            Some(at) => {
-                missing.remove(at);
+            Some(index) => {
+                missing.remove(index);
             }
             None => {
                 let text = format!("calls {loser} of {key} lost to {winner}, which knew of it");

@@ -78,10 +78,10 @@ pub struct Fault {
 #[derive(Debug)]
 pub struct Checks {
     oracle: Oracle,
-    shown: VisibilityChecker,
+    visibility: VisibilityChecker,
     vectors: VectorChecker,
-    acknowledged: DurabilityChecker,
-    answers: ConfirmationChecker,
+    durability: DurabilityChecker,
+    confirmations: ConfirmationChecker,
     /// The writes whose replies have not reached their clients, as indexes of the oracle's records.
     unacknowledged: BTreeMap<Token, usize>,
     /// The expected results of the current step.
@@ -101,7 +101,7 @@ struct ExpectedStep {
     node: Option<usize>,
     requests: Vec<(Token, ClientRequest)>,
     /// The keys that the step may change, by the oracle's numbers.
-    touched: Vec<usize>,
+    touched_keys: Vec<usize>,
     /// The writes that the step delivers or makes, as indexes of the oracle's records.
     writes: Vec<usize>,
     /// The dots that the step's message has delivered so far, to recognize one that it repeats.
@@ -142,10 +142,10 @@ impl Checks {
         let nodes = world.plan().nodes;
         Self {
             oracle: Oracle::new(nodes),
-            shown: VisibilityChecker::new(nodes),
+            visibility: VisibilityChecker::new(nodes),
             vectors: VectorChecker::new(nodes),
-            acknowledged: DurabilityChecker::default(),
-            answers: ConfirmationChecker::default(),
+            durability: DurabilityChecker::default(),
+            confirmations: ConfirmationChecker::default(),
             unacknowledged: BTreeMap::new(),
             expected: ExpectedStep::default(),
             muted: &[],
@@ -165,7 +165,7 @@ impl Checks {
 
     /// How many cells of acknowledged writes were lost with the last node that had them, including overwritten cells.
     pub fn writes_died(&self) -> usize {
-        self.acknowledged.cells_lost()
+        self.durability.cells_lost()
     }
 
     /// How many client writes the oracle has recorded, including those whose replies have not reached their clients.
@@ -194,7 +194,7 @@ impl Checks {
         // A write counts as acknowledged only once its reply has gone out to the client.
         for token in world.released() {
             if let Some(record) = self.unacknowledged.remove(token) {
-                self.acknowledged.add(&self.oracle.records()[record]);
+                self.durability.add(&self.oracle.records()[record]);
             }
         }
         result
@@ -203,27 +203,27 @@ impl Checks {
     /// Records that a node has stopped and lost everything that is not on its disk.
     fn on_crash(&mut self, world: &World, node: usize) {
         self.oracle.roll_back(node, world.frames(node));
-        self.shown.forget(node);
+        self.visibility.forget(node);
         self.vectors.forget(node);
-        self.acknowledged.on_crash(world, &self.oracle);
+        self.durability.on_crash(world, &self.oracle);
     }
 
     fn check_step(&mut self, world: &World) -> Result<(), Fault> {
         let Some(node) = self.expected.node else { return Ok(()) };
         for (token, request) in std::mem::take(&mut self.expected.requests) {
-            let result = self.acknowledge(world, node, token, &request);
+            let result = self.check_reply(world, node, token, &request);
             self.unless_muted(world, result)?;
         }
         self.observe_events(world, node);
-        let answers = self.answers.check(world, node, &self.oracle);
-        self.unless_muted(world, answers)?;
-        let ExpectedStep { conflicts, touched, writes, .. } = &self.expected;
+        let confirmations = self.confirmations.check(world, node, &self.oracle);
+        self.unless_muted(world, confirmations)?;
+        let ExpectedStep { conflicts, touched_keys, writes, .. } = &self.expected;
         self.unless_muted(world, bounds::check(world, node, self.exchanges_max))?;
         self.unless_muted(world, bounds::check_alarms(world, node, &self.oracle))?;
         self.unless_muted(world, conflict::check(world, node, &self.oracle, conflicts))?;
-        let shown = self.shown.check(world, node, &self.oracle, touched);
-        self.unless_muted(world, shown)?;
-        self.unless_muted(world, resurrection::check(world, node, &self.oracle, touched))?;
+        let visibility = self.visibility.check(world, node, &self.oracle, touched_keys);
+        self.unless_muted(world, visibility)?;
+        self.unless_muted(world, resurrection::check(world, node, &self.oracle, touched_keys))?;
         self.unless_muted(world, batch::check(world, node, &self.oracle, writes))?;
         let vector = self.vectors.check(world, node, &self.oracle);
         self.unless_muted(world, vector)?;
@@ -243,7 +243,7 @@ impl Checks {
         for (node, _) in world.shards() {
             self.unless_muted(world, resurrection::check(world, node, &self.oracle, &keys))?;
         }
-        self.unless_muted(world, self.acknowledged.check(world, &self.oracle))
+        self.unless_muted(world, self.durability.check(world, &self.oracle))
     }
 
     /// Checks that gossip was idle in a period after convergence.
@@ -266,22 +266,24 @@ impl Checks {
         for event in &world.output().events {
             match event {
                 // The node has written a roster entry or its expiry watermark.
-                Event::Enrolled { dot, .. } | Event::Claimed { dot } => self.oracle.reserve(*dot),
+                Event::Enrolled { dot, .. } | Event::Claimed { dot } => {
+                    self.oracle.exclude_dot(*dot)
+                }
                 // The node has joined a peer's full copy, which may change any key.
                 Event::Rebuilt { .. } => {
-                    self.oracle.join(node, shard);
-                    self.shown.forget(node);
+                    self.oracle.on_join(node, shard);
+                    self.visibility.forget(node);
                     self.vectors.forget(node);
-                    self.expected.touched = self.oracle.keys().map(|(key, _)| key).collect();
+                    self.expected.touched_keys = self.oracle.keys().map(|(key, _)| key).collect();
                 }
                 Event::Collected { .. } => {
                     self.oracle.on_collection(shard);
-                    self.expected.touched = self.oracle.keys().map(|(key, _)| key).collect();
+                    self.expected.touched_keys = self.oracle.keys().map(|(key, _)| key).collect();
                 }
                 _ => {}
             }
         }
-        self.oracle.reload_survivors(node, shard, &self.expected.touched);
+        self.oracle.adopt_unpredictable_keys(node, shard, &self.expected.touched_keys);
     }
 
     /// Fills `expected` for a step that is about to be performed, and delivers the writes of its message to the oracle.
@@ -352,18 +354,18 @@ impl Checks {
         for write in writes {
             // The oracle models neither internal keys nor keys that may have a TTL (`is_ending`).
             if write.cells.iter().any(|cell| cell.key.is_reserved()) {
-                self.oracle.reserve(write.dot());
+                self.oracle.exclude_dot(write.dot());
                 continue;
             }
             if write.cells.iter().any(|cell| is_ending(&cell.key)) {
                 self.oracle.exclude_write(write.last_dot());
                 continue;
             }
-            let number = match self.oracle.recognise(node, write) {
+            let number = match self.oracle.find_matching_write(node, write) {
                 Err(_) if self.muted.contains(&INVENTED_IN_MESSAGES) => {
                     self.oracle.by_stamp(write.stamp)
                 }
-                recognised => Some(recognised?),
+                found => Some(found?),
             };
             let Some(number) = number else { continue };
             if is_copy {
@@ -382,7 +384,7 @@ impl Checks {
             self.expected.dots.extend(covered.map(|seq| Dot { origin, seq }));
             for (seq, cell) in (write.seq..).zip(&write.cells) {
                 let key = self.oracle.key_number(&cell.key);
-                self.expected.touched.push(key);
+                self.expected.touched_keys.push(key);
                 let dot = Dot { origin, seq };
                 if self.oracle.is_skipped_after_join(node, shard, dot) {
                     continue;
@@ -397,7 +399,7 @@ impl Checks {
 
     /// Checks the reply to a client's request, and records its write in the oracle. The write stays unacknowledged
     /// until the reply goes out to the client.
-    fn acknowledge(
+    fn check_reply(
         &mut self,
         world: &World,
         node: usize,
@@ -406,7 +408,7 @@ impl Checks {
     ) -> Result<(), Fault> {
         // `Ask` is the query behind `WAIT`: does the peer hold this node's writes?
         if let ClientRequest::Ask(peer) = request {
-            self.answers.queried(world, node, token, *peer);
+            self.confirmations.on_query(world, node, token, *peer);
             return Ok(());
         }
         let reply = world.output().reply.iter().find(|(to, _)| *to == token);
@@ -433,7 +435,7 @@ impl Checks {
                 return Err(Fault::at(node, "shown", format!("answered {request:?} by {other:?}")));
             }
         };
-        self.expected.touched.extend(cells.iter().map(|(key, _)| *key));
+        self.expected.touched_keys.extend(cells.iter().map(|(key, _)| *key));
         self.oracle.record_write(node, stamp, dot, cells)?;
         let record = self.oracle.records().len() - 1;
         self.expected.writes.push(record);
@@ -443,7 +445,7 @@ impl Checks {
 
     /// Returns the cells that a request should write, in key order. If a key is named twice, its last value counts.
     /// Only visible keys are deleted.
-    fn cells(&mut self, node: usize, request: &ClientRequest) -> Vec<(usize, Content)> {
+    fn expected_cells(&mut self, node: usize, request: &ClientRequest) -> Vec<(usize, Content)> {
         let mut cells: Vec<(usize, Content)> = Vec::new();
         let mut set = |key: usize, content: Content| {
             cells.retain(|(known, _)| *known != key);

@@ -56,7 +56,7 @@ struct NodeModel {
 /// The reference model. See the module's documentation.
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
-    numbers: BTreeMap<Key, usize>,
+    key_numbers: BTreeMap<Key, usize>,
     keys: Vec<Key>,
     /// The number of writes to each key.
     write_counts: Vec<usize>,
@@ -73,7 +73,7 @@ pub(super) struct Oracle {
     /// The dots of the deletes whose tombstones any node has collected.
     collected: BTreeSet<Dot>,
     /// The dots that are not modelled, such as those of the store's internal cells.
-    reserved: BTreeSet<Dot>,
+    excluded: BTreeSet<Dot>,
     /// For each node, its expected state at each length of its journal, in frames.
     checkpoints: Vec<Vec<(usize, NodeModel)>>,
     /// Whether any node has joined a copy. From then on a write may survive a delete that had not seen it.
@@ -122,13 +122,13 @@ impl Oracle {
 
     /// Returns the number of a key, and assigns the next one to a new key.
     pub(super) fn key_number(&mut self, key: &[u8]) -> usize {
-        if let Some(number) = self.numbers.get(key) {
+        if let Some(number) = self.key_numbers.get(key) {
             return *number;
         }
         let number = self.keys.len();
         self.keys.push(Key::from(key));
         self.write_counts.push(0);
-        self.numbers.insert(Key::from(key), number);
+        self.key_numbers.insert(Key::from(key), number);
         number
     }
 
@@ -141,7 +141,7 @@ impl Oracle {
     }
 
     /// Returns the stamp and the cell that have this dot.
-    pub(super) fn find(&self, dot: Dot) -> Option<(Stamp, &CellRecord)> {
+    pub(super) fn cell_with_dot(&self, dot: Dot) -> Option<(Stamp, &CellRecord)> {
         let (record, cell) = self.by_dot.get(&dot)?;
         let record = &self.records[*record];
         record.cells.get(*cell).map(|cell| (record.stamp, cell))
@@ -154,21 +154,21 @@ impl Oracle {
     }
 
     /// Excludes a dot from the checks, because its cell is internal.
-    pub(super) fn reserve(&mut self, dot: Dot) {
-        self.reserved.insert(dot);
+    pub(super) fn exclude_dot(&mut self, dot: Dot) {
+        self.excluded.insert(dot);
     }
 
     /// Excludes from the checks the write whose last dot is `last`: that dot, and the unknown ones directly before it.
     pub(super) fn exclude_write(&mut self, last: Dot) {
-        let known = |dot: &Dot| self.by_dot.contains_key(dot) || self.reserved.contains(dot);
+        let known = |dot: &Dot| self.by_dot.contains_key(dot) || self.excluded.contains(dot);
         let new = (1..=last.seq).rev().map(|seq| Dot { seq, ..last });
         let new: Vec<_> = new.take_while(|dot| !known(dot)).collect();
-        self.reserved.extend(new);
+        self.excluded.extend(new);
     }
 
     /// Whether this dot is excluded from the checks.
-    pub(super) fn is_reserved(&self, dot: Dot) -> bool {
-        self.reserved.contains(&dot)
+    pub(super) fn is_excluded(&self, dot: Dot) -> bool {
+        self.excluded.contains(&dot)
     }
 
     /// Whether the node has collected a delete of `key` with at least this stamp, and so may have no cell for the key.
@@ -179,7 +179,7 @@ impl Oracle {
             shard.horizon().contains(dot)
                 || self.has_joined && self.collected.contains(&dot) && shard.vector().contains(dot)
         };
-        self.deletions(key).any(|(at, cell)| at >= stamp && is_gone(cell.dot))
+        self.deletions(key).any(|(deleted_at, cell)| deleted_at >= stamp && is_gone(cell.dot))
     }
 
     /// Whether a delete explains why a node shows less than the acknowledged write `floor`. The key may be absent after
@@ -193,13 +193,15 @@ impl Oracle {
         let shown = shown.and_then(|shown| self.records[self.by_stamp(shown)?].cell(key));
         // An earlier tombstone counts as an absent key.
         let shown = shown.filter(|shown| shown.content != Content::Tombstone);
-        self.deletions(key).filter(|(at, _)| *at >= floor).any(|(at, deletion)| {
-            let was_collected = self.collected.contains(&deletion.dot);
-            match shown {
-                None => at == floor || was_collected,
-                Some(shown) => was_collected && !deletion.had_seen(shown),
-            }
-        })
+        self.deletions(key).filter(|(deleted_at, _)| *deleted_at >= floor).any(
+            |(deleted_at, deletion)| {
+                let was_collected = self.collected.contains(&deletion.dot);
+                match shown {
+                    None => deleted_at == floor || was_collected,
+                    Some(shown) => was_collected && !deletion.had_seen(shown),
+                }
+            },
+        )
     }
 
     /// Records the deletes that a node has collected.
@@ -213,7 +215,7 @@ impl Oracle {
 
     /// Whether a deletion of a key was ever collected anywhere.
     pub(super) fn was_collected(&self, key: &Key) -> bool {
-        let Some(key) = self.numbers.get(key) else { return false };
+        let Some(key) = self.key_numbers.get(key) else { return false };
         self.deletions(*key).any(|(_, deletion)| self.collected.contains(&deletion.dot))
     }
 
@@ -226,7 +228,7 @@ impl Oracle {
 
     /// Whether a node may have got the dot of a conflict's loser from a join, without merging the write itself.
     pub(super) fn has_lost_in_join(&self, conflict: &Conflict) -> bool {
-        self.numbers
+        self.key_numbers
             .get(&conflict.key)
             .is_some_and(|key| self.lost_in_join.contains(&(*key, conflict.loser)))
     }
@@ -251,9 +253,9 @@ impl Oracle {
 
     /// Resets a node's model to its actual contents after a join, whose result the oracle does not predict. The
     /// checkers `vector` and `resurrection` then check those contents.
-    pub(super) fn join(&mut self, node: usize, shard: &Shard) {
+    pub(super) fn on_join(&mut self, node: usize, shard: &Shard) {
         (self.has_joined, self.models[node].has_joined) = (true, true);
-        (0..self.keys.len()).for_each(|key| self.reload(node, shard, key));
+        (0..self.keys.len()).for_each(|key| self.adopt_actual_version(node, shard, key));
         for record in &self.records {
             for cell in record.cells.iter().filter(|it| shard.vector().contains(it.dot)) {
                 if self.shown(node, cell.key).is_none_or(|(shown, _)| shown.stamp != record.stamp) {
@@ -265,10 +267,10 @@ impl Oracle {
 
     /// Resets a node's model to its actual contents, for those `keys` whose value the oracle cannot predict (see
     /// `may_have_survivor`).
-    pub(super) fn reload_survivors(&mut self, node: usize, shard: &Shard, keys: &[usize]) {
+    pub(super) fn adopt_unpredictable_keys(&mut self, node: usize, shard: &Shard, keys: &[usize]) {
         for &key in keys {
             if self.may_have_survivor(&self.keys[key]) {
-                self.reload(node, shard, key);
+                self.adopt_actual_version(node, shard, key);
             }
         }
     }
@@ -281,7 +283,7 @@ impl Oracle {
     }
 
     /// Sets a node's model of `key` to the version that the node really shows.
-    fn reload(&mut self, node: usize, shard: &Shard, key: usize) {
+    fn adopt_actual_version(&mut self, node: usize, shard: &Shard, key: usize) {
         self.models[node].visible.remove(&key);
         let shown = shard.reader().stamp(&self.keys[key]);
         if let Some(number) = shown.and_then(|(stamp, _)| self.by_stamp(stamp)) {
@@ -292,7 +294,7 @@ impl Oracle {
     /// Saves a node's model as the state that the first `frames` of its journal would recover.
     pub(super) fn checkpoint(&mut self, node: usize, frames: usize) {
         let checkpoints = &mut self.checkpoints[node];
-        if checkpoints.last().is_none_or(|(before, _)| *before < frames) {
+        if checkpoints.last().is_none_or(|(saved_frames, _)| *saved_frames < frames) {
             checkpoints.push((frames, self.models[node].clone()));
         }
     }
@@ -314,11 +316,11 @@ impl Oracle {
         cells: Vec<(usize, Content)>,
     ) -> Result<(), Fault> {
         let number = self.records.len();
-        let first = (last.seq + 1).saturating_sub(cells.len() as u64);
+        let first_seq = (last.seq + 1).saturating_sub(cells.len() as u64);
         let mut record = OracleWrite { stamp, cells: Vec::new() };
-        for (at, (key, content)) in cells.into_iter().enumerate() {
-            let dot = Dot { origin: last.origin, seq: first + at as u64 };
-            if dot.seq == 0 || self.by_dot.insert(dot, (number, at)).is_some() {
+        for (index, (key, content)) in cells.into_iter().enumerate() {
+            let dot = Dot { origin: last.origin, seq: first_seq + index as u64 };
+            if dot.seq == 0 || self.by_dot.insert(dot, (number, index)).is_some() {
                 return Err(Fault::at(node, "dots", format!("{dot} was given to two cells")));
             }
             let position = self.write_counts[key];
@@ -353,14 +355,14 @@ impl Oracle {
 
     /// Returns the number of the recorded write that a message carries, in whole or in part. Fails if the cells differ
     /// from the record.
-    pub(super) fn recognise(&self, node: usize, write: &Write) -> Result<usize, Fault> {
+    pub(super) fn find_matching_write(&self, node: usize, write: &Write) -> Result<usize, Fault> {
         let invented = |what: String| Fault::at(node, "invented", what);
         let stamp = write.stamp;
         let Some(number) = self.by_stamp(stamp) else {
             return Err(invented(format!("{stamp} reached it, which nobody wrote")));
         };
         for (seq, cell) in (write.seq..).zip(&write.cells) {
-            let key = self.numbers.get(&cell.key);
+            let key = self.key_numbers.get(&cell.key);
             let written = key.and_then(|key| self.records[number].cell(*key));
             let Some(written) = written.filter(|_| cell.field.is_whole_key()) else {
                 return Err(invented(format!("{stamp} came with {:?}, not written", cell.key)));
@@ -412,7 +414,7 @@ impl Oracle {
     }
 
     /// Returns the conflict between write `number` and the node's current version of `key`, if the two are concurrent.
-    fn conflict(&self, node: usize, number: usize, key: usize) -> Option<Conflict> {
+    fn predict_conflict(&self, node: usize, number: usize, key: usize) -> Option<Conflict> {
         let new = &self.records[number];
         let (old, old_cell) = self.shown(node, key)?;
         let new_cell = new.cell(key)?;

@@ -23,10 +23,13 @@ pub(super) fn check(
         let Some((stamp, true)) = reader.stamp(oracle.key(key)) else { continue };
         let Some(number) = oracle.by_stamp(stamp) else { continue };
         let Some(shown) = oracle.record(number).cell(key) else { continue };
-        for (deleted, cell) in oracle.deletions(key) {
-            if deleted > stamp && cell.had_seen(shown) && shard.vector().contains(cell.dot) {
+        for (deleted_at, deletion) in oracle.deletions(key) {
+            if deleted_at > stamp
+                && deletion.had_seen(shown)
+                && shard.vector().contains(deletion.dot)
+            {
                 let key = oracle.key(key);
-                let text = format!("{key} shows {stamp}, which was deleted by {deleted}");
+                let text = format!("{key} shows {stamp}, which was deleted by {deleted_at}");
                 return Err(Fault::at(node, "resurrection", text));
             }
         }

@@ -16,26 +16,26 @@ use crate::sim::world::{World, keeps_backlog};
 /// Compares every node with the first.
 pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
     let mut shards = world.shards();
-    let Some((first, one)) = shards.next() else { return Ok(()) };
-    for (node, other) in shards {
+    let Some((first, first_shard)) = shards.next() else { return Ok(()) };
+    for (node, shard) in shards {
         for (number, key) in oracle.keys() {
-            let (expected, actual) = (content(one, key), content(other, key));
+            let (expected, actual) = (content(first_shard, key), content(shard, key));
             // One of the two nodes may have collected a tombstone that the other still has. That is no difference.
-            let collected = match (&expected, &actual) {
+            let is_collected = match (&expected, &actual) {
                 (None, Some((stamp, Content::Tombstone))) => {
-                    oracle.is_collected(one, number, *stamp)
+                    oracle.is_collected(first_shard, number, *stamp)
                 }
                 (Some((stamp, Content::Tombstone)), None) => {
-                    oracle.is_collected(other, number, *stamp)
+                    oracle.is_collected(shard, number, *stamp)
                 }
                 _ => false,
             };
-            if expected != actual && !collected {
+            if expected != actual && !is_collected {
                 let text = format!("{key} is {actual:?}, at n{} it is {expected:?}", first + 1);
                 return Err(Fault::at(node, "same", text));
             }
         }
-        let (expected, actual) = (one.summary(), other.summary());
+        let (expected, actual) = (first_shard.summary(), shard.summary());
         if expected != actual {
             let text = format!("sums up as {actual:?}, n{} as {expected:?}", first + 1);
             return Err(Fault::at(node, "same", text));
@@ -57,7 +57,7 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
             break;
         }
     }
-    let counted = scanned.len();
+    let scanned_total = scanned.len();
     // The oracle does not list the keys that may have a TTL (`is_ending`), so only their count is compared.
     scanned.retain(|key| !is_ending(key));
     scanned.sort_unstable();
@@ -68,7 +68,7 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
         .filter(|key| reader.contains(key, WallTime(0)))
         .collect();
     live.sort_unstable();
-    if scanned != live || shard.store().keys_live() != counted {
+    if scanned != live || shard.store().keys_live() != scanned_total {
         let (scanned, counted) = (scanned.len(), shard.store().keys_live());
         let text = format!("{} keys show, {scanned} are scanned, {counted} counted", live.len());
         return Err(Fault::at(node, "same", text));

@@ -63,8 +63,8 @@ impl VisibilityChecker {
                 Some((stamp, _)) if stamp == record.stamp => {}
                 None if oracle.is_collected(shard, key, record.stamp) => continue,
                 _ => {
-                    let (current, best) = (current.map(|(stamp, _)| stamp), record.stamp);
-                    let text = format!("{name} shows {current:?}, where {best} has reached it");
+                    let (current, expected) = (current.map(|(stamp, _)| stamp), record.stamp);
+                    let text = format!("{name} shows {current:?}, where {expected} has reached it");
                     return Err(Fault::at(node, "shown", text));
                 }
             }

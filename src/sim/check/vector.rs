@@ -48,10 +48,10 @@ impl VectorChecker {
             for seq in ranges.into_iter().flat_map(|(first, last)| first..=last) {
                 let dot = Dot { origin, seq };
                 // The oracle, which is the reference model, does not track internal writes or keys with TTLs.
-                if oracle.is_reserved(dot) {
+                if oracle.is_excluded(dot) {
                     continue;
                 }
-                let Some((stamp, cell)) = oracle.find(dot) else {
+                let Some((stamp, cell)) = oracle.cell_with_dot(dot) else {
                     let text = format!("claims {dot}, which nobody wrote");
                     return Err(Fault::at(node, "vector", text));
                 };

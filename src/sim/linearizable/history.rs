@@ -216,7 +216,7 @@ impl Operation {
     }
 
     /// Returns the latest time at which the operation can have taken effect. Without an answer that is unbounded.
-    pub(super) fn done_by(&self) -> Time {
+    pub(super) fn latest_effect_time(&self) -> Time {
         self.answered().unwrap_or(Time::from_nanos(u64::MAX))
     }
 }

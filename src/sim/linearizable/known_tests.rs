@@ -67,9 +67,13 @@ impl HistoryBuilder {
     /// Checks the history, and asserts that the methods `search` and `zones` agree if both apply.
     fn verdict(&self) -> Verdict {
         let operations: Vec<&Operation> = self.0.operations().iter().collect();
-        let found = search::check(&operations, Budget::default());
+        let by_search = search::check(&operations, Budget::default());
         if let Some(by_zones) = zones::check(&operations) {
-            assert_eq!(by_zones.is_linearizable(), found.is_linearizable(), "{by_zones}\n{found}");
+            assert_eq!(
+                by_zones.is_linearizable(),
+                by_search.is_linearizable(),
+                "{by_zones}\n{by_search}"
+            );
         }
         self.0.check(Budget::default())
     }
@@ -236,9 +240,10 @@ fn a_lost_update_is_rejected() {
 fn an_increment_applied_twice_is_rejected() {
     HistoryBuilder::default().add(1, (0, 10), 1).add(2, (5, 20), 3).assert_violated(3);
     HistoryBuilder::default().add(1, (0, 10), 1).add(2, (5, 20), 1).assert_violated(3);
-    let one = || HistoryBuilder::default().add(1, (0, 10), 1).unknown(3, 2, Action::Increment(1));
-    one().add(2, (5, 20), 3).assert_linearizable();
-    one().add(2, (5, 20), 4).assert_violated(3);
+    let with_unknown_increment =
+        || HistoryBuilder::default().add(1, (0, 10), 1).unknown(3, 2, Action::Increment(1));
+    with_unknown_increment().add(2, (5, 20), 3).assert_linearizable();
+    with_unknown_increment().add(2, (5, 20), 4).assert_violated(3);
     HistoryBuilder::default()
         .add(1, (0, 10), 2)
         .unknown(3, 20, Action::Increment(1))
@@ -247,7 +252,7 @@ fn an_increment_applied_twice_is_rejected() {
 
 /// A deleted value cannot be read, and only one delete finds it.
 #[test]
-fn deletions() {
+fn a_deleted_value_is_gone_and_is_deleted_only_once() {
     let deleted = || HistoryBuilder::default().write(1, (0, 10), "a").delete(1, (20, 30), true);
     deleted().delete(2, (20, 35), false).read(2, (40, 50), "").assert_linearizable();
     deleted().delete(2, (20, 35), true).assert_violated(4);
@@ -266,7 +271,7 @@ fn deletions() {
 }
 
 #[test]
-fn other_actions() {
+fn repeated_values_appends_and_increments_of_text_are_checked() {
     HistoryBuilder::default()
         .write(1, (0, 10), "a")
         .write(1, (20, 30), "a")
@@ -313,7 +318,7 @@ fn a_refused_write_must_not_show() {
 type Witnessed = ((Action, Answer), (u64, u64), (u64, u64));
 
 /// Checks operations on one key by their witnesses: the log positions that the nodes reported for them.
-fn by_witness(witnessed: &[Witnessed]) -> Verdict {
+fn check_by_witness(witnessed: &[Witnessed]) -> Verdict {
     let mut history = History::default();
     for (client, operation) in witnessed.iter().enumerate() {
         let ((action, answer), (epoch, index), (sent, answered)) = operation;
@@ -326,33 +331,35 @@ fn by_witness(witnessed: &[Witnessed]) -> Verdict {
 }
 
 #[test]
-fn witnesses() {
+fn witnesses_must_be_unique_and_agree_with_real_time_and_the_answers() {
     let write = |value: &str| (Action::Write(value.to_owned()), Answer::Done);
     let read = |value: &str| (Action::Read, Answer::Value(Some(value.to_owned())));
-    let fine = [
+    let valid = [
         (write("b"), (1, 2), (0, 10)),
         (write("a"), (1, 1), (0, 10)),
         (read("b"), (1, 2), (5, 20)),
         (read("a"), (1, 1), (5, 8)),
         (write("c"), (2, 1), (30, 40)),
     ];
-    assert!(by_witness(&fine).is_linearizable());
-    let twice = [(write("a"), (1, 1), (0, 10)), (write("b"), (1, 1), (0, 10))];
-    assert!(by_witness(&twice).to_string().contains("the same place"));
-    let back = [(write("a"), (1, 2), (0, 10)), (write("b"), (1, 1), (20, 30))];
-    assert!(by_witness(&back).to_string().contains("claims a place after"));
-    let wrong = [(write("a"), (1, 1), (0, 10)), (read("b"), (1, 1), (5, 20))];
-    assert!(by_witness(&wrong).to_string().contains("where an operation claims to stand"));
-    let stale = [fine[0].clone(), fine[1].clone(), (read("a"), (1, 1), (20, 30))];
-    assert!(by_witness(&stale).to_string().contains("claims a place after"));
+    assert!(check_by_witness(&valid).is_linearizable());
+    let same_position = [(write("a"), (1, 1), (0, 10)), (write("b"), (1, 1), (0, 10))];
+    assert!(check_by_witness(&same_position).to_string().contains("the same place"));
+    let against_real_time = [(write("a"), (1, 2), (0, 10)), (write("b"), (1, 1), (20, 30))];
+    assert!(check_by_witness(&against_real_time).to_string().contains("claims a place after"));
+    let wrong_answer = [(write("a"), (1, 1), (0, 10)), (read("b"), (1, 1), (5, 20))];
+    assert!(
+        check_by_witness(&wrong_answer).to_string().contains("where an operation claims to stand")
+    );
+    let stale = [valid[0].clone(), valid[1].clone(), (read("a"), (1, 1), (20, 30))];
+    assert!(check_by_witness(&stale).to_string().contains("claims a place after"));
 }
 
 /// An unknown operation needs no witness to explain an answer, but must have been sent by then.
 #[test]
-fn witnesses_and_unknown_outcomes() {
+fn an_unknown_operation_explains_an_answer_without_a_witness() {
     // Three increments with witnesses, of which the last is answered with `sum` at 25 ms, and two of unknown outcome
     // that were sent at `sent`.
-    let check = |sent: u64, sum: i64| {
+    let is_linearizable = |sent: u64, sum: i64| {
         let mut history = History::default();
         for index in 0..3 {
             let add = history.ask(1, "k", Action::Increment(1), at(10 * index));
@@ -368,9 +375,9 @@ fn witnesses_and_unknown_outcomes() {
         assert!(operations.iter().filter(|it| it.outcome == Outcome::Unknown).count() == 2);
         verdict.is_linearizable()
     };
-    assert!(check(0, 3));
-    assert!(check(0, 4));
-    assert!(check(20, 5));
-    assert!(!check(0, 6));
-    assert!(!check(26, 4));
+    assert!(is_linearizable(0, 3));
+    assert!(is_linearizable(0, 4));
+    assert!(is_linearizable(20, 5));
+    assert!(!is_linearizable(0, 6));
+    assert!(!is_linearizable(26, 4));
 }

@@ -31,7 +31,7 @@ const SMALL: HistoryParameters = HistoryParameters {
     delay_nanos: 6,
 };
 
-fn action(random: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
+fn draw_action(random: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
     match random.u8(..if is_plain { 2 } else { 7 }) {
         0 => Action::Read,
         1 if is_plain => Action::Write(format!("v{number}")),
@@ -47,31 +47,31 @@ fn action(random: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
 }
 
 /// Generates a linearizable history: that of a single copy whose answers are delayed and sometimes lost.
-fn single_copy(random: &mut fastrand::Rng, parameters: HistoryParameters) -> History {
+fn single_copy_history(random: &mut fastrand::Rng, parameters: HistoryParameters) -> History {
     let mut planned = Vec::new();
     let mut free_at = vec![0; parameters.clients];
     for number in 0..parameters.operations {
         let client = random.usize(..parameters.clients);
         let sent = free_at[client] + random.u64(..parameters.delay_nanos);
-        let effect = sent + random.u64(..parameters.delay_nanos);
-        let answered = effect + random.u64(..parameters.delay_nanos);
+        let effect_at = sent + random.u64(..parameters.delay_nanos);
+        let answered = effect_at + random.u64(..parameters.delay_nanos);
         let is_unknown = random.u64(..parameters.unknown_one_in) == 0;
         // The client gives up, and its request may take effect later, or never.
-        let effect = if is_unknown {
-            random.bool().then(|| effect + random.u64(..8 * parameters.delay_nanos))
+        let effect_at = if is_unknown {
+            random.bool().then(|| effect_at + random.u64(..8 * parameters.delay_nanos))
         } else {
-            Some(effect)
+            Some(effect_at)
         };
         free_at[client] = answered + 1;
         let action = action(random, parameters.is_plain, number);
-        planned.push((effect, client, action, sent, (!is_unknown).then_some(answered)));
+        planned.push((effect_at, client, action, sent, (!is_unknown).then_some(answered)));
     }
-    planned.sort_by_key(|(effect, ..)| *effect);
+    planned.sort_by_key(|(effect_at, ..)| *effect_at);
     let (mut value, mut index) = (Value::None, 0);
     let mut history = History::default();
-    for (effect, client, action, sent, answered) in planned {
+    for (effect_at, client, action, sent, answered) in planned {
         let id = history.ask(client, "k", action.clone(), Time::from_nanos(sent));
-        if effect.is_none() {
+        if effect_at.is_none() {
             continue;
         }
         let (next, answer) = model::apply(&value, &action);
@@ -79,8 +79,13 @@ fn single_copy(random: &mut fastrand::Rng, parameters: HistoryParameters) -> His
             value = next;
             index += 1;
         }
-        if let Some(at) = answered {
-            history.answer_at(id, answer, Witness { epoch: 1, index }, Time::from_nanos(at));
+        if let Some(answered_at) = answered {
+            history.answer_at(
+                id,
+                answer,
+                Witness { epoch: 1, index },
+                Time::from_nanos(answered_at),
+            );
         }
     }
     history
@@ -118,7 +123,7 @@ fn brute_force(remaining: &[&Operation], value: &Value) -> bool {
     }
     (0..remaining.len()).any(|index| {
         let operation = remaining[index];
-        if remaining.iter().any(|other| other.done_by() < operation.asked) {
+        if remaining.iter().any(|other| other.latest_effect_time() < operation.asked) {
             return false;
         }
         let (next, answer) = model::apply(value, &operation.action);
@@ -168,9 +173,9 @@ proptest! {
     /// All algorithms accept a single copy's history. After one answer is changed, they reject it exactly if brute
     /// force does.
     #[test]
-    fn small_histories(seed: u64, is_plain: bool) {
+    fn small_histories_agree_with_brute_force(seed: u64, is_plain: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
-        let history = single_copy(random, HistoryParameters { is_plain, ..SMALL });
+        let history = single_copy_history(random, HistoryParameters { is_plain, ..SMALL });
         compare(&history, true);
         if let Some(corrupted) = corrupt(&history, random) {
             compare(&corrupted, false);
@@ -179,7 +184,7 @@ proptest! {
 
     /// Zones and search agree with brute force on random answers, which are rarely linearizable.
     #[test]
-    fn random_histories(seed: u64) {
+    fn random_answers_agree_with_brute_force(seed: u64) {
         let random = &mut fastrand::Rng::with_seed(seed);
         let mut history = History::default();
         let writes = random.usize(1..4);
@@ -205,12 +210,12 @@ proptest! {
     /// Each algorithm on its own accepts long histories of a single copy, and the search stays within its budget.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn long_histories(seed: u64, is_plain: bool) {
+    fn long_valid_histories_are_accepted(seed: u64, is_plain: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
-        let draw = HistoryParameters {
+        let parameters = HistoryParameters {
             clients: 8, operations: 1_000, is_plain, unknown_one_in: 100, delay_nanos: 50,
         };
-        let history = single_copy(random, draw);
+        let history = single_copy_history(random, parameters);
         let operations: Vec<&Operation> = history.operations().iter().collect();
         let verdict = search::check(&operations, Budget::default());
         prop_assert!(verdict.is_linearizable(), "search: {verdict}");
@@ -232,7 +237,7 @@ fn the_generator_yields_valid_and_invalid_histories() {
     for seed in 0..500 {
         let random = &mut fastrand::Rng::with_seed(seed);
         let is_plain = random.bool();
-        let history = single_copy(random, HistoryParameters { is_plain, ..SMALL });
+        let history = single_copy_history(random, HistoryParameters { is_plain, ..SMALL });
         let Some(corrupted) = corrupt(&history, random) else { continue };
         let operations: Vec<&Operation> = corrupted.operations().iter().collect();
         let by_zones = zones::check(&operations).is_some();

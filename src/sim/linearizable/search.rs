@@ -43,11 +43,11 @@ impl Default for Budget {
 #[derive(Clone, Debug)]
 struct Attempt {
     /// All answered operations below this index are placed.
-    base: usize,
-    /// The sorted indexes of the placed operations above `base`.
-    extras: Vec<usize>,
+    placed_prefix: usize,
+    /// The sorted indexes of the placed operations above `placed_prefix`.
+    placed_beyond_prefix: Vec<usize>,
     /// How many unknown operations are placed, by index into `Search::unknown_groups`. Zero counts are omitted.
-    used: BTreeMap<usize, usize>,
+    placed_unknown: BTreeMap<usize, usize>,
     value: Value,
     /// Whether the last operation was an unknown one, which must not be overwritten next.
     ends_with_unknown: bool,
@@ -87,20 +87,20 @@ impl<'a> Search<'a> {
     fn run(mut self, budget: Budget) -> Verdict {
         let mut visited = BTreeSet::new();
         let mut stack = vec![Attempt {
-            base: 0,
-            extras: Vec::new(),
-            used: BTreeMap::new(),
+            placed_prefix: 0,
+            placed_beyond_prefix: Vec::new(),
+            placed_unknown: BTreeMap::new(),
             value: None,
             ends_with_unknown: false,
             changed_by: None,
         }];
         let mut longest: Option<Attempt> = None;
         while let Some(attempt) = stack.pop() {
-            if attempt.base == self.answered.len() {
+            if attempt.placed_prefix == self.answered.len() {
                 return Verdict::Linearizable;
             }
-            let fingerprint = self.fingerprint(&attempt);
-            if !visited.insert(fingerprint) {
+            let state_key = self.state_key(&attempt);
+            if !visited.insert(state_key) {
                 continue;
             }
             if visited.len() > budget.steps {
@@ -108,7 +108,10 @@ impl<'a> Search<'a> {
                 return Verdict::Undecided(vec![key]);
             }
             self.push_successors(&attempt, &mut stack);
-            if longest.as_ref().is_none_or(|longest| longest.placed() < attempt.placed()) {
+            if longest
+                .as_ref()
+                .is_none_or(|longest| longest.placed_count() < attempt.placed_count())
+            {
                 longest = Some(attempt);
             }
         }
@@ -120,9 +123,9 @@ impl<'a> Search<'a> {
 
     /// Pushes the successors of `attempt`. The likeliest goes last, so that it is tried first.
     fn push_successors(&self, attempt: &Attempt, stack: &mut Vec<Attempt>) {
-        let next = self.candidates(attempt);
+        let candidates = self.candidates(attempt);
         let mut matching = Vec::new();
-        for index in &next {
+        for index in &candidates {
             let operation = self.answered[*index];
             let (value, answer) = model::apply(&attempt.value, &operation.action);
             if Some(&answer) != operation.answer() {
@@ -139,9 +142,10 @@ impl<'a> Search<'a> {
             }
         }
         // An unknown operation may come next if it was sent by the earliest answer among the candidates.
-        let deadline = next.iter().map(|index| self.answered[*index].done_by()).min();
-        for (number, group) in self.unknown_groups.iter().enumerate() {
-            let used = attempt.used.get(&number).copied().unwrap_or_default();
+        let deadline =
+            candidates.iter().map(|index| self.answered[*index].latest_effect_time()).min();
+        for (group_index, group) in self.unknown_groups.iter().enumerate() {
+            let used = attempt.used.get(&group_index).copied().unwrap_or_default();
             let Some(operation) = group.get(used) else { continue };
             if deadline.is_some_and(|deadline| operation.asked > deadline)
                 || attempt.ends_with_unknown && model::is_blind(&operation.action)
@@ -151,16 +155,18 @@ impl<'a> Search<'a> {
             if let (Some(value), _) = model::apply(&attempt.value, &operation.action)
                 && value != attempt.value
             {
-                let mut taken = attempt.clone();
-                *taken.used.entry(number).or_default() += 1;
-                taken.value = value;
-                taken.ends_with_unknown = true;
-                taken.changed_by = Some(self.answered.len() + number);
-                stack.push(taken);
+                let mut successor = attempt.clone();
+                *successor.placed_unknown.entry(group_index).or_default() += 1;
+                successor.value = value;
+                successor.ends_with_unknown = true;
+                successor.changed_by = Some(self.answered.len() + group_index);
+                stack.push(successor);
             }
         }
         // Try the earliest answer first, because that is usually the real order.
-        matching.sort_by_key(|(index, _)| std::cmp::Reverse(self.answered[*index].done_by()));
+        matching.sort_by_key(|(index, _)| {
+            std::cmp::Reverse(self.answered[*index].latest_effect_time())
+        });
         stack.extend(
             matching.into_iter().map(|(index, value)| attempt.with_placed(index, Some(value))),
         );
@@ -168,62 +174,65 @@ impl<'a> Search<'a> {
 
     /// Returns the unplaced answered operations that no other unplaced one must precede.
     fn candidates(&self, attempt: &Attempt) -> Vec<usize> {
-        let mut next: Vec<usize> = Vec::new();
-        let mut earliest = None;
+        let mut candidates: Vec<usize> = Vec::new();
+        let mut earliest_answer = None;
         let mut extras = attempt.extras.iter().peekable();
-        for (index, operation) in self.answered.iter().enumerate().skip(attempt.base) {
+        for (index, operation) in self.answered.iter().enumerate().skip(attempt.placed_prefix) {
             if extras.next_if(|extra| **extra == index).is_some() {
                 continue;
             }
-            if earliest.is_some_and(|earliest| operation.asked > earliest) {
+            if earliest_answer.is_some_and(|earliest_answer| operation.asked > earliest_answer) {
                 break;
             }
-            next.push(index);
-            let done_by = operation.done_by();
-            earliest = Some(earliest.map_or(done_by, |earliest| done_by.min(earliest)));
+            candidates.push(index);
+            let latest_effect_time = operation.latest_effect_time();
+            earliest_answer = Some(earliest_answer.map_or(latest_effect_time, |earliest_answer| {
+                latest_effect_time.min(earliest_answer)
+            }));
         }
-        next
+        candidates
     }
 
     /// Encodes all that determines the rest of the search, so that equal states are visited once.
-    fn fingerprint(&mut self, attempt: &Attempt) -> Vec<usize> {
-        let fresh = self.values.len();
-        let value = *self.values.entry(attempt.value.clone()).or_insert(fresh);
-        let mut fingerprint = vec![attempt.base, value, usize::from(attempt.ends_with_unknown)];
-        fingerprint.push(attempt.extras.len());
-        fingerprint.extend(&attempt.extras);
-        fingerprint.extend(attempt.used.iter().flat_map(|(group, count)| [*group, *count]));
-        fingerprint
+    fn state_key(&mut self, attempt: &Attempt) -> Vec<usize> {
+        let next_number = self.values.len();
+        let value = *self.values.entry(attempt.value.clone()).or_insert(next_number);
+        let mut state_key =
+            vec![attempt.placed_prefix, value, usize::from(attempt.ends_with_unknown)];
+        state_key.push(attempt.placed_beyond_prefix.len());
+        state_key.extend(&attempt.placed_beyond_prefix);
+        state_key.extend(attempt.placed_unknown.iter().flat_map(|(group, count)| [*group, *count]));
+        state_key
     }
 
     fn report_violation(&self, longest: &Attempt) -> Verdict {
-        let held = match &longest.value {
+        let value_text = match &longest.value {
             Some(value) => format!("{value:?}"),
             None => "nothing".to_owned(),
         };
-        let mut named = Vec::new();
+        let mut evidence = Vec::new();
         if let Some(number) = longest.changed_by {
-            let taken = || {
+            let last_unknown = || {
                 let group = number - self.answered.len();
-                self.unknown_groups[group][longest.used[&group] - 1]
+                self.unknown_groups[group][longest.placed_unknown[&group] - 1]
             };
-            named.push(self.answered.get(number).copied().unwrap_or_else(taken));
+            evidence.push(self.answered.get(number).copied().unwrap_or_else(last_unknown));
         }
-        named.extend(self.candidates(longest).into_iter().map(|index| self.answered[index]));
+        evidence.extend(self.candidates(longest).into_iter().map(|index| self.answered[index]));
         let why = format!(
-            "of {} answered operations {} can be put in order at most; then the key holds {held}, \
+            "of {} answered operations {} can be put in order at most; then the key holds {value_text}, \
              and none of those that must come next has the right answer",
             self.answered.len(),
-            longest.placed(),
+            longest.placed_count(),
         );
-        Verdict::violated(why, &named)
+        Verdict::violated(why, &evidence)
     }
 }
 
 impl Attempt {
     /// How many answered operations are placed.
-    fn placed(&self) -> usize {
-        self.base + self.extras.len()
+    fn placed_count(&self) -> usize {
+        self.placed_prefix + self.placed_beyond_prefix.len()
     }
 
     /// Returns this state with the answered operation `index` placed next. `value` is the key's new value, if it
@@ -231,12 +240,16 @@ impl Attempt {
     fn with_placed(&self, index: usize, value: Option<Value>) -> Self {
         let mut next = self.clone();
         next.ends_with_unknown = false;
-        let at = next.extras.partition_point(|extra| *extra < index);
-        next.extras.insert(at, index);
-        let run = next.extras.iter().enumerate().take_while(|(at, it)| **it == next.base + at);
+        let at = next.placed_beyond_prefix.partition_point(|extra| *extra < index);
+        next.placed_beyond_prefix.insert(at, index);
+        let run = next
+            .placed_beyond_prefix
+            .iter()
+            .enumerate()
+            .take_while(|(at, it)| **it == next.placed_prefix + at);
         let run = run.count();
-        next.extras.drain(..run);
-        next.base += run;
+        next.placed_beyond_prefix.drain(..run);
+        next.placed_prefix += run;
         if let Some(value) = value {
             next.value = value;
             next.changed_by = Some(index);

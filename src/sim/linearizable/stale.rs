@@ -50,16 +50,18 @@ fn stale_reads_of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<
     let mut stale = Vec::new();
     for read in operations {
         let Some(Answer::Value(value)) = read.answer() else { continue };
-        let before = writes.partition_point(|(at, _)| *at < read.asked);
-        let Some((_, last)) = before.checked_sub(1).map(|index| writes[index]) else { continue };
+        let acknowledged_count = writes.partition_point(|(at, _)| *at < read.asked);
+        let Some((_, newest)) = acknowledged_count.checked_sub(1).map(|index| writes[index]) else {
+            continue;
+        };
         let is_replaced = match sources.get(&value.as_deref()) {
             Some(ValueSource::Start) => true,
-            Some(ValueSource::Write(write)) => write.done_by() < last.asked,
+            Some(ValueSource::Write(write)) => write.latest_effect_time() < newest.asked,
             // A value that was never written is a different violation.
             None => false,
         };
         if is_replaced {
-            stale.push(StaleRead { read, replaced_by: last });
+            stale.push(StaleRead { read, replaced_by: newest });
         }
     }
     Some(stale)

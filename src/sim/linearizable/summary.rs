@@ -51,20 +51,20 @@ impl History {
             reads: count(|it| it.answered().is_some() && it.action == Action::Read),
             unknown: count(|it| it.outcome == Outcome::Unknown),
             refused: count(|it| matches!(it.outcome, Outcome::Refused { .. })),
-            longest_gap: longest(self.acknowledged()),
+            longest_gap: longest_gap_between(self.acknowledgement_times()),
         }
     }
 
     /// Returns the longest gap between `from` and `to`, which also bound a gap. If no write was acknowledged in that
     /// span, the gap is the whole span.
     pub fn longest_gap_within(&self, from: Time, to: Time) -> Gap {
-        let within = self.acknowledged().into_iter().filter(|at| from < *at && *at < to);
+        let within = self.acknowledgement_times().into_iter().filter(|at| from < *at && *at < to);
         let instants: Vec<Time> = [from].into_iter().chain(within).chain([to]).collect();
-        longest(instants).unwrap_or(Gap { from, to })
+        longest_gap_between(instants).unwrap_or(Gap { from, to })
     }
 
     /// When writes were acknowledged, in order.
-    fn acknowledged(&self) -> Vec<Time> {
+    fn acknowledgement_times(&self) -> Vec<Time> {
         let writes = self.operations().iter().filter(|it| it.action != Action::Read);
         let mut instants: Vec<Time> = writes.filter_map(Operation::answered).collect();
         instants.sort_unstable();
@@ -72,7 +72,7 @@ impl History {
     }
 }
 
-fn longest(instants: Vec<Time>) -> Option<Gap> {
+fn longest_gap_between(instants: Vec<Time>) -> Option<Gap> {
     let gaps = instants.windows(2).map(|pair| Gap { from: pair[0], to: pair[1] });
     gaps.max_by_key(Gap::length)
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use super::history::Operation;
 
 /// The maximum number of operations that a violation lists, to keep it readable. Only the search comes near it.
-const NAMED_MAX: usize = 12;
+const LISTED_OPERATIONS_MAX: usize = 12;
 
 /// The result of a linearizability check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,17 +42,17 @@ impl Verdict {
 
     /// Returns a violation whose evidence is `operations`, without duplicates.
     pub(super) fn violated(why: String, operations: &[&Operation]) -> Self {
-        let mut named: Vec<&Operation> = Vec::new();
+        let mut listed: Vec<&Operation> = Vec::new();
         for operation in operations {
-            if named.len() < NAMED_MAX
-                && !named.iter().any(|other| std::ptr::eq(*other, *operation))
+            if listed.len() < LISTED_OPERATIONS_MAX
+                && !listed.iter().any(|other| std::ptr::eq(*other, *operation))
             {
-                named.push(operation);
+                listed.push(operation);
             }
         }
-        named.sort_by_key(|operation| operation.asked);
-        let key = named.first().map(|operation| operation.key.clone()).unwrap_or_default();
-        let operations = named.into_iter().cloned().collect();
+        listed.sort_by_key(|operation| operation.asked);
+        let key = listed.first().map(|operation| operation.key.clone()).unwrap_or_default();
+        let operations = listed.into_iter().cloned().collect();
         Self::Violated(Box::new(Violation { key, why, operations }))
     }
 }

@@ -50,11 +50,11 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     // taken effect unnoticed, and a later mismatch proves nothing.
     let is_append = |it: &&Operation| matches!(it.action, Action::Append(_));
     let is_ambiguous = !unknown.is_empty() && answered.iter().any(|(_, _, it)| is_append(it));
-    Replay { value: None, changed_by: None, latest: None, unknown, is_ambiguous }.run(&answered)
+    Replay { value: None, changed_by: None, last_sent: None, unknown, is_ambiguous }.run(&answered)
 }
 
 /// Whether an operation with this answer changed anything.
-fn changes(answer: &Answer) -> bool {
+fn is_change(answer: &Answer) -> bool {
     matches!(answer, Answer::Done | Answer::Changed(true) | Answer::Sum(_) | Answer::Length(_))
 }
 
@@ -64,7 +64,7 @@ struct Replay<'a> {
     /// The operation that set `value`.
     changed_by: Option<&'a Operation>,
     /// The most recently sent of the operations replayed so far.
-    latest: Option<&'a Operation>,
+    last_sent: Option<&'a Operation>,
     /// The unknown operations that are not applied yet, in the order sent.
     unknown: Vec<&'a Operation>,
     /// Whether an answer had several explanations, or may have had. A failed replay then proves nothing.
@@ -88,24 +88,26 @@ impl<'a> Replay<'a> {
                 match self.explain(operation) {
                     Explanation::Found(indexes, is_ambiguous) => {
                         self.is_ambiguous |= is_ambiguous;
-                        self.apply(indexes);
+                        self.apply_unknown(indexes);
                         (next, answer) = model::apply(&self.value, &operation.action);
                         assert_eq!(Some(&answer), operation.answer(), "it was explained");
                     }
                     Explanation::TooMany => return None,
                     Explanation::None if self.is_ambiguous => return None,
-                    Explanation::None => return Some(self.unexplained(operation, &answer)),
+                    Explanation::None => {
+                        return Some(self.wrong_answer_violation(operation, &answer));
+                    }
                 }
             }
-            if let Some(latest) = self.latest
-                && operation.done_by() < latest.asked
+            if let Some(last_sent) = self.last_sent
+                && operation.latest_effect_time() < last_sent.asked
             {
                 let why = "an operation claims a place after one that was asked only after the \
                            first had been answered";
-                let verdict = Verdict::violated(why.to_owned(), &[operation, latest]);
+                let verdict = Verdict::violated(why.to_owned(), &[operation, last_sent]);
                 return (!self.is_ambiguous).then_some(verdict);
             }
-            self.update_latest(operation);
+            self.update_last_sent(operation);
             if let Some(value) = next {
                 self.value = value;
                 self.changed_by = Some(operation);
@@ -114,21 +116,21 @@ impl<'a> Replay<'a> {
         Some(Verdict::Linearizable)
     }
 
-    fn update_latest(&mut self, operation: &'a Operation) {
-        if self.latest.is_none_or(|latest| latest.asked < operation.asked) {
-            self.latest = Some(operation);
+    fn update_last_sent(&mut self, operation: &'a Operation) {
+        if self.last_sent.is_none_or(|last_sent| last_sent.asked < operation.asked) {
+            self.last_sent = Some(operation);
         }
     }
 
     /// Applies the unknown operations with these indexes.
-    fn apply(&mut self, mut indexes: Vec<usize>) {
+    fn apply_unknown(&mut self, mut indexes: Vec<usize>) {
         for index in &indexes {
             let operation = self.unknown[*index];
             if let (Some(value), _) = model::apply(&self.value, &operation.action) {
                 self.value = value;
             }
             self.changed_by = Some(operation);
-            self.update_latest(operation);
+            self.update_last_sent(operation);
         }
         indexes.sort_unstable();
         for index in indexes.into_iter().rev() {
@@ -138,7 +140,7 @@ impl<'a> Replay<'a> {
 
     /// Searches breadth-first for the fewest unknown operations after which `operation` gets its recorded answer.
     fn explain(&self, operation: &Operation) -> Explanation {
-        let deadline = operation.done_by();
+        let deadline = operation.latest_effect_time();
         // All sequences of one length, each with the value after it.
         let mut level: Vec<(Value, Vec<usize>)> = vec![(self.value.clone(), Vec::new())];
         let mut tried = 0;
@@ -190,7 +192,7 @@ impl<'a> Replay<'a> {
         candidates
     }
 
-    fn unexplained(&self, operation: &Operation, answer: &Answer) -> Verdict {
+    fn wrong_answer_violation(&self, operation: &Operation, answer: &Answer) -> Verdict {
         let claimed = operation.witness().map(|witness| witness.to_string()).unwrap_or_default();
         let why =
             format!("at {claimed}, where an operation claims to stand, the answer is {answer}");

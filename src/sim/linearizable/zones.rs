@@ -42,7 +42,7 @@ struct ValueCluster<'a> {
     first: Option<(Time, Option<&'a Operation>)>,
     /// The time of the latest invocation, and its operation.
     last: (Time, Option<&'a Operation>),
-    is_read: bool,
+    was_read: bool,
 }
 
 /// Returns the source of every value. Returns `None` if the key has operations other than reads and writes, a value is
@@ -78,25 +78,25 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
             return Some(Verdict::violated(why, &[read]));
         };
         if let ValueSource::Write(write) = cluster.source
-            && read.done_by() < write.asked
+            && read.latest_effect_time() < write.asked
         {
             let why = "a value was read before anybody asked to write it".to_owned();
             return Some(Verdict::violated(why, &[read, write]));
         }
-        cluster.add(read);
+        cluster.add_read(read);
     }
     let zones = clusters.into_values().filter(ValueCluster::took_effect);
     let (mut forward, backward): (Vec<_>, Vec<_>) = zones.partition(ValueCluster::is_forward);
-    forward.sort_by_key(ValueCluster::first);
+    forward.sort_by_key(ValueCluster::first_time);
     for pair in forward.windows(2) {
-        if pair[1].first() < Some(pair[0].last.0) {
+        if pair[1].first_time() < Some(pair[0].last.0) {
             return Some(conflict(&pair[0], &pair[1]));
         }
     }
     for zone in backward {
-        let before = forward.partition_point(|other| other.first() < Some(zone.last.0));
+        let before = forward.partition_point(|other| other.first_time() < Some(zone.last.0));
         if let Some(other) = before.checked_sub(1).map(|index| &forward[index])
-            && zone.first() < Some(other.last.0)
+            && zone.first_time() < Some(other.last.0)
         {
             return Some(conflict(other, &zone));
         }
@@ -109,21 +109,25 @@ impl<'a> ValueCluster<'a> {
         match source {
             // The initial state precedes `Time::START`, so it must not count as answered at that time.
             ValueSource::Start => {
-                Self { source, first: None, last: (Time::START, None), is_read: false }
+                Self { source, first: None, last: (Time::START, None), was_read: false }
             }
             ValueSource::Write(write) => Self {
                 source,
-                first: Some((write.done_by(), Some(write))),
+                first: Some((write.latest_effect_time(), Some(write))),
                 last: (write.asked, Some(write)),
-                is_read: false,
+                was_read: false,
             },
         }
     }
 
     fn add(&mut self, read: &'a Operation) {
-        self.is_read = true;
+        self.was_read = true;
         self.first = self.first.map(|first| {
-            if read.done_by() < first.0 { (read.done_by(), Some(read)) } else { first }
+            if read.latest_effect_time() < first.0 {
+                (read.latest_effect_time(), Some(read))
+            } else {
+                first
+            }
         });
         if read.asked >= self.last.0 {
             self.last = (read.asked, Some(read));
@@ -131,19 +135,19 @@ impl<'a> ValueCluster<'a> {
     }
 
     /// Returns the time of the earliest answer. For the initial state it is `None`, which sorts before every time.
-    fn first(&self) -> Option<Time> {
+    fn first_time(&self) -> Option<Time> {
         self.first.map(|(at, _)| at)
     }
 
     fn took_effect(&self) -> bool {
         match self.source {
-            ValueSource::Start => self.is_read,
-            ValueSource::Write(write) => self.is_read || write.answered().is_some(),
+            ValueSource::Start => self.was_read,
+            ValueSource::Write(write) => self.was_read || write.answered().is_some(),
         }
     }
 
     fn is_forward(&self) -> bool {
-        self.first() < Some(self.last.0)
+        self.first_time() < Some(self.last.0)
     }
 
     /// Returns the cluster's write and the operations that bound its zone.
@@ -156,7 +160,7 @@ impl<'a> ValueCluster<'a> {
         [write, first, self.last.1].into_iter().flatten().collect()
     }
 
-    fn value(&self) -> String {
+    fn describe_value(&self) -> String {
         match self.source {
             ValueSource::Start => "its absence at the start".to_owned(),
             ValueSource::Write(write) => match &write.action {
@@ -171,8 +175,8 @@ fn conflict(one: &ValueCluster<'_>, other: &ValueCluster<'_>) -> Verdict {
     let why = format!(
         "{one} must come before {other}, as an operation on it ended before one on the other began, \
          and {other} before {one} likewise",
-        one = one.value(),
-        other = other.value()
+        one = one.describe_value(),
+        other = other.describe_value()
     );
     Verdict::violated(why, &[one.evidence(), other.evidence()].concat())
 }

@@ -80,7 +80,7 @@ pub(super) struct Requests {
     /// The requests that are still owed a reply.
     pending: BTreeSet<usize>,
     /// How many requests had been sent when the cluster last converged.
-    settled: usize,
+    sent_before_convergence: usize,
     /// Since when the cluster is in strong mode. `None` in eventual mode and during a switch.
     pub(super) strong_since: Option<Time>,
     /// For each (node, shard), the time until which that node may route the shard's writes to a failed replica.
@@ -99,11 +99,11 @@ impl Key {
         value
     }
 
-    fn is_in(self, answer: &Answer) -> bool {
+    fn is_value_of(self, answer: &Answer) -> bool {
         matches!(answer, Answer::Bulk(bytes) if bytes[..] == self.value()[..])
     }
 
-    fn read(self) -> Command {
+    fn read_command(self) -> Command {
         Command::new(["GET", &self.name()])
     }
 }
@@ -143,7 +143,7 @@ impl Requests {
     pub(super) fn register(&mut self, request: Request) -> (Token, Command) {
         let (number, key) = (self.all.len(), request.key);
         let command = if request.is_read {
-            key.read()
+            key.read_command()
         } else {
             Command::new([&b"SET"[..], key.name().as_bytes(), &key.value()])
         };
@@ -239,7 +239,7 @@ impl Requests {
             let answer =
                 replica.map_or(Answer::Nil, |(.., it)| task.read_store(it.store(), moment).answer);
             match outcome {
-                Outcome::Answered(..) if !write.key.is_in(&answer) => {
+                Outcome::Answered(..) if !write.key.is_value_of(&answer) => {
                     return Err(format!("{write} was acknowledged, and is lost"));
                 }
                 Outcome::Refused if answer != Answer::Nil => {
@@ -248,7 +248,7 @@ impl Requests {
                 _ => {}
             }
         }
-        self.settled = self.all.len();
+        self.sent_before_convergence = self.all.len();
         Ok(())
     }
 
@@ -259,11 +259,11 @@ impl Requests {
             return *answer == Answer::Ok;
         }
         let (write, outcome) = &self.all[request.key.number];
-        let is_ordered = self.strong_since.is_some_and(|since| since <= write.sent_at)
+        let is_linearizable = self.strong_since.is_some_and(|since| since <= write.sent_at)
             && write.owed.min(request.owed) == OwedReply::Answer;
-        let is_visible = matches!(outcome, Outcome::Answered(at, _) if *at <= request.sent_at)
-            && (is_ordered || request.key.number < self.settled);
-        request.key.is_in(answer) || *answer == Answer::Nil && !is_visible
+        let must_be_visible = matches!(outcome, Outcome::Answered(at, _) if *at <= request.sent_at)
+            && (is_linearizable || request.key.number < self.sent_before_convergence);
+        request.key.is_value_of(answer) || *answer == Answer::Nil && !must_be_visible
     }
 }
 

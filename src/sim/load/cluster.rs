@@ -38,7 +38,7 @@ const REST_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// For how many consecutive seconds the logs may grow without clients, because timers add voters and restore the
 /// preferred primary.
-const UPKEEP_SECONDS_MAX: usize = 5;
+const LOG_GROWTH_SECONDS_MAX: usize = 5;
 
 /// This long after the links have drained, a small request must again finish within the two limits below.
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
@@ -170,7 +170,7 @@ impl Cluster {
 
     /// Whether a node votes in a data shard.
     pub fn is_voter(&self, node: usize) -> bool {
-        self.world.replicas().any(|(at, _, it)| at == node && it.has_vote())
+        self.world.replicas().any(|(owner, _, it)| owner == node && it.has_vote())
     }
 
     /// How long it takes to send a value of this size to every other node, one copy after another, at the lowest rate.
@@ -207,10 +207,13 @@ impl Cluster {
 
     /// Waits until a write is at the replicas of all healthy nodes, unless it was allowed to end in `UNKNOWN`.
     pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Fault> {
-        self.wait(REQUEST_TIME_MAX, |it| {
-            let late = it.lacking(key).into_iter().find(|node| it.owed[*node] == OwedReply::Answer);
-            let late = late.filter(|_| !it.requests.is_given_up(key));
-            Ok(late.map(|node| format!("node {node} lacks a value of {} bytes", key.bytes)))
+        self.wait(REQUEST_TIME_MAX, |cluster| {
+            let lagging = cluster
+                .lacking(key)
+                .into_iter()
+                .find(|node| cluster.owed[*node] == OwedReply::Answer);
+            let lagging = lagging.filter(|_| !cluster.requests.is_given_up(key));
+            Ok(lagging.map(|node| format!("node {node} lacks a value of {} bytes", key.bytes)))
         })
     }
 
@@ -226,12 +229,12 @@ impl Cluster {
 
     /// Starts a client that writes values of one size until [`Cluster::settle`], with a pause after each reply.
     pub fn start_writer(&mut self, node: usize, bytes: usize, pause: Duration) {
-        self.start(Client { node, bytes: Some(bytes), pause });
+        self.start_client(Client { node, bytes: Some(bytes), pause });
     }
 
     /// Like `start_writer`, for a client that reads the latest small value.
     pub fn start_reader(&mut self, node: usize, pause: Duration) {
-        self.start(Client { node, bytes: None, pause });
+        self.start_client(Client { node, bytes: None, pause });
     }
 
     /// Declares that the load exceeds the links, so that requests may be refused until [`Cluster::settle`].
@@ -263,13 +266,13 @@ impl Cluster {
     /// invariant 12 of ARCHITECTURE.md it may end in `UNKNOWN` if it was sent to that node before the failure was
     /// detected.
     pub(super) fn allow_unknown_writes_via(&mut self, lost: usize) {
-        let held = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
-        let shards = held.iter().filter(|(node, _)| *node == lost).map(|(_, id)| *id);
+        let replicas = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
+        let shards = replicas.iter().filter(|(node, _)| *node == lost).map(|(_, id)| *id);
         let routes = shards.flat_map(|id| (0..self.owed.len()).map(move |node| (node, id)));
         let until = self.now() + DETECTION;
         // Only a node without its own replica of a shard routes that shard's writes.
         self.requests.broken_routes =
-            routes.filter(|it| !held.contains(it)).map(|it| (it, until)).collect();
+            routes.filter(|route| !replicas.contains(route)).map(|route| (route, until)).collect();
     }
 
     /// Adds a one-way delay to all links of a node, without notice, until [`Cluster::settle`].
@@ -289,16 +292,16 @@ impl Cluster {
     /// Kills a node.
     pub fn crash(&mut self, node: usize) {
         self.trace_step(format!("node {node} crashes"));
-        self.halt(node, Act::Crash(node));
+        self.stop_node(node, Act::Crash(node));
     }
 
     /// Stops a node's process, which keeps its memory.
     pub fn freeze(&mut self, node: usize) {
         self.trace_step(format!("node {node} freezes"));
-        self.halt(node, Act::Pause(node));
+        self.stop_node(node, Act::Pause(node));
     }
 
-    fn halt(&mut self, node: usize, act: Act) {
+    fn stop_node(&mut self, node: usize, act: Act) {
         self.world.perform(Happening::Act(act));
         self.clients.retain(|_, client| client.node != node);
         self.set_owed(node, OwedReply::Nothing);
@@ -316,8 +319,9 @@ impl Cluster {
     pub fn switch(&mut self, to: Mode) -> Result<(), Fault> {
         let (away, present): (Vec<_>, Vec<_>) =
             (0..self.owed.len()).partition(|node| self.owed[*node] <= OwedReply::Reply);
-        let has_switched =
-            |it: &Self| present.iter().all(|at| it.world.settled_mode(*at) == Some(to));
+        let has_switched = |cluster: &Self| {
+            present.iter().all(|node| cluster.world.settled_mode(*node) == Some(to))
+        };
         if has_switched(self) {
             return Ok(());
         }
@@ -330,13 +334,13 @@ impl Cluster {
             self.meter.offer(self.requests.written().map(|it| it.bytes).sum());
         }
         self.requests.strong_since = None;
-        let mut order_at = Some(self.now());
-        self.wait(SWITCH_TIME_MAX, |it| {
-            if order_at.is_some_and(|at| at <= it.now()) {
-                order_at = layout.map(|_| it.now() + EDIT_INTERVAL);
-                it.step(present[0], |world| world.request_switch(present[0], &order))?;
+        let mut next_request_at = Some(self.now());
+        self.wait(SWITCH_TIME_MAX, |cluster| {
+            if next_request_at.is_some_and(|at| at <= cluster.now()) {
+                next_request_at = layout.map(|_| cluster.now() + EDIT_INTERVAL);
+                cluster.step(present[0], |world| world.request_switch(present[0], &order))?;
             }
-            Ok((!has_switched(it)).then(|| format!("the switch to {to} has not finished")))
+            Ok((!has_switched(cluster)).then(|| format!("the switch to {to} has not finished")))
         })?;
         self.requests.strong_since = (to == Mode::Strong).then_some(self.now());
         self.verdict.switches += 1;
@@ -353,8 +357,8 @@ impl Cluster {
                 });
             }
             match (event.node(), event) {
-                (_, SimEvent::Timer(Timer::Client(client))) => self.repeat(client)?,
-                (Some(node), event) => self.step(node, |it| it.perform_event(event))?,
+                (_, SimEvent::Timer(Timer::Client(client))) => self.send_for_client(client)?,
+                (Some(node), event) => self.step(node, |world| world.perform_event(event))?,
                 (None, event) => self.world.perform_event(event),
             }
         }
@@ -393,7 +397,7 @@ impl Cluster {
             return Err(self.fault(&format!("{slow} is slow, although the links are idle")));
         }
         // Find a second in which no log grows, and check that the links were idle during it.
-        for _ in 0..=UPKEEP_SECONDS_MAX {
+        for _ in 0..=LOG_GROWTH_SECONDS_MAX {
             let slots = self.world.slots();
             self.meter.reset(self.now());
             self.pass(Duration::from_secs(1))?;
@@ -438,11 +442,12 @@ impl Cluster {
     }
 
     fn await_rest(&mut self) -> Result<(), Fault> {
-        self.wait(REST_TIME_MAX, |it| {
-            let (network, nodes) = (&it.world.network, it.owed.len());
-            let is_linked = (0..nodes).all(|one| (0..one).all(|it| network.is_connected(one, it)));
-            Ok(if is_linked && it.meter.is_drained(it.now()) {
-                it.world.unsettled_reason()
+        self.wait(REST_TIME_MAX, |cluster| {
+            let (network, nodes) = (&cluster.world.network, cluster.owed.len());
+            let is_linked =
+                (0..nodes).all(|one| (0..one).all(|other| network.is_connected(one, other)));
+            Ok(if is_linked && cluster.meter.is_drained(cluster.now()) {
+                cluster.world.unsettled_reason()
             } else {
                 Some("the links are busy or down".to_owned())
             })
@@ -466,14 +471,14 @@ impl Cluster {
         Ok(())
     }
 
-    fn start(&mut self, client: Client) {
+    fn start_client(&mut self, client: Client) {
         self.clients_started += 1;
         self.clients.insert(self.clients_started, client);
         let at = self.now() + self.world.random_delay(client.pause);
         self.world.set_timer(at, Timer::Client(self.clients_started));
     }
 
-    fn repeat(&mut self, number: u32) -> Result<(), Fault> {
+    fn send_for_client(&mut self, number: u32) -> Result<(), Fault> {
         let Some(&Client { node, bytes, .. }) = self.clients.get(&number) else { return Ok(()) };
         let key = match bytes {
             Some(bytes) => Some(self.requests.new_key(bytes)),

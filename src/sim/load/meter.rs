@@ -33,21 +33,21 @@ pub(super) struct Meter {
     medium: Option<NonZeroU64>,
     /// The rate at which each node can send over all its links together.
     ports: Ports,
-    slowest: Option<NonZeroU64>,
+    lowest_rate: Option<NonZeroU64>,
     /// The number of directed links times the number of shards.
     channels: usize,
     requests: usize,
-    offered: usize,
+    offered_bytes: usize,
     pub(super) sent: usize,
     /// The bytes sent to each node.
     pub(super) received: Vec<usize>,
     /// When each link, port or medium will have drained its queue.
-    free_at: BTreeMap<Wire, Time>,
+    free_at: BTreeMap<Bottleneck, Time>,
 }
 
 /// A part of the network that sends one frame at a time.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Wire {
+enum Bottleneck {
     /// The link from one node to another.
     Link(usize, usize),
     /// A node's outgoing network interface.
@@ -64,10 +64,10 @@ impl Meter {
             since: Time::START,
             medium,
             ports: profile.ports.clone(),
-            slowest: rates.chain(medium).chain(profile.ports.lowest()).min(),
+            lowest_rate: rates.chain(medium).chain(profile.ports.lowest()).min(),
             channels: nodes * (nodes - 1) * shards,
             requests: 0,
-            offered: 0,
+            offered_bytes: 0,
             sent: 0,
             received: vec![0; nodes],
             free_at: BTreeMap::new(),
@@ -75,27 +75,31 @@ impl Meter {
     }
 
     pub(super) fn reset(&mut self, now: Time) {
-        (self.since, self.requests, self.offered, self.sent) = (now, 0, 0, 0);
+        (self.since, self.requests, self.offered_bytes, self.sent) = (now, 0, 0, 0);
         self.received.fill(0);
     }
 
     /// Counts a request with a value of this size.
     pub(super) fn offer(&mut self, bytes: usize) {
         self.requests += 1;
-        self.offered += bytes + REQUEST_BYTES;
+        self.offered_bytes += bytes + REQUEST_BYTES;
     }
 
     /// Counts what the nodes have sent since the last call.
     pub(super) fn observe(&mut self, world: &mut World) {
         for (from, to, bytes) in world.sent_frames.replace(Vec::new()).unwrap_or_default() {
-            self.occupy(
+            self.enqueue(
                 world.now(),
-                Wire::Link(from, to),
-                time_at(world.network.profile_link(from, to).bandwidth, bytes),
+                Bottleneck::Link(from, to),
+                send_time(world.network.profile_link(from, to).bandwidth, bytes),
             );
-            self.occupy(world.now(), Wire::Port(from), time_at(self.ports.rate(from), bytes));
+            self.enqueue(
+                world.now(),
+                Bottleneck::Port(from),
+                send_time(self.ports.rate(from), bytes),
+            );
             let on_air = bytes * world.network.crossings(from, to);
-            self.occupy(world.now(), Wire::Medium, time_at(self.medium, on_air));
+            self.enqueue(world.now(), Bottleneck::Medium, send_time(self.medium, on_air));
             self.received[to] += bytes;
             self.sent += bytes;
         }
@@ -103,12 +107,12 @@ impl Meter {
 
     /// How long it takes to send one copy of `bytes` to each other node, at the lowest rate.
     pub(super) fn transfer_time(&self, bytes: usize) -> Duration {
-        time_at(self.slowest, bytes * self.peers())
+        send_time(self.lowest_rate, bytes * self.peers())
     }
 
     /// Returns the extra time that every time limit allows for the offered load.
     pub(super) fn allowance(&self) -> Duration {
-        self.transfer_time(COPIES_MAX * self.offered)
+        self.transfer_time(COPIES_MAX * self.offered_bytes)
     }
 
     pub(super) fn is_drained(&self, now: Time) -> bool {
@@ -126,7 +130,7 @@ impl Meter {
     }
 
     fn check_with(&self, now: Time, control_bytes: usize) -> Result<(), String> {
-        let (time, needed) = (now.since(self.since), self.offered * self.peers());
+        let (time, needed) = (now.since(self.since), self.offered_bytes * self.peers());
         let idle = ((time.as_secs() as usize + 1) * IDLE_BYTES_MAX + control_bytes) * self.channels;
         let contention = self.requests * CONTENTION_BYTES_MAX * self.received.len() * self.peers();
         if self.sent <= COPIES_MAX * needed + contention + idle {
@@ -143,13 +147,13 @@ impl Meter {
     }
 
     /// Keeps `wire` busy for `time` after the frames that it has queued already.
-    fn occupy(&mut self, now: Time, wire: Wire, time: Duration) {
-        let free_at = self.free_at.entry(wire).or_default();
+    fn enqueue(&mut self, now: Time, bottleneck: Bottleneck, time: Duration) {
+        let free_at = self.free_at.entry(bottleneck).or_default();
         *free_at = now.max(*free_at) + time;
     }
 }
 
 /// How long `bytes` take at `rate`. Without a rate they take no time.
-fn time_at(rate: Option<NonZeroU64>, bytes: usize) -> Duration {
+fn send_time(rate: Option<NonZeroU64>, bytes: usize) -> Duration {
     rate.map_or(Duration::ZERO, |it| Duration::from_secs_f64(bytes as f64 / it.get() as f64))
 }

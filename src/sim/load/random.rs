@@ -43,7 +43,7 @@ const BURST_WRITES_MAX: usize = 1_000;
 const STREAM_BYTES: usize = 1_000_000;
 /// How many milliseconds the stream runs before an outage. The range straddles the log's first truncation, after about
 /// 10 s.
-const STREAM_LEAD: Range<u32> = 5_000..12_000;
+const STREAM_LEAD_MS: Range<u32> = 5_000..12_000;
 
 /// Random loads on one layout.
 #[derive(Clone, Copy, Debug)]
@@ -76,10 +76,10 @@ struct Script {
     rng: fastrand::Rng,
     nodes: usize,
     mode: Mode,
-    bytes: usize,
+    picture_bytes: usize,
     /// Whether the run may have an outage during a stream. Below wire level 26 it may not, because a voter there loses
     /// the replies in the log slots that it skips.
-    has_stream: bool,
+    may_stream: bool,
     /// Whether the run ends with `forwarder_fault`.
     loses_forwarder: bool,
     /// Whether a random node's links get extra delay in each episode.
@@ -113,8 +113,8 @@ impl Scenario {
             cluster: Cluster::new(conditions),
             nodes,
             mode: if rng.u8(..4) == 0 { Mode::Eventual } else { Mode::Strong },
-            bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
-            has_stream: level >= LEVEL_26,
+            picture_bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
+            may_stream: level >= LEVEL_26,
             loses_forwarder: seed % 2 == 1,
             varies_delays: seed % 5 == 4,
             rng,
@@ -148,7 +148,7 @@ impl Script {
                 .into_iter()
                 .for_each(|it| self.cluster.set_delay(it, MS * self.rng.u32(2..10)));
             match self.rng.u8(..9) {
-                0 | 1 => self.toggle()?,
+                0 | 1 => self.switch_during_transfer()?,
                 2 | 3 => self.failover()?,
                 4 | 5 => self.late_writes()?,
                 6 => self.overload()?,
@@ -157,7 +157,7 @@ impl Script {
             self.cluster.await_replies()?;
             self.cluster.settle()?;
         }
-        if self.has_stream && self.rng.u8(..3) == 0 {
+        if self.may_stream && self.rng.u8(..3) == 0 {
             self.outage_in_stream()?;
             self.cluster.settle()?;
         }
@@ -171,13 +171,14 @@ impl Script {
     /// Fails a receiver while the first copy of a picture is being sent. The others must get the picture before that
     /// node returns.
     fn forwarder_fault(&mut self) -> Result<(), Fault> {
-        self.bytes = self.bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
-        self.begin("a forwarder's fault");
+        self.picture_bytes = self.picture_bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
+        self.begin_episode("a forwarder's fault");
         let writer = self.rng.usize(..self.nodes);
         let lost = (writer + self.rng.usize(1..self.nodes)) % self.nodes;
-        let key = self.cluster.set(writer, self.bytes)?;
-        let copy = self.cluster.transfer_time(self.bytes) / (self.nodes as u32 - 1);
-        self.cluster.pass(copy.mul_f64(self.rng.f64()))?;
+        let key = self.cluster.set(writer, self.picture_bytes)?;
+        let one_copy_time =
+            self.cluster.transfer_time(self.picture_bytes) / (self.nodes as u32 - 1);
+        self.cluster.pass(one_copy_time.mul_f64(self.rng.f64()))?;
         if self.mode == Mode::Eventual {
             self.cluster.allow_unknown_writes_via(lost);
         }
@@ -193,13 +194,13 @@ impl Script {
     fn outage_in_stream(&mut self) -> Result<(), Fault> {
         self.switch(Mode::Strong)?;
         self.cluster.settle()?;
-        self.bytes = STREAM_BYTES;
-        self.begin("an outage in a stream");
+        self.picture_bytes = STREAM_BYTES;
+        self.begin_episode("an outage in a stream");
         let lost = self.cluster.primary().unwrap_or(0);
-        let pause = self.cluster.transfer_time(self.bytes).max(1_000 * MS);
+        let pause = self.cluster.transfer_time(self.picture_bytes).max(1_000 * MS);
         let writer = (lost + self.rng.usize(1..self.nodes)) % self.nodes;
-        self.cluster.start_writer(writer, self.bytes, pause);
-        self.cluster.pass(MS * self.rng.u32(STREAM_LEAD))?;
+        self.cluster.start_writer(writer, self.picture_bytes, pause);
+        self.cluster.pass(MS * self.rng.u32(STREAM_LEAD_MS))?;
         self.cluster.cut_off_while_writing(lost)?;
         self.cluster.pass(MS * self.rng.u32(1_000..4_000))?;
         self.cluster.bring_back(lost)?;
@@ -208,15 +209,15 @@ impl Script {
 
     /// Writes a picture, and reads it at two random nodes.
     fn post_and_view(&mut self) -> Result<(), Fault> {
-        self.begin("posts");
+        self.begin_episode("posts");
         let key = self.post()?;
         self.cluster.await_replies()?;
         (0..2).try_for_each(|_| self.cluster.get(self.rng.usize(..self.nodes), key))
     }
 
     /// Switches the mode while a picture is in flight.
-    fn toggle(&mut self) -> Result<(), Fault> {
-        self.begin("a toggle");
+    fn switch_during_transfer(&mut self) -> Result<(), Fault> {
+        self.begin_episode("a toggle");
         let key = self.post()?;
         self.switch(if self.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })?;
         self.cluster.get(self.rng.usize(..self.nodes), key)
@@ -228,7 +229,7 @@ impl Script {
             self.switch(Mode::Strong)?;
             self.cluster.settle()?;
         }
-        self.begin("a failover");
+        self.begin_episode("a failover");
         let any = self.rng.usize(..self.nodes);
         let lost = self.cluster.primary().filter(|_| self.rng.u8(..4) > 0).unwrap_or(any);
         let key = self.post()?;
@@ -254,35 +255,36 @@ impl Script {
         let laptop = self.rng.usize(..self.nodes);
         self.cluster.cut_off(laptop);
         self.cluster.pass(2 * DETECTION)?;
-        let writes = self.burst();
-        self.begin(&format!("{writes} offline writes"));
-        (0..writes).try_for_each(|_| self.cluster.set(laptop, self.bytes).map(drop))?;
+        let writes = self.draw_burst_length();
+        self.begin_episode(&format!("{writes} offline writes"));
+        (0..writes).try_for_each(|_| self.cluster.set(laptop, self.picture_bytes).map(drop))?;
         if self.rng.u8(..4) > 0 {
             self.switch(Mode::Strong)?;
         }
         self.cluster.bring_back(laptop)?;
-        self.cluster.pass(1_000 * MS + self.cluster.transfer_time(writes * self.bytes))
+        self.cluster.pass(1_000 * MS + self.cluster.transfer_time(writes * self.picture_bytes))
     }
 
     /// Clients offer 10 times what the links carry.
     fn overload(&mut self) -> Result<(), Fault> {
-        let writes = self.burst();
-        self.begin(&format!("a burst of {writes} writes"));
+        let writes = self.draw_burst_length();
+        self.begin_episode(&format!("a burst of {writes} writes"));
         self.cluster.overload();
         for _ in 0..writes {
-            self.cluster.set(self.rng.usize(..self.nodes), self.bytes)?;
-            self.cluster.pass(self.cluster.transfer_time(self.bytes) / 10)?;
+            self.cluster.set(self.rng.usize(..self.nodes), self.picture_bytes)?;
+            self.cluster.pass(self.cluster.transfer_time(self.picture_bytes) / 10)?;
         }
         Ok(())
     }
 
     /// Traces the start of an episode, and starts a writer and a reader of small values at every node.
-    fn begin(&mut self, episode: &str) {
+    fn begin_episode(&mut self, episode: &str) {
         self.cluster.trace_step(format!(
             "{episode}, with values of {} bytes in {} mode",
-            self.bytes, self.mode
+            self.picture_bytes, self.mode
         ));
-        let pause = 100 * MS * self.nodes as u32 + self.cluster.transfer_time(self.bytes) / 8;
+        let pause =
+            100 * MS * self.nodes as u32 + self.cluster.transfer_time(self.picture_bytes) / 8;
         for node in 0..self.nodes {
             self.cluster.start_writer(node, SMALL_BYTES, pause);
             self.cluster.start_reader(node, pause);
@@ -291,14 +293,15 @@ impl Script {
 
     /// Sends a picture, and returns at a random point of its transfer.
     fn post(&mut self) -> Result<Key, Fault> {
-        let key = self.cluster.set(self.rng.usize(..self.nodes), self.bytes)?;
-        self.cluster
-            .pass((5 * MS + self.cluster.transfer_time(self.bytes)).mul_f64(self.rng.f64()))?;
+        let key = self.cluster.set(self.rng.usize(..self.nodes), self.picture_bytes)?;
+        self.cluster.pass(
+            (5 * MS + self.cluster.transfer_time(self.picture_bytes)).mul_f64(self.rng.f64()),
+        )?;
         Ok(key)
     }
 
-    fn burst(&mut self) -> usize {
-        self.rng.usize(2..=(BURST_BYTES_MAX / self.bytes).clamp(2, BURST_WRITES_MAX))
+    fn draw_burst_length(&mut self) -> usize {
+        self.rng.usize(2..=(BURST_BYTES_MAX / self.picture_bytes).clamp(2, BURST_WRITES_MAX))
     }
 
     fn switch(&mut self, to: Mode) -> Result<(), Fault> {

@@ -61,11 +61,11 @@ impl Clients {
     pub(super) fn random_pipeline(&self, client: usize, rng: &mut fastrand::Rng) -> Vec<Request> {
         let own = format!("{OWN}{client}.{}", rng.usize(..OWN_KEYS));
         let length = if rng.bool() { 1 } else { rng.usize(2..7) };
-        let request = |at: usize| {
-            let write = Action::Write(format!("v{}.{at}", self.records.all.len()));
+        let request = |position: usize| {
+            let write = Action::Write(format!("v{}.{position}", self.records.all.len()));
             let (shared_index, preloaded_index) =
                 (rng.usize(..SHARED_KEYS), rng.usize(..PRELOADED_KEYS));
-            let (own, shared, fixed) = (
+            let (own, shared, read_only) = (
                 own.clone(),
                 format!("shared{shared_index}"),
                 format!("{READ_ONLY}{preloaded_index}"),
@@ -78,8 +78,8 @@ impl Clients {
                 58..72 => (vec![shared], Action::Read),
                 72..86 => (vec![format!("{COUNTER}{shared_index}")], Action::Increment(1)),
                 86..88 => (vec![format!("{DELETE_ONLY}{preloaded_index}")], Action::Delete),
-                88..95 => (vec![fixed], Action::Read),
-                _ => (vec![fixed, own, format!("{READ_ONLY}{shared_index}")], Action::Read),
+                88..95 => (vec![read_only], Action::Read),
+                _ => (vec![read_only, own, format!("{READ_ONLY}{shared_index}")], Action::Read),
             }
         };
         (0..length).map(request).collect()

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::check::status::survey;
+use super::check::status::collect_status;
 use crate::protocol::boundary::Request;
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::cluster::table::Table;
@@ -28,7 +28,7 @@ pub(super) struct Operator {
     pub(super) mode: Option<Mode>,
     leaving: BTreeMap<usize, Departure>,
     /// The nodes that were lost with their disks, which the operator must retire.
-    lost: BTreeSet<usize>,
+    destroyed: BTreeSet<usize>,
     /// Every node that was retired or told to leave.
     pub(super) dismissed: BTreeSet<usize>,
     /// Whether the operator has retired any node.
@@ -42,7 +42,7 @@ enum Departure {
     Draining,
     /// The node left the control shard at `since`. Since `known_since` it has had no vote there, and all others have
     /// known of its departure.
-    Left { since: Time, known: Option<Time> },
+    Left { since: Time, known_since: Option<Time> },
 }
 
 impl Operator {
@@ -56,15 +56,15 @@ impl Operator {
     pub(super) fn retire(&mut self, world: &mut World, node: usize) {
         self.dismissed.insert(node);
         self.has_retired = true;
-        if let Some(at) = world.any_node(Some(node)) {
-            world.with_host(at, |it| {
-                it.request_without_reply(Request::Retire { node: id_of(node) })
+        if let Some(executor) = world.any_node(Some(node)) {
+            world.with_host(executor, |host| {
+                host.request_without_reply(Request::Retire { node: id_of(node) })
             });
         }
     }
 
-    pub(super) fn lost(&mut self, node: usize) {
-        self.lost.insert(node);
+    pub(super) fn on_destroyed(&mut self, node: usize) {
+        self.destroyed.insert(node);
     }
 
     /// A restarted node rejoins, so its departure begins again.
@@ -75,77 +75,84 @@ impl Operator {
     /// Whether a node has yet to leave. A node with orphans does not count, because it needs a manual decision.
     pub(super) fn is_busy(&self, world: &World) -> bool {
         let has_orphans =
-            |node: &Host| node.data_shards().any(|(_, shard)| shard.orphans().next().is_some());
-        self.leaving.keys().any(|at| !world.host(*at).is_some_and(has_orphans))
+            |host: &Host| host.data_shards().any(|(_, shard)| shard.orphans().next().is_some());
+        self.leaving.keys().any(|node| !world.host(*node).is_some_and(has_orphans))
     }
 
     /// Repeats the commands that `table`, the latest, does not reflect yet. Returns the nodes that may now be stopped.
-    pub(super) fn act(&mut self, world: &mut World, table: &Table) -> Vec<usize> {
+    pub(super) fn repeat_commands(&mut self, world: &mut World, table: &Table) -> Vec<usize> {
         if let Some(mode) = self.mode.filter(|mode| *mode != table.mode)
-            && let Some(at) = world.any_node(None)
+            && let Some(node) = world.any_node(None)
         {
-            switch(world, at, &SwitchOrder::to(mode));
+            switch(world, node, &SwitchOrder::to(mode));
         }
-        for node in self.lost.clone() {
+        for node in self.destroyed.clone() {
             if table.nodes.contains_key(&id_of(node)) {
                 self.retire(world, node);
             }
         }
-        let done = self.leaving.extract_if(.., |at, departure| {
-            world.is_responsive(*at) && departure.advance(world, *at, table)
+        let done = self.leaving.extract_if(.., |node, departure| {
+            world.is_responsive(*node) && departure.advance(world, *node, table)
         });
-        done.map(|(at, _)| at).collect()
+        done.map(|(node, _)| node).collect()
     }
 }
 
 /// Asks `node` to begin a switch. With an even seed, it first makes the checks of `quorumor mode`. An odd seed skips
 /// them, as a changed `--consistency` flag does.
-fn switch(world: &mut World, at: usize, order: &SwitchOrder) {
-    let Some((overview, reports)) = survey(world, at) else { return };
+fn switch(world: &mut World, node: usize, order: &SwitchOrder) {
+    let Some((overview, reports)) = collect_status(world, node) else { return };
     let is_possible = switching::refusal(&overview, order).is_none()
         && switching::unreachable(&overview, &reports, order).is_empty()
         && switching::stuck(&overview, &reports, order.to).is_empty();
     if is_possible || !world.plan().seed.is_multiple_of(2) {
-        world.with_host(at, |node| {
-            node.edit(|table| _ = switching::begin(table, order, overview.level))
+        world.with_host(node, |host| {
+            host.edit(|table| _ = switching::begin(table, order, overview.level))
         });
     }
 }
 
 impl Departure {
     /// Takes the next step. Returns whether the node is no longer needed.
-    fn advance(&mut self, world: &mut World, at: usize, table: &Table) -> bool {
-        let (now, id) = (world.now(), id_of(at));
+    fn advance(&mut self, world: &mut World, node: usize, table: &Table) -> bool {
+        let (now, id) = (world.now(), id_of(node));
         match *self {
             Self::Draining if table.nodes.get(&id).is_some_and(|entry| entry.is_draining) => {
-                let is_empty = world.host(at).is_some_and(|it| it.data_shards().next().is_none());
+                let is_empty = world.host(node).is_some_and(|it| it.data_shards().next().is_none());
                 if is_empty && departure::is_drained(table, id) && table.nodes.len() > 1 {
-                    world.with_host(at, |node| node.request_without_reply(Request::Leave));
-                    *self = Self::Left { since: now, known: None };
+                    world.with_host(node, |host| host.request_without_reply(Request::Leave));
+                    *self = Self::Left { since: now, known_since: None };
                 }
             }
             Self::Draining => {
-                let Some((overview, _)) = survey(world, at) else { return false };
-                world.with_host(at, |node| {
-                    node.edit(|table| _ = departure::begin(table, &overview))
+                let Some((overview, _)) = collect_status(world, node) else { return false };
+                world.with_host(node, |host| {
+                    host.edit(|table| _ = departure::begin(table, &overview))
                 });
             }
-            Self::Left { since, known } => {
-                let control = |at: usize| world.host(at).and_then(|node| node.shard(CONTROL));
+            Self::Left { since, known_since } => {
+                let control = |node: usize| world.host(node).and_then(|host| host.shard(CONTROL));
                 let knows_departure = |shard: &Shard| {
-                    shard.members().any(|(node, it)| node == id && it.state != State::Active)
+                    shard
+                        .members()
+                        .any(|(member, entry)| member == id && entry.state != State::Active)
                 };
-                let mut others =
-                    (0..world.plan().nodes).filter(|it| *it != at && !world.is_gone(*it));
-                let may_stop = !control(at).is_some_and(Shard::has_vote)
+                let mut others = (0..world.plan().nodes)
+                    .filter(|other| *other != node && !world.is_gone(*other));
+                let may_stop = !control(node).is_some_and(Shard::has_vote)
                     && others.all(|other| control(other).is_some_and(knows_departure));
                 // Wait for one more sync, so that the others know of the departure durably.
-                if may_stop && known.is_some_and(|known| now.since(known) > SYNC_INTERVAL) {
+                if may_stop
+                    && known_since.is_some_and(|known_since| now.since(known_since) > SYNC_INTERVAL)
+                {
                     return true;
                 }
-                *self = Self::Left { since, known: may_stop.then_some(known.unwrap_or(now)) };
+                *self = Self::Left {
+                    since,
+                    known_since: may_stop.then_some(known_since.unwrap_or(now)),
+                };
                 if !may_stop && now.since(since) > LEAVE_TIME {
-                    world.with_host(at, |node| node.request_without_reply(Request::Stay));
+                    world.with_host(node, |host| host.request_without_reply(Request::Stay));
                     *self = Self::Draining;
                 }
             }

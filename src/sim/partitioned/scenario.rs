@@ -40,32 +40,34 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "shards-grow",
         about: "partitioned: nodes join and leave without faults; no request may fail",
         replicas_min: 1,
-        draw: |builder| _ = builder.any_mode().resize(),
+        draw: |builder| _ = builder.start_in_any_mode().add_joins_and_leaves(),
     },
     Scenario {
         name: "shards-crash",
         about: "partitioned: nodes crash at any step of a move, in eventual mode",
         replicas_min: 1,
-        draw: |builder| _ = builder.resize().crashes(),
+        draw: |builder| _ = builder.add_joins_and_leaves().add_crashes(),
     },
     Scenario {
         name: "shards-split",
         about: "partitioned: links are cut and nodes freeze during moves, in eventual mode",
         replicas_min: 1,
-        draw: |builder| _ = builder.resize().cuts(),
+        draw: |builder| _ = builder.add_joins_and_leaves().add_cuts(),
     },
     Scenario {
         name: "shards-strong",
         about: "partitioned: moves, crashes and cuts in strong mode",
         replicas_min: 1,
-        draw: |builder| _ = builder.strong().resize().crashes().cuts(),
+        draw: |builder| {
+            _ = builder.start_in_strong_mode().add_joins_and_leaves().add_crashes().add_cuts()
+        },
     },
     Scenario {
         name: "shards-away",
         about: "partitioned: nodes are cut off or frozen in strong mode until their writes are given up",
         replicas_min: 3,
         draw: |builder| {
-            builder.strong();
+            builder.start_in_strong_mode();
             builder.script.plan.add_long_absences(&mut builder.rng);
         },
     },
@@ -73,19 +75,29 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "shards-switch",
         about: "partitioned: the mode is switched during moves, without faults",
         replicas_min: 1,
-        draw: |builder| _ = builder.any_mode().resize().switches(),
+        draw: |builder| _ = builder.start_in_any_mode().add_joins_and_leaves().add_switches(),
     },
     Scenario {
         name: "shards-forming",
         about: "partitioned: crashes and cuts while the cluster forms",
         replicas_min: 1,
-        draw: |builder| builder.any_mode().resize().crashes().cuts().script.starts_unformed = true,
+        draw: |builder| {
+            builder
+                .start_in_any_mode()
+                .add_joins_and_leaves()
+                .add_crashes()
+                .add_cuts()
+                .script
+                .starts_unformed = true
+        },
     },
     Scenario {
         name: "shards-retire",
         about: "partitioned: an absent node is retired, and returns",
         replicas_min: 1,
-        draw: |builder| _ = builder.any_mode().resize().absence(),
+        draw: |builder| {
+            _ = builder.start_in_any_mode().add_joins_and_leaves().add_retired_absence()
+        },
     },
     Scenario {
         name: "shards-orphans",
@@ -97,7 +109,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "shards-replace",
         about: "partitioned: a node is lost with its disk during moves, and is retired",
         replicas_min: 3,
-        draw: |builder| builder.any_mode().loss(),
+        draw: |builder| builder.start_in_any_mode().add_destroyed_node(),
     },
     Scenario {
         name: "shards-outvoted",
@@ -109,20 +121,35 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "shards-blocked",
         about: "partitioned: moves wait for a node or a link that stays down for 40 s",
         replicas_min: 2,
-        draw: |builder| builder.any_mode().blockage(),
+        draw: |builder| builder.start_in_any_mode().add_long_outage(),
     },
     Scenario {
         name: "shards-mixed",
         about: "partitioned: moves, switches, crashes, cuts and a retirement together",
         replicas_min: 1,
-        draw: |builder| _ = builder.any_mode().resize().switches().crashes().cuts().absence(),
+        draw: |builder| {
+            _ = builder
+                .start_in_any_mode()
+                .add_joins_and_leaves()
+                .add_switches()
+                .add_crashes()
+                .add_cuts()
+                .add_retired_absence()
+        },
     },
     Scenario {
         name: "shards-fold",
         about: "partitioned: origins are folded during restarts, moves, switches, cuts and a retirement",
         replicas_min: 1,
         draw: |builder| {
-            _ = builder.any_mode().folds().resize().switches().crashes().cuts().absence()
+            _ = builder
+                .start_in_any_mode()
+                .add_folds()
+                .add_joins_and_leaves()
+                .add_switches()
+                .add_crashes()
+                .add_cuts()
+                .add_retired_absence()
         },
     },
 ];
@@ -193,17 +220,17 @@ struct ScriptBuilder {
 }
 
 impl ScriptBuilder {
-    fn strong(&mut self) -> &mut Self {
+    fn start_in_strong_mode(&mut self) -> &mut Self {
         self.script.setup.consistency_flag = Some(Mode::Strong);
         self
     }
 
-    fn any_mode(&mut self) -> &mut Self {
-        if self.rng.bool() { self.strong() } else { self }
+    fn start_in_any_mode(&mut self) -> &mut Self {
+        if self.rng.bool() { self.start_in_strong_mode() } else { self }
     }
 
     /// Adds frequent restarts, and makes nodes try to fold origins far more often than a real server.
-    fn folds(&mut self) -> &mut Self {
+    fn add_folds(&mut self) -> &mut Self {
         self.script.setup.fold_interval = Some(MS * self.rng.u32(200..2_000));
         self.script.plan.faults_end *= 2;
         for _ in 0..self.rng.usize(3..12) {
@@ -217,7 +244,7 @@ impl ScriptBuilder {
     }
 
     /// Adds new nodes, which start in the first half of the run. `Act::Restart` also starts a node for the first time.
-    fn joins(&mut self, count: RangeInclusive<usize>) {
+    fn add_joins(&mut self, count: RangeInclusive<usize>) {
         for _ in 0..self.rng.usize(count) {
             let at = self.random_time() / 2;
             self.script.plan.acts.push((at, Act::Restart(self.script.plan.nodes)));
@@ -226,8 +253,8 @@ impl ScriptBuilder {
     }
 
     /// Adds nodes that join, and makes some of the initial members leave.
-    fn resize(&mut self) -> &mut Self {
-        self.joins(1..=3);
+    fn add_joins_and_leaves(&mut self) -> &mut Self {
+        self.add_joins(1..=3);
         let initial_members = self.script.setup.initial_members;
         let spare = self.script.plan.nodes - self.script.layout.replicas();
         let first = self.rng.usize(..initial_members);
@@ -239,28 +266,28 @@ impl ScriptBuilder {
     }
 
     /// Adds crashes at random times and after steps of moves, and sometimes a crash of all nodes at once.
-    fn crashes(&mut self) -> &mut Self {
+    fn add_crashes(&mut self) -> &mut Self {
         self.script.move_crash_probability = [0.05, 0.2, 0.5][self.rng.usize(..3)];
         for _ in 0..self.rng.usize(1..4) {
             let (at, node) = (self.random_time(), self.node());
-            self.outage(at, Act::Crash(node), Act::Restart(node));
+            self.add_outage(at, Act::Crash(node), Act::Restart(node));
         }
         if self.rng.f64() < 0.2 {
             let at = self.random_time();
             for node in 0..self.script.plan.nodes {
-                self.outage(at, Act::Crash(node), Act::Restart(node));
+                self.add_outage(at, Act::Crash(node), Act::Restart(node));
             }
         }
         self
     }
 
     /// Adds temporary faults: a cut link, two isolated nodes, or a frozen node.
-    fn cuts(&mut self) -> &mut Self {
+    fn add_cuts(&mut self) -> &mut Self {
         for _ in 0..self.rng.usize(1..5) {
-            let (at, one, other) = (self.random_time(), self.node(), self.node());
+            let (at, one, other) = (self.random_time(), self.any_node(), self.any_node());
             match self.rng.u8(..3) {
-                0 => self.outage(at, cut(one, other), Act::Heal),
-                1 => self.outage(at, self.isolation(vec![one, other]), Act::Heal),
+                0 => self.add_outage(at, cut(one, other), Act::Heal),
+                1 => self.add_outage(at, self.isolation(vec![one, other]), Act::Heal),
                 _ => {
                     let until = at + MS * self.rng.u32(..2_000);
                     self.script
@@ -274,7 +301,7 @@ impl ScriptBuilder {
     }
 
     /// Adds switches that alternate between the modes.
-    fn switches(&mut self) -> &mut Self {
+    fn add_switches(&mut self) -> &mut Self {
         let mut times: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.random_time()).collect();
         times.sort_unstable();
         let modes = [Mode::Strong, Mode::Eventual].into_iter().cycle();
@@ -284,7 +311,7 @@ impl ScriptBuilder {
     }
 
     /// An initial member is down or isolated until the faults end, and is retired meanwhile.
-    fn absence(&mut self) -> &mut Self {
+    fn add_retired_absence(&mut self) -> &mut Self {
         let (at, node) =
             (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
         let act = if self.rng.bool() { Act::Crash(node) } else { self.isolation(vec![node]) };
@@ -296,7 +323,7 @@ impl ScriptBuilder {
 
     /// An initial member is isolated and retired, and the others then switch to strong mode.
     fn missed_switch(&mut self) {
-        self.joins(2..=2);
+        self.add_joins(2..=2);
         let (at, node) =
             (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
         self.script.plan.faults_end += 5_000 * MS;
@@ -309,8 +336,8 @@ impl ScriptBuilder {
     }
 
     /// An initial member is lost with its disk while other nodes join.
-    fn loss(&mut self) {
-        self.joins(1..=3);
+    fn add_destroyed_node(&mut self) {
+        self.add_joins(1..=3);
         let (at, node) =
             (self.random_time() / 2, self.rng.usize(..self.script.setup.initial_members));
         // With fewer copies the loss would need `quorumor recover`, so skip it.
@@ -324,7 +351,7 @@ impl ScriptBuilder {
     /// voters and survives the loss.
     fn lost_voters(&mut self) {
         let initial_members = self.script.setup.initial_members;
-        self.strong()
+        self.start_in_strong_mode()
             .script
             .plan
             .acts
@@ -333,28 +360,29 @@ impl ScriptBuilder {
         // Initial members are the most likely to share a shard.
         let mut nodes: Vec<_> = (0..initial_members.max(3)).collect();
         self.rng.shuffle(&mut nodes);
-        let (lost_at, leaves, switches) = (12_000 * MS, self.random_time(), self.random_time());
+        let (lost_at, leave_delay, switch_delay) =
+            (12_000 * MS, self.random_time(), self.random_time());
         self.script.orders.extend([
             (6_000 * MS, OperatorOrder::Switch(Mode::Eventual)),
             (lost_at, OperatorOrder::Destroy(nodes[0])),
             (lost_at, OperatorOrder::Destroy(nodes[1])),
-            (lost_at + leaves, OperatorOrder::Leave(nodes[2])),
-            (lost_at + switches, OperatorOrder::Switch(Mode::Strong)),
+            (lost_at + leave_delay, OperatorOrder::Leave(nodes[2])),
+            (lost_at + switch_delay, OperatorOrder::Switch(Mode::Strong)),
         ]);
         self.script.plan.faults_end += lost_at;
     }
 
     /// A node or a link stays down for 40 s while other nodes join, so that moves have to wait.
-    fn blockage(&mut self) {
-        self.joins(1..=2);
-        let (at, one, other) = (self.random_time() / 2, self.node(), self.node());
+    fn add_long_outage(&mut self) {
+        self.add_joins(1..=2);
+        let (at, one, other) = (self.random_time() / 2, self.any_node(), self.any_node());
         let act = if self.rng.u8(..3) == 0 { Act::Crash(one) } else { cut(one, other) };
         self.script.plan.acts.push((at, act));
         self.script.plan.faults_end = at + 40_000 * MS;
     }
 
     /// Schedules `begin` at `at`, and `end` up to 4 s later.
-    fn outage(&mut self, at: Duration, begin: Act, end: Act) {
+    fn add_outage(&mut self, at: Duration, begin: Act, end: Act) {
         let until = at + MS * self.rng.u32(..4_000);
         self.script.plan.acts.extend([(at, begin), (until, end)]);
     }
@@ -365,7 +393,7 @@ impl ScriptBuilder {
         Act::Cut { from: side, to, one_way: false }
     }
 
-    fn node(&mut self) -> usize {
+    fn any_node(&mut self) -> usize {
         self.rng.usize(..self.script.plan.nodes)
     }
 
@@ -399,12 +427,12 @@ mod tests {
     #[ignore = "needs the optimised build of tests/run"]
     fn a_fold_that_a_restart_undoes_is_noticed() {
         let scenario = Scenario::named("shards-fold").unwrap();
-        let fault = (1..=40).find_map(|seed| {
+        let failing_seed = (1..=40).find_map(|seed| {
             let mut script = scenario.script(seed, None);
             script.setup.injected_bug = InjectedBug::LosesMerges;
             trial::run(&script, None).fault.map(|_| seed)
         });
-        let seed = fault.expect("the defect goes unnoticed");
+        let seed = failing_seed.expect("the defect goes unnoticed");
         assert!(scenario.run(seed, None, None).fault.is_none());
     }
 

@@ -77,23 +77,23 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
     let stored = Arc::new(plan_table(nodes, layout));
     let setup = Setup { fixed_table: Some(Arc::clone(&stored)), initial_members: 0, ..setup };
     let mut world = World::with_setup(plan, setup, false);
-    (0..nodes).for_each(|at| world.start(at));
+    (0..nodes).for_each(|node| world.start(node));
     let mut rng = fastrand::Rng::with_seed(seed);
     let writes: Vec<_> = (0..WRITES).map(|it| (rng.usize(..nodes), format!("key{it}"))).collect();
     // Connect only what is needed: each shard's replicas to each other, and to the nodes that write to the shard.
     for (shard, placement) in stored.table.placements() {
         let replicas = || placement.nodes().map(number_of);
         let writers = writes.iter().filter(|(_, key)| layout.shard_of(key.as_bytes()) == shard);
-        for one in writers.map(|(at, _)| *at).chain(replicas()) {
+        for one in writers.map(|(node, _)| *node).chain(replicas()) {
             replicas().for_each(|other| world.link_changed(one, other));
         }
     }
     run_for(&mut world, WARM_UP);
     world.reset_tally();
     let mut acknowledged = 0;
-    for (number, (at, key)) in writes.iter().enumerate() {
+    for (number, (node, key)) in writes.iter().enumerate() {
         let set = (Token(number as u64), Command::new(["SET", key, "value"]));
-        world.with_host(*at, |host| host.submit(vec![set]));
+        world.with_host(*node, |host| host.submit(vec![set]));
         acknowledged += run_for(&mut world, WRITE_INTERVAL);
     }
     let pushes = world.tally().of("push").messages;

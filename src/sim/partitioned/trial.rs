@@ -67,37 +67,37 @@ struct PartitionedChecker<'a> {
     client_incarnations: BTreeMap<usize, u32>,
     operator: Operator,
     /// The newest table that any node has seen.
-    latest: Arc<StoredTable>,
+    latest_table: Arc<StoredTable>,
     /// Whether clients are busy and faults may happen.
     is_under_load: bool,
     status_checker: StatusChecker,
     /// Each replica's version vector when it left its roster, by node and shard.
     vectors_at_leave: BTreeMap<(usize, ShardId), VersionVector>,
     /// The version vectors of a node that crashes in this step, if it may lose acknowledged writes.
-    at_risk: Vec<(ShardId, VersionVector)>,
+    crashed_vectors: Vec<(ShardId, VersionVector)>,
     /// The last mode that all shards reached, and how often it has changed.
     mode: Option<Mode>,
     switches: usize,
 }
 
 pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
-    let state = PartitionedChecker {
+    let checker = PartitionedChecker {
         script,
         rng: fastrand::Rng::with_seed(!script.plan.seed),
         clients: Clients::default(),
         queued: None,
         client_incarnations: BTreeMap::new(),
         operator: Operator::default(),
-        latest: Arc::default(),
+        latest_table: Arc::default(),
         is_under_load: false,
         status_checker: StatusChecker::default(),
         vectors_at_leave: BTreeMap::new(),
-        at_risk: Vec::new(),
+        crashed_vectors: Vec::new(),
         mode: None,
         switches: 0,
     };
     run_with_checker(
-        state,
+        checker,
         World::with_setup(script.plan.clone(), script.setup.clone(), false),
         story,
     )
@@ -121,7 +121,7 @@ impl TrialChecker for PartitionedChecker<'_> {
     }
 
     fn after(trial: &mut Trial<'_, Self>, replies: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
-        trial.observe(replies).map_err(|violation| trial.violated(violation))?;
+        trial.observe(replies).map_err(|violation| trial.to_fault(violation))?;
         trial.checks.clients.records.assign_periods(&trial.world);
         Ok(())
     }
@@ -129,7 +129,7 @@ impl TrialChecker for PartitionedChecker<'_> {
     fn timer(trial: &mut Trial<'_, Self>, timer: Timer) -> Result<(), Fault> {
         match timer {
             Timer::Operator => {
-                return trial.operate().map_err(|violation| trial.violated(violation));
+                return trial.poll_operator().map_err(|violation| trial.to_fault(violation));
             }
             Timer::Order(number) => trial.order(trial.checks.script.orders[number as usize].1),
             Timer::Client(client) => trial.checks.send_next(&mut trial.world, client as usize),
@@ -147,11 +147,14 @@ impl TrialChecker for PartitionedChecker<'_> {
 
 impl PartitionedChecker<'_> {
     /// Records that a node is about to crash. `observe` then finds the writes whose last copy it had.
-    fn on_crash(&mut self, world: &World, at: usize, may_lose: bool) {
-        let shards =
-            world.host(at).filter(|_| may_lose).into_iter().flat_map(|it| it.data_shards());
-        self.at_risk = shards.map(|(id, shard)| (id, shard.vector().clone())).collect();
-        self.operator.on_crash(at);
+    fn on_crash(&mut self, world: &World, node: usize, may_lose_writes: bool) {
+        let shards = world
+            .host(node)
+            .filter(|_| may_lose_writes)
+            .into_iter()
+            .flat_map(|it| it.data_shards());
+        self.crashed_vectors = shards.map(|(id, shard)| (id, shard.vector().clone())).collect();
+        self.operator.on_crash(node);
     }
 
     /// Schedules a client's next pipeline after a random think time.
@@ -166,7 +169,7 @@ impl PartitionedChecker<'_> {
     fn send_next(&mut self, world: &mut World, client: usize) {
         match (self.clients.node_of(world, client), self.queued.take()) {
             (Some(_), Some(requests)) => self.clients.send(world, client, &requests),
-            (Some(at), None) if self.is_under_load && world.is_responsive(at) => {
+            (Some(node), None) if self.is_under_load && world.is_responsive(node) => {
                 let requests = self.clients.random_pipeline(client, &mut self.rng);
                 self.clients.send(world, client, &requests);
             }
@@ -195,31 +198,31 @@ impl Trial<'_, PartitionedChecker<'_>> {
         self.run_until(self.world.faults_end())?;
         self.checks.is_under_load = false;
         // A wrong reply is reported before a failure to come to rest, which it may explain.
-        let rested = self.wait_until(Self::check_rest);
-        replies::check(script, &self.checks.clients.records).map_err(|it| self.violated(it))?;
-        rested?;
+        let rest_result = self.wait_until(Self::check_rest);
+        replies::check(script, &self.checks.clients.records).map_err(|it| self.to_fault(it))?;
+        rest_result?;
         self.record_convergence();
         // Read every key at every node.
         let records = &self.checks.clients.records.all;
         let keys: BTreeSet<_> = records.iter().map(|it| it.key().to_owned()).collect();
         let reads: Vec<_> = keys.into_iter().map(|key| (vec![key], Action::Read)).collect();
-        let last = records.len();
-        for at in self.world.hosts().map(|(at, _)| at).collect::<Vec<_>>() {
-            self.send_and_wait(at, reads.clone())?;
+        let first_final_read = records.len();
+        for node in self.world.hosts().map(|(node, _)| node).collect::<Vec<_>>() {
+            self.send_and_wait(node, reads.clone())?;
         }
-        self.check_outcome(last).map_err(|violation| self.violated(violation))
+        self.check_outcome(first_final_read).map_err(|violation| self.to_fault(violation))
     }
 
     /// Lets the cluster form, and stores keys durably at all their replicas.
     fn preload(&mut self) -> Result<(), Fault> {
         self.wait_until(Self::check_rest)?;
         let keys = (0..PRELOADED_KEYS)
-            .flat_map(|it| [READ_ONLY, DELETE_ONLY].map(|kind| format!("{kind}{it}")));
+            .flat_map(|it| [READ_ONLY, DELETE_ONLY].map(|prefix| format!("{prefix}{it}")));
         self.send_and_wait(0, keys.map(|key| (vec![key.clone()], Action::Write(key))).collect())?;
         if let Some(failed) =
             self.checks.clients.records.all.iter().find(|it| !it.is_acknowledged())
         {
-            return Err(self.violated(("served", failed.to_string())));
+            return Err(self.to_fault(("served", failed.to_string())));
         }
         self.wait_until(Self::check_rest)?;
         self.run_until(self.world.now() + 2 * SYNC_INTERVAL)
@@ -236,7 +239,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
     /// Runs the world until `check` passes, and fails with its reason after `TIMEOUT`.
     fn wait_until(&mut self, check: fn(&Self) -> Result<(), String>) -> Result<(), Fault> {
         self.wait_for(TIMEOUT, POLL_INTERVAL, |trial| check(trial).is_ok())?;
-        check(self).map_err(|why| self.violated(("rest", why)))
+        check(self).map_err(|why| self.to_fault(("rest", why)))
     }
 
     fn check_answered(&self) -> Result<(), String> {
@@ -245,99 +248,101 @@ impl Trial<'_, PartitionedChecker<'_>> {
 
     /// Fails with the reason why the cluster is not at rest, or why the operator or a client still waits.
     fn check_rest(&self) -> Result<(), String> {
-        let PartitionedChecker { script, operator, latest, .. } = &self.checks;
-        rest::check(&self.world, script.layout, &latest.table)?;
+        let PartitionedChecker { script, operator, latest_table, .. } = &self.checks;
+        rest::check(&self.world, script.layout, &latest_table.table)?;
         if operator.is_busy(&self.world) {
             return Err("a node has not left".to_owned());
         }
         match operator.mode.or(script.setup.consistency_flag) {
-            Some(mode) if mode != latest.table.mode => Err(format!("the mode is not {mode}")),
+            Some(mode) if mode != latest_table.table.mode => Err(format!("the mode is not {mode}")),
             _ => self.check_answered(),
         }
     }
 
     /// Checks the final reads, which begin at the record `first_final_read`, and the Redis stream that `sim::streams`
     /// appends to.
-    fn check_outcome(&mut self, last: usize) -> Result<(), Violation> {
-        let (world, PartitionedChecker { script, clients, latest, .. }) =
+    fn check_outcome(&mut self, first_final_read: usize) -> Result<(), Violation> {
+        let (world, PartitionedChecker { script, clients, latest_table, .. }) =
             (&self.world, &mut self.checks);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
         let orphans = Orphans::of(&world.setup, shards.map(|(_, shard)| shard));
-        outcome::check(&clients.records.all, last, &orphans)?;
+        outcome::check(&clients.records.all, first_final_read, &orphans)?;
         replies::check(script, &clients.records)?;
         let id = script.layout.shard_of(streams::KEY.as_bytes());
-        let serving = latest.table.placement(id).into_iter().flat_map(|it| it.serving());
+        let serving = latest_table.table.placement(id).into_iter().flat_map(|it| it.serving());
         let mut replicas = serving.filter_map(|node| world.host(number_of(node))?.shard(id));
         replicas.try_for_each(|it| self.streams.check(world, it).map_err(|why| ("stream", why)))
     }
 
-    fn violated(&self, (checker, what): Violation) -> Fault {
+    fn to_fault(&self, (checker, what): Violation) -> Fault {
         self.fault(None, checker, what)
     }
 
     /// Lets the operator repeat its commands, stops the nodes that have left, and checks one node's status.
-    fn operate(&mut self) -> Result<(), Violation> {
+    fn poll_operator(&mut self) -> Result<(), Violation> {
         let nodes = 0..self.world.plan().nodes;
         // Other nodes may dial a node once it has durably joined the cluster.
-        for at in nodes.clone() {
+        for node in nodes.clone() {
             let has_joined = |control: Shard| control.members().count() > 1;
-            if !self.world.nodes[at].is_known
-                && self.world.durable_copy(at, CONTROL).is_some_and(has_joined)
+            if !self.world.nodes[node].is_known
+                && self.world.durable_copy(node, CONTROL).is_some_and(has_joined)
             {
-                self.world.nodes[at].is_known = true;
-                self.world.review_links(at);
+                self.world.nodes[node].is_known = true;
+                self.world.review_links(node);
             }
         }
-        for at in self.checks.operator.act(&mut self.world, &self.checks.latest.table) {
-            self.trace(|_| format!("n{} has left and stops", at + 1));
-            self.world.remove(at);
+        for node in
+            self.checks.operator.repeat_commands(&mut self.world, &self.checks.latest_table.table)
+        {
+            self.trace(|_| format!("n{} has left and stops", node + 1));
+            self.world.remove(node);
         }
         self.world.set_timer(self.world.now() + POLL_INTERVAL, Timer::Operator);
-        let mut members = nodes.filter(|at| !self.checks.operator.dismissed.contains(at));
-        let polled = members.find(|at| self.world.is_responsive(*at));
-        polled.map_or(Ok(()), |at| self.checks.status_checker.check(&self.world, at))
+        let mut members = nodes.filter(|node| !self.checks.operator.dismissed.contains(node));
+        let polled = members.find(|node| self.world.is_responsive(*node));
+        polled.map_or(Ok(()), |node| self.checks.status_checker.check(&self.world, node))
     }
 
-    fn order(&mut self, order: OperatorOrder) {
+    fn give_order(&mut self, give_order: OperatorOrder) {
         self.trace(|_| trace::order(order));
         match order {
-            OperatorOrder::Leave(at) => self.checks.operator.leave(at),
-            OperatorOrder::Retire(at) => self.checks.operator.retire(&mut self.world, at),
+            OperatorOrder::Leave(node) => self.checks.operator.leave(node),
+            OperatorOrder::Retire(node) => self.checks.operator.retire(&mut self.world, node),
             OperatorOrder::Switch(mode) => self.checks.operator.mode = Some(mode),
-            OperatorOrder::Destroy(at) => {
-                self.checks.on_crash(&self.world, at, true);
-                self.world.remove(at);
-                self.checks.operator.lost(at);
+            OperatorOrder::Destroy(node) => {
+                self.checks.on_crash(&self.world, node, true);
+                self.world.remove(node);
+                self.checks.operator.on_destroyed(node);
             }
         }
     }
 
     /// Processes the results of a step: lost writes, restarted nodes, replies, new tables and deleted replicas.
     fn observe(&mut self, replies: Vec<(Token, ClientReply)>) -> Result<(), Violation> {
-        let (world, state) = (&mut self.world, &mut self.checks);
-        let at_risk = std::mem::take(&mut state.at_risk);
+        let (world, checker) = (&mut self.world, &mut self.checks);
+        let crashed_vectors = std::mem::take(&mut checker.crashed_vectors);
         copies::mark_lost_writes(
             world,
-            state.script.layout,
-            at_risk,
-            &mut state.clients.records.all,
+            checker.script.layout,
+            crashed_vectors,
+            &mut checker.clients.records.all,
         );
-        for at in 0..world.plan().nodes {
-            let incarnation = world.incarnation(at);
-            if state.is_under_load
-                && world.is_responsive(at)
-                && state.client_incarnations.insert(at, incarnation) != Some(incarnation)
+        for node in 0..world.plan().nodes {
+            let incarnation = world.incarnation(node);
+            if checker.is_under_load
+                && world.is_responsive(node)
+                && checker.client_incarnations.insert(node, incarnation) != Some(incarnation)
             {
-                let client = state.clients.connect(world, at);
-                state.schedule_next(world, client);
+                let client = checker.clients.connect(world, node);
+                checker.schedule_next(world, client);
             }
         }
-        for (event, (at, shard)) in world.output().events.iter().zip(&world.effects.sources) {
+        for (event, (node, shard)) in world.output().events.iter().zip(&world.effects.sources) {
             // The replica has written the roster entry with which it leaves.
             if let Event::Enrolled { state: State::Left, .. } = event
-                && let Some(replica) = world.host(*at).and_then(|host| host.shard(*shard))
+                && let Some(replica) = world.host(*node).and_then(|host| host.shard(*shard))
             {
-                state.vectors_at_leave.insert((*at, *shard), replica.vector().clone());
+                checker.vectors_at_leave.insert((*node, *shard), replica.vector().clone());
             }
         }
         if self.is_traced() {
@@ -354,20 +359,22 @@ impl Trial<'_, PartitionedChecker<'_>> {
     }
 
     fn on_reply(&mut self, token: Token, mut reply: ClientReply) -> Result<(), Violation> {
-        let (records, first) = (&mut self.checks.clients.records, token.0 as usize);
+        let (records, record_index) = (&mut self.checks.clients.records, token.0 as usize);
         // An injected bug, to test the checkers.
         if self.world.setup.has(Defect::AnswersNilForErrors)
             && !matches!(reply, ClientReply::Answer(..))
-            && records.all[first].operation.action == Action::Read
+            && records.all[record_index].operation.action == Action::Read
         {
             reply = ClientReply::Answer(Answer::Nil, None);
         }
-        let settled =
+        let pending =
             records.on_reply(self.world.now(), token, &reply).map_err(|why| ("reply", why))?;
-        settled.ok_or_else(|| ("reply", "a request was answered twice".to_owned()))?;
-        let client = records.all[first].operation.client;
+        pending.ok_or_else(|| ("reply", "a request was answered twice".to_owned()))?;
+        let client = records.all[record_index].operation.client;
         let node = self.checks.clients.node_of(&self.world, client).unwrap_or_default();
-        self.trace(|state| format!("n{} {}", node + 1, state.clients.records.all[first]));
+        self.trace(|checker| {
+            format!("n{} {}", node + 1, checker.clients.records.all[record_index])
+        });
         if self.checks.clients.on_reply(client) {
             self.checks.schedule_next(&mut self.world, client);
         }
@@ -375,21 +382,21 @@ impl Trial<'_, PartitionedChecker<'_>> {
     }
 
     fn on_replica_deleted(&mut self, replica: &Shard) -> Result<(), Violation> {
-        let (at, shard) = (number_of(replica.config().node), replica.config().shard);
-        self.trace(|_| format!("n{} deletes its replica of shard {shard}", at + 1));
+        let (node, shard) = (number_of(replica.config().node), replica.config().shard);
+        self.trace(|_| format!("n{} deletes its replica of shard {shard}", node + 1));
         let PartitionedChecker {
             script,
             clients,
             operator,
-            latest,
+            latest_table,
             vectors_at_leave: required,
             ..
         } = &mut self.checks;
-        let required = required.remove(&(at, shard)).unwrap_or_else(|| replica.vector().clone());
+        let required = required.remove(&(node, shard)).unwrap_or_else(|| replica.vector().clone());
         copies::check_deletion(
             &self.world,
             script.layout,
-            &latest.table,
+            &latest_table.table,
             operator,
             replica,
             &required,
@@ -399,29 +406,30 @@ impl Trial<'_, PartitionedChecker<'_>> {
 
     /// Records a placement table if it is new, and may schedule a crash at a node of a shard that the table moves.
     fn on_table(&mut self, stored: Arc<StoredTable>) -> Result<(), Violation> {
-        if stored.table.version <= self.checks.latest.table.version {
+        if stored.table.version <= self.checks.latest_table.table.version {
             return Ok(());
         }
-        let before = std::mem::replace(&mut self.checks.latest, Arc::clone(&stored));
+        let before = std::mem::replace(&mut self.checks.latest_table, Arc::clone(&stored));
         self.trace(|_| trace::table(&before.table, &stored.table));
-        let (world, state, table) = (&mut self.world, &mut self.checks, &stored.table);
+        let (world, checker, table) = (&mut self.world, &mut self.checks, &stored.table);
         if let Some(mode) =
             table.settled_mode().filter(|_| table.shards.iter().any(|it| it.is_open))
         {
-            state.switches += usize::from(state.mode.replace(mode).is_some_and(|old| old != mode));
+            checker.switches +=
+                usize::from(checker.mode.replace(mode).is_some_and(|old| old != mode));
         }
         let moved = table.shards.iter().find(|it| it.changed_in == table.version && it.is_moving());
         if let Some(placement) =
-            moved.filter(|_| state.rng.f64() < state.script.move_crash_probability)
-            && let Some((node, _)) = state.rng.choice(&placement.members)
+            moved.filter(|_| checker.rng.f64() < checker.script.move_crash_probability)
+            && let Some((node, _)) = checker.rng.choice(&placement.members)
         {
-            let crash_at = world.now() + MOVE_CRASH_DELAY_MAX.mul_f64(state.rng.f64());
-            let start_at = crash_at + MOVE_CRASH_TIME_MAX.mul_f64(state.rng.f64());
-            if state.is_under_load && crash_at < world.faults_end() {
+            let crash_at = world.now() + MOVE_CRASH_DELAY_MAX.mul_f64(checker.rng.f64());
+            let start_at = crash_at + MOVE_CRASH_TIME_MAX.mul_f64(checker.rng.f64());
+            if checker.is_under_load && crash_at < world.faults_end() {
                 world.add_act(crash_at, Act::Crash(number_of(*node)));
                 world.add_act(start_at, Act::Restart(number_of(*node)));
             }
         }
-        copies::check_dropped_nodes(&before.table, table, &state.operator)
+        copies::check_dropped_nodes(&before.table, table, &checker.operator)
     }
 }

@@ -16,7 +16,7 @@ pub(in crate::sim) const SCENARIO_TTL_MAX: Duration = Duration::from_secs(20);
 /// Sets and removes TTLs on hashes and rewrites them, under faults of every kind. The run is long enough for expired
 /// keys to be purged.
 pub(super) fn deadlines(builder: &mut PlanBuilder) {
-    builder.nodes(2..6);
+    builder.draw_node_count(2..6);
     builder.plan.settings.interval = MS * [100, 200, 500, 1_000][builder.rng.usize(..4)];
     builder.plan.settings.retire_after = MS * [20_000, 1_000_000][builder.rng.usize(..2)];
     builder.plan.detection = MS * builder.rng.u32(100..3_000);
@@ -29,21 +29,21 @@ pub(super) fn deadlines(builder: &mut PlanBuilder) {
     let (writes, keys) = (builder.rng.usize(1..40), builder.rng.usize(2..20));
     builder.load(writes, keys, 5, 0.2, 0.5);
     let requests = builder.rng.usize(50..300);
-    builder.expiry_load(requests, keys);
+    builder.add_expiry_load(requests, keys);
     let times: Vec<usize> = (0..5).map(|_| [0, 0, 1, 4][builder.rng.usize(..4)]).collect();
-    builder.crashes(times[0]);
-    builder.restarts(times[1]);
+    builder.add_crashes(times[0]);
+    builder.add_restarts(times[1]);
     builder.splits(times[2], false);
-    builder.flaps(5 * times[3]);
-    builder.pauses(times[4]);
+    builder.add_flaps(5 * times[3]);
+    builder.add_pauses(times[4]);
     for _ in 0..builder.rng.usize(..3) {
-        builder.resync();
+        builder.add_resync();
     }
 }
 
 impl PlanBuilder {
     /// Adds requests that write hashes, and set or remove their TTLs.
-    pub(super) fn expiry_load(&mut self, requests: usize, keys: usize) {
+    pub(super) fn add_expiry_load(&mut self, requests: usize, keys: usize) {
         for number in 0..requests {
             let (at, node) = (self.random_time(), self.any_node());
             // The prefix `ending` tells the checkers that the key may have a TTL. `Note` is `HSET`.

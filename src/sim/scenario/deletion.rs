@@ -18,16 +18,16 @@ pub(super) fn deletes(builder: &mut PlanBuilder) {
     let (writes, keys) = (builder.rng.usize(50..250), builder.rng.usize(2..20));
     builder.load(writes, keys, 5, 0.2, 0.5);
     let times: Vec<usize> = (0..4).map(|_| [0, 0, 1, 4][builder.rng.usize(..4)]).collect();
-    builder.crashes(times[0]);
+    builder.add_crashes(times[0]);
     builder.splits(times[1], false);
-    builder.flaps(5 * times[2]);
-    builder.pauses(times[3]);
+    builder.add_flaps(5 * times[2]);
+    builder.add_pauses(times[3]);
 }
 
 /// A node is cut off for long and keeps writing. It is retired by command or timeout, and returns. The keys that the
 /// others deleted meanwhile must stay deleted.
 pub(super) fn absence(builder: &mut PlanBuilder) {
-    builder.nodes(2..7);
+    builder.draw_node_count(2..7);
     builder.plan.settings.interval = MS * [20, 50, 100][builder.rng.usize(..3)];
     builder.plan.settings.retire_after = MS * [500, 1_000, 100_000][builder.rng.usize(..3)];
     builder.plan.detection = MS * builder.rng.u32(100..600);
@@ -37,14 +37,14 @@ pub(super) fn absence(builder: &mut PlanBuilder) {
     let (writes, keys) = (builder.rng.usize(50..250), builder.rng.usize(2..15));
     builder.load(writes, keys, 5, 0.2, 0.4);
     for _ in 0..builder.rng.usize(1..4) {
-        builder.absence();
+        builder.add_absence();
     }
 }
 
 /// Each side of a partition retires the other and collects its own tombstones. When they reconnect, one side has to
 /// resync.
 pub(super) fn retire_in_partition(builder: &mut PlanBuilder) {
-    builder.nodes(2..8);
+    builder.draw_node_count(2..8);
     builder.plan.settings.interval = MS * [20, 50, 100][builder.rng.usize(..3)];
     builder.plan.settings.retire_after = MS * [300, 1_000, 100_000][builder.rng.usize(..3)];
     builder.plan.detection = MS * builder.rng.u32(100..600);
@@ -65,7 +65,7 @@ pub(super) fn retire_in_partition(builder: &mut PlanBuilder) {
         builder.act(at + length, Act::Heal);
     }
     let times = builder.rng.usize(..2);
-    builder.crashes(times);
+    builder.add_crashes(times);
 }
 
 /// Nodes are made to resync, one or several at a time, under load and faults.
@@ -77,10 +77,10 @@ pub(super) fn rebuild(builder: &mut PlanBuilder) {
     let (writes, keys) = (builder.rng.usize(50..200), builder.rng.usize(2..20));
     builder.load(writes, keys, 5, 0.2, 0.4);
     for _ in 0..builder.rng.usize(1..6) {
-        builder.resync();
+        builder.add_resync();
     }
     let times: Vec<usize> = (0..2).map(|_| [0, 0, 1, 3][builder.rng.usize(..4)]).collect();
-    builder.crashes(times[0]);
+    builder.add_crashes(times[0]);
     builder.splits(times[1], false);
 }
 
@@ -92,13 +92,13 @@ pub(super) fn lasting(builder: &mut PlanBuilder) {
     builder.plan.settings.durability =
         if builder.rng.bool() { Durability::Always } else { Durability::Interval };
     let times = builder.rng.usize(..6);
-    builder.restarts(times);
+    builder.add_restarts(times);
 }
 
 /// Nodes' disks are replaced by old copies. Such a node may run in isolation for a while, unaware of what it lost, and
 /// then reconnects to the others, some of which have restarted too.
 pub(super) fn restored(builder: &mut PlanBuilder) {
-    builder.nodes(2..6);
+    builder.draw_node_count(2..6);
     builder.plan.settings.interval = MS * [20, 50, 100, 200][builder.rng.usize(..4)];
     builder.plan.settings.durability =
         if builder.rng.bool() { Durability::Always } else { Durability::Interval };
@@ -111,16 +111,16 @@ pub(super) fn restored(builder: &mut PlanBuilder) {
     }
     // Restarts can also hit a reconnection or a resync.
     let times = builder.rng.usize(..4);
-    builder.restarts(times);
+    builder.add_restarts(times);
     for _ in 0..builder.rng.usize(..3) {
-        builder.resync();
+        builder.add_resync();
     }
 }
 
 /// All the faults above, in clusters so small and with so few writes that a million seeds take half an hour. That
 /// suffices for bugs that need only two or three events in an unforeseen order.
 pub(super) fn returns(builder: &mut PlanBuilder) {
-    builder.nodes(2..5);
+    builder.draw_node_count(2..5);
     builder.plan.settings.interval = MS * [500, 1_000][builder.rng.usize(..2)];
     builder.plan.settings.retire_after = MS * [1_000, 3_000, 100_000][builder.rng.usize(..3)];
     builder.plan.settings.durability =
@@ -138,11 +138,11 @@ pub(super) fn returns(builder: &mut PlanBuilder) {
     builder.make_load_bursty();
     for _ in 0..builder.rng.usize(1..4) {
         match builder.rng.usize(..6) {
-            0 | 1 => builder.absence(),
+            0 | 1 => builder.add_absence(),
             2 => builder.restore_old_copy(),
-            3 => builder.restarts(2),
+            3 => builder.add_restarts(2),
             4 => builder.splits(1, false),
-            _ => builder.resync(),
+            _ => builder.add_resync(),
         }
     }
 }
@@ -154,13 +154,13 @@ impl PlanBuilder {
         let moments: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.random_time()).collect();
         for (at, _) in &mut self.plan.acts {
             let moment = moments[self.rng.usize(..moments.len())];
-            let late = self.plan.settings.interval.mul_f64(2.0 * self.rng.f64());
-            *at = (moment + late).min(self.plan.faults_end);
+            let offset = self.plan.settings.interval.mul_f64(2.0 * self.rng.f64());
+            *at = (moment + offset).min(self.plan.faults_end);
         }
     }
 
     /// Cuts a node off for a while, during which it may be retired and may crash.
-    pub(super) fn absence(&mut self) {
+    pub(super) fn add_absence(&mut self) {
         let away = self.any_node();
         let others: Vec<_> = (0..self.plan.nodes).filter(|node| *node != away).collect();
         let at = self.plan.faults_end.mul_f64(0.6 * self.rng.f64());
@@ -185,31 +185,31 @@ impl PlanBuilder {
         let others: Vec<_> = (0..self.plan.nodes).filter(|other| *other != node).collect();
         let mut times: Vec<_> = (0..4).map(|_| self.random_time()).collect();
         times.sort_unstable();
-        let [copied, brought_back, others_restart, healed] = times[..] else { return };
-        self.act(copied, Act::Copy(node));
+        let [copied_at, restored_at, others_restart_at, healed_at] = times[..] else { return };
+        self.act(copied_at, Act::Copy(node));
         // With a restart here, the writes after the copy belong to a new incarnation. Without one they belong to the
         // incarnation that the copy records.
         if self.rng.bool() {
-            self.stop_then(copied, node, Act::Restart(node));
+            self.stop_then(copied_at, node, Act::Restart(node));
         }
         // `BringBack` replaces the stopped node's disk by the copy.
-        self.stop_then(brought_back, node, Act::BringBack(node));
-        self.act(brought_back + 10 * MS, Act::Restart(node));
-        let alone = self.rng.bool();
-        if alone {
+        self.stop_then(restored_at, node, Act::BringBack(node));
+        self.act(restored_at + 10 * MS, Act::Restart(node));
+        let is_isolated = self.rng.bool();
+        if is_isolated {
             let (from, to) = (vec![node], others.clone());
-            self.act(brought_back, Act::Cut { from, to, one_way: false });
-            self.act(healed, Act::Heal);
+            self.act(restored_at, Act::Cut { from, to, one_way: false });
+            self.act(healed_at, Act::Heal);
         }
         for other in others {
             if self.rng.bool() {
-                self.stop_then(others_restart, other, Act::Restart(other));
+                self.stop_then(others_restart_at, other, Act::Restart(other));
             }
         }
     }
 
     /// Makes a random node resync.
-    pub(super) fn resync(&mut self) {
+    pub(super) fn add_resync(&mut self) {
         let (at, node) = (self.random_time(), self.any_node());
         self.act(at, Act::Rebuild(node));
     }

@@ -102,14 +102,14 @@ pub const STRONG: &[Scenario] = &[
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum VoterLoss {
     /// It comes back with an empty disk.
-    Disk,
+    EmptyDisk,
     /// It comes back with an old copy of its disk.
-    Records,
+    OldDisk,
     /// It was retired meanwhile.
-    Membership,
+    Retired,
 }
 
-const LOSSES: [VoterLoss; 3] = [VoterLoss::Disk, VoterLoss::Records, VoterLoss::Membership];
+const LOSSES: [VoterLoss; 3] = [VoterLoss::EmptyDisk, VoterLoss::OldDisk, VoterLoss::Retired];
 
 /// The number of crashes in `log-flip-flop`.
 const FLIP_FLOPS: usize = 100;
@@ -119,8 +119,8 @@ impl PlanBuilder {
     /// in strong mode.
     pub(super) fn strong(&mut self, starts: bool) {
         let voters = [1, 3, 3, 3, 5][self.rng.usize(..5)];
-        let learners = [0, 0, 1, 2][self.rng.usize(..4)];
-        self.plan.nodes = self.nodes_wanted.unwrap_or(voters + learners);
+        let non_voters = [0, 0, 1, 2][self.rng.usize(..4)];
+        self.plan.nodes = self.nodes_wanted.unwrap_or(voters + non_voters);
         let voters = voters.min(self.plan.nodes);
         let settings = &mut self.plan.settings;
         // `is_judged` requires the whole history to be linearizable. `set_up_in_either_mode` turns it off.
@@ -137,7 +137,7 @@ impl PlanBuilder {
     }
 
     /// Gives some nodes slow disks, in some runs.
-    fn slow_disks(&mut self) {
+    fn add_slow_disks(&mut self) {
         if self.rng.f64() < 0.3 {
             let nodes = self.some_nodes();
             nodes.into_iter().for_each(|node| self.act(Duration::ZERO, Act::SlowDisk(node)));
@@ -146,22 +146,22 @@ impl PlanBuilder {
 
     /// Adds requests on a few keys. A key's first letter gives its use: `p` for plain values, `n` for counters, and `g`
     /// for `SET NX` and deletes.
-    fn linearizable_load(&mut self, requests: usize) {
+    fn add_linearizable_load(&mut self, requests: usize) {
         let keys = self.rng.usize(1..4);
         for number in 0..requests {
             let (at, node) = (self.random_time(), self.any_node());
             let count = if self.rng.f64() < 0.1 { self.rng.usize(2..5) } else { 1 };
             let request = |part: usize| {
-                let at = self.rng.usize(..keys);
+                let key_index = self.rng.usize(..keys);
                 let reads = self.rng.f64() < 0.4;
                 let value = format!("v{number}.{part}").into_bytes();
                 match self.rng.usize(..8) {
                     0 => {
-                        let key = format!("n{at}").into_bytes();
+                        let key = format!("n{key_index}").into_bytes();
                         if reads { ClientRequest::Get(key) } else { ClientRequest::Increment(key) }
                     }
                     1 => {
-                        let key = format!("g{at}").into_bytes();
+                        let key = format!("g{key_index}").into_bytes();
                         match self.rng.usize(..4) {
                             0 => ClientRequest::Delete(vec![key]),
                             1 => ClientRequest::Get(key),
@@ -169,7 +169,7 @@ impl PlanBuilder {
                         }
                     }
                     _ => {
-                        let key = format!("p{at}").into_bytes();
+                        let key = format!("p{key_index}").into_bytes();
                         if reads { ClientRequest::Get(key) } else { ClientRequest::Set(key, value) }
                     }
                 }
@@ -180,7 +180,7 @@ impl PlanBuilder {
     }
 
     /// Adds writes. Half of them have a unique key, and the rest a key that only their node's clients write.
-    fn single_writer_load(&mut self, writes: usize) {
+    fn add_single_writer_load(&mut self, writes: usize) {
         for number in 0..writes {
             let (at, node) = (self.random_time(), self.any_node());
             let key = if number % 2 == 0 { format!("k{number}") } else { format!("n{node}") };
@@ -190,7 +190,7 @@ impl PlanBuilder {
     }
 
     /// Adds requests for a random mode, at random times and nodes.
-    pub(super) fn switches(&mut self, times: usize) {
+    pub(super) fn add_switches(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.random_time(), self.any_node());
             let to = if self.rng.bool() { Mode::Strong } else { Mode::Eventual };
@@ -203,7 +203,7 @@ impl PlanBuilder {
 fn log_away(builder: &mut PlanBuilder) {
     builder.strong(true);
     builder.plan.add_long_absences(&mut builder.rng);
-    builder.linearizable_load(60);
+    builder.add_linearizable_load(60);
 }
 
 /// Two or three nodes with a single voter. The voter's disk stays intact, so every acknowledged write must survive its
@@ -218,7 +218,7 @@ fn log_alone(builder: &mut PlanBuilder) {
         strong.voters = 2.min(builder.plan.nodes);
     }
     let requests = builder.rng.usize(60..200);
-    builder.linearizable_load(requests);
+    builder.add_linearizable_load(requests);
     let mut at = builder.random_time() / 4;
     while at + 6_000 * MS < builder.plan.faults_end.max(15_000 * MS) {
         let node = builder.any_node();
@@ -227,7 +227,7 @@ fn log_alone(builder: &mut PlanBuilder) {
                 builder.act(at, Act::Rebuild(node));
                 if builder.rng.bool() {
                     let later = at + MS * builder.rng.u32(1..300);
-                    builder.outage(later, Act::Crash(node), Act::Restart(node), 1..1_000);
+                    builder.add_outage(later, Act::Crash(node), Act::Restart(node), 1..1_000);
                 }
             }
             1 => {
@@ -240,7 +240,7 @@ fn log_alone(builder: &mut PlanBuilder) {
                 builder.act(at, Act::Rebuild(node));
                 let other = builder.any_node();
                 let crash_at = at + MS * builder.rng.u32(1..100);
-                builder.outage(crash_at, Act::Crash(other), Act::Restart(other), 1..2_000);
+                builder.add_outage(crash_at, Act::Crash(other), Act::Restart(other), 1..2_000);
             }
         }
         at += 6_000 * MS;
@@ -251,16 +251,16 @@ fn log_alone(builder: &mut PlanBuilder) {
 /// A random mix of all the faults that the log must survive.
 fn log(builder: &mut PlanBuilder) {
     builder.strong(true);
-    builder.slow_disks();
+    builder.add_slow_disks();
     let requests = builder.rng.usize(60..250);
-    builder.linearizable_load(requests);
+    builder.add_linearizable_load(requests);
     let (restarts, pauses) = (builder.rng.usize(..5), builder.rng.usize(..3));
-    builder.restarts(restarts);
-    builder.pauses(pauses);
+    builder.add_restarts(restarts);
+    builder.add_pauses(pauses);
     let (splits, one_way) = (builder.rng.usize(..3), builder.rng.bool());
-    builder.splits(splits, one_way);
+    builder.add_cuts_between_sides(splits, one_way);
     let flaps = builder.rng.usize(..8);
-    builder.flaps(flaps);
+    builder.add_flaps(flaps);
     if builder.rng.f64() < 0.2 {
         let at = builder.random_time();
         (0..builder.plan.nodes).for_each(|node| builder.act(at, Act::Crash(node)));
@@ -282,7 +282,7 @@ fn log_long(builder: &mut PlanBuilder) {
         builder.act(at, Act::Ask { node, requests: vec![request] });
     }
     let restarts = builder.rng.usize(1..8);
-    builder.restarts(restarts);
+    builder.add_restarts(restarts);
 }
 
 /// Bursts of writes at one node. Slots then commit back to back, so the primary asks only a majority of the voters.
@@ -304,11 +304,11 @@ fn log_busy(builder: &mut PlanBuilder) {
         let at = began + builder.rng.u32(WRITES / 2..WRITES) * PAUSE;
         for _ in 0..builder.rng.usize(1..3) {
             let victim = builder.any_node();
-            builder.outage(at, Act::Crash(victim), Act::Restart(victim), 1..500);
+            builder.add_outage(at, Act::Crash(victim), Act::Restart(victim), 1..500);
         }
-        for later in [0, 2, 50, 800] {
+        for delay_ms in [0, 2, 50, 800] {
             let (node, requests) = (builder.any_node(), vec![ClientRequest::Get(b"p0".to_vec())]);
-            builder.act(at + later * MS, Act::Ask { node, requests });
+            builder.act(at + delay_ms * MS, Act::Ask { node, requests });
         }
     }
 }
@@ -320,15 +320,15 @@ fn log_lossy(builder: &mut PlanBuilder) {
     builder.link.duplicate = 0.3 * builder.rng.f64();
     builder.link.reorder = 0.3 * builder.rng.f64();
     let requests = builder.rng.usize(60..200);
-    builder.linearizable_load(requests);
+    builder.add_linearizable_load(requests);
     let restarts = builder.rng.usize(..3);
-    builder.restarts(restarts);
+    builder.add_restarts(restarts);
 }
 
 /// The nodes crash and restart one after another, while the others keep serving.
 fn log_flip_flop(builder: &mut PlanBuilder) {
     builder.strong(true);
-    builder.slow_disks();
+    builder.add_slow_disks();
     let mut at = 200 * MS;
     for round in 0..FLIP_FLOPS {
         let node = round % builder.plan.nodes;
@@ -339,7 +339,7 @@ fn log_flip_flop(builder: &mut PlanBuilder) {
     }
     builder.plan.faults_end = at;
     // Several requests fall into each outage.
-    builder.linearizable_load(10 * FLIP_FLOPS);
+    builder.add_linearizable_load(10 * FLIP_FLOPS);
 }
 
 /// One voter bootstraps the log. The other nodes join one after another, and then all but one leave.
@@ -358,7 +358,7 @@ fn log_grows(builder: &mut PlanBuilder) {
     }
     let requests = vec![ClientRequest::Switch { to: Mode::Strong, without: Vec::new() }];
     builder.act(MS, Act::Ask { node: 0, requests });
-    builder.slow_disks();
+    builder.add_slow_disks();
     let mut at = 500 * MS;
     builder.rng.shuffle(&mut others);
     for node in &others {
@@ -377,17 +377,17 @@ fn log_grows(builder: &mut PlanBuilder) {
     }
     builder.plan.faults_end = at + MS;
     let requests = builder.rng.usize(200..500);
-    builder.linearizable_load(requests);
+    builder.add_linearizable_load(requests);
     let restarts = [0, 0, 1, 3][builder.rng.usize(..4)];
-    builder.restarts(restarts);
+    builder.add_restarts(restarts);
 }
 
 /// One node after another loses its voter membership: it comes back without its disk, with an old one, or retired.
 fn log_voters(builder: &mut PlanBuilder) {
     builder.strong(true);
-    builder.slow_disks();
+    builder.add_slow_disks();
     let requests = builder.rng.usize(60..200);
-    builder.linearizable_load(requests);
+    builder.add_linearizable_load(requests);
     let voters = builder.plan.settings.strong.map_or(1, |strong| strong.voters);
     if voters < 3 {
         // No other node could replace the data of a sole voter, so add no fault.
@@ -397,7 +397,7 @@ fn log_voters(builder: &mut PlanBuilder) {
     let mut at = builder.random_time() / 4;
     while at + 6_000 * MS < builder.plan.faults_end.max(9_000 * MS) {
         let loss = LOSSES[builder.rng.usize(..3)];
-        builder.lose_vote(at, loss);
+        builder.add_voter_loss(at, loss);
         at += 6_000 * MS;
     }
     builder.plan.faults_end = builder.plan.faults_end.max(at);
@@ -405,11 +405,11 @@ fn log_voters(builder: &mut PlanBuilder) {
 
 /// Switches both ways, and nothing else goes wrong.
 fn toggle(builder: &mut PlanBuilder) {
-    builder.either_mode();
-    builder.slow_disks();
+    builder.set_up_in_either_mode();
+    builder.add_slow_disks();
     let (writes, times) = (builder.rng.usize(50..200), builder.rng.usize(2..20));
-    builder.single_writer_load(writes);
-    builder.switches(times);
+    builder.add_single_writer_load(writes);
+    builder.add_switches(times);
 }
 
 /// Switches both ways under crashes, pauses, cuts and message loss.
@@ -418,16 +418,16 @@ fn toggle_crash(builder: &mut PlanBuilder) {
     // Add more switches, because many requests have no effect: the cluster is already in that mode, or their node is
     // down.
     let more = builder.rng.usize(10..30);
-    builder.switches(more);
+    builder.add_switches(more);
     // This scenario does not test the loss of unsynced eventual writes.
     builder.plan.settings.durability = Durability::Always;
     let (restarts, pauses) = (builder.rng.usize(..4), builder.rng.usize(..2));
-    builder.restarts(restarts);
-    builder.pauses(pauses);
+    builder.add_restarts(restarts);
+    builder.add_pauses(pauses);
     let (splits, one_way) = (builder.rng.usize(..2), builder.rng.bool());
-    builder.splits(splits, one_way);
+    builder.add_cuts_between_sides(splits, one_way);
     let flaps = builder.rng.usize(..5);
-    builder.flaps(flaps);
+    builder.add_flaps(flaps);
     builder.link.loss = [0.0, 0.0, 0.1][builder.rng.usize(..3)];
 }
 
@@ -439,7 +439,7 @@ fn toggle_without(builder: &mut PlanBuilder) {
         builder.plan.nodes = builder.nodes_wanted.unwrap_or(3);
     }
     let writes = builder.rng.usize(50..200);
-    builder.single_writer_load(writes);
+    builder.add_single_writer_load(writes);
     let (node, at) = (builder.any_node(), builder.random_time() / 2);
     let others: Vec<_> = (0..builder.plan.nodes).filter(|other| *other != node).collect();
     if others.is_empty() {
@@ -458,25 +458,25 @@ fn toggle_without(builder: &mut PlanBuilder) {
     builder.act(noticed, Act::Ask { node: requester, requests });
     builder.plan.faults_end = builder.plan.faults_end.max(noticed + 2_000 * MS);
     let times = builder.rng.usize(..3);
-    builder.switches(times);
+    builder.add_switches(times);
 }
 
 /// Keys expire while the mode is switched occasionally. The run is long enough for them to be purged.
 fn toggle_deadlines(builder: &mut PlanBuilder) {
-    builder.either_mode();
+    builder.set_up_in_either_mode();
     builder.plan.settings.durability = Durability::Always;
     builder.plan.settings.interval = MS * [200, 500, 1_000][builder.rng.usize(..3)];
     builder.plan.faults_end = MS * builder.rng.u32(80_000..160_000);
     builder.plan.encode = false;
     let (writes, requests, keys) =
         (builder.rng.usize(1..20), builder.rng.usize(10..150), builder.rng.usize(1..10));
-    builder.single_writer_load(writes);
-    builder.expiry_load(requests, keys);
+    builder.add_single_writer_load(writes);
+    builder.add_expiry_load(requests, keys);
     let times = builder.rng.usize(..4);
-    builder.switches(times);
+    builder.add_switches(times);
     for _ in 0..builder.rng.usize(..4) {
-        let which = builder.rng.usize(..4);
-        builder.common_fault(which);
+        let kind = builder.rng.usize(..4);
+        builder.add_common_fault(kind);
     }
     builder.end_after_last_act();
 }
@@ -484,11 +484,11 @@ fn toggle_deadlines(builder: &mut PlanBuilder) {
 /// A few requests and a few faults, none of which loses a disk or removes a voter.
 fn log_brief(builder: &mut PlanBuilder) {
     builder.strong(true);
-    builder.brief_load();
+    builder.set_up_brief_run();
     for _ in 0..builder.rng.usize(1..5) {
         match builder.rng.usize(..5) {
-            4 => builder.pauses(1),
-            which => builder.common_fault(which),
+            4 => builder.add_pauses(1),
+            kind => builder.add_common_fault(kind),
         }
     }
     builder.end_after_last_act();
@@ -501,16 +501,16 @@ fn voters_brief(builder: &mut PlanBuilder) {
         builder.plan.nodes = builder.nodes_wanted.unwrap_or(3);
         strong.voters = 3.min(builder.plan.nodes);
     }
-    builder.brief_load();
+    builder.set_up_brief_run();
     let (at, loss) = (builder.random_time(), LOSSES[builder.rng.usize(..3)]);
-    builder.lose_vote(at, loss);
+    builder.add_voter_loss(at, loss);
     // Only reachable peers can detect an old disk, so that case gets no other fault. No other node resyncs either,
     // because the remaining voters would not be a majority.
-    let faults = if loss == VoterLoss::Records { 0 } else { builder.rng.usize(..4) };
+    let faults = if loss == VoterLoss::OldDisk { 0 } else { builder.rng.usize(..4) };
     for _ in 0..faults {
         match builder.rng.usize(..5) {
             // After a disk is lost, both remaining voters are needed, so none may leave.
-            3 if loss != VoterLoss::Disk => builder.departure(),
+            3 if loss != VoterLoss::EmptyDisk => builder.add_departure(),
             4 => {
                 // A non-voting node starts with an empty disk meanwhile.
                 let (node, at) = (builder.plan.nodes - 1, builder.random_time());
@@ -522,7 +522,7 @@ fn voters_brief(builder: &mut PlanBuilder) {
                 }
             }
             // Kinds 0 to 2 leave out the resync.
-            which => builder.common_fault(which % 3),
+            kind => builder.add_common_fault(kind % 3),
         }
     }
     builder.end_after_last_act();
@@ -530,23 +530,23 @@ fn voters_brief(builder: &mut PlanBuilder) {
 
 /// A few writes, a few switches, and a few faults of any kind.
 fn toggle_brief(builder: &mut PlanBuilder) {
-    builder.either_mode();
+    builder.set_up_in_either_mode();
     builder.plan.settings.durability = Durability::Always;
     builder.shorten();
     builder.plan.settings.retire_after = MS * [1_000, 100_000][builder.rng.usize(..2)];
     let writes = builder.rng.usize(4..20);
-    builder.single_writer_load(writes);
+    builder.add_single_writer_load(writes);
     builder.make_load_bursty();
     let times = builder.rng.usize(1..4);
-    builder.switches(times);
+    builder.add_switches(times);
     // Pauses and departures are not mixed: a paused node would miss `Act::Go`, and never finish leaving.
     let some_leave = builder.rng.bool();
     for _ in 0..builder.rng.usize(1..4) {
         match builder.rng.usize(..6) {
-            4 => builder.absence(),
-            5 if !some_leave => builder.pauses(1),
-            5 => builder.departure(),
-            which => builder.common_fault(which),
+            4 => builder.add_absence(),
+            5 if !some_leave => builder.add_pauses(1),
+            5 => builder.add_departure(),
+            kind => builder.add_common_fault(kind),
         }
     }
     builder.end_after_last_act();
@@ -554,23 +554,23 @@ fn toggle_brief(builder: &mut PlanBuilder) {
 
 impl PlanBuilder {
     /// Stops a random node, which has lost its voter membership when it returns.
-    fn lose_vote(&mut self, at: Duration, loss: VoterLoss) {
+    fn add_voter_loss(&mut self, at: Duration, loss: VoterLoss) {
         let node = self.any_node();
         match loss {
-            VoterLoss::Disk => {
+            VoterLoss::EmptyDisk => {
                 self.act(at, Act::Crash(node));
                 self.act(at + 5 * MS, Act::Wipe(node));
                 let away = MS * self.rng.u32(10..500);
                 self.act(at + away.max(10 * MS), Act::Restart(node));
             }
-            VoterLoss::Records => {
+            VoterLoss::OldDisk => {
                 self.act(at, Act::Copy(node));
                 let later = at + MS * self.rng.u32(10..1_000);
                 self.act(later, Act::Crash(node));
                 self.act(later + 5 * MS, Act::BringBack(node));
                 self.act(later + 10 * MS, Act::Restart(node));
             }
-            VoterLoss::Membership => {
+            VoterLoss::Retired => {
                 self.act(at, Act::Crash(node));
                 let by = (node + 1) % self.plan.nodes;
                 self.act(at + 1_800 * MS, Act::Retire { node: by, member: node });
@@ -587,28 +587,28 @@ impl PlanBuilder {
     }
 
     /// Sets up a short run with a few bursts of requests.
-    fn brief_load(&mut self) {
+    fn set_up_brief_run(&mut self) {
         self.shorten();
         let requests = self.rng.usize(5..30);
-        self.linearizable_load(requests);
+        self.add_linearizable_load(requests);
         self.make_load_bursty();
     }
 
     /// Adds one of the four faults that the short scenarios share. `kind` is 0 for a restart, 1 for a partition, 2 for
     /// a one-way partition, and 3 for a resync.
-    pub(super) fn common_fault(&mut self, which: usize) {
-        match which {
-            0 => self.restarts(1),
+    pub(super) fn add_common_fault(&mut self, kind: usize) {
+        match kind {
+            0 => self.add_restarts(1),
             1 => self.splits(1, false),
             2 => self.splits(1, true),
-            _ => self.resync(),
+            _ => self.add_resync(),
         }
     }
 
     /// Makes a random member leave the cluster.
-    fn departure(&mut self) {
+    fn add_departure(&mut self) {
         let (at, node) = (self.random_time(), self.any_node());
-        self.outage(at, Act::Leave(node), Act::Go(node), 10..2_000);
+        self.add_outage(at, Act::Leave(node), Act::Go(node), 10..2_000);
     }
 
     /// Extends `faults_end` past the last act, so that all acts precede the final checks.
@@ -618,7 +618,7 @@ impl PlanBuilder {
     }
 
     /// Sets up a cluster that starts in either mode and may switch. Acknowledged writes must survive in both modes.
-    fn either_mode(&mut self) {
+    fn set_up_in_either_mode(&mut self) {
         let starts = self.rng.bool();
         self.strong(starts);
         if let Some(strong) = &mut self.plan.settings.strong {

@@ -97,12 +97,12 @@ const STEPS: [Step; 4] = [Step::Fence, Step::Fenced, Step::Drain, Step::Drained]
 
 impl PlanBuilder {
     /// Sets up three or more voters, clients, and a switch to strong mode in the first half of the run.
-    fn switching(&mut self) {
-        self.switching_among(3);
+    fn set_up_switch(&mut self) {
+        self.set_up_switch_among(3);
     }
 
-    /// Like `switching`, with at least `nodes_min` nodes.
-    fn switching_among(&mut self, nodes_min: usize) {
+    /// Like `set_up_switch`, with at least `nodes_min` nodes.
+    fn set_up_switch_among(&mut self, nodes_min: usize) {
         self.strong(false);
         self.plan.settings.durability = Durability::Always;
         self.shorten();
@@ -114,26 +114,26 @@ impl PlanBuilder {
             strong.voters = strong.voters.max(3).min(self.plan.nodes);
         }
         let requests = self.rng.usize(10..60);
-        self.mixed_load(requests);
+        self.add_mixed_load(requests);
         self.request_switch(Mode::Strong, Vec::new());
     }
 
     /// Adds writes to keys that only one node's clients write, and reads and lock attempts at all nodes.
-    fn mixed_load(&mut self, requests: usize) {
+    fn add_mixed_load(&mut self, requests: usize) {
         for number in 0..requests {
             let (at, node, other) = (self.random_time(), self.any_node(), self.any_node());
             let value = format!("v{number}").into_bytes();
             let lock = format!("lock{}", self.rng.usize(..3)).into_bytes();
-            let own = format!("n{node}.{}", self.rng.usize(..2)).into_bytes();
+            let own_key = format!("n{node}.{}", self.rng.usize(..2)).into_bytes();
             let request = match self.rng.usize(..10) {
                 0 => ClientRequest::SetAbsent(lock, value),
-                1 => ClientRequest::Delete(vec![own]),
+                1 => ClientRequest::Delete(vec![own_key]),
                 2 => ClientRequest::Get(lock),
                 3..6 => {
                     let key_index = self.rng.usize(..2);
                     ClientRequest::Get(format!("n{other}.{key_index}").into_bytes())
                 }
-                _ => ClientRequest::Set(own, value),
+                _ => ClientRequest::Set(own_key, value),
             };
             self.act(at, Act::Ask { node, requests: vec![request] });
         }
@@ -151,9 +151,9 @@ impl PlanBuilder {
     }
 
     /// Adds up to two further switches.
-    fn more_switches(&mut self) {
+    fn add_more_switches(&mut self) {
         let times = [0, 0, 1, 2][self.rng.usize(..4)];
-        self.switches(times);
+        self.add_switches(times);
     }
 
     /// Triggers `acts` at one of the first messages of a step of the switch.
@@ -174,16 +174,16 @@ impl PlanBuilder {
 
 /// Slow links that reorder messages, so that writes from before a fence arrive after it.
 fn straggler(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     builder.link.latency = MS * builder.rng.u32(5..200);
     builder.link.jitter = builder.link.latency;
     builder.link.reorder = 0.5 * builder.rng.f64();
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// Disks are slow, and a member crashes just after it is told to fence, before that is durable.
 fn unsynced(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     (0..builder.plan.nodes).for_each(|node| builder.act(Duration::ZERO, Act::SlowDisk(node)));
     for _ in 0..builder.rng.usize(1..3) {
         let crash_at = builder.short_delay(60);
@@ -191,13 +191,13 @@ fn unsynced(builder: &mut PlanBuilder) {
         let acts = vec![(crash_at, Act::Crash(0)), (return_at, Act::Restart(0))];
         builder.add_trigger(Step::Fence, Whom::Member, acts);
     }
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// A member crashes during the switch, and restarts while it is cut off. Its clients then try to write, although its
 /// epoch may have ended.
 fn old_epoch(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     let crash_at = builder.short_delay(100);
     let return_at = crash_at + MS * builder.rng.u32(1..1_500);
     let cut = Act::Cut { from: vec![0], to: (1..builder.plan.nodes).collect(), one_way: false };
@@ -210,12 +210,12 @@ fn old_epoch(builder: &mut PlanBuilder) {
     acts.push((return_at + MS * builder.rng.u32(1..1_500), Act::Heal));
     let step = builder.random_step();
     builder.add_trigger(step, Whom::Member, acts);
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// The primary, or the voter that drives the switch, crashes or freezes at a random step.
 fn primary(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     for _ in 0..builder.rng.usize(1..4) {
         let (step, fail_at) = (builder.random_step(), builder.short_delay(100));
         let return_at = fail_at + MS * builder.rng.u32(1..4_000);
@@ -227,21 +227,21 @@ fn primary(builder: &mut PlanBuilder) {
         let target = if builder.rng.bool() { Whom::Primary } else { Whom::Driver };
         builder.add_trigger(step, target, acts);
     }
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// Links lose, duplicate and reorder messages, including the replies of fenced members.
 fn answers(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     builder.link.loss = 0.3 * builder.rng.f64();
     builder.link.duplicate = 0.5 * builder.rng.f64();
     builder.link.reorder = 0.5 * builder.rng.f64();
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// A write with a huge Lamport counter arrives (`Act::Tell`). Writes of the next epoch to its key must still win.
 fn counter(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     let (at, node, counter) =
         (builder.random_time(), builder.any_node(), 1 << builder.rng.u32(10..43));
     builder.act(at, Act::Tell { node, counter, value: b"late".to_vec() });
@@ -252,12 +252,12 @@ fn counter(builder: &mut PlanBuilder) {
         acts.push((MS * builder.rng.u32(..500), Act::Ask { node: 0, requests: vec![set] }));
     }
     builder.add_trigger(Step::Drained, Whom::Member, acts);
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// Writes spread slowly, without pushes. Clients try to take locks as soon as the voters have drained.
 fn locks(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     builder.plan.settings.eager = false;
     builder.link.loss = [0.0, 0.2][builder.rng.usize(..2)];
     let mut acts = Vec::new();
@@ -271,12 +271,12 @@ fn locks(builder: &mut PlanBuilder) {
         acts.push((at, Act::Ask { node, requests: vec![request] }));
     }
     builder.add_trigger(Step::Drained, Whom::Member, acts);
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// Keys are deleted and their tombstones collected around the switch, while a member is away or down.
 fn deletes(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     builder.plan.settings.retire_after = MS * [1_000, 100_000][builder.rng.usize(..2)];
     builder.plan.faults_end += MS * builder.rng.u32(..10_000);
     for number in 0..builder.rng.usize(5..40) {
@@ -290,24 +290,24 @@ fn deletes(builder: &mut PlanBuilder) {
         builder.act(at, Act::Ask { node, requests: vec![request] });
     }
     match builder.rng.usize(..3) {
-        0 => builder.absence(),
-        1 => builder.restarts(2),
+        0 => builder.add_absence(),
+        1 => builder.add_restarts(2),
         _ => builder.splits(1, false),
     }
-    builder.more_switches();
+    builder.add_more_switches();
     builder.end_after_last_act();
 }
 
 /// A heavier load with reads at all nodes, across several switches.
 fn reads(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     let more = builder.rng.usize(50..200);
-    builder.mixed_load(more);
-    builder.switches(3);
-    let which = builder.rng.usize(..6);
+    builder.add_mixed_load(more);
+    builder.add_switches(3);
+    let kind = builder.rng.usize(..6);
     // Half of the runs get a restart or a partition.
-    if which < 3 {
-        builder.common_fault(which);
+    if kind < 3 {
+        builder.add_common_fault(kind);
     }
     builder.end_after_last_act();
 }
@@ -315,7 +315,7 @@ fn reads(builder: &mut PlanBuilder) {
 /// A member is cut off and left out of the switch. It returns with late writes, and crashes just afterwards, once or
 /// twice.
 fn orphans(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     builder.link.duplicate = 0.5 * builder.rng.f64();
     let (node, at) = (builder.any_node(), builder.random_time() / 4);
     let others = (0..builder.plan.nodes).filter(|other| *other != node).collect();
@@ -329,13 +329,13 @@ fn orphans(builder: &mut PlanBuilder) {
         return_at += MS * builder.rng.u32(1..500);
         builder.act(return_at, Act::Restart(node));
     }
-    builder.more_switches();
+    builder.add_more_switches();
     builder.end_after_last_act();
 }
 
 /// A new member joins at a step of the switch, and another may leave at a step.
 fn members(builder: &mut PlanBuilder) {
-    builder.switching_among(4);
+    builder.set_up_switch_among(4);
     // The last node is not yet a member when the others form the cluster.
     builder.plan.warm_up = Duration::ZERO;
     builder.plan.faults_end += 2_000 * MS;
@@ -359,12 +359,12 @@ fn members(builder: &mut PlanBuilder) {
             vec![(leave_at, Act::Leave(0)), (stop_at, Act::Go(0))],
         );
     }
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// A member crashes during the switch. Large writes then make the others truncate the log before it returns.
 fn trimmed(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     builder.plan.settings.delta_bytes_max = 1_000_000;
     let (step, crash_at) = (builder.random_step(), builder.short_delay(100));
     let mut acts = vec![(crash_at, Act::Crash(0))];
@@ -379,12 +379,12 @@ fn trimmed(builder: &mut PlanBuilder) {
     acts.push((at, Act::Restart(0)));
     builder.plan.faults_end += at;
     builder.add_trigger(step, Whom::Member, acts);
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// Half of the nodes, rounded up, crash while the voters drain, and stay down for up to 20 s.
 fn majority(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     let step = [Step::Drain, Step::Drained][builder.rng.usize(..2)];
     let (fail_at, away) = (builder.short_delay(30), MS * builder.rng.u32(100..20_000));
     let mut acts = Vec::new();
@@ -395,12 +395,12 @@ fn majority(builder: &mut PlanBuilder) {
     }
     builder.plan.faults_end += away;
     builder.add_trigger(step, Whom::Member, acts);
-    builder.more_switches();
+    builder.add_more_switches();
 }
 
 /// One node gets another value than the others under the same dot (`Act::Tell`), so their fingerprints differ.
 fn diverged_voters(builder: &mut PlanBuilder) {
-    builder.switching();
+    builder.set_up_switch();
     let corrupt_node = builder.any_node();
     for node in 0..builder.plan.nodes {
         let value = if node == corrupt_node { b"false".to_vec() } else { b"true".to_vec() };
@@ -410,5 +410,5 @@ fn diverged_voters(builder: &mut PlanBuilder) {
     let (soon, node) = (MS * builder.rng.u32(1..300), builder.any_node());
     let requests = vec![ClientRequest::Switch { to: Mode::Strong, without: Vec::new() }];
     builder.act(soon, Act::Ask { node, requests });
-    builder.more_switches();
+    builder.add_more_switches();
 }

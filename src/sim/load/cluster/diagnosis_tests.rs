@@ -38,7 +38,7 @@ fn serves(cluster: &mut Cluster, node: usize) -> bool {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn starting_the_nodes_that_a_diagnosis_names_restores_service() {
-    let mut blocked = 0;
+    let mut recoveries = 0;
     for seed in 0..48 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let nodes = rng.usize(3..=5);
@@ -56,8 +56,12 @@ fn starting_the_nodes_that_a_diagnosis_names_restores_service() {
         let at = down.split_off(rng.usize(1..nodes))[0];
         down.iter().for_each(|node| cluster.crash(*node));
         cluster.pass(SETTLE_TIME).unwrap();
-        let diagnosis = diagnose(&cluster, at);
-        assert_eq!(diagnosis.is_serving(), serves(&mut cluster, at), "seed {seed}: {diagnosis}");
+        let diagnosis = diagnose(&cluster, observer);
+        assert_eq!(
+            diagnosis.is_serving(),
+            serves(&mut cluster, observer),
+            "seed {seed}: {diagnosis}"
+        );
         // The advice is to start any `count` of the `named` nodes.
         let Some(Step::Start(count, mut named)) = diagnosis.step.clone() else {
             assert_eq!(diagnosis.service, Service::Degraded, "seed {seed}: {diagnosis}");
@@ -67,12 +71,12 @@ fn starting_the_nodes_that_a_diagnosis_names_restores_service() {
         rng.shuffle(&mut named);
         named[..count].iter().for_each(|it| cluster.bring_back(number_of(*it)).unwrap());
         cluster.pass(SETTLE_TIME).unwrap();
-        let after = diagnose(&cluster, at);
+        let after = diagnose(&cluster, observer);
         assert!(
-            after.is_serving() && serves(&mut cluster, at),
+            after.is_serving() && serves(&mut cluster, observer),
             "seed {seed}: {diagnosis} Then: {after}"
         );
-        blocked += 1;
+        recoveries += 1;
     }
-    assert!(blocked > 0);
+    assert!(recoveries > 0);
 }

@@ -39,8 +39,8 @@ pub(in crate::sim::partitioned) fn check_deletion(
     if serving.len() < wanted {
         return fail(format!("while only {} other replicas serve", serving.len()));
     }
-    for at in serving.into_iter().filter(|at| !world.is_gone(*at)) {
-        let copy = world.durable_copy(at, id);
+    for node in serving.into_iter().filter(|node| !world.is_gone(*node)) {
+        let copy = world.durable_copy(node, id);
         // Skip a resyncing replica (`is_filling`). It has set its cells aside, so its vector does not include them.
         if copy.as_ref().is_some_and(Shard::is_filling) {
             continue;
@@ -50,7 +50,7 @@ pub(in crate::sim::partitioned) fn check_deletion(
                 && !copy.as_ref().is_some_and(|copy| has_or_overwrites(copy, write, records))
         };
         if let Some(write) = records.iter().find(is_missing) {
-            return fail(format!("while n{} has no durable copy of {write}", at + 1));
+            return fail(format!("while n{} has no durable copy of {write}", node + 1));
         }
     }
     Ok(())
@@ -64,22 +64,22 @@ pub(in crate::sim::partitioned) fn mark_lost_writes(
     records: &mut [Record],
 ) {
     for (id, vector) in lost {
-        let context_of = |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
+        let seen_dots = |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
         let others: Vec<_> = (0..world.plan().nodes)
-            .filter_map(|at| match world.host(at) {
-                Some(other) => other.shard(id).map(context_of),
-                None => world.durable_copy(at, id).as_ref().map(context_of),
+            .filter_map(|node| match world.host(node) {
+                Some(host) => host.shard(id).map(seen_dots),
+                None => world.durable_copy(node, id).as_ref().map(seen_dots),
             })
             .collect();
         for record in records.iter_mut() {
             let is_eventual = record.written.is_some_and(|(stamp, _)| stamp.epoch.0 % 2 == 0);
-            let is_last = |dot| {
+            let is_last_copy = |dot| {
                 !others.iter().any(|(vector, fold)| {
                     vector.contains(dot) || fold.as_ref().is_some_and(|it| it.holds(dot))
                 })
             };
             record.is_lost_in_crash |=
-                is_eventual && held_dot(layout, id, &vector, record).is_some_and(is_last);
+                is_eventual && held_dot(layout, id, &vector, record).is_some_and(is_last_copy);
         }
     }
 }
@@ -91,8 +91,8 @@ pub(in crate::sim::partitioned) fn check_dropped_nodes(
     operator: &Operator,
 ) -> Result<(), Violation> {
     let removed = before.nodes.keys().filter(|node| !after.nodes.contains_key(node));
-    match removed.map(|node| number_of(*node)).find(|at| !operator.dismissed.contains(at)) {
-        Some(at) => Err(("suspicion", format!("n{} was removed from the table", at + 1))),
+    match removed.map(|node| number_of(*node)).find(|node| !operator.dismissed.contains(node)) {
+        Some(node) => Err(("suspicion", format!("n{} was removed from the table", node + 1))),
         None => Ok(()),
     }
 }
@@ -106,11 +106,12 @@ fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
         let shown = copy.store().reader().stamp(write.key().as_bytes());
         return holds(dot) || shown.is_some_and(|(later, _)| later > stamp);
     }
-    let includes = |other: &Record| {
-        let is_later = |it: Dot| it.origin == dot.origin && it.seq > dot.seq;
-        other.key() == write.key() && other.written.is_some_and(|(_, it)| is_later(it) && holds(it))
+    let is_later_held_increment = |other: &Record| {
+        let is_later = |other_dot: Dot| other_dot.origin == dot.origin && other_dot.seq > dot.seq;
+        other.key() == write.key()
+            && other.written.is_some_and(|(_, other_dot)| is_later(other_dot) && holds(other_dot))
     };
-    holds(dot) || write.key().starts_with(COUNTER) && records.iter().any(includes)
+    holds(dot) || write.key().starts_with(COUNTER) && records.iter().any(is_later_held_increment)
 }
 
 /// The dot of a write, if a replica of `shard` with this vector holds it.

@@ -68,23 +68,26 @@ fn check_register(
         return Err(("resurrection", format!("{read}, after {delete}")));
     }
     // The value must be that of the greatest certain write, of a greater one, or of one whose stamp does not settle it.
-    let winner = certain().filter(|it| it.written.is_some()).max_by_key(|it| stamp(it));
-    let may_win = |it: &Record| {
-        it.is_unknown()
-            || orphans.has(it)
-            || stamp(it).is_some_and(|own| Some(own) >= winner.and_then(|winner| stamp(winner)))
+    let winner =
+        certain().filter(|record| record.written.is_some()).max_by_key(|record| stamp(record));
+    let may_win = |record: &Record| {
+        record.is_unknown()
+            || orphans.has(record)
+            || stamp(record).is_some_and(|record_stamp| {
+                Some(record_stamp) >= winner.and_then(|winner| stamp(winner))
+            })
     };
     if shown.is_none() && winner.is_none()
-        || history.iter().any(|it| it.stored_value() == Some(shown) && may_win(it))
+        || history.iter().any(|record| record.stored_value() == Some(shown) && may_win(record))
     {
         return Ok(());
     }
     Err(match winner {
         // The winner is a delete.
-        Some(it) if it.stored_value() == Some(None) => {
-            ("resurrection", format!("{read}, after {it}"))
+        Some(winner) if winner.stored_value() == Some(None) => {
+            ("resurrection", format!("{read}, after {winner}"))
         }
-        Some(it) => ("kept", format!("{read}, after {it}")),
+        Some(winner) => ("kept", format!("{read}, after {winner}")),
         None => ("kept", format!("{read}, which nobody stored")),
     })
 }

@@ -27,7 +27,7 @@ pub(in crate::sim::partitioned) fn check(
         } else if key.starts_with(OWN) {
             check_pipeline_order(&records)?;
             if script.is_fault_free() {
-                reads_own_writes(&records)?;
+                check_reads_own_writes(&records)?;
             }
         }
     }
@@ -53,16 +53,19 @@ fn check_never_nil(records: &[&Record]) -> Result<(), Violation> {
 /// Checks that a read returns the preceding write of its pipeline, and no later write. A write with an unknown outcome
 /// may take effect at any later time.
 fn check_pipeline_order(records: &[&Record]) -> Result<(), Violation> {
-    for (at, read) in records.iter().enumerate() {
+    for (index, read) in records.iter().enumerate() {
         let Some(shown) = read.read_value() else { continue };
-        let (before, after) = records.split_at(at);
+        let (before, after) = records.split_at(index);
         let is_same_pipeline = |record: &&&Record| record.pipeline == read.pipeline;
         let previous =
             before.iter().rev().take_while(is_same_pipeline).find(|it| it.stored_value().is_some());
-        let is_late = before.iter().any(|it| it.is_unknown() && it.stored_value() == Some(shown));
-        let missed = previous.filter(|it| it.is_acknowledged() && it.stored_value() != Some(shown));
-        let early = after.iter().find(|it| shown.is_some() && it.stored_value() == Some(shown));
-        if let Some(write) = missed.filter(|_| !is_late).or(early) {
+        let is_from_unknown_write =
+            before.iter().any(|it| it.is_unknown() && it.stored_value() == Some(shown));
+        let missed_write =
+            previous.filter(|it| it.is_acknowledged() && it.stored_value() != Some(shown));
+        let later_write =
+            after.iter().find(|it| shown.is_some() && it.stored_value() == Some(shown));
+        if let Some(write) = missed_write.filter(|_| !is_from_unknown_write).or(later_write) {
             return Err(("order", format!("{read}, in a pipeline with {write}")));
         }
     }
@@ -70,12 +73,12 @@ fn check_pipeline_order(records: &[&Record]) -> Result<(), Violation> {
 }
 
 /// Checks that each read of a key with a single client returns that client's last write.
-fn reads_own_writes(records: &[&Record]) -> Result<(), Violation> {
-    let mut last: Option<&Record> = None;
+fn check_reads_own_writes(records: &[&Record]) -> Result<(), Violation> {
+    let mut last_write: Option<&Record> = None;
     // A client whose node leaves gets no reply to its last pipeline, so stop there.
     for record in records.iter().copied().take_while(|record| record.is_acknowledged()) {
-        match (record.read_value(), last) {
-            (None, _) => last = Some(record),
+        match (record.read_value(), last_write) {
+            (None, _) => last_write = Some(record),
             (Some(shown), Some(write)) if write.stored_value() != Some(shown) => {
                 return Err(("own-writes", format!("{record}, after {write}")));
             }

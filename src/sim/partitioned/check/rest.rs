@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::status::survey;
+use super::status::collect_status;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::readiness::{self, Readiness};
 use crate::protocol::cluster::table::{Placement, Role, Table};
@@ -20,50 +20,54 @@ pub(in crate::sim::partitioned) fn check(
     table: &Table,
 ) -> Result<(), String> {
     require(table.is_at_rest(), || "the table is not at rest".to_owned())?;
-    let running = world.hosts().map(|(at, _)| id_of(at));
+    let running = world.hosts().map(|(node, _)| id_of(node));
     require(running.eq(table.nodes.keys().copied()), || "the table lists other nodes".to_owned())?;
-    let mut loads = BTreeSet::new();
-    for (at, node) in world.hosts() {
-        let name = at + 1;
-        let version = node.stored().table.version;
-        require(version == table.version, || format!("n{name} has table {version}"))?;
-        let is_linked = |peer: &NodeId| *peer == id_of(at) || node.is_linked(*peer);
-        require(table.nodes.keys().all(is_linked), || format!("n{name} lacks a link"))?;
-        let is_placed = |placement: &Placement| placement.role(id_of(at)).is_some();
-        for (id, shard) in node.data_shards() {
+    let mut replica_counts = BTreeSet::new();
+    for (node, host) in world.hosts() {
+        let node_number = node + 1;
+        let version = host.stored().table.version;
+        require(version == table.version, || format!("n{node_number} has table {version}"))?;
+        let is_linked = |peer: &NodeId| *peer == id_of(node) || host.is_linked(*peer);
+        require(table.nodes.keys().all(is_linked), || format!("n{node_number} lacks a link"))?;
+        let is_placed = |placement: &Placement| placement.role(id_of(node)).is_some();
+        for (id, shard) in host.data_shards() {
             let is_wanted = table.placement(id).is_some_and(is_placed);
             let has_orphans = shard.orphans().next().is_some();
-            require(is_wanted || has_orphans, || format!("n{name} still holds shard {id}"))?;
+            require(is_wanted || has_orphans, || format!("n{node_number} still holds shard {id}"))?;
         }
-        let load = table.shards.iter().filter(|placement| is_placed(placement)).count();
-        if table.nodes[&id_of(at)].is_draining {
-            require(load == 0, || format!("n{name} is not drained"))?;
+        let replica_count = table.shards.iter().filter(|placement| is_placed(placement)).count();
+        if table.nodes[&id_of(node)].is_draining {
+            require(replica_count == 0, || format!("n{node_number} is not drained"))?;
             continue;
         }
         // Visitors are new nodes that may leave again soon. Together they hold only a minority of each shard, so if
         // there are several, they do not count for the balance.
-        let is_exempt = table.visitors().len() > 1 && table.visitors().contains(&id_of(at));
+        let is_exempt = table.visitors().len() > 1 && table.visitors().contains(&id_of(node));
         if !is_exempt {
-            loads.insert(load);
+            replica_counts.insert(replica_count);
         }
     }
-    let is_balanced = loads.first().zip(loads.last()).is_none_or(|(least, most)| most - least <= 1);
-    require(is_balanced, || format!("nodes hold {loads:?} replicas"))?;
+    let is_balanced = replica_counts
+        .first()
+        .zip(replica_counts.last())
+        .is_none_or(|(least, most)| most - least <= 1);
+    require(is_balanced, || format!("nodes hold {replica_counts:?} replicas"))?;
     table.placements().try_for_each(|(id, placement)| {
         check_replicas(world, layout, table.mode, id, placement)
             .map_err(|why| format!("shard {id}: {why}"))
     })?;
-    let mut staying = world.hosts().filter(|(at, _)| !table.nodes[&id_of(*at)].is_draining);
-    let why = staying.find_map(|(at, _)| {
-        Some(format!("n{} is not ready: {}", at + 1, unready_reason(world, at)?))
+    let mut staying = world.hosts().filter(|(node, _)| !table.nodes[&id_of(*node)].is_draining);
+    let why = staying.find_map(|(node, _)| {
+        Some(format!("n{} is not ready: {}", node + 1, unready_reason(world, node)?))
     });
     why.map_or(Ok(()), Err)
 }
 
 /// Returns why a node would fail its first readiness check now, if it would.
-fn unready_reason(world: &World, at: usize) -> Option<String> {
-    let ((overview, reports), host, now) = (survey(world, at)?, world.host(at)?, world.clock(at));
-    let reason = |it| if let Readiness::Unready(why) = it { Some(why) } else { None };
+fn unready_reason(world: &World, node: usize) -> Option<String> {
+    let ((overview, reports), host, now) =
+        (collect_status(world, node)?, world.host(node)?, world.clock(node));
+    let reason = |result| if let Readiness::Unready(why) = result { Some(why) } else { None };
     let role = |id| overview.table().placement(id)?.role(overview.me);
     let mut serving = host.data_shards().filter(|(id, _)| role(*id) == Some(Role::Serving));
     let of_replica = |(_, shard)| {
@@ -88,9 +92,10 @@ fn check_replicas(
     let copies = layout.replicas();
     require(members.len() == copies, || format!("it has {} replicas", members.len()))?;
     let mut summaries = Vec::new();
-    for at in members.iter().map(|node| number_of(*node)) {
-        let ensure = |holds: bool, what: &str| require(holds, || format!("n{} {what}", at + 1));
-        let Some(shard) = world.host(at).and_then(|node| node.shard(id)) else {
+    for node in members.iter().map(|node| number_of(*node)) {
+        let ensure =
+            |condition: bool, what: &str| require(condition, || format!("n{} {what}", node + 1));
+        let Some(shard) = world.host(node).and_then(|host| host.shard(id)) else {
             return ensure(false, "has no replica");
         };
         let status = shard.strong_status();
@@ -102,7 +107,8 @@ fn check_replicas(
         ensure(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
         if mode == Mode::Strong {
             // A replica without a vote knows the primary only from its last handshake, so check only voters.
-            let has_best_primary = !shard.has_vote() || is_best(world, placement, status.primary);
+            let has_best_primary =
+                !shard.has_vote() || is_best_primary(world, placement, status.primary);
             ensure(has_best_primary, "follows another primary than the best one")?;
             ensure(status.voters.len() == (copies - 1) | 1, "has another number of voters")?;
         }
@@ -113,8 +119,8 @@ fn check_replicas(
 
 /// Whether `primary` is the preferred one, which is the first serving replica, or reaches a majority in less than half
 /// the preferred one's time.
-fn is_best(world: &World, placement: &Placement, primary: Option<NodeId>) -> bool {
-    let cost = |node: NodeId| {
+fn is_best_primary(world: &World, placement: &Placement, primary: Option<NodeId>) -> bool {
+    let majority_round_trip = |node: NodeId| {
         let others = placement.serving().filter(|it| *it != node);
         let mut trips = Vec::from_iter(
             others.map(|it| world.network.round_trip(number_of(node), number_of(it))),
@@ -123,10 +129,10 @@ fn is_best(world: &World, placement: &Placement, primary: Option<NodeId>) -> boo
         trips.get(trips.len().saturating_sub(1) / 2).copied().unwrap_or_default()
     };
     placement.serving().next().zip(primary).is_some_and(|(preferred, primary)| {
-        preferred == primary || cost(preferred) > 2 * cost(primary)
+        preferred == primary || majority_round_trip(preferred) > 2 * majority_round_trip(primary)
     })
 }
 
-fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(otherwise()) }
+fn require(condition: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(otherwise()) }
 }

@@ -35,20 +35,20 @@ impl StatusChecker {
     pub(in crate::sim::partitioned) fn check(
         &mut self,
         world: &World,
-        at: usize,
+        observer: usize,
     ) -> Result<(), Violation> {
-        let Some((overview, reports)) = survey(world, at) else { return Ok(()) };
+        let Some((overview, reports)) = collect_status(world, observer) else { return Ok(()) };
         if is_at_rest(&overview, &reports) {
             for (id, placement) in overview.table().placements() {
-                check_tolerance(world, overview.layout.replicas(), id, placement)
+                check_redundancy(world, overview.layout.replicas(), id, placement)
                     .map_err(|why| ("tolerance", format!("at rest, but shard {id} {why}")))?;
             }
         }
         let mut troubles = troubles(&overview, &reports);
         // These troubles only report work in progress, and do not explain a stall.
-        troubles.retain(|it, _| {
+        troubles.retain(|trouble, _| {
             !matches!(
-                it,
+                trouble,
                 Trouble::Loading(_)
                     | Trouble::UnderReplicated
                     | Trouble::LostVoters
@@ -76,12 +76,15 @@ impl StatusChecker {
 }
 
 /// Returns the overview of the cluster that the node `observer` has, and the reports of the nodes that it reaches.
-pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(Overview, Reports)> {
-    let (node, setup) = (world.host(at)?, &world.setup);
-    let (stored, flag) = (node.stored(), setup.consistency_flag.unwrap_or_default());
-    let overview = Overview::of(node.shard(CONTROL)?, stored, setup.layout?, flag);
+pub(in crate::sim::partitioned) fn collect_status(
+    world: &World,
+    observer: usize,
+) -> Option<(Overview, Reports)> {
+    let (host, setup) = (world.host(observer)?, &world.setup);
+    let (stored, flag) = (host.stored(), setup.consistency_flag.unwrap_or_default());
+    let overview = Overview::of(host.shard(CONTROL)?, stored, setup.layout?, flag);
     let report = |id: &NodeId| {
-        let node = world.host(number_of(*id)).filter(|_| world.is_responsive(number_of(*id)))?;
+        let host = world.host(number_of(*id)).filter(|_| world.is_responsive(number_of(*id)))?;
         let now = world.clock(number_of(*id));
         let replica = |(id, shard)| {
             let mut report = ReplicaReport::of(shard, now, wall_at(now));
@@ -90,17 +93,17 @@ pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(O
             report.owes_vote &= !setup.has(Defect::HidesVoters);
             (id, report)
         };
-        let (version, replicas) = (node.stored().table.version, node.data_shards().map(replica));
-        Some((*id, NodeReport::new(node.shard(CONTROL)?, version, replicas.collect(), None)))
+        let (version, replicas) = (host.stored().table.version, host.data_shards().map(replica));
+        Some((*id, NodeReport::new(host.shard(CONTROL)?, version, replicas.collect(), None)))
     };
     let mut reports = Reports(overview.up.iter().filter_map(report).collect());
     // This injected bug drops the other nodes' reports, and with them the news of their missing links.
-    reports.0.retain(|node, _| *node == id_of(at) || !setup.has(Defect::HidesLinks));
+    reports.0.retain(|node, _| *node == id_of(observer) || !setup.has(Defect::HidesLinks));
     Some((overview, reports))
 }
 
 /// Checks that a shard has its `wanted` copies, not counting resyncing ones (`is_filling`), and enough voters.
-fn check_tolerance(
+fn check_redundancy(
     world: &World,
     wanted: usize,
     id: ShardId,
@@ -113,14 +116,14 @@ fn check_tolerance(
         return Err(format!("has {} of {wanted} copies", copies.len()));
     }
     let statuses = || copies.iter().map(|shard| shard.strong_status());
-    let is_held = |node: NodeId| placement.role(node).is_some();
+    let has_replica = |node: NodeId| placement.role(node).is_some();
     if statuses().any(|status| status.mode == Mode::Strong) {
         let voting = copies.iter().filter(|shard| shard.votes(shard.config().node)).count();
         if voting < (wanted - 1) | 1 {
             return Err(format!("has {voting} voters"));
         }
     } else if statuses().all(|status| {
-        let held = status.voters.iter().filter(|voter| is_held(voter.node)).count();
+        let held = status.voters.iter().filter(|voter| has_replica(voter.node)).count();
         !status.voters.is_empty() && 2 * held <= status.voters.len()
     }) {
         return Err("has lost most voters".to_owned());

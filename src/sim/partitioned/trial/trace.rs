@@ -12,27 +12,29 @@ use crate::sim::world::{World, number_of};
 
 pub(super) fn order(order: OperatorOrder) -> String {
     match order {
-        OperatorOrder::Leave(at) => format!("the operator drains n{}", at + 1),
-        OperatorOrder::Retire(at) => format!("the operator retires n{}", at + 1),
-        OperatorOrder::Destroy(at) => format!("n{} is lost with its disk", at + 1),
+        OperatorOrder::Leave(node) => format!("the operator drains n{}", node + 1),
+        OperatorOrder::Retire(node) => format!("the operator retires n{}", node + 1),
+        OperatorOrder::Destroy(node) => format!("n{} is lost with its disk", node + 1),
         OperatorOrder::Switch(mode) => format!("the operator asks for {mode} mode"),
     }
 }
 
 /// The changes of membership, of voters and of the mode in the last step.
 pub(super) fn events(world: &World) -> Vec<String> {
-    let line = |(event, (at, shard)): (&Event, &(usize, ShardId))| {
+    let line = |(event, (observer, shard)): (&Event, &(usize, ShardId))| {
         let what = match event {
             // `Enrolled` is a new roster entry, `Renewed` a new origin, and `Rebuilding` and `Rebuilt` the start and
             // end of a resync.
-            Event::Enrolled { node, state, .. } => format!("lists {} as {state:?}", name(*node)),
+            Event::Enrolled { node, state, .. } => {
+                format!("lists {} as {state:?}", node_name(*node))
+            }
             Event::Strong(event) => format!("{event:?}"),
             Event::Renewed { .. } | Event::Rebuilding { .. } | Event::Rebuilt { .. } => {
                 format!("{event:?}")
             }
             _ => return None,
         };
-        Some(format!("n{} {}: {what}", at + 1, shard_name(*shard)))
+        Some(format!("n{} {}: {what}", observer + 1, shard_name(*shard)))
     };
     world.output().events.iter().zip(&world.effects.sources).filter_map(line).collect()
 }
@@ -42,10 +44,10 @@ pub(super) fn table(before: &Table, table: &Table) -> String {
     let mut text = format!("table {} ({})", table.version, table.mode);
     for (node, entry) in table.nodes.iter().filter(|_| table.nodes != before.nodes) {
         let note = if entry.is_draining { " (draining)" } else { "" };
-        let _ = write!(text, " {}{note}", name(*node));
+        let _ = write!(text, " {}{note}", node_name(*node));
     }
     for (id, new) in table.placements().filter(|(id, it)| before.placement(*id) != Some(it)) {
-        let _ = write!(text, "; shard {id}:{}", describe(new));
+        let _ = write!(text, "; shard {id}:{}", describe_placement(new));
     }
     text
 }
@@ -53,18 +55,18 @@ pub(super) fn table(before: &Table, table: &Table) -> String {
 /// The state of every replica, and the longest wait of a client.
 pub(super) fn end(world: &World, records: &[Record]) -> Vec<String> {
     let mut lines = Vec::new();
-    for (at, host) in world.hosts() {
+    for (owner, host) in world.hosts() {
         for (id, shard) in host.data_shards().chain(host.home().map(|it| (CONTROL, it))) {
             let status = shard.strong_status();
             let members =
-                shard.members().map(|(node, it)| format!("{} {:?}", name(node), it.state));
+                shard.members().map(|(node, it)| format!("{} {:?}", node_name(node), it.state));
             lines.push(format!(
                 "n{} {}: epoch {}, {:?}, primary {}, {} voters, {} dots, {} orphans; {}",
-                at + 1,
+                owner + 1,
                 shard_name(id),
                 status.epoch,
                 status.posture,
-                status.primary.map_or("none".to_owned(), name),
+                status.primary.map_or("none".to_owned(), node_name),
                 status.voters.len(),
                 shard.vector().dots(),
                 status.orphans,
@@ -78,7 +80,7 @@ pub(super) fn end(world: &World, records: &[Record]) -> Vec<String> {
     lines
 }
 
-fn name(node: NodeId) -> String {
+fn node_name(node: NodeId) -> String {
     format!("n{}", number_of(node) + 1)
 }
 
@@ -86,11 +88,11 @@ fn shard_name(shard: ShardId) -> String {
     if shard == CONTROL { "control".to_owned() } else { format!("shard {shard}") }
 }
 
-fn describe(placement: &Placement) -> String {
+fn describe_placement(placement: &Placement) -> String {
     let members = placement.members.iter().map(|(node, role)| match role {
-        Role::Serving => format!(" {}", name(*node)),
-        Role::Joining { .. } => format!(" {} (joining)", name(*node)),
-        Role::Leaving => format!(" {} (leaving)", name(*node)),
+        Role::Serving => format!(" {}", node_name(*node)),
+        Role::Joining { .. } => format!(" {} (joining)", node_name(*node)),
+        Role::Leaving => format!(" {} (leaving)", node_name(*node)),
     });
     let state = match (placement.is_open, placement.is_settled) {
         (false, _) => ", opening",
