@@ -166,7 +166,7 @@ impl Scenario {
     pub fn plan(&self, seed: u64, nodes: Option<usize>) -> Plan {
         let name_hash = XxHash3_64::oneshot(self.name.as_bytes());
         let mut builder =
-            PlanBuilder::new(self.name, seed, fastrand::Rng::with_seed(seed ^ name), nodes);
+            PlanBuilder::new(self.name, seed, fastrand::Rng::with_seed(seed ^ name_hash), nodes);
         (self.draw)(&mut builder);
         builder.finish()
     }
@@ -183,6 +183,23 @@ struct PlanBuilder {
     /// The number of nodes that the caller has fixed, if any.
     nodes_wanted: Option<usize>,
 }
+
+/// The size and the mix of a random load of `SET`, `MSET` and `DEL`.
+#[derive(Clone, Copy)]
+struct Load {
+    /// The number of requests or pipelines.
+    writes: usize,
+    /// The number of distinct keys.
+    keys: usize,
+    /// The most bytes by which a value is padded.
+    padding_max: usize,
+    /// The share of requests that have several keys.
+    batch_share: f64,
+    delete_share: f64,
+}
+
+/// More than the length of any pipeline, so that each request of a load gets its own number.
+const NUMBERS_PER_PIPELINE: usize = 8;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -251,13 +268,13 @@ impl PlanBuilder {
         nodes
     }
 
-    /// Adds `writes` requests at random times, with unique values. `batch` is the share of multi-key requests, and
-    /// `delete` the share of deletes.
-    fn load(&mut self, writes: usize, keys: usize, value_bytes: usize, batch: f64, delete: f64) {
-        for number in 0..writes {
+    /// Adds requests at random times and nodes, with unique values.
+    fn add_load(&mut self, load: Load) {
+        for number in 0..load.writes {
             let (at, node) = (self.random_time(), self.any_node());
             let length = if self.rng.f64() < PIPELINED_SHARE { self.rng.usize(2..6) } else { 1 };
-            let request = |part| self.request(number * 8 + part, keys, value_bytes, batch, delete);
+            let request =
+                |position| self.draw_request(number * NUMBERS_PER_PIPELINE + position, load);
             let mut requests: Vec<_> = (0..length).map(request).collect();
             if self.plan.nodes > 1 && self.rng.f64() < CONFIRMED_SHARE {
                 let other = (node + self.rng.usize(1..self.plan.nodes)) % self.plan.nodes;
@@ -267,15 +284,10 @@ impl PlanBuilder {
         }
     }
 
-    fn request(
-        &mut self,
-        number: usize,
-        keys: usize,
-        value_bytes: usize,
-        batch: f64,
-        delete: f64,
-    ) -> ClientRequest {
-        let key_count = if self.rng.f64() < batch { self.rng.usize(2..8) } else { 1 };
+    /// Draws a write. `number` makes its values unique.
+    fn draw_request(&mut self, number: usize, load: Load) -> ClientRequest {
+        let Load { keys, padding_max, batch_share, delete_share, .. } = load;
+        let key_count = if self.rng.f64() < batch_share { self.rng.usize(2..8) } else { 1 };
         let names: Vec<Vec<u8>> =
             (0..key_count).map(|_| format!("k{}", self.rng.usize(..keys)).into_bytes()).collect();
         if self.rng.f64() < delete_share {
@@ -297,7 +309,7 @@ impl PlanBuilder {
     /// Adds the load that most scenarios have.
     fn add_usual_load(&mut self) {
         let (writes, keys) = (self.rng.usize(20..200), self.rng.usize(1..40));
-        self.load(writes, keys, 20, 0.1, 0.15);
+        self.add_load(Load { writes, keys, padding_max: 20, batch_share: 0.1, delete_share: 0.15 });
     }
 
     /// Schedules `begin` at `at`, and `end` after a delay that is drawn from `millis`.
@@ -330,7 +342,19 @@ impl PlanBuilder {
         self.act(at + 5 * MS, then);
     }
 
-    fn splits(&mut self, times: usize, one_way: bool) {
+    /// Adds partitions of the cluster into two sides, each of which heals.
+    fn add_splits(&mut self, times: usize) {
+        let one_way = false;
+        self.add_cuts_between_sides(times, one_way);
+    }
+
+    /// Like `add_splits`, but messages still pass in one direction.
+    fn add_one_way_splits(&mut self, times: usize) {
+        let one_way = true;
+        self.add_cuts_between_sides(times, one_way);
+    }
+
+    fn add_cuts_between_sides(&mut self, times: usize, one_way: bool) {
         for _ in 0..times {
             let (at, from) = (self.random_time(), self.some_nodes());
             let to = (0..self.plan.nodes).filter(|node| !from.contains(node)).collect();
@@ -403,14 +427,14 @@ fn reorder(builder: &mut PlanBuilder) {
 fn split(builder: &mut PlanBuilder) {
     builder.draw_node_count(2..9);
     let times = builder.rng.usize(1..4);
-    builder.splits(times, false);
+    builder.add_splits(times);
     builder.add_usual_load();
 }
 
 /// Links fail in one direction only, which naive failure detection gets wrong.
 fn one_way(builder: &mut PlanBuilder) {
     let times = builder.rng.usize(1..4);
-    builder.splits(times, true);
+    builder.add_one_way_splits(times);
     builder.add_usual_load();
 }
 
@@ -448,14 +472,14 @@ fn hot_key(builder: &mut PlanBuilder) {
     builder.link.latency += 10 * MS;
     builder.link.loss = [0.0, 0.2][builder.rng.usize(..2)];
     let (writes, keys) = (builder.rng.usize(50..300), builder.rng.usize(1..4));
-    builder.load(writes, keys, 2, 0.1, 0.1);
+    builder.add_load(Load { writes, keys, padding_max: 2, batch_share: 0.1, delete_share: 0.1 });
 }
 
 /// Most writes have several keys, and they overlap; some nodes die in between.
 fn batches(builder: &mut PlanBuilder) {
     builder.link.loss = 0.3 * builder.rng.f64();
     let (writes, keys) = (builder.rng.usize(30..200), builder.rng.usize(3..15));
-    builder.load(writes, keys, 20, 0.7, 0.2);
+    builder.add_load(Load { writes, keys, padding_max: 20, batch_share: 0.7, delete_share: 0.2 });
     let times = builder.rng.usize(..3);
     builder.add_crashes(times);
 }
@@ -467,7 +491,13 @@ fn large(builder: &mut PlanBuilder) {
     builder.plan.settings.interval = MS * 500;
     builder.link.loss = [0.0, 0.1][builder.rng.usize(..2)];
     let (writes, times) = (builder.rng.usize(10..60), builder.rng.usize(..3));
-    builder.load(writes, 20, 20, 0.1, 0.1);
+    builder.add_load(Load {
+        writes,
+        keys: 20,
+        padding_max: 20,
+        batch_share: 0.1,
+        delete_share: 0.1,
+    });
     builder.add_crashes(times);
 }
 
@@ -481,8 +511,8 @@ fn bulk(builder: &mut PlanBuilder) {
     builder.link.loss = [0.0, 0.0, 0.1][builder.rng.usize(..3)];
     builder.link.duplicate = [0.0, 0.3][builder.rng.usize(..2)];
     let (writes, keys) = (builder.rng.usize(100..400), builder.rng.usize(20..100));
-    let batch = [0.0, 0.3][builder.rng.usize(..2)];
-    builder.load(writes, keys, 20, batch, 0.1);
+    let batch_share = [0.0, 0.3][builder.rng.usize(..2)];
+    builder.add_load(Load { writes, keys, padding_max: 20, batch_share, delete_share: 0.1 });
     let times = builder.rng.usize(1..5);
     builder.add_crashes(times);
 }
@@ -514,15 +544,16 @@ fn mixed(builder: &mut PlanBuilder) {
     builder.link.loss = [0.0, 0.05, 0.3][rng.usize(..3)];
     builder.link.duplicate = [0.0, 0.05, 0.3][rng.usize(..3)];
     builder.link.reorder = [0.0, 0.05, 0.3][rng.usize(..3)];
-    let times: Vec<usize> = (0..5).map(|_| [0, 0, 1, 3][rng.usize(..4)]).collect();
+    let [crashes, splits, one_way_splits, pauses, flaps]: [usize; 5] =
+        [(); 5].map(|()| [0, 0, 1, 3][rng.usize(..4)]);
     let (writes, keys) = (rng.usize(20..250), rng.usize(1..60));
-    let (batch, delete) = (0.4 * rng.f64(), 0.3 * rng.f64());
-    builder.load(writes, keys, 30, batch, delete);
-    builder.add_crashes(times[0]);
-    builder.splits(times[1], false);
-    builder.splits(times[2], true);
-    builder.add_pauses(times[3]);
-    builder.add_flaps(10 * times[4]);
+    let (batch_share, delete_share) = (0.4 * rng.f64(), 0.3 * rng.f64());
+    builder.add_load(Load { writes, keys, padding_max: 30, batch_share, delete_share });
+    builder.add_crashes(crashes);
+    builder.add_splits(splits);
+    builder.add_one_way_splits(one_way_splits);
+    builder.add_pauses(pauses);
+    builder.add_flaps(10 * flaps);
 }
 
 impl std::fmt::Debug for Scenario {

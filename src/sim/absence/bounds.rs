@@ -15,21 +15,24 @@ use crate::protocol::time::WallTime;
 
 /// One command of a write. A transaction has several.
 struct WriteCommand<'a> {
-    /// The position of the write in the history, and of the command in the write.
-    position: (usize, usize),
+    /// The write's index in the history.
+    write_index: usize,
+    /// The command's index in the write.
+    command_index: usize,
     write: &'a Write,
     action: &'a Action,
     /// `None` unless the write was acknowledged.
     reply: Option<&'a str>,
 }
 
-/// Checks that `shown` includes every write that certainly survived, and only writes that possibly did.
+/// Checks that `shown`, the contents that a replica returns at the time `wall`, includes every write that certainly
+/// survived, and only writes that possibly did.
 pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Result<(), String> {
-    let steps = steps(history);
-    let (certain, possible) = survivors(history, &steps, wall);
+    let commands = effective_commands(history);
+    let (certain, possible) = survivors(history, &commands, wall);
     let is_within = is_within_bounds(shown, &certain, &possible);
     let [certain, possible] =
-        [certain, possible].map(|all| Vec::from_iter(all.iter().map(|it| it.position.0)));
+        [certain, possible].map(|all| Vec::from_iter(all.iter().map(|it| it.write_index)));
     if is_within {
         Ok(())
     } else {
@@ -63,7 +66,8 @@ fn survivors<'a>(
     // An acknowledged addition is certain if the key has no orphan, and nothing can have expired, hidden or removed it.
     let is_certain = |command: &WriteCommand<'_>| {
         let may_remove = |other: &WriteCommand<'_>| match other.action {
-            Action::Expire(at) => *at <= wall,
+            Action::Expire(deadline) => *deadline <= wall,
+            // A value of another type may hide this one.
             _ if other
                 .added_type()
                 .is_some_and(|key_type| Some(key_type) != command.added_type()) =>
@@ -71,7 +75,7 @@ fn survivors<'a>(
                 true
             }
             _ => {
-                other.position != command.position
+                other.position() != command.position()
                     && !command.follows(other)
                     && other.removes(command)
             }
@@ -122,12 +126,12 @@ fn is_within_bounds(
 }
 
 /// Returns the history's commands, except those that failed or found nothing to remove.
-fn commands(history: &History) -> Vec<WriteCommand<'_>> {
+fn effective_commands(history: &History) -> Vec<WriteCommand<'_>> {
     let mut commands = Vec::new();
-    for (number, write) in history.writes.iter().enumerate() {
-        for (index, action) in write.call.actions.iter().enumerate() {
-            let reply = write.replies.as_ref().map(|all| &*all[index]);
-            commands.push(WriteCommand { position: (number, index), write, action, reply });
+    for (write_index, write) in history.writes.iter().enumerate() {
+        for (command_index, action) in write.call.actions.iter().enumerate() {
+            let reply = write.replies.as_ref().map(|all| &*all[command_index]);
+            commands.push(WriteCommand { write_index, command_index, write, action, reply });
         }
     }
     commands.retain(|command| {
@@ -145,6 +149,10 @@ fn sum_of_increments(commands: &[&WriteCommand<'_>]) -> i64 {
 }
 
 impl WriteCommand<'_> {
+    fn position(&self) -> (usize, usize) {
+        (self.write_index, self.command_index)
+    }
+
     /// Returns the type of the value that the command adds to, or `None` if it adds nothing.
     fn added_type(&self) -> Option<Type> {
         match self.action {
@@ -167,8 +175,8 @@ impl WriteCommand<'_> {
 
     /// Whether this command had seen `other`, or comes after it in the same transaction.
     fn follows(&self, other: &Self) -> bool {
-        self.write.view.seen.contains(&other.position.0)
-            || self.position.0 == other.position.0 && self.position > other.position
+        self.write.view.seen.contains(&other.write_index)
+            || self.write_index == other.write_index && self.command_index > other.command_index
     }
 
     /// Whether this command removes or replaces what `other` added, provided that it takes effect after `other`. A pop

@@ -38,14 +38,23 @@ struct TrackedCell {
 #[derive(Default)]
 struct KeyHistory {
     cells: BTreeMap<TrackedCellId, TrackedCell>,
-    /// By node: its cells after the last step, and all that it has held since its start.
-    held: BTreeMap<usize, (BTreeSet<TrackedCellId>, BTreeSet<TrackedCellId>)>,
+    /// The cells of each node.
+    held: BTreeMap<usize, HeldCells>,
     /// Whether a tombstone of the key has been collected, after which the key is no longer checked.
     has_collected: bool,
     /// The values that a concurrent write has replaced, each with whether it was a late write.
     replaced: BTreeMap<TrackedCellId, bool>,
     /// The values that a conflict record names as the loser.
     recorded: BTreeSet<TrackedCellId>,
+}
+
+/// The cells of one key at one node.
+#[derive(Default)]
+struct HeldCells {
+    /// The cells after the node's last step.
+    current: BTreeSet<TrackedCellId>,
+    /// All cells that the node has held since its start.
+    ever: BTreeSet<TrackedCellId>,
 }
 
 /// Tracks cells and conflict records after every step of a [`Lan`].
@@ -67,7 +76,7 @@ impl KeyHistory {
     /// Returns the node's current cells of `key`, and starts to track the new ones. A cell appears first at the node
     /// that writes it, so that node's state tells what the writer had seen.
     fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<TrackedCellId> {
-        let (_, ever_held) = self.held.entry(node).or_default();
+        let ever_held = &mut self.held.entry(node).or_default().ever;
         let mut current = BTreeSet::new();
         for (stamp, dot, cell) in shard.store().cells_of(key.as_bytes()) {
             let id = (stamp, cell.field);
@@ -111,13 +120,18 @@ impl ConflictObserver {
         self.records.extend(records.iter().map(|(record, _)| record.clone()));
         for (key, history) in &mut self.keys {
             let shard_id = self.layout.unwrap_or(Layout::ONE).shard_of(key.as_bytes());
-            let Some((.., shard)) = world.replicas().find(|it| (it.0, it.1) == (node, id)) else {
+            let mut replicas = world.replicas();
+            let Some((.., shard)) =
+                replicas.find(|(owner, id, _)| (*owner, *id) == (node, shard_id))
+            else {
                 history.held.remove(&node);
                 continue;
             };
             let current = history.observe(node, shard, key);
-            let before =
-                std::mem::replace(&mut history.held.entry(node).or_default().0, current.clone());
+            let before = std::mem::replace(
+                &mut history.held.entry(node).or_default().current,
+                current.clone(),
+            );
             if history.has_collected {
                 continue;
             }
@@ -142,9 +156,9 @@ impl ConflictObserver {
                         && shard.state().context().contains(cell.dot)
                 };
                 if !history.cells.iter().any(is_successor) {
-                    history
-                        .replaced
-                        .insert(gone.clone(), current.iter().any(|it| it.0.epoch > gone.0.epoch));
+                    let (gone_stamp, _) = gone;
+                    let is_late = current.iter().any(|(stamp, _)| stamp.epoch > gone_stamp.epoch);
+                    history.replaced.insert(gone.clone(), is_late);
                 }
             }
         }
@@ -191,17 +205,18 @@ fn run(seed: u64) -> (usize, usize) {
     }
     lan.rejoin_and_check();
     assert_eq!(lan.result().fault.map(|it| it.what), None);
-    let mut counts = (0, 0);
+    let (mut lost_count, mut late_count) = (0, 0);
     for (key, history) in lan.conflict_observer.keys.iter().filter(|(_, it)| !it.has_collected) {
         let is_overwritten = |id| history.cells.values().any(|it| it.overwritten.contains(id));
         for (id, is_late) in
             history.replaced.iter().filter(|(id, is_late)| !(**is_late && is_overwritten(*id)))
         {
-            assert!(history.recorded.contains(name), "no record of {name:?} of {key}");
-            counts = (counts.0 + 1, counts.1 + usize::from(*is_late));
+            assert!(history.recorded.contains(id), "no record of {id:?} of {key}");
+            lost_count += 1;
+            late_count += usize::from(*is_late);
         }
     }
-    counts
+    (lost_count, late_count)
 }
 
 #[test]
@@ -212,8 +227,10 @@ fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
     let mut required = [(0, 0); 2];
     for seed in 0..32 {
         eprintln!("seed {seed}");
-        let ((all, late), sum) = (run(seed), &mut required[seed as usize % 2]);
-        *sum = (sum.0 + all, sum.1 + late);
+        let (lost, late) = run(seed);
+        let (lost_sum, late_sum) = &mut required[seed as usize % 2];
+        *lost_sum += lost;
+        *late_sum += late;
     }
     assert!(required.iter().all(|(lost, late)| *lost > 100 && *late > 5), "{required:?}");
 }
@@ -231,5 +248,6 @@ fn a_late_value_overwritten_through_the_log_is_no_conflict() {
     lan.run_unmodelled(0, &["SET k strong"]);
     lan.rejoin_and_check();
     let history = &lan.conflict_observer.keys["k"];
-    assert_eq!((history.held[&laptops[1]].1.len(), history.recorded.len()), (2, 0));
+    // The second laptop has held both values, and no node has recorded either as lost.
+    assert_eq!((history.held[&laptops[1]].ever.len(), history.recorded.len()), (2, 0));
 }

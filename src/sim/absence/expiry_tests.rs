@@ -4,6 +4,7 @@
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND};
 use super::scripted_tests::{LAPTOP, OTHER_LAPTOP, all_conditions};
 use crate::protocol::operation::Mode;
+use crate::protocol::shard::Shard;
 
 /// What a laptop writes while it is away. `; ` joins the commands of a transaction.
 const OFFLINE_WRITES: [&str; 4] =
@@ -95,9 +96,8 @@ fn a_stream_of_the_same_name_makes_no_orphan() {
         lan.advance_until_fold();
         lan.rejoin_and_check();
         lan.assert_values(&[]);
-        assert!(
-            lan.sum_over_replicas(|it| u64::from(it.store().reader().contains(b"q", lan.wall())))
-                >= 3
-        );
+        let has_stream =
+            |shard: &Shard| u64::from(shard.store().reader().contains(b"q", lan.wall()));
+        assert!(lan.sum_over_replicas(has_stream) >= 3);
     }
 }

@@ -97,10 +97,12 @@ impl History {
         dots: Vec<Dot>,
     ) -> Result<(), String> {
         view.seen = self.required_writes(&call, &view);
-        let model_request = self.model_request(&view.seen, stamp, call.wall);
+        let request = self.model_request(&view.seen, stamp, call.wall);
         let (predicted_replies, effects) = request.run(&call.actions);
-        let expiry_delete = request.run(&[Action::DeleteExpired]).1.pop();
-        let higher = view.seen.iter().copied().find(|at| self.writes[*at].stamp >= stamp);
+        let (_, mut expiry_effects) = request.run(&[Action::DeleteExpired]);
+        let expiry_delete = expiry_effects.pop();
+        let seen_with_higher_stamp =
+            view.seen.iter().copied().find(|index| self.writes[*index].stamp >= stamp);
         let has_no_effect = effects.is_empty();
         let (replies, is_past_backlog) = (None, false);
         self.writes.push(Write {
@@ -136,8 +138,10 @@ impl History {
         stamp: Stamp,
         dots: Vec<Dot>,
     ) -> Result<(), String> {
-        let last = view.seen.iter().map(|at| self.writes[*at].stamp).max();
-        if last.is_none_or(|it| (stamp.epoch, stamp.lamport.0) != (it.epoch, it.lamport.0 + 1)) {
+        let last = view.seen.iter().map(|index| self.writes[*index].stamp).max();
+        let is_just_above =
+            |last: Stamp| (stamp.epoch, stamp.lamport.0) == (last.epoch, last.lamport.0 + 1);
+        if !last.is_some_and(is_just_above) {
             return Err(format!("the end has the stamp {stamp}, after writes up to {last:?}"));
         }
         self.add(
@@ -223,9 +227,12 @@ impl History {
             return bounds::check(self, shown, wall);
         }
         seen.extend(self.writes_where(|it| it.replies.is_some()));
-        let request = self.request(&seen, LAST_STAMP, wall);
-        let expected =
-            Contents::read("key", |line| request.run(&[Action::parse(line).1]).0.concat());
+        let request = self.model_request(&seen, LAST_STAMP, wall);
+        let expected = Contents::read("key", |line| {
+            let (_, action) = Action::parse(line);
+            let (replies, _) = request.run(&[action]);
+            replies.concat()
+        });
         if *shown == expected {
             Ok(())
         } else {

@@ -56,8 +56,17 @@ pub(super) const OFFICE: u8 = 0;
 /// The first place other than the office. Any greater number is a place too.
 pub(super) const HOME: u8 = 1;
 
-/// A key that no history changes. A node that lacks it has a partial store.
+/// A key that no history changes. A node that lacks it exposes a partial store, which a join must never do.
 const SENTINEL_KEY: &str = "fixed";
+
+/// How many times `switch` waits 2 s for a switch to finish.
+const SWITCH_ATTEMPTS: usize = 10;
+
+/// How many times `rejoin_and_check` polls for convergence, at intervals of 0.5 s.
+const CONVERGENCE_POLLS_MAX: usize = 300;
+
+/// The cluster counts as converged once this many polls in a row find it settled.
+const SETTLED_POLLS: usize = 4;
 
 /// The settings of a history.
 #[derive(Clone, Copy, Debug)]
@@ -215,7 +224,8 @@ impl Lan {
             backlog_size: backlog,
             ..Setup::plain(&plan)
         };
-        World::with_setup(plan, setup, false)
+        let keeps_sent_messages = false;
+        World::with_setup(plan, setup, keeps_sent_messages)
     }
 
     pub(super) fn wall(&self) -> WallTime {
@@ -407,9 +417,8 @@ impl Lan {
             (SwitchOrder { without, ..SwitchOrder::to(to) }, self.conditions.layout);
         let must_finish = progress::can_switch(&self.world, &self.places);
         // A changed `--consistency` switches the mode only if a majority of all members has it.
-        let office = Vec::from_iter(
-            self.world.hosts().map(|it| it.0).filter(|it| self.places[*it] == OFFICE),
-        );
+        let running = self.world.hosts().map(|(node, _)| node);
+        let office = Vec::from_iter(running.filter(|node| self.places[*node] == OFFICE));
         let by_flag = self.conditions.switches_by_flag
             && self.world.setup.consistency_flag.unwrap_or_default() != to
             && 2 * office.len() > self.world.hosts().count();
@@ -418,10 +427,10 @@ impl Lan {
             self.world.setup.consistency_flag = Some(to);
             office
                 .into_iter()
-                .flat_map(|it| [Act::End(it), Act::Restart(it)])
-                .for_each(|it| self.act(it));
+                .flat_map(|node| [Act::End(node), Act::Restart(node)])
+                .for_each(|act| self.act(act));
         }
-        for _ in 0..10 {
+        for _ in 0..SWITCH_ATTEMPTS {
             if !by_flag {
                 self.step(0, |world| world.request_switch(0, &order));
             }
@@ -459,8 +468,11 @@ impl Lan {
         let (shard, mut append) =
             (self.world.shard(node).expect("the node runs"), Append::default());
         shard.export_head(&mut append);
-        restore::record(shard.back_up(&Cursor::default(), usize::MAX).0, &mut append);
-        shard.backup_source().fork(7, Epoch(0), shard.vector(), &mut append);
+        let (cells, _) = shard.back_up(&Cursor::default(), usize::MAX);
+        restore::record(cells, &mut append);
+        // A real restore draws this id at random.
+        let generation_id = 7;
+        shard.backup_source().fork(generation_id, Epoch(0), shard.vector(), &mut append);
         append
     }
 
@@ -536,14 +548,14 @@ impl Lan {
     pub(super) fn rejoin_and_check(&mut self) {
         self.move_to(&(0..self.places.len()).collect::<Vec<_>>(), OFFICE);
         let mut settled_polls = 0;
-        for _ in 0..300 {
+        for _ in 0..CONVERGENCE_POLLS_MAX {
             self.advance(SECOND / 2);
             if self.oracle.fault.is_some() || self.is_split {
                 return;
             }
             settled_polls =
                 if self.world.unsettled_reason().is_none() { settled_polls + 1 } else { 0 };
-            if settled_polls == 4 {
+            if settled_polls == SETTLED_POLLS {
                 return self.check_converged();
             }
         }

@@ -93,15 +93,17 @@ impl Losses {
             ClientReply::Unknown | ClientReply::Unexpected(_) => return,
         };
         for command in commands.iter().take(answers.len()) {
-            let (Some(first), Some(last)) = (command.keys.first(), command.keys.last()) else {
+            let (Some(source), Some(target)) = (command.keys.first(), command.keys.last()) else {
                 continue;
             };
-            let mut expiries = self.expiries.get(first).cloned().unwrap_or_default();
-            expiries.retain(|_| first != last);
+            // Only `RENAME` has two keys. Its target inherits the source's expiry times.
+            let mut expiries = self.expiries.get(source).cloned().unwrap_or_default();
+            expiries.retain(|_| source != target);
             expiries.extend(command.expiries(wall));
-            self.expiries.entry(last.clone()).or_default().extend(expiries);
+            self.expiries.entry(target.clone()).or_default().extend(expiries);
         }
-        let origin = stamp.filter(|(it, _)| !it.epoch.is_strong()).map(|(it, _)| it.origin);
+        let origin =
+            written.filter(|(stamp, _)| !stamp.epoch.is_strong()).map(|(stamp, _)| stamp.origin);
         let writer = origin.and_then(|it| self.writers.get(&it).copied());
         let journal_position = writer.map(|node| (node, world.nodes[node].disk.end()));
         *reply = Some(Reply { answers, journal_position, may_be_lost: false });
@@ -131,9 +133,11 @@ impl Losses {
             let Some(reply) = reply else { continue };
             for (command, answer) in commands.iter().zip(&reply.answers) {
                 let may_be_forgotten = self.has_forgotten && command.deletes();
-                redis.run(command, answer, !reply.may_be_lost && !may_be_forgotten);
-                // A conflict on a key explains what is missing under its new name. Past the backlog, a write that the
-                // `RENAME` had not seen stays under the old name.
+                let is_certain = !reply.may_be_lost && !may_be_forgotten;
+                redis.run(command, answer, is_certain);
+                // Exempt the target of a `RENAME` in two cases. A conflict on the source explains what the target
+                // lacks. And once deletes are forgotten, a write that the `RENAME` had not seen stays under the old
+                // name.
                 if let ([from, to], Answer::Ok) = (&command.keys[..], answer)
                     && (exempt.contains(from) || self.has_forgotten)
                 {
@@ -159,7 +163,8 @@ impl Losses {
         key: &str,
         values: Option<&BTreeSet<Value>>,
     ) -> Result<(), String> {
-        let (now, margin) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS.1);
+        let now = wall_at(world.now()).0;
+        let (_, margin) = EXPIRY_MARGINS_MS;
         let after_expiries =
             self.expiries.get(key).into_iter().flatten().map(|it| it.end() + margin + 1);
         let times = [now].into_iter().chain(after_expiries.filter(|time| *time > now));

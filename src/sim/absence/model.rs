@@ -88,17 +88,18 @@ impl Request<'_> {
             let creates =
                 matches!(action, Action::Increment(_) | Action::Put(..) | Action::Push(..));
             match value.expiry() {
-                Some(at) if at <= self.wall => {
-                    // Content that the writer has seen expire must never reappear.
-                    let at = value
+                Some(deadline) if deadline <= self.wall => {
+                    // Content that the writer has seen expire must never reappear. `Recreate` discards only parts
+                    // with an earlier `expired_until`, so raise its time above all of them.
+                    let expiry = value
                         .0
                         .values()
-                        .map(|it| WallTime(it.expired_until.0 + 1))
-                        .fold(at, WallTime::max);
-                    (value, expired_until) = (Value::default(), self.wall.max(at));
+                        .map(|effect| WallTime(effect.expired_until.0 + 1))
+                        .fold(deadline, WallTime::max);
+                    (value, expired_until) = (Value::default(), self.wall.max(expiry));
                     changes.extend(
                         (creates || *action == Action::DeleteExpired)
-                            .then_some(Change::Recreate(at)),
+                            .then_some(Change::Recreate(expiry)),
                     );
                 }
                 // A new key does not inherit the TTL of a key that concurrent removals have emptied.
@@ -244,7 +245,8 @@ impl<'a> Value<'a> {
                     parts.insert(part.clone(), effect);
                 }
                 Change::Count { .. } => {
-                    _ = parts.insert(Part::Count(effect.order.0.origin), effect)
+                    let Order(stamp, _) = effect.order;
+                    parts.insert(Part::Count(stamp.origin), effect);
                 }
                 Change::Retract(part, seen) => {
                     if parts.get(part).is_some_and(|it| it.order <= *seen) {
@@ -256,11 +258,12 @@ impl<'a> Value<'a> {
         }
         parts.retain(|_, effect| {
             let since = effect.count().map_or(effect.order, |(since, _)| since);
-            !matches!(effect.change, Change::Assign(_, None))
-                && Some(since) >= replaced
-                && recreations
-                    .iter()
-                    .all(|(order, expiry)| since >= *order || effect.expired_until >= *expiry)
+            let is_cleared = matches!(effect.change, Change::Assign(_, None));
+            let is_replaced = Some(since) < whole_assigned_at;
+            let has_expired = recreations
+                .iter()
+                .any(|(order, expiry)| since < *order && effect.expired_until < *expiry);
+            !is_cleared && !is_replaced && !has_expired
         });
         Self(parts)
     }
@@ -285,7 +288,7 @@ impl<'a> Value<'a> {
     /// Returns the string, with all writers' increments added to it.
     fn string(&self) -> Option<String> {
         let base = self.0.get(&Part::Whole).map(|it| it.value());
-        let sums = self.0.values().filter_map(|it| Some(it.count()?.1));
+        let sums = self.0.values().filter_map(|effect| effect.count()).map(|(_, sum)| sum);
         match sums.reduce(|one, other| one + other) {
             Some(sum) => Some((sum + base.and_then(|it| it.parse().ok()).unwrap_or(0)).to_string()),
             None => base.map(str::to_owned),

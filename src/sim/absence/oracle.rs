@@ -131,28 +131,10 @@ impl Oracle {
             .iter()
             .filter(|(_, line_key, _)| line_key.is_none() || line_key.as_deref() == key);
         let mut lines: String = lines.map(|(at, _, line)| format!("\n  {at} {line}")).collect();
-        for (key, (node, shard)) in
-            key.into_iter().flat_map(|key| replicas(world, key).map(move |it| (key, it)))
-        {
-            let cells = shard
-                .back_up(&Cursor::default(), usize::MAX)
-                .0
-                .into_iter()
-                .map(|it| it.0)
-                .filter(|it| *it.cell.key == *key.as_bytes());
-            let cells = cells.map(|it| {
-                format!(
-                    "{:?}{} {}.{}",
-                    Role::of(&it.cell.field),
-                    it.cell.content.value().map_or(" tombstone", |_| ""),
-                    it.stamp.epoch.0,
-                    it.stamp.lamport.0
-                )
-            });
-            lines += &format!(
-                "\n  node {node} holds: {}",
-                BTreeSet::from_iter(cells).into_iter().collect::<Vec<_>>().join(", ")
-            );
+        if let Some(key) = key {
+            for (node, shard) in replicas(world, key) {
+                lines += &format!("\n  node {node} holds: {}", describe_cells(shard, key));
+            }
         }
         let what = format!("{}: {what}{lines}", key.unwrap_or("the cluster"));
         self.fault.get_or_insert(Fault { at: world.now(), node: None, checker: "model", what });
@@ -226,8 +208,8 @@ impl Oracle {
             self.pending.iter_mut().filter(|(_, it)| !it.has_written && reaches(it.call.client))
         {
             let Some(shard) = replica(world, node, key) else { continue };
-            let view = view(node, shard, &self.keys[key]);
-            let forwards = replica(world, pending.call.client, key)
+            let view = view_of(node, shard, &self.keys[key]);
+            let client_forwards = replica(world, pending.call.client, key)
                 .is_some_and(|it| it.state().epoch().is_strong());
             let may_serve = view.is_strong
                 || client_forwards
@@ -323,9 +305,9 @@ impl Oracle {
         if is_by_join && write.marks_expiry {
             // The join has deleted a key that expired offline. The same step records the peer's whole vector and merges
             // the writes of later epochs, so exclude those from what the delete had seen.
-            let mut seen =
-                history.seen(|dot| holds(shard, dot) && !write.cells_merged_later.contains(dot));
-            seen.retain(|at| history.writes[*at].stamp < stamp);
+            let mut seen = history
+                .writes_held(|dot| holds(shard, dot) && !write.cells_merged_later.contains(dot));
+            seen.retain(|index| history.writes[*index].stamp < stamp);
             let line = format!("  write {} at node {node} ends {seen:?}", history.writes.len());
             let (view, wall) = (View { node, is_strong: false, seen }, wall_at(world.now()));
             let added = history.add_expiry_delete(view, wall, stamp, write.dots);
@@ -361,14 +343,12 @@ impl Oracle {
             return Err(format!("node {node} wrote {stamp} without a command"));
         };
         pending.has_written = true;
-        let mut seen = history.seen(|dot| holds(shard, dot) && !merged_later.contains(dot));
-        let before = pending.views.iter().rfind(|it| it.node == node);
-        seen.extend(
-            before
-                .iter()
-                .flat_map(|it| &it.seen)
-                .filter(|at| history.writes[**at].dots.iter().any(|dot| holds(shard, *dot))),
-        );
+        let mut seen = history.writes_held(|dot| holds(shard, dot) && !merged_later.contains(dot));
+        // `merged_later` may include dots that the node held before this step, so add the writes of its previous view.
+        let previous_view = pending.views.iter().rfind(|it| it.node == node);
+        let is_held =
+            |index: &&usize| history.writes[**index].dots.iter().any(|dot| holds(shard, *dot));
+        seen.extend(previous_view.iter().flat_map(|it| &it.seen).filter(is_held));
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = pending.call.clone();
         // A request whose outcome was unknown may run long after it was sent, when its key has expired. If the write
@@ -446,12 +426,13 @@ impl Oracle {
         };
         let history = self.keys.get_mut(key).expect("a key with an open call has a history");
         self.replies_exact += usize::from(history.is_exact());
-        match history
-            .latest()
-            .filter(|_| pending.has_written)
-            .map(|at| history.writes[at].view.node)
-        {
-            Some(writer) => history.acknowledge(replies, writer < SERVERS),
+        let write_index = history.latest_client_write().filter(|_| pending.has_written);
+        match write_index.map(|index| history.writes[index].view.node) {
+            Some(writer) => {
+                // Servers take part in every mode switch.
+                let is_never_late = writer < SERVERS;
+                history.acknowledge(replies, is_never_late)
+            }
             None => history.check_read(&pending.call, &pending.views, &replies),
         }
     }
@@ -569,6 +550,22 @@ pub(super) fn serving_replicas<'a>(
     world.placed_replicas().filter(move |(_, id, _)| *id == shard).map(|(node, _, it)| (node, it))
 }
 
+/// Lists the role and stamp of each cell that a replica has of `key`, for a failure message.
+fn describe_cells(shard: &Shard, key: &str) -> String {
+    let (backed_up, _) = shard.back_up(&Cursor::default(), usize::MAX);
+    let cells = backed_up.into_iter().map(|it| it.0).filter(|it| *it.cell.key == *key.as_bytes());
+    let descriptions = cells.map(|recorded| {
+        format!(
+            "{:?}{} {}.{}",
+            Role::of(&recorded.cell.field),
+            recorded.cell.content.value().map_or(" tombstone", |_| ""),
+            recorded.stamp.epoch.0,
+            recorded.stamp.lamport.0
+        )
+    });
+    BTreeSet::from_iter(descriptions).into_iter().collect::<Vec<_>>().join(", ")
+}
+
 /// Reads a key as a `READONLY` client does.
 pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
     let (database, name) = Database::split(key.as_bytes());
@@ -583,14 +580,16 @@ pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Content
 /// Sets `has_forgotten` if the replica still lacks a write, but has forgotten a delete, an expiry or a count that this
 /// write has to merge with. Also marks the missing writes whose writers are past the backlog.
 fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: WallTime) {
-    let seen = history.seen(|dot| holds(shard, dot));
-    for late in (0..history.writes.len()).filter(|at| !seen.contains(at)) {
-        let writer = id_of(history.writes[late].view.node);
-        history.writes[late].is_past_backlog |=
-            !shard.horizon().is_empty() && shard.roster().awaited().all(|(it, _)| it != writer);
-        let late = &history.writes[late];
-        history.has_forgotten |= seen.iter().any(|at| {
-            let (write, is_concurrent) = (&history.writes[*at], !late.view.seen.contains(at));
+    let seen = history.writes_held(|dot| holds(shard, dot));
+    for missing_index in (0..history.writes.len()).filter(|index| !seen.contains(index)) {
+        let writer = id_of(history.writes[missing_index].view.node);
+        // The replica has collected tombstones, and collection no longer waits for the writer.
+        history.writes[missing_index].is_past_backlog |= !shard.horizon().is_empty()
+            && shard.roster().awaited().all(|(member, _)| member != writer);
+        let missing = &history.writes[missing_index];
+        history.has_forgotten |= seen.iter().any(|index| {
+            let write = &history.writes[*index];
+            let is_concurrent = !missing.view.seen.contains(index);
             let is_folded = write.dots.iter().any(|dot| shard.state().fold_holds(*dot));
             let is_gone = |dot: &Dot| {
                 (is_folded || shard.horizon().contains(*dot)) && shard.store().stamp(*dot).is_none()
@@ -627,6 +626,6 @@ fn view_of(node: usize, shard: &Shard, history: &History) -> View {
     View {
         node,
         is_strong: shard.state().epoch().is_strong(),
-        writes_held: history.writes_held(|dot| holds(shard, dot)),
+        seen: history.writes_held(|dot| holds(shard, dot)),
     }
 }

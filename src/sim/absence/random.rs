@@ -266,12 +266,16 @@ impl Driver {
         }
     }
 
+    /// Sends commands that the model of the merge rules supports.
     fn send_modelled(&mut self, node: usize, timeout: Duration) {
-        let (tag, count) = (self.rng.u8(..2), [1, 1, 1, 1, 2, 3][self.rng.usize(..6)]);
+        // The keys of a transaction share a hash tag, so that they are in one shard.
+        let tag = self.rng.u8(..2);
+        let count = self.draw_command_count();
         let (mut lines, mut family) = (Vec::<String>::new(), self.rng.usize(..FAMILIES.len()));
         for _ in 0..count {
             let key = format!("{}{{{tag}}}", FAMILIES[family].name);
-            let line = self.command(&FAMILIES[family], &key, count == 1);
+            let may_pop = count == 1;
+            let line = self.draw_command(&FAMILIES[family], &key, may_pop);
             // The model learns a list element's position from its cell. An element that its own transaction removes
             // leaves no cell, so such transactions are avoided.
             let has_pushed = lines.iter().any(|it| matches!(Action::parse(it).1, Action::Push(..)));
@@ -297,11 +301,12 @@ impl Driver {
         }
         // One request in four uses the previous key names.
         let key_suffix = self.key_suffix.saturating_sub(usize::from(self.rng.u8(..4) == 0));
-        let name = |family: &KeyFamily| format!("{}{{{generation}}}", family.name);
+        let name = |family: &KeyFamily| format!("{}{{{key_suffix}}}", family.name);
         let (mut lines, family) = (Vec::new(), &FAMILIES[self.rng.usize(..FAMILIES.len())]);
         let (key, other) = (name(family), name(&FAMILIES[self.rng.usize(..FAMILIES.len())]));
-        for _ in 0..[1, 1, 1, 1, 2, 3][self.rng.usize(..6)] {
-            let usual = self.command(family, &key, true);
+        for _ in 0..self.draw_command_count() {
+            let may_pop = true;
+            let usual = self.draw_command(family, &key, may_pop);
             let set = format!("SET {key} {}000", self.value_counter);
             lines.push(match self.rng.u8(..16) {
                 0 if family.is_replaced => format!("{set} NX"),
@@ -334,7 +339,13 @@ impl Driver {
         self.lan.request_in_database(database, node, &format!("{name} {sync_option}"), DAYS);
     }
 
-    fn command(&mut self, family: &KeyFamily, key: &str, may_pop: bool) -> String {
+    /// Draws the number of commands in a request. More than one make a transaction.
+    fn draw_command_count(&mut self) -> usize {
+        [1, 1, 1, 1, 2, 3][self.rng.usize(..6)]
+    }
+
+    /// Draws a command on `key` that the model of the merge rules supports.
+    fn draw_command(&mut self, family: &KeyFamily, key: &str, may_pop: bool) -> String {
         self.value_counter += 1;
         let Self { rng, value_counter: value, lan, .. } = self;
         let name = rng.u8(..3);

@@ -231,7 +231,8 @@ fn one_writer_at_a_time(seed: u64) -> (u64, BTreeMap<String, Vec<String>>) {
 #[ignore = "needs the optimised build of tests/run"]
 fn one_writer_at_a_time_leaves_no_record() {
     for seed in 0..12 {
-        assert_eq!(one_writer_at_a_time(seed).1, BTreeMap::new(), "seed {seed}");
+        let (_, listed) = one_writer_at_a_time(seed);
+        assert_eq!(listed, BTreeMap::new(), "seed {seed}");
     }
 }
 

@@ -99,7 +99,7 @@ impl Lan {
     #[track_caller]
     pub(super) fn assert_values(&mut self, values: &[(&str, &str)]) {
         for (key, value) in values {
-            let shown = self.shown(key);
+            let shown = self.value_and_expiry(key);
             self.ensure(shown == *value, Some(key), &format!("shows {shown:?}, not {value:?}"));
         }
         self.ensure(self.orphans() == 0, None, "there are orphans");

@@ -249,8 +249,10 @@ fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> La
     }
     lan.switch_to(Mode::Strong);
     lan.advance(Duration::from_millis(75_000 - lan.wall().0));
-    let kept = |lan: &Lan| lan.sum_over_replicas(|it| it.store().keys_with_deadline() as u64);
-    assert_eq!(kept(&lan), 250);
+    let stored_keys =
+        |lan: &Lan| lan.sum_over_replicas(|it| it.store().keys_with_deadline() as u64);
+    // The keys have expired, but all 5 replicas keep them for a minute. They are purged while the loop recreates them.
+    assert_eq!(stored_keys(&lan), 250);
     for key in &keys[1..] {
         lan.run_all(1, &[&format!("HSET {key} new 2")]);
         lan.advance(SECOND);

@@ -16,6 +16,9 @@ use crate::sim::records::text;
 const KEYS: usize = 150;
 const ROUNDS: usize = 6;
 
+/// The side of a write that was made before the partition.
+const BEFORE_PARTITION: usize = usize::MAX;
+
 /// The commands, without their key. `#` is a number below 1,000 that is unique to the write. `%` is a unique power of
 /// two, so the thousands of a counter show which increments it includes.
 const COMMANDS: [&str; 13] = [
@@ -106,7 +109,8 @@ fn write_at_random(
         if lan.read(node, key) != before {
             let (_, shard) =
                 serving_replicas(&lan.world, key).find(|(owner, _)| *owner == node).unwrap();
-            let stamp = shard.store().cells_of(key.as_bytes()).iter().map(|it| it.0).max().unwrap();
+            let cells = shard.store().cells_of(key.as_bytes());
+            let stamp = cells.iter().map(|(stamp, ..)| *stamp).max().unwrap();
             writes.push(Write { side, action: parse(&command), command, stamp });
         }
     }
@@ -121,7 +125,8 @@ fn run(seed: u64) -> (usize, Vec<String>) {
     let mut lan = Lan::new(Conditions { seed, layout, chunk_bytes, ..Conditions::default() });
     let mut keys = Vec::from_iter((0..KEYS).map(|it| (format!("k{it}"), Vec::new())));
     for (key, writes) in &mut keys {
-        (0..rng.u8(..3)).for_each(|_| write(&mut lan, &mut rng, (usize::MAX, 0), key, writes));
+        (0..rng.u8(..3))
+            .for_each(|_| write_at_random(&mut lan, &mut rng, (BEFORE_PARTITION, 0), key, writes));
     }
     lan.leave(&[SERVERS, SERVERS + 1]);
     let mut sides = vec![0..SERVERS, SERVERS..SERVERS + 2];
@@ -140,8 +145,9 @@ fn run(seed: u64) -> (usize, Vec<String>) {
         }
         lan.advance(SECOND / 2);
     }
-    let reads = |key: &str| Vec::from_iter(sides.iter().map(|it| lan.read(it.start, key)));
-    let reads = Vec::from_iter(keys.iter().map(|(key, _)| reads(key)));
+    let read_each_side =
+        |key: &str| Vec::from_iter(sides.iter().map(|nodes| lan.read(nodes.start, key)));
+    let reads_before_healing = Vec::from_iter(keys.iter().map(|(key, _)| read_each_side(key)));
     lan.restart(rng.usize(..SERVERS + 2));
     lan.rejoin_and_check();
     assert_eq!(lan.result().fault.map(|it| it.what), None, "seed {seed}");
@@ -182,7 +188,12 @@ fn run(seed: u64) -> (usize, Vec<String>) {
 fn assert_lists_every_loss(seeds: impl Iterator<Item = u64>) {
     let (counts, mismatches): (Vec<_>, Vec<_>) = seeds.map(run).unzip();
     let mismatches = mismatches.concat();
-    assert!(faults.is_empty(), "{} faults, {counts:?} lost:\n{}", faults.len(), faults.join("\n"));
+    assert!(
+        mismatches.is_empty(),
+        "{} mismatches, {counts:?} lost:\n{}",
+        mismatches.len(),
+        mismatches.join("\n")
+    );
     assert!(counts.iter().all(|count| *count > KEYS / 2), "{counts:?}");
 }
 

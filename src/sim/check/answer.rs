@@ -37,7 +37,7 @@ impl ConfirmationChecker {
     pub(super) fn on_query(&mut self, world: &World, node: usize, token: Token, peer: usize) {
         let dot = world.last_dot(node);
         let incarnation = world.incarnation(peer);
-        let resyncs = resyncs(world, peer);
+        let resyncs = resync_count(world, peer);
         self.pending.insert(token, ConfirmationQuery { peer, incarnation, resyncs, dot });
     }
 
@@ -49,15 +49,15 @@ impl ConfirmationChecker {
         oracle: &Oracle,
     ) -> Result<(), Fault> {
         for (token, reply) in &world.output().reply {
-            let Reply::Answer { covers, .. } = reply else { continue };
+            let Reply::Answer { covers: is_confirmed, .. } = reply else { continue };
             let Some(ConfirmationQuery { peer, incarnation, resyncs: resyncs_before, dot }) =
                 self.pending.remove(token)
             else {
                 let text = "got an answer to a question that nobody asked".to_owned();
                 return Err(Fault::at(node, "answer", text));
             };
-            let is_same_incarnation =
-                world.incarnation(peer) == incarnation && resyncs(world, peer) == resyncs_before;
+            let peer_kept_data = world.incarnation(peer) == incarnation
+                && resync_count(world, peer) == resyncs_before;
             let Some(shard) = world.shard(peer) else { continue };
             let Some(dot) = dot.filter(|_| *is_confirmed && peer_kept_data) else { continue };
             for dot in (1..=dot.seq).map(|seq| Dot { seq, ..dot }) {

@@ -25,13 +25,13 @@ pub(super) fn check(
         if record.cells.len() < 2 {
             continue;
         }
-        let shown = |key| reader.stamp(oracle.key(key)).map(|(stamp, _)| stamp);
-        let mut parts = record.cells.iter().map(|cell| cell.key);
-        let Some(visible_key) = parts.find(|key| shown(*key) == Some(record.stamp)) else {
+        let stamp_at_node = |key| reader.stamp(oracle.key(key)).map(|(stamp, _)| stamp);
+        let mut keys = record.cells.iter().map(|cell| cell.key);
+        let Some(visible_key) = keys.find(|key| stamp_at_node(*key) == Some(record.stamp)) else {
             continue;
         };
         for cell in &record.cells {
-            let shown = shown(cell.key);
+            let shown = stamp_at_node(cell.key);
             if shown.is_none_or(|shown| shown < record.stamp)
                 && !oracle.is_superseded(cell.key, record.stamp)
                 && !oracle.is_collected(shard, cell.key, record.stamp)

@@ -109,9 +109,28 @@ struct ExpectedStep {
     conflicts: Vec<Conflict>,
     /// The node that stops or is rolled back in this step.
     stopped_node: Option<usize>,
-    /// The cells in a chunk of a full copy, as (write, key, dot if it is new to the node). The node merges them at once
-    /// only if it was empty.
-    copied: Vec<(usize, usize, Option<Dot>)>,
+    /// The cells that the step delivers as part of a peer's full copy. The node merges them at once only if it was
+    /// empty.
+    copied: Vec<CopiedCell>,
+}
+
+/// A cell in a chunk of a peer's full copy.
+#[derive(Clone, Copy, Debug)]
+struct CopiedCell {
+    /// The index of its write in the oracle's records.
+    write_number: usize,
+    key: usize,
+    /// Its dot, unless the receiver held that dot already.
+    new_dot: Option<Dot>,
+}
+
+/// How writes reach a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Arrival {
+    /// In a handshake, a push or an ordinary delta.
+    Gossip,
+    /// In the full copy that a resyncing node fetches.
+    FullCopy,
 }
 
 impl Fault {
@@ -257,11 +276,14 @@ impl Checks {
     /// Updates the oracle with a node's own actions: internal writes, joins and tombstone collection.
     fn observe_events(&mut self, world: &World, node: usize) {
         let Some(shard) = world.shard(node) else { return };
-        for &(number, key, new) in &self.expected.copied {
-            let is_merged = new.is_some_and(|dot| shard.vector().contains(dot));
-            self.expected
-                .conflicts
-                .extend(self.oracle.on_copied_cell(node, number, key, is_merged));
+        for &CopiedCell { write_number, key, new_dot } in &self.expected.copied {
+            let is_merged = new_dot.is_some_and(|dot| shard.vector().contains(dot));
+            self.expected.conflicts.extend(self.oracle.on_copied_cell(
+                node,
+                write_number,
+                key,
+                is_merged,
+            ));
         }
         for event in &world.output().events {
             match event {
@@ -299,24 +321,23 @@ impl Checks {
                 let is_admitted = world.shard(*to).is_some_and(|shard| {
                     shard.admits(world.id(*from), envelope.origin, &envelope.message)
                 });
+                // A handshake carries the sender's roster entry, which is a write.
                 if let Message::Greet(handshake) = &envelope.message {
-                    self.expect_writes(world, *to, handshake.entry.as_slice(), false)?;
+                    self.expect_writes(world, *to, handshake.entry.as_slice(), Arrival::Gossip)?;
                 }
                 if !is_admitted {
                     return Ok(());
                 }
                 match &envelope.message {
                     Message::Push { writes, .. } => {
-                        self.expect_writes(world, *to, writes, false)?
+                        self.expect_writes(world, *to, writes, Arrival::Gossip)?
                     }
                     Message::Delta { chunk, .. } => {
-                        let source = world.shard(*to).and_then(|shard| shard.gossip().source());
-                        self.expect_writes(
-                            world,
-                            *to,
-                            &chunk.writes,
-                            source == Some(world.id(*from)),
-                        )?;
+                        let resync_source =
+                            world.shard(*to).and_then(|shard| shard.gossip().source());
+                        let is_copy = resync_source == Some(world.id(*from));
+                        let arrival = if is_copy { Arrival::FullCopy } else { Arrival::Gossip };
+                        self.expect_writes(world, *to, &chunk.writes, arrival)?;
                     }
                     _ => {}
                 }
@@ -348,7 +369,7 @@ impl Checks {
         world: &World,
         node: usize,
         writes: &[Write],
-        is_copy: bool,
+        arrival: Arrival,
     ) -> Result<(), Fault> {
         let Some(shard) = world.shard(node) else { return Ok(()) };
         for write in writes {
@@ -368,11 +389,12 @@ impl Checks {
                 found => Some(found?),
             };
             let Some(number) = number else { continue };
-            if is_copy {
+            if arrival == Arrival::FullCopy {
                 for (seq, cell) in (write.seq..).zip(&write.cells) {
-                    let new =
+                    let new_dot =
                         Some(Dot { seq, ..write.dot() }).filter(|it| !shard.vector().contains(*it));
-                    self.expected.copied.push((number, self.oracle.key_number(&cell.key), new));
+                    let key = self.oracle.key_number(&cell.key);
+                    self.expected.copied.push(CopiedCell { write_number: number, key, new_dot });
                 }
                 continue;
             }
@@ -420,7 +442,7 @@ impl Checks {
             written.iter().for_each(|(_, dot)| self.oracle.exclude_write(*dot));
             return Ok(());
         }
-        let cells = self.cells(node, request);
+        let cells = self.expected_cells(node, request);
         let (stamp, dot) = match reply {
             Some((_, Reply::Written { stamp, dot, changed })) => {
                 let deletes = matches!(request, ClientRequest::Delete(_));

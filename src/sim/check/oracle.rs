@@ -248,7 +248,7 @@ impl Oracle {
         is_merged: bool,
     ) -> Option<Conflict> {
         self.has_joined = true;
-        is_merged.then(|| self.deliver(node, number, key, true))?
+        if is_merged { self.deliver(node, number, key, is_merged) } else { None }
     }
 
     /// Resets a node's model to its actual contents after a join, whose result the oracle does not predict. The
@@ -287,7 +287,8 @@ impl Oracle {
         self.models[node].visible.remove(&key);
         let shown = shard.reader().stamp(&self.keys[key]);
         if let Some(number) = shown.and_then(|(stamp, _)| self.by_stamp(stamp)) {
-            self.deliver(node, number, key, true);
+            let is_merged = true;
+            self.deliver(node, number, key, is_merged);
         }
     }
 
@@ -302,9 +303,9 @@ impl Oracle {
     /// Rolls a node's model back after a crash that kept only the first `frames` of its journal.
     pub(super) fn roll_back(&mut self, node: usize, frames: usize) {
         let checkpoints = &mut self.checkpoints[node];
-        checkpoints.retain(|(after, _)| *after <= frames);
+        checkpoints.retain(|(saved_frames, _)| *saved_frames <= frames);
         self.models[node] =
-            checkpoints.last().map_or_else(NodeModel::default, |last| last.1.clone());
+            checkpoints.last().map_or_else(NodeModel::default, |(_, model)| model.clone());
     }
 
     /// Records a client's write, and checks its dots and stamp. `last` is the dot of its last cell.
@@ -343,7 +344,8 @@ impl Oracle {
                 let text = format!("a new write got {stamp}, not above {} shown", shown.stamp);
                 return Err(Fault::at(node, "order", text));
             }
-            self.deliver(node, number, key, true);
+            let is_merged = true;
+            self.deliver(node, number, key, is_merged);
         }
         Ok(())
     }
@@ -397,7 +399,7 @@ impl Oracle {
         key: usize,
         is_merged: bool,
     ) -> Option<Conflict> {
-        let conflict = if is_merged { self.conflict(node, number, key) } else { None };
+        let conflict = if is_merged { self.predict_conflict(node, number, key) } else { None };
         let new = &self.records[number];
         let cell = new.cell(key)?;
         let model = &mut self.models[node];

@@ -13,7 +13,16 @@ use crate::protocol::time::WallTime;
 use crate::sim::plan::is_ending;
 use crate::sim::world::{World, keeps_backlog};
 
-/// Compares every node with the first.
+/// A time at which no key has expired yet, so that a read returns all that is stored.
+const BEFORE_ANY_EXPIRY: WallTime = WallTime(0);
+
+/// The `COUNT` of each scan call. It is small, so that a scan takes several calls.
+const SCAN_COUNT: usize = 16;
+
+/// The name under which the tally counts the first message of a round.
+const ROUND_OPENING: &str = "open";
+
+/// Compares every node with the first, and checks each node's scan.
 pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
     let mut shards = world.shards();
     let Some((first, first_shard)) = shards.next() else { return Ok(()) };
@@ -52,7 +61,9 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
     let mut scanned = Vec::new();
     let mut cursor = 0;
     loop {
-        cursor = shard.store().scan(cursor, 16, WallTime(0), |key, _| scanned.push(key.clone()));
+        cursor = shard
+            .store()
+            .scan(cursor, SCAN_COUNT, BEFORE_ANY_EXPIRY, |key, _| scanned.push(key.clone()));
         if cursor == 0 {
             break;
         }
@@ -65,7 +76,7 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
     let mut live: Vec<_> = oracle
         .keys()
         .map(|(_, key)| key.clone())
-        .filter(|key| reader.contains(key, WallTime(0)))
+        .filter(|key| reader.contains(key, BEFORE_ANY_EXPIRY))
         .collect();
     live.sort_unstable();
     if scanned != live || shard.store().keys_live() != scanned_total {
@@ -80,7 +91,7 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
 fn content(shard: &Shard, key: &[u8]) -> Option<(Stamp, Content)> {
     let reader = shard.reader();
     let (stamp, _) = reader.stamp(key)?;
-    let value = reader.string(key, WallTime(0), |value| value.map(Content::from));
+    let value = reader.string(key, BEFORE_ANY_EXPIRY, |value| value.map(Content::from));
     Some((stamp, value.unwrap_or(Content::Tombstone)))
 }
 
@@ -89,7 +100,7 @@ fn content(shard: &Shard, key: &[u8]) -> Option<(Stamp, Content)> {
 /// at nodes that keep a backlog.
 pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
     for (kind, count) in world.tally().kinds() {
-        if kind != "open" && count.messages > 0 {
+        if kind != ROUND_OPENING && count.messages > 0 {
             let text = format!("{} messages of kind {kind} while idle", count.messages);
             return Err(Fault::anywhere("quiet", text));
         }
@@ -101,7 +112,8 @@ pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
             return Err(Fault::at(node, "quiet", text));
         }
     }
-    if world.plan().settings.roster {
+    let uses_roster = world.plan().settings.roster;
+    if uses_roster {
         for (node, shard) in world.shards().filter(|(_, shard)| !keeps_backlog(shard)) {
             let status = shard.collection();
             if status.tombstones > 0 {
@@ -112,12 +124,13 @@ pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
                 let text = "keys with deadlines that have passed are left".to_owned();
                 return Err(Fault::at(node, "expired", text));
             }
-            if shard.is_filling() {
+            let is_resyncing = shard.is_filling();
+            if is_resyncing {
                 return Err(Fault::at(node, "collected", "is still resyncing".to_owned()));
             }
         }
     }
-    if world.plan().nodes > 1 && world.tally().of("open").messages == 0 {
+    if world.plan().nodes > 1 && world.tally().of(ROUND_OPENING).messages == 0 {
         return Err(Fault::anywhere("quiet", "nobody opens rounds any more".to_owned()));
     }
     Ok(())

@@ -49,15 +49,15 @@ impl VisibilityChecker {
                 Some(current) => self.last[node].insert(key, current),
                 None => self.last[node].get(&key).copied(),
             };
-            // A collected tombstone leaves the key absent, but no older version may take its place.
-            let collected = before.is_some_and(|(stamp, value)| {
-                !value && current.is_none() && oracle.is_collected(shard, key, stamp)
+            // A collected tombstone leaves the key absent, which is allowed. `last` then keeps the tombstone, so that
+            // no older version may take its place.
+            let is_collected = before.is_some_and(|(stamp, is_value)| {
+                !is_value && current.is_none() && oracle.is_collected(shard, key, stamp)
             });
-            check_monotonic(
-                before.filter(|_| !collected && !oracle.may_have_survivor(name)),
-                current,
-            )
-            .map_err(|what| Fault::at(node, "order", format!("{name}: {what}")))?;
+            // After a join, an older write may legitimately survive a collected delete.
+            let lower_bound = before.filter(|_| !is_collected && !oracle.may_have_survivor(name));
+            check_monotonic(lower_bound, current)
+                .map_err(|what| Fault::at(node, "order", format!("{name}: {what}")))?;
             let Some((record, cell)) = oracle.shown(node, key) else { continue };
             match current {
                 Some((stamp, _)) if stamp == record.stamp => {}

@@ -63,7 +63,7 @@ fn single_copy_history(random: &mut fastrand::Rng, parameters: HistoryParameters
             Some(effect_at)
         };
         free_at[client] = answered + 1;
-        let action = action(random, parameters.is_plain, number);
+        let action = draw_action(random, parameters.is_plain, number);
         planned.push((effect_at, client, action, sent, (!is_unknown).then_some(answered)));
     }
     planned.sort_by_key(|(effect_at, ..)| *effect_at);
@@ -130,18 +130,21 @@ fn brute_force(remaining: &[&Operation], value: &Value) -> bool {
         if operation.answer().is_some_and(|recorded| *recorded != answer) {
             return false;
         }
-        let rest: Vec<&Operation> = remaining
-            .iter()
-            .enumerate()
-            .filter(|(at, _)| *at != index)
-            .map(|(_, it)| *it)
-            .collect();
+        let mut rest = remaining.to_vec();
+        rest.remove(index);
         brute_force(&rest, &next.unwrap_or_else(|| value.clone()))
     })
 }
 
+/// Whether a history's witnesses (its operations' reported positions in the log) explain its answers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Witnesses {
+    Correct,
+    MayBeWrong,
+}
+
 /// Compares each applicable algorithm with brute force.
-fn compare(history: &History, are_witnesses_true: bool) {
+fn assert_agrees_with_brute_force(history: &History, witnesses: Witnesses) {
     let operations: Vec<&Operation> = history.operations().iter().collect();
     let expected = brute_force(&operations, &None);
     let describe = || {
@@ -157,7 +160,11 @@ fn compare(history: &History, are_witnesses_true: bool) {
     if let Some(witness) = witness::check(&operations) {
         // A wrong witness may be rejected although another order explains the answers.
         assert!(expected || witness.is_violated(), "witness: {witness}\n{}", describe());
-        assert!(!are_witnesses_true || witness.is_linearizable(), "{witness}\n{}", describe());
+        assert!(
+            witnesses == Witnesses::MayBeWrong || witness.is_linearizable(),
+            "{witness}\n{}",
+            describe()
+        );
     }
     let verdict = history.check(Budget::default());
     assert!(expected || verdict.is_violated(), "{verdict}\n{}", describe());
@@ -176,9 +183,9 @@ proptest! {
     fn small_histories_agree_with_brute_force(seed: u64, is_plain: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
         let history = single_copy_history(random, HistoryParameters { is_plain, ..SMALL });
-        compare(&history, true);
+        assert_agrees_with_brute_force(&history, Witnesses::Correct);
         if let Some(corrupted) = corrupt(&history, random) {
-            compare(&corrupted, false);
+            assert_agrees_with_brute_force(&corrupted, Witnesses::MayBeWrong);
         }
     }
 
@@ -200,7 +207,7 @@ proptest! {
                 history.answer(id, answer, answered);
             }
         }
-        compare(&history, false);
+        assert_agrees_with_brute_force(&history, Witnesses::MayBeWrong);
     }
 }
 

@@ -145,8 +145,9 @@ impl<'a> Search<'a> {
         let deadline =
             candidates.iter().map(|index| self.answered[*index].latest_effect_time()).min();
         for (group_index, group) in self.unknown_groups.iter().enumerate() {
-            let used = attempt.used.get(&group_index).copied().unwrap_or_default();
-            let Some(operation) = group.get(used) else { continue };
+            let placed_count =
+                attempt.placed_unknown.get(&group_index).copied().unwrap_or_default();
+            let Some(operation) = group.get(placed_count) else { continue };
             if deadline.is_some_and(|deadline| operation.asked > deadline)
                 || attempt.ends_with_unknown && model::is_blind(&operation.action)
             {
@@ -176,9 +177,9 @@ impl<'a> Search<'a> {
     fn candidates(&self, attempt: &Attempt) -> Vec<usize> {
         let mut candidates: Vec<usize> = Vec::new();
         let mut earliest_answer = None;
-        let mut extras = attempt.extras.iter().peekable();
+        let mut placed = attempt.placed_beyond_prefix.iter().peekable();
         for (index, operation) in self.answered.iter().enumerate().skip(attempt.placed_prefix) {
-            if extras.next_if(|extra| **extra == index).is_some() {
+            if placed.next_if(|placed_index| **placed_index == index).is_some() {
                 continue;
             }
             if earliest_answer.is_some_and(|earliest_answer| operation.asked > earliest_answer) {
@@ -240,16 +241,14 @@ impl Attempt {
     fn with_placed(&self, index: usize, value: Option<Value>) -> Self {
         let mut next = self.clone();
         next.ends_with_unknown = false;
-        let at = next.placed_beyond_prefix.partition_point(|extra| *extra < index);
-        next.placed_beyond_prefix.insert(at, index);
-        let run = next
-            .placed_beyond_prefix
-            .iter()
-            .enumerate()
-            .take_while(|(at, it)| **it == next.placed_prefix + at);
-        let run = run.count();
-        next.placed_beyond_prefix.drain(..run);
-        next.placed_prefix += run;
+        let position = next.placed_beyond_prefix.partition_point(|placed| *placed < index);
+        next.placed_beyond_prefix.insert(position, index);
+        // Extend the prefix by the placed operations that now follow it without a gap.
+        let placed = next.placed_beyond_prefix.iter().enumerate();
+        let contiguous =
+            placed.take_while(|(offset, placed)| **placed == next.placed_prefix + offset).count();
+        next.placed_beyond_prefix.drain(..contiguous);
+        next.placed_prefix += contiguous;
         if let Some(value) = value {
             next.value = value;
             next.changed_by = Some(index);

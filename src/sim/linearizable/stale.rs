@@ -43,8 +43,9 @@ fn stale_reads_of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<
         .collect();
     writes.sort_by_key(|(at, _)| *at);
     for index in 1..writes.len() {
-        if writes[index].1.asked < writes[index - 1].1.asked {
-            writes[index].1 = writes[index - 1].1;
+        let ((_, previous), (acknowledged_at, write)) = (writes[index - 1], writes[index]);
+        if write.asked < previous.asked {
+            writes[index] = (acknowledged_at, previous);
         }
     }
     let mut stale = Vec::new();

@@ -30,7 +30,7 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     let mut unknown = Vec::new();
     for operation in operations {
         match operation.answer() {
-            Some(answer) => answered.push((operation.witness()?, !changes(answer), *operation)),
+            Some(answer) => answered.push((operation.witness()?, !is_change(answer), *operation)),
             None => unknown.push(*operation),
         }
     }
@@ -73,9 +73,14 @@ struct Replay<'a> {
 
 /// The result of searching for unknown operations that explain an answer.
 enum Explanation {
-    /// The indexes of the operations to apply, in order, and whether another explanation exists.
-    Found(Vec<usize>, bool),
+    Found {
+        /// The indexes into `Replay::unknown` of the operations to apply, in order.
+        indexes: Vec<usize>,
+        /// Whether another explanation of the same length exists.
+        is_ambiguous: bool,
+    },
     None,
+    /// The search gave up after `COMBINATIONS_MAX`.
     TooMany,
 }
 
@@ -86,7 +91,7 @@ impl<'a> Replay<'a> {
             let (mut next, mut answer) = model::apply(&self.value, &operation.action);
             if Some(&answer) != operation.answer() {
                 match self.explain(operation) {
-                    Explanation::Found(indexes, is_ambiguous) => {
+                    Explanation::Found { indexes, is_ambiguous } => {
                         self.is_ambiguous |= is_ambiguous;
                         self.apply_unknown(indexes);
                         (next, answer) = model::apply(&self.value, &operation.action);
@@ -168,7 +173,7 @@ impl<'a> Replay<'a> {
                 }
             }
             if let Some(indexes) = found {
-                return Explanation::Found(indexes, explanations > 1);
+                return Explanation::Found { indexes, is_ambiguous: explanations > 1 };
             }
             level = next;
         }

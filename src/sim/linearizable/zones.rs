@@ -42,6 +42,7 @@ struct ValueCluster<'a> {
     first: Option<(Time, Option<&'a Operation>)>,
     /// The time of the latest invocation, and its operation.
     last: (Time, Option<&'a Operation>),
+    /// Whether any read returned the value.
     was_read: bool,
 }
 
@@ -89,14 +90,17 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     let (mut forward, backward): (Vec<_>, Vec<_>) = zones.partition(ValueCluster::is_forward);
     forward.sort_by_key(ValueCluster::first_time);
     for pair in forward.windows(2) {
-        if pair[1].first_time() < Some(pair[0].last.0) {
+        // Two forward zones overlap.
+        if pair[1].first_time() < Some(pair[0].last_time()) {
             return Some(conflict(&pair[0], &pair[1]));
         }
     }
     for zone in backward {
-        let before = forward.partition_point(|other| other.first_time() < Some(zone.last.0));
-        if let Some(other) = before.checked_sub(1).map(|index| &forward[index])
-            && zone.first_time() < Some(other.last.0)
+        // A backward zone conflicts with a forward zone that contains it.
+        let earlier_count =
+            forward.partition_point(|other| other.first_time() < Some(zone.last_time()));
+        if let Some(other) = earlier_count.checked_sub(1).map(|index| &forward[index])
+            && zone.first_time() < Some(other.last_time())
         {
             return Some(conflict(other, &zone));
         }
@@ -120,16 +124,13 @@ impl<'a> ValueCluster<'a> {
         }
     }
 
-    fn add(&mut self, read: &'a Operation) {
+    fn add_read(&mut self, read: &'a Operation) {
         self.was_read = true;
-        self.first = self.first.map(|first| {
-            if read.latest_effect_time() < first.0 {
-                (read.latest_effect_time(), Some(read))
-            } else {
-                first
-            }
-        });
-        if read.asked >= self.last.0 {
+        let answered_at = read.latest_effect_time();
+        if self.first_time().is_some_and(|first| answered_at < first) {
+            self.first = Some((answered_at, Some(read)));
+        }
+        if read.asked >= self.last_time() {
             self.last = (read.asked, Some(read));
         }
     }
@@ -139,6 +140,12 @@ impl<'a> ValueCluster<'a> {
         self.first.map(|(at, _)| at)
     }
 
+    /// Returns the time of the latest invocation.
+    fn last_time(&self) -> Time {
+        self.last.0
+    }
+
+    /// Whether the cluster must appear in the order, because its write was answered or its value was read.
     fn took_effect(&self) -> bool {
         match self.source {
             ValueSource::Start => self.was_read,
@@ -147,7 +154,7 @@ impl<'a> ValueCluster<'a> {
     }
 
     fn is_forward(&self) -> bool {
-        self.first_time() < Some(self.last.0)
+        self.first_time() < Some(self.last_time())
     }
 
     /// Returns the cluster's write and the operations that bound its zone.
@@ -157,7 +164,8 @@ impl<'a> ValueCluster<'a> {
             ValueSource::Write(write) => Some(write),
         };
         let first = self.first.and_then(|(_, operation)| operation);
-        [write, first, self.last.1].into_iter().flatten().collect()
+        let (_, last) = self.last;
+        [write, first, last].into_iter().flatten().collect()
     }
 
     fn describe_value(&self) -> String {

@@ -121,15 +121,15 @@ impl Requests {
 
     /// Whether every replica would confirm an acknowledged write to `WAIT`.
     pub(super) fn is_confirmed(&self, world: &World, key: Key) -> bool {
-        let Outcome::Answered(_, Some(dot)) = self.all[key.number].1 else { return false };
+        let (_, Outcome::Answered(_, Some(dot))) = self.all[key.number] else { return false };
         let shard = world.shard_of(&key.name());
         world.placed_replicas().filter(|(_, id, _)| *id == shard).all(|(.., it)| it.holds(dot))
     }
 
     /// The nodes whose replica lacks a write's value; all replicas until it is acknowledged.
     pub(super) fn lacking(&self, world: &World, key: Key) -> Vec<usize> {
-        let dot = match self.all[key.number].1 {
-            Outcome::Answered(_, dot) => dot,
+        let dot = match self.all[key.number] {
+            (_, Outcome::Answered(_, dot)) => dot,
             _ => None,
         };
         let shard = world.shard_of(&key.name());
@@ -219,8 +219,9 @@ impl Requests {
 
     /// The keys of acknowledged writes, oldest first.
     pub(super) fn written(&self) -> impl DoubleEndedIterator<Item = Key> {
-        let done =
-            self.all.iter().filter(|it| !it.0.is_read && matches!(it.1, Outcome::Answered(..)));
+        let done = self.all.iter().filter(|(request, outcome)| {
+            !request.is_read && matches!(outcome, Outcome::Answered(..))
+        });
         done.map(|(request, _)| request.key)
     }
 
@@ -229,10 +230,15 @@ impl Requests {
         // `dice` is the seed of random commands, which a `GET` is not.
         let moment = Moment { wall: wall_at(world.now()), dice: 0 };
         let replicas: Vec<_> = world.placed_replicas().collect();
-        let mut keys = BTreeSet::new();
-        let last = self.all.iter().rev().filter(|(it, _)| !it.is_read && keys.insert(it.key.first));
-        for (write, outcome) in last {
-            let (read, shard) = (write.key.read().plain(), world.shard_of(&write.key.name()));
+        let mut seen_keys = BTreeSet::new();
+        let last_writes = self
+            .all
+            .iter()
+            .rev()
+            .filter(|(request, _)| !request.is_read && seen_keys.insert(request.key.first));
+        for (write, outcome) in last_writes {
+            let (read, shard) =
+                (write.key.read_command().plain(), world.shard_of(&write.key.name()));
             let task = read.task(moment.wall).expect("a GET is valid");
             // After convergence all replicas of a shard have the same fingerprint, so it suffices to read one.
             let replica = replicas.iter().find(|(_, id, _)| *id == shard);

@@ -96,6 +96,12 @@ struct Client {
     pause: Duration,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequestKind {
+    Get,
+    Set,
+}
+
 impl Conditions {
     /// An unpartitioned cluster with default settings and `--durability always`.
     pub fn new(nodes: usize, profile: Profile) -> Self {
@@ -136,7 +142,8 @@ impl Cluster {
             sync_time_max: SYNC_TIME_MAX,
             ..Setup::plain(&plan)
         };
-        let world = World::with_setup(plan, setup, true);
+        let keeps_sent_messages = true;
+        let world = World::with_setup(plan, setup, keeps_sent_messages);
         Self {
             verdict: Verdict::new(&world),
             world,
@@ -165,7 +172,8 @@ impl Cluster {
     /// The primary of the first shard.
     pub fn primary(&self) -> Option<usize> {
         let voters = self.world.replicas().filter(|(.., it)| it.has_vote());
-        voters.min_by_key(|(_, id, _)| *id)?.2.strong_status().primary.map(number_of)
+        let (.., voter) = voters.min_by_key(|(_, id, _)| *id)?;
+        voter.strong_status().primary.map(number_of)
     }
 
     /// Whether a node votes in a data shard.
@@ -186,13 +194,13 @@ impl Cluster {
     /// Sends a `SET` of a new key from a new client.
     pub fn set(&mut self, node: usize, bytes: usize) -> Result<Key, Fault> {
         let key = self.requests.new_key(bytes);
-        self.send(node, key, false, None).map(|()| key)
+        self.send(node, key, RequestKind::Set, None).map(|()| key)
     }
 
     /// Sends a `SET` of an earlier key from a new client. The key's earlier writes must have their answers.
     pub fn overwrite(&mut self, node: usize, key: Key, bytes: usize) -> Result<Key, Fault> {
         let key = self.requests.next_version(key, bytes);
-        self.send(node, key, false, None).map(|()| key)
+        self.send(node, key, RequestKind::Set, None).map(|()| key)
     }
 
     /// Whether every replica has the value of this acknowledged write.
@@ -224,7 +232,7 @@ impl Cluster {
 
     /// Sends a `GET` from a new client.
     pub fn get(&mut self, node: usize, key: Key) -> Result<(), Fault> {
-        self.send(node, key, true, None)
+        self.send(node, key, RequestKind::Get, None)
     }
 
     /// Starts a client that writes values of one size until [`Cluster::settle`], with a pause after each reply.
@@ -368,10 +376,14 @@ impl Cluster {
     /// Waits for the replies to all requests so far, at the nodes that are not cut off.
     pub fn await_replies(&mut self) -> Result<(), Fault> {
         let now = self.now();
-        self.wait(REQUEST_TIME_MAX, |it| {
-            let is_due = |request: &&Request| it.owed[request.node] > OwedReply::Reply;
-            let oldest = it.requests.pending().find(is_due).filter(|it| it.sent_at <= now);
-            Ok(oldest.map(|it| format!("{it} has no reply")))
+        self.wait(REQUEST_TIME_MAX, |cluster| {
+            let is_reachable = |request: &&Request| cluster.owed[request.node] > OwedReply::Reply;
+            let oldest = cluster
+                .requests
+                .pending()
+                .find(is_reachable)
+                .filter(|request| request.sent_at <= now);
+            Ok(oldest.map(|request| format!("{request} has no reply")))
         })
     }
 
@@ -438,7 +450,9 @@ impl Cluster {
     fn set_owed(&mut self, node: usize, owed: OwedReply) {
         self.owed[node] = owed;
         self.requests.lower_owed(node, owed);
-        self.world.set_places(&Vec::from_iter(self.owed.iter().map(|it| *it <= OwedReply::Reply)));
+        // Nodes reach each other only if both are present or both are away.
+        let is_away = Vec::from_iter(self.owed.iter().map(|owed| *owed <= OwedReply::Reply));
+        self.world.set_places(&is_away);
     }
 
     fn await_rest(&mut self) -> Result<(), Fault> {
@@ -484,16 +498,18 @@ impl Cluster {
             Some(bytes) => Some(self.requests.new_key(bytes)),
             None => self.requests.written().rfind(|it| it.bytes <= SMALL_BYTES),
         };
-        key.map_or(Ok(()), |key| self.send(node, key, bytes.is_none(), Some(number)))
+        let kind = if bytes.is_some() { RequestKind::Set } else { RequestKind::Get };
+        key.map_or(Ok(()), |key| self.send(node, key, kind, Some(number)))
     }
 
     fn send(
         &mut self,
         node: usize,
         key: Key,
-        is_read: bool,
+        kind: RequestKind,
         client: Option<u32>,
     ) -> Result<(), Fault> {
+        let is_read = kind == RequestKind::Get;
         let request =
             Request { node, key, is_read, sent_at: self.now(), owed: self.owed[node], client };
         self.trace_detail(key.bytes, || request.to_string());

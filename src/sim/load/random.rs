@@ -182,10 +182,8 @@ impl Script {
         if self.mode == Mode::Eventual {
             self.cluster.allow_unknown_writes_via(lost);
         }
-        [Cluster::crash, Cluster::freeze, Cluster::cut_off][self.rng.usize(..3)](
-            &mut self.cluster,
-            lost,
-        );
+        let fail = [Cluster::crash, Cluster::freeze, Cluster::cut_off][self.rng.usize(..3)];
+        fail(&mut self.cluster, lost);
         self.cluster.await_copies(key)?;
         self.cluster.bring_back(lost)
     }

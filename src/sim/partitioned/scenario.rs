@@ -234,7 +234,7 @@ impl ScriptBuilder {
         self.script.setup.fold_interval = Some(MS * self.rng.u32(200..2_000));
         self.script.plan.faults_end *= 2;
         for _ in 0..self.rng.usize(3..12) {
-            let (at, node) = (self.random_time(), self.node());
+            let (at, node) = (self.random_time(), self.any_node());
             self.script
                 .plan
                 .acts
@@ -269,7 +269,7 @@ impl ScriptBuilder {
     fn add_crashes(&mut self) -> &mut Self {
         self.script.move_crash_probability = [0.05, 0.2, 0.5][self.rng.usize(..3)];
         for _ in 0..self.rng.usize(1..4) {
-            let (at, node) = (self.random_time(), self.node());
+            let (at, node) = (self.random_time(), self.any_node());
             self.add_outage(at, Act::Crash(node), Act::Restart(node));
         }
         if self.rng.f64() < 0.2 {

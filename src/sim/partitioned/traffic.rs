@@ -76,7 +76,8 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
     let Script { plan, setup, .. } = Script::new("traffic", seed, nodes, layout, link);
     let stored = Arc::new(plan_table(nodes, layout));
     let setup = Setup { fixed_table: Some(Arc::clone(&stored)), initial_members: 0, ..setup };
-    let mut world = World::with_setup(plan, setup, false);
+    let keeps_sent_messages = false;
+    let mut world = World::with_setup(plan, setup, keeps_sent_messages);
     (0..nodes).for_each(|node| world.start(node));
     let mut rng = fastrand::Rng::with_seed(seed);
     let writes: Vec<_> = (0..WRITES).map(|it| (rng.usize(..nodes), format!("key{it}"))).collect();

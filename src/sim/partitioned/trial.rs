@@ -96,11 +96,9 @@ pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
         mode: None,
         switches: 0,
     };
-    run_with_checker(
-        checker,
-        World::with_setup(script.plan.clone(), script.setup.clone(), false),
-        story,
-    )
+    let keeps_sent_messages = false;
+    let world = World::with_setup(script.plan.clone(), script.setup.clone(), keeps_sent_messages);
+    run_with_checker(checker, world, story)
 }
 
 impl TrialChecker for PartitionedChecker<'_> {
@@ -114,8 +112,9 @@ impl TrialChecker for PartitionedChecker<'_> {
     }
 
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
-        if let Happening::Act(Act::Crash(at)) = happening {
-            self.on_crash(world, *at, world.plan().settings.durability != Durability::Always);
+        if let Happening::Act(Act::Crash(node)) = happening {
+            let may_lose_writes = world.plan().settings.durability != Durability::Always;
+            self.on_crash(world, *node, may_lose_writes);
         }
         Ok(())
     }
@@ -131,7 +130,10 @@ impl TrialChecker for PartitionedChecker<'_> {
             Timer::Operator => {
                 return trial.poll_operator().map_err(|violation| trial.to_fault(violation));
             }
-            Timer::Order(number) => trial.order(trial.checks.script.orders[number as usize].1),
+            Timer::Order(number) => {
+                let (_, order) = trial.checks.script.orders[number as usize];
+                trial.give_order(order);
+            }
             Timer::Client(client) => trial.checks.send_next(&mut trial.world, client as usize),
             Timer::Stream | Timer::Pipeline(_) | Timer::Guarantee => {}
         }
@@ -303,14 +305,15 @@ impl Trial<'_, PartitionedChecker<'_>> {
         polled.map_or(Ok(()), |node| self.checks.status_checker.check(&self.world, node))
     }
 
-    fn give_order(&mut self, give_order: OperatorOrder) {
+    fn give_order(&mut self, order: OperatorOrder) {
         self.trace(|_| trace::order(order));
         match order {
             OperatorOrder::Leave(node) => self.checks.operator.leave(node),
             OperatorOrder::Retire(node) => self.checks.operator.retire(&mut self.world, node),
             OperatorOrder::Switch(mode) => self.checks.operator.mode = Some(mode),
             OperatorOrder::Destroy(node) => {
-                self.checks.on_crash(&self.world, node, true);
+                let may_lose_writes = true;
+                self.checks.on_crash(&self.world, node, may_lose_writes);
                 self.world.remove(node);
                 self.checks.operator.on_destroyed(node);
             }
@@ -348,7 +351,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         if self.is_traced() {
             trace::events(&self.world).into_iter().for_each(|line| self.trace(|_| line));
         }
-        replies.into_iter().try_for_each(|(token, replies)| self.on_reply(token, replies))?;
+        replies.into_iter().try_for_each(|(token, reply)| self.on_reply(token, reply))?;
         for report in std::mem::take(&mut self.world.effects.reports) {
             match report {
                 Report::Table(stored) => self.on_table(stored)?,
@@ -385,14 +388,10 @@ impl Trial<'_, PartitionedChecker<'_>> {
         let (node, shard) = (number_of(replica.config().node), replica.config().shard);
         self.trace(|_| format!("n{} deletes its replica of shard {shard}", node + 1));
         let PartitionedChecker {
-            script,
-            clients,
-            operator,
-            latest_table,
-            vectors_at_leave: required,
-            ..
+            script, clients, operator, latest_table, vectors_at_leave, ..
         } = &mut self.checks;
-        let required = required.remove(&(node, shard)).unwrap_or_else(|| replica.vector().clone());
+        let required =
+            vectors_at_leave.remove(&(node, shard)).unwrap_or_else(|| replica.vector().clone());
         copies::check_deletion(
             &self.world,
             script.layout,

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{MS, PlanBuilder};
+use super::{Load, MS, PlanBuilder};
 use crate::protocol::config::Durability;
 use crate::sim::plan::{Act, ClientRequest};
 
@@ -27,15 +27,16 @@ pub(super) fn deadlines(builder: &mut PlanBuilder) {
     builder.link.duplicate = [0.0, 0.2][builder.rng.usize(..2)];
     builder.link.reorder = [0.0, 0.3][builder.rng.usize(..2)];
     let (writes, keys) = (builder.rng.usize(1..40), builder.rng.usize(2..20));
-    builder.load(writes, keys, 5, 0.2, 0.5);
+    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.5 });
     let requests = builder.rng.usize(50..300);
     builder.add_expiry_load(requests, keys);
-    let times: Vec<usize> = (0..5).map(|_| [0, 0, 1, 4][builder.rng.usize(..4)]).collect();
-    builder.add_crashes(times[0]);
-    builder.add_restarts(times[1]);
-    builder.splits(times[2], false);
-    builder.add_flaps(5 * times[3]);
-    builder.add_pauses(times[4]);
+    let [crashes, restarts, splits, flaps, pauses]: [usize; 5] =
+        [(); 5].map(|()| [0, 0, 1, 4][builder.rng.usize(..4)]);
+    builder.add_crashes(crashes);
+    builder.add_restarts(restarts);
+    builder.add_splits(splits);
+    builder.add_flaps(5 * flaps);
+    builder.add_pauses(pauses);
     for _ in 0..builder.rng.usize(..3) {
         builder.add_resync();
     }

@@ -3,7 +3,7 @@
 //! Each function draws one scenario of `SCENARIOS`, and has its name. `settings.interval` is the time between a node's
 //! anti-entropy rounds, and `detection` how long a cut link takes to time out.
 
-use super::{MS, PlanBuilder};
+use super::{Load, MS, PlanBuilder};
 use crate::protocol::config::Durability;
 use crate::sim::plan::Act;
 
@@ -16,12 +16,13 @@ pub(super) fn deletes(builder: &mut PlanBuilder) {
     builder.link.duplicate = [0.0, 0.2][builder.rng.usize(..2)];
     builder.link.reorder = [0.0, 0.3][builder.rng.usize(..2)];
     let (writes, keys) = (builder.rng.usize(50..250), builder.rng.usize(2..20));
-    builder.load(writes, keys, 5, 0.2, 0.5);
-    let times: Vec<usize> = (0..4).map(|_| [0, 0, 1, 4][builder.rng.usize(..4)]).collect();
-    builder.add_crashes(times[0]);
-    builder.splits(times[1], false);
-    builder.add_flaps(5 * times[2]);
-    builder.add_pauses(times[3]);
+    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.5 });
+    let [crashes, splits, flaps, pauses]: [usize; 4] =
+        [(); 4].map(|()| [0, 0, 1, 4][builder.rng.usize(..4)]);
+    builder.add_crashes(crashes);
+    builder.add_splits(splits);
+    builder.add_flaps(5 * flaps);
+    builder.add_pauses(pauses);
 }
 
 /// A node is cut off for long and keeps writing. It is retired by command or timeout, and returns. The keys that the
@@ -35,7 +36,7 @@ pub(super) fn absence(builder: &mut PlanBuilder) {
     builder.link.loss = [0.0, 0.0, 0.1][builder.rng.usize(..3)];
     builder.link.reorder = [0.0, 0.3][builder.rng.usize(..2)];
     let (writes, keys) = (builder.rng.usize(50..250), builder.rng.usize(2..15));
-    builder.load(writes, keys, 5, 0.2, 0.4);
+    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.4 });
     for _ in 0..builder.rng.usize(1..4) {
         builder.add_absence();
     }
@@ -50,7 +51,7 @@ pub(super) fn retire_in_partition(builder: &mut PlanBuilder) {
     builder.plan.detection = MS * builder.rng.u32(100..600);
     builder.plan.faults_end = MS * builder.rng.u32(3_000..10_000);
     let (writes, keys) = (builder.rng.usize(50..200), builder.rng.usize(2..15));
-    builder.load(writes, keys, 5, 0.2, 0.4);
+    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.4 });
     for _ in 0..builder.rng.usize(1..3) {
         let from = builder.some_nodes();
         let to: Vec<_> = (0..builder.plan.nodes).filter(|node| !from.contains(node)).collect();
@@ -75,13 +76,13 @@ pub(super) fn rebuild(builder: &mut PlanBuilder) {
     builder.link.loss = [0.0, 0.05, 0.2][builder.rng.usize(..3)];
     builder.link.duplicate = [0.0, 0.2][builder.rng.usize(..2)];
     let (writes, keys) = (builder.rng.usize(50..200), builder.rng.usize(2..20));
-    builder.load(writes, keys, 5, 0.2, 0.4);
+    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.4 });
     for _ in 0..builder.rng.usize(1..6) {
         builder.add_resync();
     }
-    let times: Vec<usize> = (0..2).map(|_| [0, 0, 1, 3][builder.rng.usize(..4)]).collect();
-    builder.add_crashes(times[0]);
-    builder.splits(times[1], false);
+    let [crashes, splits]: [usize; 2] = [(); 2].map(|()| [0, 0, 1, 3][builder.rng.usize(..4)]);
+    builder.add_crashes(crashes);
+    builder.add_splits(splits);
 }
 
 /// One of the scenarios above, which stress the roster and tombstone collection, on nodes with disks and with restarts.
@@ -105,7 +106,7 @@ pub(super) fn restored(builder: &mut PlanBuilder) {
     builder.plan.faults_end = MS * builder.rng.u32(2_000..12_000);
     builder.link.loss = [0.0, 0.0, 0.1][builder.rng.usize(..3)];
     let (writes, keys) = (builder.rng.usize(50..250), builder.rng.usize(2..30));
-    builder.load(writes, keys, 5, 0.2, 0.3);
+    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.3 });
     for _ in 0..builder.rng.usize(1..4) {
         builder.restore_old_copy();
     }
@@ -134,14 +135,14 @@ pub(super) fn returns(builder: &mut PlanBuilder) {
     builder.link.jitter = builder.link.latency / 100 * builder.rng.u32(..=100);
     builder.link.reorder = [0.0, 0.0, 0.3][builder.rng.usize(..3)];
     let (writes, keys) = (builder.rng.usize(4..30), builder.rng.usize(1..4));
-    builder.load(writes, keys, 2, 0.2, 0.5);
+    builder.add_load(Load { writes, keys, padding_max: 2, batch_share: 0.2, delete_share: 0.5 });
     builder.make_load_bursty();
     for _ in 0..builder.rng.usize(1..4) {
         match builder.rng.usize(..6) {
             0 | 1 => builder.add_absence(),
             2 => builder.restore_old_copy(),
             3 => builder.add_restarts(2),
-            4 => builder.splits(1, false),
+            4 => builder.add_splits(1),
             _ => builder.add_resync(),
         }
     }

@@ -111,13 +111,19 @@ enum VoterLoss {
 
 const LOSSES: [VoterLoss; 3] = [VoterLoss::EmptyDisk, VoterLoss::OldDisk, VoterLoss::Retired];
 
+/// The time between two faults that hit a voter, in which the cluster recovers from the first.
+const RECOVERY_TIME: Duration = Duration::from_secs(6);
+
+/// The time from a crash to the node's retirement. It exceeds every detection time in these scenarios.
+const RETIREMENT_DELAY: Duration = Duration::from_millis(1_800);
+
 /// The number of crashes in `log-flip-flop`.
 const FLIP_FLOPS: usize = 100;
 
 impl PlanBuilder {
-    /// Sets up a cluster with an odd number of voters, and possibly non-voting members. `starts` says whether it starts
-    /// in strong mode.
-    pub(super) fn strong(&mut self, starts: bool) {
+    /// Sets up a cluster that can use strong mode, with an odd number of voters and possibly non-voting members.
+    pub(super) fn set_up_cluster(&mut self, initial_mode: Mode) {
+        let starts = initial_mode == Mode::Strong;
         let voters = [1, 3, 3, 3, 5][self.rng.usize(..5)];
         let non_voters = [0, 0, 1, 2][self.rng.usize(..4)];
         self.plan.nodes = self.nodes_wanted.unwrap_or(voters + non_voters);
@@ -200,8 +206,9 @@ impl PlanBuilder {
     }
 }
 
+/// Nodes are cut off or frozen for so long that their pending writes are given up.
 fn log_away(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.plan.add_long_absences(&mut builder.rng);
     builder.add_linearizable_load(60);
 }
@@ -209,7 +216,7 @@ fn log_away(builder: &mut PlanBuilder) {
 /// Two or three nodes with a single voter. The voter's disk stays intact, so every acknowledged write must survive its
 /// resync.
 fn log_alone(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     let two_or_three = builder.rng.usize(2..4);
     builder.plan.nodes = builder.nodes_wanted.unwrap_or(two_or_three);
     if let Some(strong) = &mut builder.plan.settings.strong {
@@ -220,7 +227,7 @@ fn log_alone(builder: &mut PlanBuilder) {
     let requests = builder.rng.usize(60..200);
     builder.add_linearizable_load(requests);
     let mut at = builder.random_time() / 4;
-    while at + 6_000 * MS < builder.plan.faults_end.max(15_000 * MS) {
+    while at + RECOVERY_TIME < builder.plan.faults_end.max(15_000 * MS) {
         let node = builder.any_node();
         match builder.rng.usize(..3) {
             0 => {
@@ -232,8 +239,8 @@ fn log_alone(builder: &mut PlanBuilder) {
             }
             1 => {
                 builder.act(at, Act::Crash(node));
-                let by = (node + 1) % builder.plan.nodes;
-                builder.act(at + 1_800 * MS, Act::Retire { node: by, member: node });
+                let next_node = (node + 1) % builder.plan.nodes;
+                builder.act(at + RETIREMENT_DELAY, Act::Retire { node: next_node, member: node });
                 builder.act(at + 3_000 * MS, Act::Restart(node));
             }
             _ => {
@@ -243,14 +250,14 @@ fn log_alone(builder: &mut PlanBuilder) {
                 builder.add_outage(crash_at, Act::Crash(other), Act::Restart(other), 1..2_000);
             }
         }
-        at += 6_000 * MS;
+        at += RECOVERY_TIME;
     }
     builder.plan.faults_end = builder.plan.faults_end.max(at);
 }
 
 /// A random mix of all the faults that the log must survive.
 fn log(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.add_slow_disks();
     let requests = builder.rng.usize(60..250);
     builder.add_linearizable_load(requests);
@@ -269,7 +276,7 @@ fn log(builder: &mut PlanBuilder) {
 
 /// A history of one key that is too long for the linearizability search, and needs the zone algorithm.
 fn log_long(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.plan.encode = false;
     builder.plan.faults_end = MS * 10_000;
     for number in 0..builder.rng.usize(3_000..6_000) {
@@ -290,7 +297,7 @@ fn log_long(builder: &mut PlanBuilder) {
 fn log_busy(builder: &mut PlanBuilder) {
     const WRITES: u32 = 300;
     const PAUSE: Duration = Duration::from_micros(500);
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.link.latency = Duration::from_micros(builder.rng.u64(20..300));
     builder.link.jitter = builder.link.latency / 4;
     builder.link.loss = [0.0, 0.0, 0.01][builder.rng.usize(..3)];
@@ -315,7 +322,7 @@ fn log_busy(builder: &mut PlanBuilder) {
 
 /// Links drop, duplicate and reorder messages, which QUIC would hide.
 fn log_lossy(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.link.loss = 0.3 * builder.rng.f64();
     builder.link.duplicate = 0.3 * builder.rng.f64();
     builder.link.reorder = 0.3 * builder.rng.f64();
@@ -327,7 +334,7 @@ fn log_lossy(builder: &mut PlanBuilder) {
 
 /// The nodes crash and restart one after another, while the others keep serving.
 fn log_flip_flop(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.add_slow_disks();
     let mut at = 200 * MS;
     for round in 0..FLIP_FLOPS {
@@ -344,7 +351,7 @@ fn log_flip_flop(builder: &mut PlanBuilder) {
 
 /// One voter bootstraps the log. The other nodes join one after another, and then all but one leave.
 fn log_grows(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.plan.nodes = builder.nodes_wanted.unwrap_or(5);
     if let Some(strong) = &mut builder.plan.settings.strong {
         // The first node bootstraps with this target, although it is alone.
@@ -384,7 +391,7 @@ fn log_grows(builder: &mut PlanBuilder) {
 
 /// One node after another loses its voter membership: it comes back without its disk, with an old one, or retired.
 fn log_voters(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.add_slow_disks();
     let requests = builder.rng.usize(60..200);
     builder.add_linearizable_load(requests);
@@ -395,10 +402,10 @@ fn log_voters(builder: &mut PlanBuilder) {
     }
     // One loss at a time: each node is a voter again well before the next loss.
     let mut at = builder.random_time() / 4;
-    while at + 6_000 * MS < builder.plan.faults_end.max(9_000 * MS) {
+    while at + RECOVERY_TIME < builder.plan.faults_end.max(9_000 * MS) {
         let loss = LOSSES[builder.rng.usize(..3)];
         builder.add_voter_loss(at, loss);
-        at += 6_000 * MS;
+        at += RECOVERY_TIME;
     }
     builder.plan.faults_end = builder.plan.faults_end.max(at);
 }
@@ -433,7 +440,7 @@ fn toggle_crash(builder: &mut PlanBuilder) {
 
 /// A member is away while the others switch without it.
 fn toggle_without(builder: &mut PlanBuilder) {
-    builder.strong(false);
+    builder.set_up_cluster(Mode::Eventual);
     builder.plan.settings.durability = Durability::Always;
     if builder.plan.nodes < 3 {
         builder.plan.nodes = builder.nodes_wanted.unwrap_or(3);
@@ -483,7 +490,7 @@ fn toggle_deadlines(builder: &mut PlanBuilder) {
 
 /// A few requests and a few faults, none of which loses a disk or removes a voter.
 fn log_brief(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     builder.set_up_brief_run();
     for _ in 0..builder.rng.usize(1..5) {
         match builder.rng.usize(..5) {
@@ -496,7 +503,7 @@ fn log_brief(builder: &mut PlanBuilder) {
 
 /// A node loses its voter membership, with a few other faults around that time.
 fn voters_brief(builder: &mut PlanBuilder) {
-    builder.strong(true);
+    builder.set_up_cluster(Mode::Strong);
     if let Some(strong) = builder.plan.settings.strong.as_mut().filter(|strong| strong.voters < 3) {
         builder.plan.nodes = builder.nodes_wanted.unwrap_or(3);
         strong.voters = 3.min(builder.plan.nodes);
@@ -572,8 +579,8 @@ impl PlanBuilder {
             }
             VoterLoss::Retired => {
                 self.act(at, Act::Crash(node));
-                let by = (node + 1) % self.plan.nodes;
-                self.act(at + 1_800 * MS, Act::Retire { node: by, member: node });
+                let next_node = (node + 1) % self.plan.nodes;
+                self.act(at + RETIREMENT_DELAY, Act::Retire { node: next_node, member: node });
                 self.act(at + 4_000 * MS, Act::Restart(node));
             }
         }
@@ -599,8 +606,8 @@ impl PlanBuilder {
     pub(super) fn add_common_fault(&mut self, kind: usize) {
         match kind {
             0 => self.add_restarts(1),
-            1 => self.splits(1, false),
-            2 => self.splits(1, true),
+            1 => self.add_splits(1),
+            2 => self.add_one_way_splits(1),
             _ => self.add_resync(),
         }
     }
@@ -619,8 +626,8 @@ impl PlanBuilder {
 
     /// Sets up a cluster that starts in either mode and may switch. Acknowledged writes must survive in both modes.
     fn set_up_in_either_mode(&mut self) {
-        let starts = self.rng.bool();
-        self.strong(starts);
+        let initial_mode = if self.rng.bool() { Mode::Strong } else { Mode::Eventual };
+        self.set_up_cluster(initial_mode);
         if let Some(strong) = &mut self.plan.settings.strong {
             strong.is_judged = false;
         }

@@ -103,7 +103,7 @@ impl PlanBuilder {
 
     /// Like `set_up_switch`, with at least `nodes_min` nodes.
     fn set_up_switch_among(&mut self, nodes_min: usize) {
-        self.strong(false);
+        self.set_up_cluster(Mode::Eventual);
         self.plan.settings.durability = Durability::Always;
         self.shorten();
         self.plan.faults_end += 3_000 * MS;
@@ -292,7 +292,7 @@ fn deletes(builder: &mut PlanBuilder) {
     match builder.rng.usize(..3) {
         0 => builder.add_absence(),
         1 => builder.add_restarts(2),
-        _ => builder.splits(1, false),
+        _ => builder.add_splits(1),
     }
     builder.add_more_switches();
     builder.end_after_last_act();

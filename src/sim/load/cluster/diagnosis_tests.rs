@@ -53,7 +53,8 @@ fn starting_the_nodes_that_a_diagnosis_names_restores_service() {
         );
         let mut down = Vec::from_iter(0..nodes);
         rng.shuffle(&mut down);
-        let at = down.split_off(rng.usize(1..nodes))[0];
+        let running = down.split_off(rng.usize(1..nodes));
+        let observer = running[0];
         down.iter().for_each(|node| cluster.crash(*node));
         cluster.pass(SETTLE_TIME).unwrap();
         let diagnosis = diagnose(&cluster, observer);

@@ -104,7 +104,7 @@ fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
     let holds = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);
     if write.stored_value().is_some() {
         let shown = copy.store().reader().stamp(write.key().as_bytes());
-        return holds(dot) || shown.is_some_and(|(later, _)| later > stamp);
+        return holds(dot) || shown.is_some_and(|(shown_stamp, _)| shown_stamp > stamp);
     }
     let is_later_held_increment = |other: &Record| {
         let is_later = |other_dot: Dot| other_dot.origin == dot.origin && other_dot.seq > dot.seq;

@@ -77,7 +77,8 @@ fn check_register(
                 Some(record_stamp) >= winner.and_then(|winner| stamp(winner))
             })
     };
-    if shown.is_none() && winner.is_none()
+    let is_rightly_absent = shown.is_none() && winner.is_none();
+    if is_rightly_absent
         || history.iter().any(|record| record.stored_value() == Some(shown) && may_win(record))
     {
         return Ok(());

@@ -100,7 +100,8 @@ fn check_replicas(
         };
         let status = shard.strong_status();
         ensure(status.mode == mode && !status.switching, "is not in the table's mode")?;
-        ensure(!shard.is_filling(), "resyncs")?;
+        let is_resyncing = shard.is_filling();
+        ensure(!is_resyncing, "resyncs")?;
         let mut active = shard.members().filter(|(_, member)| member.state == State::Active);
         ensure(active.all(|(node, _)| members.contains(&node)), "lists a former member")?;
         ensure(shard.store().tombstones() == 0 || keeps_backlog(shard), "has tombstones")?;
@@ -110,7 +111,9 @@ fn check_replicas(
             let has_best_primary =
                 !shard.has_vote() || is_best_primary(world, placement, status.primary);
             ensure(has_best_primary, "follows another primary than the best one")?;
-            ensure(status.voters.len() == (copies - 1) | 1, "has another number of voters")?;
+            // The number of voters is the largest odd number up to the number of copies.
+            let voters_wanted = (copies - 1) | 1;
+            ensure(status.voters.len() == voters_wanted, "has another number of voters")?;
         }
         summaries.push(shard.summary());
     }

@@ -26,8 +26,15 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 /// Polls one node's status, as an operator would.
 #[derive(Debug, Default)]
 pub(in crate::sim::partitioned) struct StatusChecker {
-    /// For each shard that stalls without a reported cause: the table version that last changed it, and since when.
-    unexplained: BTreeMap<ShardId, (u64, Time)>,
+    /// The shards that have a pending move or switch, and no reported cause for a delay.
+    unexplained: BTreeMap<ShardId, Stall>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    /// The table version that last changed the shard's placement. A new version counts as progress.
+    table_version: u64,
+    since: Time,
 }
 
 impl StatusChecker {
@@ -59,13 +66,15 @@ impl StatusChecker {
             !overview.has_quorum || troubles.values().any(|shards| shards.contains(&id))
         };
         let waiting = overview.table().placements();
-        let waiting = waiting.filter(|(id, it)| !it.is_at_rest() && !is_explained(*id));
-        let since = |(id, placement): (ShardId, &Placement)| {
-            let known = self.unexplained.get(&id).filter(|it| it.0 == placement.changed_in);
-            (id, known.copied().unwrap_or((placement.changed_in, world.now())))
+        let waiting =
+            waiting.filter(|(id, placement)| !placement.is_at_rest() && !is_explained(*id));
+        let stall_of = |(id, placement): (ShardId, &Placement)| {
+            let table_version = placement.changed_in;
+            let known = self.unexplained.get(&id).filter(|it| it.table_version == table_version);
+            (id, known.copied().unwrap_or(Stall { table_version, since: world.now() }))
         };
-        self.unexplained = waiting.map(since).collect();
-        match self.unexplained.iter().find(|(_, (_, since))| world.now().since(*since) > STALL_TIME)
+        self.unexplained = waiting.map(stall_of).collect();
+        match self.unexplained.iter().find(|(_, stall)| world.now().since(stall.since) > STALL_TIME)
         {
             Some((id, _)) => {
                 Err(("explained", format!("shard {id} stands still without a notice")))
@@ -119,12 +128,16 @@ fn check_redundancy(
     let has_replica = |node: NodeId| placement.role(node).is_some();
     if statuses().any(|status| status.mode == Mode::Strong) {
         let voting = copies.iter().filter(|shard| shard.votes(shard.config().node)).count();
-        if voting < (wanted - 1) | 1 {
+        // A log's number of voters is the largest odd number up to the number of copies.
+        let voters_wanted = (wanted - 1) | 1;
+        if voting < voters_wanted {
             return Err(format!("has {voting} voters"));
         }
     } else if statuses().all(|status| {
-        let held = status.voters.iter().filter(|voter| has_replica(voter.node)).count();
-        !status.voters.is_empty() && 2 * held <= status.voters.len()
+        // A shard that has been in strong mode keeps its voters in eventual mode. The next switch needs a majority of
+        // them, so most must still have a replica.
+        let remaining = status.voters.iter().filter(|voter| has_replica(voter.node)).count();
+        !status.voters.is_empty() && 2 * remaining <= status.voters.len()
     }) {
         return Err("has lost most voters".to_owned());
     }
