@@ -18,21 +18,24 @@ const NAMED_MAX: usize = 5;
 const LAG_WRITES: u64 = 1_000;
 const LAG_TIME: Duration = Duration::from_secs(3);
 
+/// One node's view of the members at the time of a diagnosis.
 pub(super) struct Members {
     names: BTreeMap<NodeId, String>,
     /// This node and its linked peers.
     pub(super) up: BTreeSet<NodeId>,
     /// The active members without a link.
     pub(super) absent: Vec<NodeId>,
-    /// The linked peers with which a handshake or a bulk transfer is in progress.
+    /// The linked peers that are not in sync: their handshake is incomplete, they lag far behind, or they are sending
+    /// this node a long delta.
     pub(super) syncing: Vec<NodeId>,
-    /// Whether only rounds carry writes, and none has yet shown that every linked peer has them all.
+    /// Whether eager pushes are off, so that only rounds carry writes, and a linked peer may still lack some of them.
     pub(super) awaits_round: bool,
-    /// The linked peers that serve as another cluster.
+    /// The linked peers that belong to a separate cluster.
     separate: Vec<NodeId>,
 }
 
 impl Members {
+    /// Builds the view from the node's `home` replica, whose roster lists the members.
     pub(super) fn of(home: &Shard, now: Time) -> Self {
         let peers = || home.peers().filter(|peer| !home.is_foreign(*peer));
         let up = BTreeSet::from_iter(peers().chain([home.config().node]));
@@ -83,7 +86,8 @@ impl Members {
         nodes.into_iter().filter(|node| !self.up.contains(node)).collect()
     }
 
-    /// Returns the service level, situation and step for a node without any finding.
+    /// Returns the service level, situation and step for a node without any finding. `mode` is a phrase such as "strong
+    /// mode".
     pub(super) fn summary(&self, mode: &str) -> (Service, String, Option<Step>) {
         let (linked, absent) = (self.up.len() - 1, self.absent.len());
         let relation = if self.awaits_round { "Linked" } else { "In sync" };

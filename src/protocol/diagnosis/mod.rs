@@ -1,8 +1,8 @@
 //! Diagnoses a node: one sentence on whether it serves, and what to do if it does not.
 //!
-//! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Diagnosis`]. `replica` checks one
-//! replica, `shards` checks the placement of a partitioned cluster, and [`Diagnoser`] picks the most serious finding. The
-//! advice is a [`Step`], so that a test can follow it.
+//! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Diagnosis`]. A *finding* is one
+//! problem. `replica` looks for findings in one replica, `shards` in the placement table of a partitioned cluster, and
+//! [`Diagnoser`] reports the most serious one. The advice is a [`Step`] rather than text, so that a test can follow it.
 
 mod members;
 mod replica;
@@ -45,6 +45,7 @@ pub(crate) enum Step {
     Restart(usize, Vec<NodeId>, Mode),
     /// Reunite a split cluster: carry one side's keys over in a backup, and start its nodes empty.
     Reunite,
+    /// Any other advice, as a sentence without its full stop.
     Other(&'static str),
 }
 
@@ -75,16 +76,17 @@ pub(crate) struct Diagnoser {
     now: Time,
     /// `None` while the shards switch.
     mode: Option<Mode>,
-    /// How many shards a partitioned cluster has.
+    /// How many shards a partitioned cluster has, or 0 if the cluster is not partitioned.
     shards: usize,
     /// Each finding with its shard, or with `None` if it concerns the whole node.
     findings: Vec<(Option<ShardId>, Finding)>,
-    /// A warning that is appended to the advice, on a minority that waits for strong mode.
+    /// A warning that is appended to the advice while the node waits for strong mode to begin: continuing without the
+    /// absent members could split the cluster.
     caution: Option<&'static str>,
 }
 
 impl Diagnoser {
-    /// Starts a diagnosis from the home replica and, in a partitioned cluster, the overview.
+    /// Starts a diagnosis from the home replica and, in a partitioned cluster, the `overview` of the placement table.
     pub(crate) fn new(home: &Shard, overview: Option<&Overview>, now: Time) -> Self {
         let members = Members::of(home, now);
         let (mode, shards, mut findings) = match overview {
@@ -99,7 +101,8 @@ impl Diagnoser {
         Self { members, now, mode, shards, findings, caution }
     }
 
-    /// Adds a replica that serves a shard of a partitioned cluster. It knows its voters better than the table does.
+    /// Adds a replica that serves a shard of a partitioned cluster. Its finding replaces the one that was derived from
+    /// the table, because the replica knows its voters better.
     pub(crate) fn add_replica(&mut self, replica: &Shard) {
         let shard = Some(replica.config().shard);
         self.members.add_lag(replica, self.now);
@@ -124,6 +127,7 @@ impl Diagnoser {
             (None, None) => self.members.summary(&mode),
         };
         let is_summary = self.findings.is_empty() && disk_restriction.is_none();
+        // The wait for a round comes and goes with every write, so the stable text leaves it out.
         self.members.awaits_round = false;
         let stable_situation = match disk_restriction {
             _ if is_summary => self.members.summary(&mode).1,
@@ -144,7 +148,8 @@ impl Diagnoser {
         }
     }
 
-    /// Returns a phrase for the shards that have the most serious findings, and the first such finding.
+    /// Returns the first of the most serious findings, after a phrase for the shards that have one, such as " 2 of 8
+    /// shards". The phrase is empty if the whole node is affected.
     fn worst(&self) -> Option<(String, Finding)> {
         let service = self.findings.iter().map(|(_, it)| it.service).max()?;
         let worst = Vec::from_iter(self.findings.iter().filter(|(_, it)| it.service == service));
@@ -193,6 +198,7 @@ impl Diagnoser {
 }
 
 impl Step {
+    /// Returns the advice to start `count` of `nodes`, or `None` if there is no node to start.
     fn start(count: usize, mut nodes: Vec<NodeId>) -> Option<Self> {
         nodes.sort_unstable();
         (!nodes.is_empty()).then(|| Self::Start(count.clamp(1, nodes.len()), nodes))
@@ -208,7 +214,8 @@ impl Finding {
         Self { service: Service::Blocked, description: description.into(), step }
     }
 
-    /// Reports that `needed` of `all` nodes must be reachable, while those in `absent` are not.
+    /// Reports that `needed` of `all` nodes must be reachable, and that those in `absent` are not. `noun` names such a
+    /// node, as in "voter".
     fn too_few(noun: &str, all: usize, needed: usize, absent: Vec<NodeId>) -> Self {
         let up = all.saturating_sub(absent.len());
         let description = format!("{up} of {} {} reachable", counted(all, noun), is_or_are(up));
@@ -222,8 +229,8 @@ impl Finding {
         Self::blocked(what, Some(Step::Add(missing)))
     }
 
-    /// Reports that `restarted` members have restarted with a changed flag, and that `missing` of the `others` must
-    /// follow.
+    /// Reports that `restarted` members have restarted with `--consistency` changed to `to`, and that `missing` of the
+    /// `others` must do so too before the mode switches.
     fn restarts(to: Mode, restarted: usize, missing: usize, others: Vec<NodeId>) -> Self {
         let all = counted(restarted + others.len(), "member");
         Self {

@@ -9,6 +9,7 @@ use crate::protocol::strong::mode::SwitchBlocker;
 
 const RECOVER: Step = Step::Other("Run `quorumor recover --dry-run`");
 
+/// Returns the replica's most important problem, or `None` if it serves normally.
 pub(super) fn diagnose(shard: &Shard, members: &Members) -> Option<Finding> {
     if let Some(finding) = check_stopped(shard) {
         return Some(finding);
@@ -57,7 +58,8 @@ pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     })
 }
 
-/// Explains why the replica holds requests.
+/// Explains why the replica holds requests. If it waits for unreachable members, the finding names them and is
+/// `Blocked`. Otherwise it is `Waiting`.
 fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     let status = shard.strong_status();
     let absent = members.absent_among(status.waiting_for);
@@ -71,7 +73,8 @@ fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
             .or_else(|| awaited("strong mode", absent))
             .or_else(|| {
                 let missing = status.missing_to_start;
-                // The number of missing members leaves out peers in the middle of a handshake.
+                // A peer in the middle of its handshake still counts as missing, so ask for more nodes only when no
+                // peer is syncing.
                 (missing > 0 && members.syncing.is_empty())
                     .then(|| Finding::too_small("strong mode", members.up.len(), missing))
             }),

@@ -8,6 +8,8 @@ use crate::protocol::model::id::ShardId;
 use crate::protocol::model::majority::{Tally, majority_of};
 use crate::protocol::shard::Shard;
 
+/// Returns each finding with its shard, or with `None` if it concerns the whole node. `control` is this node's replica
+/// of the control shard.
 pub(super) fn diagnose(
     overview: &Overview,
     control: &Shard,
@@ -24,6 +26,8 @@ pub(super) fn diagnose(
     shards.chain(check_switch(overview, members).map(|it| (None, it))).collect()
 }
 
+/// Explains why the table has no shards yet: there are fewer nodes than replicas per shard, or the control shard has no
+/// quorum.
 fn explain_forming(overview: &Overview, control: &Shard, members: &Members) -> Finding {
     let absent = || members.absent.clone();
     match overview.layout.replicas().saturating_sub(members.up.len()) {
@@ -38,6 +42,7 @@ fn explain_forming(overview: &Overview, control: &Shard, members: &Members) -> F
     }
 }
 
+/// Returns a finding if a shard is lost, or too few of its replicas are reachable.
 fn check_shard(overview: &Overview, members: &Members, placement: &Placement) -> Option<Finding> {
     if placement.is_lost(&overview.gone) {
         let step = Step::Other("See `quorumor shards`");
@@ -45,6 +50,7 @@ fn check_shard(overview: &Overview, members: &Members, placement: &Placement) ->
     }
     let (all, absent) = (placement.serving().count(), members.absent_among(placement.serving()));
     if !placement.is_open {
+        // A new shard opens only when all its replicas have connected.
         let absent = members.absent_among(placement.nodes());
         let all = placement.nodes().count();
         return Some(if absent.is_empty() {
@@ -63,6 +69,7 @@ fn check_shard(overview: &Overview, members: &Members, placement: &Placement) ->
 fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
     let table = overview.table();
     if overview.mode().is_none() {
+        // A switch is running. It waits for the absent replicas of the shards that have not switched yet.
         let unsettled = table.shards.iter().filter(|it| !it.is_settled);
         let holds = |node: &_| unsettled.clone().any(|it| it.role(*node).is_some());
         let absent = Vec::from_iter(members.absent.iter().copied().filter(holds));
@@ -70,6 +77,8 @@ fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
         let step = Step::start(absent.len(), absent)?;
         return Some(Finding { service: Service::Degraded, description: what, step: Some(step) });
     }
+    // No switch is running. If this node's `--consistency` flag asks for one, enough other nodes need the same flag.
+    // `table.flag` is the flag that the cluster followed last.
     let is_change = |to: &Mode| *to != table.mode && table.flag != Some(*to);
     let to = table.nodes.get(&overview.me)?.flag.filter(is_change)?;
     let has_flag = |node: &_| table.nodes[node].flag == Some(to);
